@@ -6,6 +6,7 @@
 //! the number of keys. Large collections are tracked by key instead (`outgoing_trees`).
 
 use std::collections::BTreeMap;
+use std::mem::take;
 
 use bytes::{Bytes, BytesMut};
 
@@ -15,6 +16,7 @@ use super::outgoing_trees::{OutgoingTrees, TreeDelta};
 use super::recording::recording_lease::FeedLease;
 use super::snapshot_record::{put_entry, put_session_record};
 use super::staging::StagedSession;
+use super::unfilled::{Unfilled, ValueHoles};
 use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
 use crate::types::{Manifest, MigrationId, Part, SlotSet};
 
@@ -171,12 +173,13 @@ impl OutgoingMigration {
 /// Encodes entries and sessions into the parts of a migration.
 #[derive(Debug, Default)]
 pub struct PartWriter {
-    parts: Vec<Part>,
+    parts: Vec<Unfilled<Part>>,
     /// Number of the current part.
     next: u32,
     positions: Vec<(u32, u32)>,
     adds: bool,
     records: BytesMut,
+    holes: ValueHoles,
     keys: usize,
     /// First of the positions that are being written.
     first: Option<u32>,
@@ -210,7 +213,7 @@ impl PartWriter {
             self.positions.push((position, position));
         }
         self.keys += 1;
-        put_entry(&mut self.records, entry, mark);
+        put_entry(&mut self.records, &mut self.holes, entry, mark);
     }
 
     /// Counts an entry of the range that is sent later, so that reading a part takes bounded time.
@@ -245,16 +248,15 @@ impl PartWriter {
     }
 
     fn cut(&mut self) {
-        self.parts.push(Part {
-            number: self.next,
-            positions: std::mem::take(&mut self.positions),
-            adds: std::mem::take(&mut self.adds),
-            records: self.records.split().freeze(),
-        });
+        let (number, positions, adds) =
+            (self.next, take(&mut self.positions), take(&mut self.adds));
+        let part =
+            move |records: BytesMut| Part { number, positions, adds, records: records.freeze() };
+        self.parts.push(take(&mut self.holes).in_buffer(self.records.split(), part));
         (self.next, self.keys) = (self.next + 1, 0);
     }
 
-    pub fn finish(mut self) -> Vec<Part> {
+    pub fn finish(mut self) -> Vec<Unfilled<Part>> {
         if !self.is_empty() {
             self.cut();
         }
@@ -263,9 +265,15 @@ impl PartWriter {
 }
 
 impl FinalDelta {
+    /// As `into_parts_lazily`, but blocks on cold values.
+    pub fn into_parts(self, number: u32) -> (Vec<Part>, Manifest) {
+        let (parts, manifest) = self.into_parts_lazily(number);
+        (parts.into_iter().map(Unfilled::fill_blocking).collect(), manifest)
+    }
+
     /// Encodes the last parts, numbered from `number`, and returns them with the manifest that the target must
     /// match.
-    pub fn into_parts(self, number: u32) -> (Vec<Part>, Manifest) {
+    pub fn into_parts_lazily(self, number: u32) -> (Vec<Unfilled<Part>>, Manifest) {
         let mut writer = PartWriter::new(number);
         for (position, entries) in &self.changed {
             if writer.is_full() {

@@ -18,6 +18,7 @@ use super::removals::Removals;
 use super::session::Session;
 use super::snapshot_record::{ChunkWriter, Header, TreeRecords, follower_record};
 use super::staging::Staging;
+use super::unfilled::Unfilled;
 use super::uploads::Uploads;
 use crate::collection::Large;
 use crate::testing::mutant::{Safeguard, is_disabled};
@@ -266,7 +267,7 @@ impl SnapshotWalk {
     }
 
     /// Writes the next chunk of about `bytes_max` bytes; `None` after the last.
-    pub fn chunk(&mut self, keyspace: &Keyspace, bytes_max: usize) -> Option<Bytes> {
+    pub fn chunk(&mut self, keyspace: &Keyspace, bytes_max: usize) -> Option<Unfilled<Bytes>> {
         if self.finished {
             return None;
         }

@@ -1,5 +1,6 @@
 //! Exports the contents of a machine that is no longer served, as entries that another group can import.
 
+use std::convert::identity;
 use std::iter::Peekable;
 
 use bytes::Bytes;
@@ -8,6 +9,7 @@ use super::Machine;
 use crate::collection::{CollectionRef, Large};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::shard::pieces::{CollectionPiece, PieceSource};
+use crate::shard::unfilled::{Unfilled, ValueHoles};
 use crate::types::Value;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 
@@ -48,9 +50,10 @@ impl ExportedEntry {
     }
 }
 
+/// Leaves out a string's bytes, which may be cold.
 fn exported_value(entry: &EntryRef<'_>) -> (Bytes, ExportedForm) {
     match entry.collection() {
-        None => (entry.value(), ExportedForm::String),
+        None => (Bytes::new(), ExportedForm::String),
         Some(CollectionRef::Small(_)) => {
             (CollectionPiece::Small(entry.value()).encode(), ExportedForm::Piece)
         }
@@ -112,17 +115,19 @@ impl Machine {
         at_ms: u64,
         taken_ms: u64,
         portion: ExportLimits,
-    ) -> Vec<ExportedEntry> {
-        let (mut writes, mut bytes) = (Vec::new(), 0);
+    ) -> Unfilled<Vec<ExportedEntry>> {
+        let (mut writes, mut bytes, mut holes) = (Vec::new(), 0, ValueHoles::default());
         while let Some(entry) = places.peek().map(|id| self.keyspace.peek(*id)) {
             let Some(entry) = entry.filter(|entry| !entry.is_lock() && entry.is_alive(at_ms))
             else {
                 places.next();
                 continue;
             };
-            let exported = self.exported(entry, taken_ms);
+            let mut exported = self.exported(entry, taken_ms);
             let is_alone = matches!(exported.form, ExportedForm::Tree(_));
-            let len = exported.key.len() + exported.value.data.len();
+            let value_len =
+                if entry.is_string() { entry.stored_len() } else { exported.value.data.len() };
+            let len = exported.key.len() + value_len;
             let is_full =
                 is_alone || writes.len() >= portion.writes_max || bytes + len > portion.bytes_max;
             if is_full && !writes.is_empty() {
@@ -130,12 +135,17 @@ impl Machine {
             }
             places.next();
             bytes += len;
+            if entry.is_string()
+                && let Some(stored) = holes.stored_or_hole(&entry, writes.len())
+            {
+                exported.value.data = stored;
+            }
             writes.push(exported);
             if is_alone {
                 break;
             }
         }
-        writes
+        holes.in_draft(writes, |writes, index, stored| writes[index].value.data = stored, identity)
     }
 
     fn exported(&self, entry: EntryRef<'_>, taken_ms: u64) -> ExportedEntry {
@@ -201,7 +211,9 @@ mod tests {
         let batch = Batch { stamp_ms: 1_000, clock, writes, ..Batch::default() };
         machine.apply(&batch, &mut Vec::new());
         let portion = ExportLimits { writes_max: 9, bytes_max: 1_000 };
-        let entries = machine.export(&mut (0..machine.places()).peekable(), 9_000, 7, portion);
+        let entries = machine
+            .export(&mut (0..machine.places()).peekable(), 9_000, 7, portion)
+            .fill_blocking();
         let times = entries.iter().map(|e| (e.expire_at_ms, e.stale_at_ms, e.cost_ms));
         let expected = [(Some(YEAR_2100_MS), None, 0), (None, Some(OFFSET_MS + 1_500), 70)];
         assert_eq!(times.collect::<Vec<_>>(), expected);
@@ -232,7 +244,7 @@ mod tests {
             let mut places = machine.ids_in_eviction_order().into_iter().chain([lock]).peekable();
             let mut portions = Vec::new();
             while places.peek().is_some() {
-                let writes = machine.export(&mut places, 1_600, 50_000, portion);
+                let writes = machine.export(&mut places, 1_600, 50_000, portion).fill_blocking();
                 let told = |entry: ExportedEntry| {
                     (String::from_utf8(entry.key.to_vec()).unwrap(), entry.expire_at_ms)
                 };

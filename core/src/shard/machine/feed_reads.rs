@@ -1,20 +1,30 @@
 //! Answers the readers of the change feed: effects from the ring, listings, and pages of large collections.
 
+use std::convert::identity;
+
+use bytes::Bytes;
+
 use super::{Machine, version_epoch};
 use crate::feed::{
     Content, Detail, Effect, FeedHead, FeedRead, FeedRecord, FeedReply, FeedRequest, KeyEffect,
     KeyMatch, ListPage, ListRequest, Point, ReadFrom, RecordBody, TreeReply, TreeRequest,
 };
-use crate::shard::keyspace::{position, slot_of_position, slot_position, slot_position_last};
+use crate::shard::keyspace::{
+    EntryRef, position, slot_of_position, slot_position, slot_position_last,
+};
 use crate::shard::ownership::SlotState;
 use crate::shard::recording::effect_ring::{
     Attachment, EffectHeader, EffectRef, EffectRing, Recorded,
 };
 use crate::shard::recording::pinned_trees::PinnedTree;
+use crate::shard::unfilled::{Unfilled, ValueHoles};
+use crate::types::Value;
 use crate::types::limits::{FEED_GROUP_BYTES_MAX, FEED_READ_BYTES_MAX};
 
 /// Records, and keys of a listing, that one read examines under the machine's lock.
 const EXAMINED_MAX: usize = 8192;
+/// Cold values in one page of a listing. A slow disk must read them within the time-out of the call.
+const PAGE_COLD_VALUES_MAX: usize = 64;
 /// Counted for a record besides its effect or its slots.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
@@ -32,17 +42,40 @@ impl FeedReplySize {
     }
 }
 
+fn fill_listed(reply: &mut FeedReply, index: usize, stored: Bytes) {
+    if let FeedReply::Read(FeedRead { head: Some(head), .. }) = reply
+        && let Some(page) = &mut head.page
+        && let Content::String(value) = &mut page.keys[index].content
+    {
+        value.data = stored;
+    } else {
+        unreachable!("only a listed string leaves a hole");
+    }
+}
+
 impl Machine {
-    /// Answers a request. The caller checks its shard, its generation and `confirm`.
+    /// Answers a request, and blocks on cold values. The caller checks its shard, its generation and `confirm`.
     pub fn read_feed(&self, request: &FeedRequest) -> FeedReply {
-        self.read_feed_where(request, &mut |_| true)
+        self.read_feed_where(request, &mut |_| true).fill_blocking()
     }
 
-    /// As `read_feed`, and skips the effects on stored keys that are not wanted. Those cost no allocation.
+    /// As `read_feed`, and skips the effects on stored keys that are not wanted. Those cost no allocation. Only a
+    /// listing can need cold values.
     pub fn read_feed_where(
         &self,
         request: &FeedRequest,
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Unfilled<FeedReply> {
+        let mut holes = ValueHoles::default();
+        let reply = self.feed_reply(request, is_wanted, &mut holes);
+        holes.in_draft(reply, fill_listed, identity)
+    }
+
+    fn feed_reply(
+        &self,
+        request: &FeedRequest,
+        is_wanted: &mut dyn FnMut(&[u8]) -> bool,
+        holes: &mut ValueHoles,
     ) -> FeedReply {
         let Some(recorder) = &self.feed.recorder else { return FeedReply::NotRecording };
         // INV-7: a source that begins to follow is emptied, and its own followers must not copy that.
@@ -81,7 +114,7 @@ impl Machine {
             let served = self.ownership.owned().clone();
             let list = request.list.as_ref().filter(|list| served.contains_all(&list.slots));
             let list = list.filter(|_| size.bytes <= FEED_READ_BYTES_MAX);
-            let page = list.map(|list| self.list_page(list, request, &mut size));
+            let page = list.map(|list| self.list_page(list, request, &mut size, holes));
             FeedHead { served, version_epoch: version_epoch(self.version()), page }
         });
         FeedReply::Read(FeedRead { records, next: stop.unwrap_or(end), head })
@@ -142,6 +175,7 @@ impl Machine {
         list: &ListRequest,
         FeedRequest { filter, .. }: &FeedRequest,
         size: &mut FeedReplySize,
+        holes: &mut ValueHoles,
     ) -> ListPage {
         let (first, last) = match (&filter.keys, filter.database) {
             (KeyMatch::Key(key), Some(database)) => {
@@ -157,21 +191,42 @@ impl Machine {
         let (mut keys, mut reached) = (Vec::new(), None);
         for (examined, (position, entry)) in entries.enumerate() {
             let is_next = reached.replace(position).is_some_and(|reached| reached != position);
-            if is_next && (size.is_full() || examined >= EXAMINED_MAX) {
+            let is_full = size.is_full() || holes.len() >= PAGE_COLD_VALUES_MAX;
+            if is_next && (is_full || examined >= EXAMINED_MAX) {
                 return ListPage { keys, next: Some(position) };
             }
             // A follower cluster keeps a key until its source expires it, and may still patch it.
             let is_listed =
                 entry.is_alive(self.log_time_ms) || filter.detail == Detail::Replication;
             if is_listed && filter.matches(entry.key()) {
-                let header = &EffectHeader::of(&entry, self.wall_offset_ms);
-                let (value, attachment) = Attachment::of(&entry);
-                let effect =
-                    EffectRef { header, key: entry.key(), value, attachment: attachment.as_ref() };
-                keys.push(self.deliver(effect, filter.detail, size));
+                keys.push(self.listed(&entry, filter.detail, size, (holes, keys.len())));
             }
         }
         ListPage { keys, next: None }
+    }
+
+    /// The effect at `index` of a listing.
+    fn listed(
+        &self,
+        entry: &EntryRef<'_>,
+        detail: Detail,
+        size: &mut FeedReplySize,
+        (holes, index): (&mut ValueHoles, usize),
+    ) -> KeyEffect {
+        let header = &EffectHeader::of(entry, self.wall_offset_ms);
+        let bare = EffectRef { header, key: entry.key(), value: &[], attachment: None };
+        if !entry.is_string() {
+            let (value, attachment) = Attachment::of(entry);
+            let effect = EffectRef { value, attachment: attachment.as_ref(), ..bare };
+            return self.deliver(effect, detail, size);
+        }
+        let mut effect = self.deliver(bare, Detail::Keys, size);
+        if header.has_content(detail) {
+            let data = holes.stored_or_hole(entry, index).unwrap_or_default();
+            effect.content = Content::String(Value { data, kind: entry.kind });
+            size.bytes += entry.value_len();
+        }
+        effect
     }
 
     /// Builds an effect of the reply, counts it, and pins the tree that it names.

@@ -10,6 +10,7 @@ use crate::shard::keyspace::{
 pub use crate::shard::outgoing::MigrationLag;
 use crate::shard::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::shard::outgoing_trees::TreeDelta;
+use crate::shard::unfilled::Unfilled;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
 
@@ -39,7 +40,11 @@ impl Machine {
 
     /// Reads the unread positions, and after those the changed ones and the large collections. Returns one part, or
     /// several if the last position or page does not fit. `None` if the migration is not tracked.
-    pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
+    pub fn next_parts_lazily(
+        &mut self,
+        migration: MigrationId,
+        number: u32,
+    ) -> Option<Vec<Unfilled<Part>>> {
         let mut outgoing = self.outgoing.take_if(|out| out.migration == migration)?;
         let mut writer = PartWriter::new(number);
         if outgoing.next.is_none() {
@@ -56,6 +61,12 @@ impl Machine {
         }
         self.outgoing = Some(outgoing);
         Some(writer.finish())
+    }
+
+    /// As `next_parts_lazily`, but blocks on cold values.
+    pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
+        let parts = self.next_parts_lazily(migration, number)?;
+        Some(parts.into_iter().map(Unfilled::fill_blocking).collect())
     }
 
     /// Reads about one page: the target inserts its elements one by one.

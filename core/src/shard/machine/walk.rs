@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::Machine;
 use crate::shard::snapshot::SnapshotWalk;
 use crate::shard::snapshot_record::Header;
+use crate::shard::unfilled::Unfilled;
 
 impl Machine {
     /// Begins a walk of the present state; a walk under way is abandoned.
@@ -47,11 +48,16 @@ impl Machine {
 
     /// Next chunk of about `bytes_max` bytes (more by one entry or page at most); `None` when the walk is complete
     /// or none is under way.
-    pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
+    pub fn snapshot_chunk_lazily(&mut self, bytes_max: usize) -> Option<Unfilled<Bytes>> {
         let walk = self.walk.as_mut()?;
         let chunk = walk.chunk(&self.keyspace, bytes_max);
         self.garbage.trees.extend(walk.take_written());
         chunk
+    }
+
+    /// As `snapshot_chunk_lazily`, but blocks on cold values.
+    pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
+        self.snapshot_chunk_lazily(bytes_max).map(Unfilled::fill_blocking)
     }
 
     /// Pre-images waiting to be written; 0 if no walk is under way.

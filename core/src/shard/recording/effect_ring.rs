@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::collection::Large;
 use crate::feed::{Content, Detail, EffectKind, KeyEffect, Point, RecordBody, ValueType};
 use crate::shard::PACKED_BYTES_MAX;
-use crate::shard::keyspace::{EntryRef, position_of};
+use crate::shard::keyspace::{EntryRef, ValueBytes, position_of};
 use crate::types::limits::{FEED_INLINE_TREE_BYTES_MAX, TRANSFER_PAGE_BYTES};
 use crate::types::{Cause, Deadline, SLOTS, Value, ValueKind, Version};
 
@@ -73,11 +73,16 @@ pub enum Attachment {
 }
 
 impl Attachment {
-    /// An entry's value, as bytes to copy or as an attachment.
+    /// An entry's stored value, as bytes to copy or as an attachment. The value must be in memory, and the attachment
+    /// keeps it there: a read of the ring never waits for the disk.
     pub fn of<'a>(entry: &EntryRef<'a>) -> (&'a [u8], Option<Self>) {
         let attachment = match entry.tree() {
-            None if entry.value_len() <= PACKED_BYTES_MAX => return (entry.value_bytes(), None),
-            None => Attachment::Shared(entry.value()),
+            None => match entry.stored_bytes() {
+                ValueBytes::Borrowed(short) if short.len() <= PACKED_BYTES_MAX => {
+                    return (short, None);
+                }
+                _ => Attachment::Shared(entry.stored_value().into_stored()),
+            },
             Some(tree) if tree.logical_bytes() <= FEED_INLINE_TREE_BYTES_MAX => {
                 Attachment::InlineTree(tree.clone())
             }

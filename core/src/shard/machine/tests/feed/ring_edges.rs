@@ -146,7 +146,9 @@ fn filters_select_effects_listed_keys_and_flushes() {
     let of_slot =
         FeedRequest { slots: SlotSet::from_iter([slot_of(b"b")]), ..request(from, Detail::Keys) };
     assert_eq!(describe(&read(&machine, &of_slot)), "set b; flush");
-    let FeedReply::Read(unwanted) = machine.read_feed_where(&of_slot, &mut |_| false) else {
+    let FeedReply::Read(unwanted) =
+        machine.read_feed_where(&of_slot, &mut |_| false).fill_blocking()
+    else {
         panic!("no read")
     };
     assert_eq!(describe(&unwanted), "flush");

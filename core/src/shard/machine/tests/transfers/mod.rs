@@ -1,5 +1,6 @@
-//! Collections in snapshots, migrations and restores.
+//! Collections and cold values in snapshots, migrations and restores.
 
+mod cold_streams;
 mod followed;
 mod migrated;
 mod snapshotted;

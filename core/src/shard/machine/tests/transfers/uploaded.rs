@@ -42,8 +42,9 @@ fn exported_collections_appear_whole_under_another_seed() {
     add_largest_element(&mut source);
     let mut places = source.ids_in_eviction_order().into_iter().peekable();
     while places.peek().is_some() {
-        let batch =
-            source.export(&mut places, 0, 0, ExportLimits { writes_max: 9, bytes_max: 1 << 20 });
+        let batch = source
+            .export(&mut places, 0, 0, ExportLimits { writes_max: 9, bytes_max: 1 << 20 })
+            .fill_blocking();
         for entry in &batch {
             let mut pieces = match &entry.form {
                 ExportedForm::Tree(tree) if batch.len() == 1 => {
