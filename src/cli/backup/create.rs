@@ -22,11 +22,12 @@ use crate::cli::progress::Progress;
 use crate::cli::target::{Target, denial};
 use crate::front::http::page::StatusPage;
 use crate::pb;
+use crate::raft::build_allowance;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
 
 /// Timeout for the leader's confirmation of its leadership, and for each later chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
-/// The leader writes a snapshot before it sends the first chunk.
+/// The leader writes a snapshot before it sends the first chunk. A large shard gets its `build_allowance` on top.
 const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(1_800);
 /// Pause after a round that copied nothing.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -142,14 +143,16 @@ impl Backup<'_, '_> {
         shard: ShardId,
         placement: &pb::RoutingShard,
     ) -> anyhow::Result<Result<(), Obstacle>> {
-        let leader = match self.leader(shard, placement).await {
+        let (leader, shard_bytes) = match self.leader(shard, placement).await {
             Ok(leader) => leader,
             Err(obstacle) => return Ok(Err(obstacle)),
         };
         let mut request = Request::new(pb::BackupRequest { shard_id: placement.shard_id });
         request.set_timeout(CHUNK_TIMEOUT);
         let copied = match leader.admin().backup(request).await {
-            Ok(chunks) => write_part(chunks.into_inner(), shard, &mut self.directory).await?,
+            Ok(chunks) => {
+                write_part(chunks.into_inner(), shard, shard_bytes, &mut self.directory).await?
+            }
             Err(status) => match denial(&leader.addr, &status) {
                 Some(denial) => return Err(denial.into()),
                 None => Err(describe(&status)),
@@ -158,15 +161,16 @@ impl Backup<'_, '_> {
         Ok(copied.map_err(|problem| format!("{}: {problem}", leader.addr).into()))
     }
 
+    /// The leader, and the logical bytes that it holds.
     async fn leader(
         &self,
         shard: ShardId,
         placement: &pb::RoutingShard,
-    ) -> Result<NodeConnection, Obstacle> {
+    ) -> Result<(NodeConnection, u64), Obstacle> {
         let leads = async |node: NodeConnection, page: StatusPage| {
             let replicas = &page.status.replicas;
             match replicas.iter().find(|replica| replica.group == GroupId::of_shard(shard)) {
-                Some(replica) if replica.role == "leader" => Ok(node),
+                Some(replica) if replica.role == "leader" => Ok((node, replica.bytes)),
                 _ => Err(format!("node {} does not lead it", page.status.node.0)),
             }
         };
@@ -196,10 +200,12 @@ fn owners(routing: &pb::RoutingResponse, slots: &SlotSet) -> BTreeSet<u32> {
 async fn write_part(
     mut chunks: Streaming<pb::BackupChunk>,
     shard: ShardId,
+    shard_bytes: u64,
     directory: &mut BackupDirectory,
 ) -> anyhow::Result<Result<(), String>> {
     let damaged = || format!("shard {}: the node sent a damaged snapshot", shard.0);
-    let mut bytes = match next_chunk(&mut chunks, FIRST_CHUNK_TIMEOUT).await {
+    let first_timeout = FIRST_CHUNK_TIMEOUT + build_allowance(shard_bytes);
+    let mut bytes = match next_chunk(&mut chunks, first_timeout).await {
         Ok(bytes) => bytes,
         Err(problem) => return Ok(Err(problem)),
     };

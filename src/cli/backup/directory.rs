@@ -14,6 +14,7 @@ use raftcache_core::types::Level;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version, wire};
 use serde::{Deserialize, Serialize};
 
+use super::part_values::PartFile;
 use crate::cli::exit::Error;
 use crate::cli::render::utc;
 use crate::storage::disk::{Disk as _, RealDisk};
@@ -211,7 +212,7 @@ impl BackupDirectory {
         self.write_manifest()
     }
 
-    /// Loads a part into a state machine, which takes as much memory as a replica.
+    /// Loads a part into a state machine. Its long strings stay in the file.
     ///
     /// # Errors
     /// If the file is missing, damaged, or from another backup.
@@ -334,13 +335,18 @@ fn read_part(files: &SnapshotFiles, part: &BackupPart) -> anyhow::Result<Machine
     let file = files.current(part.key())?;
     let mut file = file.with_context(|| format!("{name} is missing"))?;
     let mut restorer = MachineRestorer::new();
+    restorer.set_tier(Arc::default());
+    let values = PartFile::open(files.path(part.key()))?;
     while let Some(chunk) = file.next_chunk()? {
-        let pushed = restorer.push(chunk);
+        let chunk_offset = file.chunk_end() - chunk.len() as u64;
+        let pushed = restorer.push_located(chunk);
         if let Err(wire::Error::Newer(newer)) = pushed {
             let path = files.path(part.key());
             return Err(snapshot_files::Error::Newer { path, newer }.into());
         }
-        pushed.with_context(|| format!("{name} is damaged"))?;
+        for (offset, value) in pushed.with_context(|| format!("{name} is damaged"))? {
+            values.leave(&value, chunk_offset + offset as u64);
+        }
     }
     let machine = restorer.finish().with_context(|| format!("{name} is damaged"))?;
     // The file is intact, but it may belong to another backup.

@@ -5,6 +5,7 @@ mod counts;
 mod create;
 pub mod directory;
 mod fit;
+mod part_values;
 mod restore;
 #[cfg(test)]
 mod tests;

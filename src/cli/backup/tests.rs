@@ -13,6 +13,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
 use super::directory::{BackupDirectory, BackupPart};
+use super::restore::batches;
 use super::verify::Inventory;
 use super::{KeyCounts, run_verify};
 use crate::cli::progress::Progress;
@@ -193,5 +194,32 @@ async fn a_newer_backup_is_refused_by_name_and_is_not_damaged() {
     for manifest in [r#"{"format": 200}"#, r#"{"format": 1, "snapshots": 200}"#] {
         fs::write(dir.join("backup.json"), manifest).unwrap();
         assert_newer(BackupDirectory::open(dir).unwrap_err().to_string(), "backup.json");
+    }
+}
+
+#[tokio::test]
+async fn long_values_stay_in_the_file_and_are_checked_when_they_are_restored() {
+    let (dir, mut source) = (tempfile::tempdir().unwrap(), machine(SlotSet::all()));
+    let keys = (0..KEYS).map(|n| Bytes::from(format!("key {n}")));
+    let set = |key: Bytes| {
+        let value = Value { data: key.repeat(200).into(), kind: ValueKind::Text };
+        Command::Set(Set { key, value, expiry: Expiry::Never, condition: Condition::Always }).into()
+    };
+    let writes = keys.clone().map(set).collect();
+    source.apply(&Batch { stamp_ms: 1, writes, ..Batch::default() }, &mut Vec::new());
+    let mut directory = BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
+    add_part(&mut directory, 0, source);
+    let part = &directory.manifest().parts[0];
+    let (loaded, mut error) = (directory.read(part).await.unwrap(), None);
+    let restored = Vec::from_iter(batches(part, &loaded, &mut error).flatten());
+    assert_eq!(error, None);
+    assert_eq!(restored.len(), keys.filter(|key| part.slots.contains(slot_of(key))).count());
+    assert!(restored.iter().all(|entry| entry.value.data == entry.key.repeat(200)));
+    let cold = loaded.entries().filter(|entry| entry.stored_value().cold().is_some());
+    assert_eq!(cold.count() as u64, KEYS);
+    for (bytes, problem) in [(1 << 20, "has changed since it was verified"), (0, "cannot read")] {
+        fs::write(dir.path().join("g1-r1.snap"), vec![0; bytes]).unwrap();
+        assert_eq!(batches(part, &loaded, &mut error).count(), 0);
+        assert!(error.take().unwrap().contains(problem), "{problem}");
     }
 }
