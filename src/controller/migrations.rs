@@ -26,7 +26,7 @@ use raftcache_core::types::{
     Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reason, Reply,
     RoutingEpoch, ShardId, Size, SlotSet, Write,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 pub use self::stall::MoveAlarm;
@@ -325,14 +325,7 @@ impl Migrations {
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
         self.propose_step_here(group, step(MigrationStep::Fence), until).await?;
-        let (rest, next) = leaving.take_final_delta().ok_or_else(|| {
-            internal(
-                "the slots are not followed, or a large collection changed too much".to_owned(),
-            )
-        })?;
-        let (parts, manifest) = rest.into_parts(next);
-        let parts = parts.into_iter().map(MigrationStep::Stage);
-        let mut steps: Vec<MigrationStep> = parts.chain([MigrationStep::Seal(manifest)]).collect();
+        let mut steps = final_steps(&leaving, until).await?;
         let last = steps.split_off(steps.len().saturating_sub(2));
         for earlier in steps {
             self.propose_step(start.to, step(earlier), until).await?;
@@ -525,6 +518,17 @@ impl Migrations {
             }
         }
     }
+}
+
+/// The steps behind the fence: the unsent data, and the seal. A slow disk tier does not prolong the fence.
+async fn final_steps(leaving: &Leaving, until: Instant) -> Result<Vec<MigrationStep>, Error> {
+    let (rest, next) = leaving.take_final_delta().ok_or_else(|| {
+        internal("the slots are not followed, or a large collection changed too much".to_owned())
+    })?;
+    let (parts, manifest) = rest.into_parts_lazily(next);
+    let late = |_| internal("the disk tier did not answer in time".to_owned());
+    let parts = timeout_at(until, leaving.fill(parts)).await.map_err(late)??;
+    Ok(parts.into_iter().map(MigrationStep::Stage).chain([MigrationStep::Seal(manifest)]).collect())
 }
 
 fn tracking_lost() -> Error {

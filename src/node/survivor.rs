@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use raftcache_core::cluster::reconcile::abandoned;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::{Error, GroupId, LogKey, Reason, ReplicaId, ShardId, SlotSet};
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep, timeout_at};
 
 use super::host::{Host, disk_failed};
 use crate::controller::HostError;
 use crate::raft::replica::survivor::recover_machine;
-use crate::runtime::clock::Instant;
-use crate::service::Survivor;
+use crate::runtime::clock::{Instant, now};
+use crate::service::{Survivor, SurvivorState};
 use crate::storage::replicas_started::SetAside;
 
 /// How often to check whether the replica has been set aside.
@@ -29,8 +29,7 @@ impl Host {
         replica: Option<ReplicaId>,
         deadline: Instant,
     ) -> Result<Survivor, Error> {
-        let permit = Arc::clone(&self.recovering).try_lock_owned();
-        let permit = permit.map_err(|_| Error::exhausted("recoveries of shards", 1))?;
+        let mut permit = self.recovering.permit()?;
         let group = GroupId::of_shard(shard);
         let wait = async {
             while self.awaits_set_aside(group).await? {
@@ -50,14 +49,15 @@ impl Host {
                 self.node.0, shard.0
             ),
         })?;
-        let (machine, permit) = self.read_set_aside(shard, aside.key, permit).await?;
-        Ok(Survivor {
-            permit,
-            replica: aside.key.replica,
-            set_aside_unix_ms: aside.at_ms,
+        // The first batch needs the remaining time.
+        let until = now() + deadline.saturating_duration_since(now()) / 2;
+        let machine =
+            permit.machine(aside.key, self.read_set_aside(shard, aside.key)?, until).await?;
+        let state = machine.map(|machine| SurvivorState {
             log_time_ms: machine.log_time_at(self.clock.wall_ms(), aside.at_ms),
             machine,
-        })
+        });
+        Ok(Survivor { permit, replica: aside.key.replica, set_aside_unix_ms: aside.at_ms, state })
     }
 
     /// Whether a local replica of the group is no longer in the routing table, and so about to be set aside.
@@ -75,13 +75,11 @@ impl Host {
         Ok(!abandoned(&table, self.node, store_id, &present).is_empty())
     }
 
-    /// Holds `permit` for the whole read, and returns it.
-    async fn read_set_aside(
+    fn read_set_aside(
         &self,
         shard: ShardId,
         key: LogKey,
-        permit: OwnedMutexGuard<()>,
-    ) -> Result<(Machine, OwnedMutexGuard<()>), Error> {
+    ) -> Result<BoxFuture<'static, Result<Machine, Error>>, Error> {
         let wal = self.storage.shard_wal.as_ref().map(|slot| slot.get()).transpose();
         let wal = wal.map_err(|error| disk_failed(&error))?;
         // All groups of a cluster share one hash seed, so migrated keys keep their positions.
@@ -103,16 +101,15 @@ impl Host {
             // No leader logs a command above its group's level, so the cluster's level admits the same commands.
             level: table.borrow().level,
         };
-        let files = Arc::clone(&self.shard_files);
-        let read = move || {
-            let machine = recover_machine(
-                key,
-                &files,
-                wal.as_deref(),
-                Machine::new(config).with_eviction(eviction.into()).with_guessed_slots(),
-            );
-            machine.map(|machine| (machine, permit))
-        };
-        self.shard_files.offload(read).await.map_err(|error| disk_failed(&error))
+        let (files, residency) = (Arc::clone(&self.shard_files), self.residency.clone());
+        Ok(Box::pin(async move {
+            let mut empty =
+                Box::new(Machine::new(config).with_eviction(eviction.into()).with_guessed_slots());
+            if let Some(residency) = &residency {
+                empty.set_tier(Arc::clone(residency.usage()));
+            }
+            let recovered = recover_machine(key, &files, wal, residency.as_ref(), empty).await;
+            recovered.map_err(|error| disk_failed(&error))
+        }))
     }
 }

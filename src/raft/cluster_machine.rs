@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raftcache_core::cluster::machine::{ClusterMachine, ScriptWalk, StoredScripts};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::wire;
 
@@ -60,8 +61,8 @@ impl StateMachine for ClusterStateMachine {
         self.script_walk = self.machine.scripts().walk();
     }
 
-    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
-        self.walk.take().or_else(|| self.script_walk.next_chunk(bytes_max))
+    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Unfilled<Bytes>> {
+        self.walk.take().or_else(|| self.script_walk.next_chunk(bytes_max)).map(Unfilled::from)
     }
 
     fn snapshot_end(&mut self) {
@@ -144,7 +145,7 @@ mod tests {
         assert_eq!(cluster_record::decode_reply(reply), Ok(done));
 
         let mut restorer = ClusterRestorer::default();
-        restorer.push(machine.snapshot_chunk(1).unwrap()).unwrap();
+        restorer.push(machine.snapshot_chunk(1).unwrap().fill_blocking()).unwrap();
         assert!(machine.snapshot_chunk(1).is_none());
         machine.snapshot_end();
         assert_eq!(restorer.finish().unwrap().digest(), empty);
@@ -165,7 +166,8 @@ mod tests {
         let digest = machine.digest();
         machine.snapshot_begin();
         machine.apply(6, entry(ClusterCommand::FlushScripts)).unwrap();
-        let chunks: Vec<Bytes> = std::iter::from_fn(|| machine.snapshot_chunk(1_000)).collect();
+        let chunks: Vec<Bytes> =
+            std::iter::from_fn(|| machine.snapshot_chunk(1_000)?.into_ready()).collect();
         assert_eq!(chunks.len(), 3);
 
         let mut restorer = ClusterRestorer::default();

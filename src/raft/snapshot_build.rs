@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use prometheus::Histogram;
@@ -10,13 +11,23 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 
 use super::applied_machine::SharedMachine;
+use super::cold_streams::fill;
 use super::deferred_drop::drop_elsewhere;
+use super::replica_tier::ReplicaTier;
 use super::snapshot_data::{SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_meta::encode_meta;
 use super::state_machine::StateMachine;
 use super::types::{SnapshotMeta, TypeConfig};
 use crate::storage::health::Reporter;
 use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
+
+/// The slowest build that is waited for. All replicas of a node may read their cold values at once.
+const BUILD_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
+
+/// The time that a wait for a snapshot allows for the size of the machine.
+pub fn build_allowance(live_bytes: u64) -> Duration {
+    Duration::from_secs(live_bytes / BUILD_BYTES_PER_SECOND_MIN)
+}
 
 /// Walks the machine in chunks, between applies, into a file.
 pub struct SnapshotBuilder<M: StateMachine> {
@@ -26,6 +37,7 @@ pub struct SnapshotBuilder<M: StateMachine> {
     pub(super) storage: Reporter,
     pub(super) shared: SharedMachine<M>,
     pub(super) files: Arc<SnapshotFiles>,
+    pub(super) tier: ReplicaTier,
     pub(super) meta: SnapshotMeta,
     /// `AppliedMachine::installs` when the build began.
     pub(super) installs: u64,
@@ -57,8 +69,11 @@ impl<M: StateMachine> SnapshotBuilder<M> {
     pub(super) async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
         let built = self.build().await;
         let report = |error: &io::Error| {
-            self.storage
-                .report_transient("snapshot", &format!("snapshot of {}: {error}", self.key));
+            // A stopped replica says nothing about the disk.
+            if error.kind() != io::ErrorKind::Interrupted {
+                self.storage
+                    .report_transient("snapshot", &format!("snapshot of {}: {error}", self.key));
+            }
         };
         built.inspect_err(report).ok()
     }
@@ -95,6 +110,11 @@ impl<M: StateMachine> SnapshotBuilder<M> {
                 state.machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
             };
             let Some(chunk) = chunk else { break };
+            if self.tier.residency().is_some() && self.tier.stopped.is_cancelled() {
+                // The walk may take minutes, and would keep the values of a stopped replica in the tier.
+                return Err(io::Error::new(io::ErrorKind::Interrupted, "the replica has stopped"));
+            }
+            let chunk = fill(&self.tier, chunk).await?;
             writer =
                 self.files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
             // The group goes on between two chunks.

@@ -2,14 +2,18 @@
 //! of a machine from a file.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_core::shard::tiered::WeakValue;
 use raftcache_core::types::{LogKey, wire};
 
 use super::applied_machine::AppliedMachine;
+use super::cold_streams::{new_restorer, spill};
+use super::residency::Residency;
 use super::state_machine::{Restorer, StateMachine};
 use super::types::LogId;
-use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFile, SnapshotFiles};
+use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFile, SnapshotFiles, SnapshotWriter};
 
 /// A snapshot that is newer than `known` must also reach further: else both name committed entries
 /// of one index.
@@ -46,38 +50,84 @@ pub fn check_install<M: StateMachine>(
 
 /// Restores from a stored file, and keeps a copy of it unless it is the current snapshot already
 /// (as it is when openraft recovers).
-pub(super) fn restore_file<M: StateMachine>(
-    files: &SnapshotFiles,
+pub(super) async fn restore_file<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    residency: Option<&Arc<Residency>>,
     (key, life): (LogKey, SnapshotEpoch),
     meta: Bytes,
-    mut file: SnapshotFile,
+    file: SnapshotFile,
 ) -> Result<M, io::Error> {
-    let is_current = files.current(key)?.is_some_and(|current| current.meta == meta);
-    let mut copy = if is_current { None } else { Some(files.begin(key, life, "copied")?) };
-    let machine = read_chunks(key, &mut file, |chunk| match &mut copy {
-        Some(copy) => Ok(copy.append_chunk(chunk.clone())?),
-        None => Ok(()),
-    })?;
-    if let Some(copy) = copy {
-        copy.commit(meta)?;
-    }
-    Ok(machine)
+    let directory = Arc::clone(files);
+    let begin_copy = move || match directory.current(key)? {
+        Some(current) if current.meta == meta => Ok(None),
+        _ => directory.begin(key, life, "copied").map(|writer| Some((writer, meta))),
+    };
+    let copy = files.offload(begin_copy).await?;
+    FileRestore::new(key, file, copy, residency).run(files, residency).await
 }
 
-/// Restores a machine from a file, and calls `each` with every chunk.
-pub(super) fn read_chunks<M: StateMachine>(
+/// Restores a machine from a file, and spills its values chunk by chunk.
+pub(super) struct FileRestore<M: StateMachine> {
     key: LogKey,
-    file: &mut SnapshotFile,
-    mut each: impl FnMut(&Bytes) -> Result<(), io::Error>,
-) -> Result<M, io::Error> {
-    let mut restorer = M::Restorer::default();
-    let invalid =
-        |e: wire::Error| io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {e}"));
-    while let Some(chunk) = file.next_chunk()? {
-        each(&chunk)?;
-        restorer.push(chunk).map_err(invalid)?;
+    file: SnapshotFile,
+    /// Gets every chunk, and is committed with this metadata.
+    copy: Option<(SnapshotWriter, Bytes)>,
+    restorer: M::Restorer,
+}
+
+impl<M: StateMachine> FileRestore<M> {
+    /// Boxed, because it moves between threads for each chunk.
+    pub(super) fn new(
+        key: LogKey,
+        file: SnapshotFile,
+        copy: Option<(SnapshotWriter, Bytes)>,
+        residency: Option<&Arc<Residency>>,
+    ) -> Box<Self> {
+        Box::new(FileRestore { key, file, copy, restorer: new_restorer(residency) })
     }
-    restorer.finish().map_err(invalid)
+
+    pub(super) async fn run(
+        mut self: Box<Self>,
+        files: &SnapshotFiles,
+        residency: Option<&Arc<Residency>>,
+    ) -> Result<M, io::Error> {
+        loop {
+            let values;
+            (values, self) =
+                files.offload(move || self.read().map(|values| (values, self))).await?;
+            if values.is_empty() {
+                return files.offload(move || self.finish()).await;
+            }
+            spill(residency, values).await?;
+        }
+    }
+
+    /// Reads until a chunk has tiered values, and returns them. Returns none at the end of the file.
+    fn read(&mut self) -> Result<Vec<WeakValue>, io::Error> {
+        let mut values = Vec::new();
+        while values.is_empty()
+            && let Some(chunk) = self.file.next_chunk()?
+        {
+            if let Some((writer, _)) = &mut self.copy {
+                writer.append_chunk(chunk.clone())?;
+            }
+            self.restorer.push(chunk).map_err(|error| invalid(self.key, &error))?;
+            values = self.restorer.take_new_values();
+        }
+        Ok(values)
+    }
+
+    fn finish(self) -> Result<M, io::Error> {
+        let machine = self.restorer.finish().map_err(|error| invalid(self.key, &error))?;
+        if let Some((writer, meta)) = self.copy {
+            writer.commit(meta)?;
+        }
+        Ok(machine)
+    }
+}
+
+fn invalid(key: LogKey, error: &wire::Error) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("replica {key}: {error}"))
 }
 
 #[cfg(test)]

@@ -11,9 +11,12 @@ use raftcache_core::types::LogKey;
 use tokio::sync::Mutex;
 
 use super::applied_machine::SharedMachine;
+use super::cold_streams::{new_restorer, spill};
 use super::deferred_drop::drop_elsewhere;
 use super::frame_codec::{decode, encode};
 use super::log_store::LogStore;
+use super::replica::ReplicaDeps;
+use super::residency::Residency;
 use super::snapshot_data::{SnapshotData, SnapshotOf};
 use super::snapshot_install::{follows, log_time_grows};
 use super::snapshot_meta::encode_meta;
@@ -42,6 +45,7 @@ pub struct SnapshotReceiver<M: StateMachine> {
     machine: SharedMachine<M>,
     log: LogStore,
     storage: Reporter,
+    residency: Option<Arc<Residency>>,
     /// A tokio lock: it is held while a chunk is written, and it is fair, so frames that arrived in
     /// order are handled in order.
     incoming: Mutex<Option<Incoming<M>>>,
@@ -56,13 +60,13 @@ fn refuse(what: impl std::fmt::Display) -> PeerRefusal {
 impl<M: StateMachine> SnapshotReceiver<M> {
     pub(super) fn new(
         (key, life): (LogKey, SnapshotEpoch),
-        files: Arc<SnapshotFiles>,
+        deps: &ReplicaDeps,
         machine: SharedMachine<M>,
         log: LogStore,
-        storage: Reporter,
     ) -> Self {
+        let ReplicaDeps { files, storage, residency, .. } = deps.clone();
         let (incoming, installs) = (Mutex::new(None), AtomicBool::new(false));
-        SnapshotReceiver { key, life, files, machine, log, storage, incoming, installs }
+        SnapshotReceiver { key, life, files, machine, log, storage, residency, incoming, installs }
     }
 
     /// True while a snapshot is being installed: the log may be cut already.
@@ -119,7 +123,8 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let begun = self.files.offload(move || files.begin(key, life, "received")).await;
         let writer = begun.map_err(|error| self.not_written(&error))?;
-        Ok(Incoming { id, next: 1, vote, meta, restorer: M::Restorer::default(), writer })
+        let restorer = new_restorer(self.residency.as_ref());
+        Ok(Incoming { id, next: 1, vote, meta, restorer, writer })
     }
 
     async fn chunk(
@@ -133,9 +138,12 @@ impl<M: StateMachine> SnapshotReceiver<M> {
             transfer.next += 1;
             (written, restored, transfer)
         });
-        let (written, restored, transfer) = kept.await;
+        let (written, restored, mut transfer) = kept.await;
         written.map_err(|error| self.not_written(&error))?;
         restored.map_err(refuse)?;
+        spill(self.residency.as_ref(), transfer.restorer.take_new_values())
+            .await
+            .map_err(refuse)?;
         Ok(transfer)
     }
 

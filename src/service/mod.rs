@@ -39,6 +39,7 @@ mod shard_recovery;
 mod shards;
 mod shedder;
 mod status;
+mod survivor_cache;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod usage;
@@ -58,9 +59,10 @@ pub use raftcache_core::types::commands::fields::Limits;
 pub use registry::Registry;
 pub use script_store::ScriptStore;
 pub use service_options::{ForwardLimits, Options};
-pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor};
+pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor, SurvivorState};
 pub use shedder::{Demand, Shedder};
 pub use status::StatusSource;
+pub use survivor_cache::{SurvivorCache, SurvivorPermit};
 pub use usage::{ImportCheck, ShardUsage, capacity_error};
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::feed::{FeedReply, FeedRequest, Point, TreeReply, TreeRequest};
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig};
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::Level;
 use raftcache_core::types::{
     Answer, Batch, ClockUpdate, Command, Consistency, Error, FeedMode, FillAnswer, Freshness, Get,
@@ -273,8 +274,12 @@ impl FeedReplica for MachineGroup {
         &self,
         request: &FeedRequest,
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<FeedReply, Error> {
+    ) -> Result<Unfilled<FeedReply>, Error> {
         Ok(self.state.lock().machine.read_feed_where(request, is_wanted))
+    }
+
+    fn fill_listing(&self, reply: Unfilled<FeedReply>) -> BoxFuture<'_, Result<FeedReply, Error>> {
+        Box::pin(std::future::ready(Ok(reply.fill_blocking())))
     }
 
     fn read_tree(&self, request: &TreeRequest) -> Result<TreeReply, Error> {

@@ -8,11 +8,12 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, t
 use raftcache_core::types::Error;
 
 use super::{Replica, StateMachine, internal};
+use crate::raft::snapshot_build::build_allowance;
 use crate::raft::snapshot_data::stored_file;
 use crate::runtime::clock::{Instant, now};
 use crate::storage::snapshot_files::SnapshotFile;
 
-/// Longest that a snapshot may take to be written.
+/// Longest that a snapshot may take to be written, besides its `build_allowance`.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// A snapshot, chunk by chunk. An error is the last.
@@ -24,7 +25,8 @@ impl<M: StateMachine> Replica<M> {
     pub(in crate::raft) fn snapshot_chunks(&self) -> Chunks {
         let replica = self.clone();
         let chunks = async move {
-            let file = replica.snapshot_of_now(now() + SNAPSHOT_TIMEOUT).await?;
+            let timeout = SNAPSHOT_TIMEOUT + build_allowance(replica.with_machine(M::live_bytes));
+            let file = replica.snapshot_of_now(now() + timeout).await?;
             Ok::<_, Error>(replica.chunks_of(file))
         };
         once(chunks).try_flatten().boxed()

@@ -7,6 +7,7 @@ use raftcache_core::shard::catch_up::FINAL_DELTA_BYTES_MAX;
 use raftcache_core::shard::machine::{Machine, MigrationLag};
 use raftcache_core::shard::outgoing::FinalDelta;
 use raftcache_core::shard::session::Slots;
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Error, MigrationId, Part, Reason, SlotSet, Write};
 use tokio::time::timeout_at;
 
@@ -101,14 +102,29 @@ impl ShardGroup {
 }
 
 impl Leaving {
-    /// The next parts to send; `None` if the machine was replaced and no longer tracks the slots.
+    /// The next parts to send; `None` if the machine was replaced and no longer tracks the slots, or if the replica has
+    /// stopped for an unreadable value.
     pub async fn next_parts(&mut self) -> Option<Vec<Part>> {
         let replica = &self.group.inner.replica;
         let (migration, next) = (self.migration, self.next);
-        let parts = replica.with_machine_mut(|machine| machine.next_parts(migration, next))?;
+        let parts =
+            replica.with_machine_mut(|machine| machine.next_parts_lazily(migration, next))?;
+        let parts = self.fill(parts).await.ok()?;
         self.next += parts.len() as u32;
         replica.send_rate().pass(parts.iter().map(|part| part.records.len()).sum()).await;
         Some(parts)
+    }
+
+    /// Reads the cold values of parts.
+    ///
+    /// # Errors
+    /// If one is unreadable. The replica then stops.
+    pub async fn fill(&self, parts: Vec<Unfilled<Part>>) -> Result<Vec<Part>, Error> {
+        let mut filled = Vec::with_capacity(parts.len());
+        for part in parts {
+            filled.push(self.group.inner.replica.fill_stream(part).await?);
+        }
+        Ok(filled)
     }
 
     /// From now on writes to the slots wait while more than `bytes` of them have changed and are not sent. Each call

@@ -3,6 +3,7 @@
 use futures_util::future::BoxFuture;
 use raftcache_core::cluster::table::ShardPlacement;
 use raftcache_core::feed::{FeedReply, FeedRequest, Point, TreeReply, TreeRequest};
+use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Error, FeedMode};
 
 use crate::raft::shard_group::ShardGroup;
@@ -32,7 +33,10 @@ pub trait FeedReplica: Send + Sync {
         &self,
         request: &FeedRequest,
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<FeedReply, Error>;
+    ) -> Result<Unfilled<FeedReply>, Error>;
+
+    /// Reads the cold values of a reply.
+    fn fill_listing(&self, reply: Unfilled<FeedReply>) -> BoxFuture<'_, Result<FeedReply, Error>>;
 
     fn read_tree(&self, request: &TreeRequest) -> Result<TreeReply, Error>;
 }
@@ -67,11 +71,15 @@ impl FeedReplica for ShardGroup {
         &self,
         request: &FeedRequest,
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
-    ) -> Result<FeedReply, Error> {
+    ) -> Result<Unfilled<FeedReply>, Error> {
         let reply =
             self.replica().with_machine(|machine| machine.read_feed_where(request, is_wanted));
         // Checked after the read: a stopped replica may hold uncommitted entries.
         self.replica().check_running().map(|()| reply)
+    }
+
+    fn fill_listing(&self, reply: Unfilled<FeedReply>) -> BoxFuture<'_, Result<FeedReply, Error>> {
+        Box::pin(self.replica().fill_stream(reply))
     }
 
     fn read_tree(&self, request: &TreeRequest) -> Result<TreeReply, Error> {

@@ -148,6 +148,10 @@ impl ShardFeeds {
             // An idle shard answers with no records.
             let _ = timeout(POLL_TIMEOUT, replica.wait_applied(point)).await;
         }
-        replica.read_feed(&request, &mut |_| true).map(FeedAnswer::Read)
+        let reply = replica.read_feed(&request, &mut |_| true)?;
+        let filled = timeout(CALL_TIMEOUT, replica.fill_listing(reply)).await;
+        let late =
+            |_| Reason::ReadFailed { detail: "the disk tier did not answer in time".to_owned() };
+        filled.map_err(late)?.map(FeedAnswer::Read)
     }
 }

@@ -106,7 +106,8 @@ impl ShardWatch {
         if !request.confirm
             && let Some(replica) = hub.feeds.local(&request)
             && tail_next <= Some(replica.end())
-            && let Ok(reply @ FeedReply::Read(_)) = replica.read_feed(&request, &mut |_| true)
+            && let Ok(reply) = replica.read_feed(&request, &mut |_| true)
+            && let Some(reply @ FeedReply::Read(_)) = reply.into_ready()
         {
             let served = (reply, hub.feeds.node);
             return Some(self.absorb_from_ring(reader, Arc::new(request), served, confirmed));

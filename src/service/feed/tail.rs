@@ -124,7 +124,9 @@ impl ShardTail {
             let state = &mut *self.state.lock();
             request.filter.detail = state.detail_if_wanted(Detail::Values);
             let reply = replica.read_feed(&request, &mut |key| state.is_watched(key));
-            if let Ok(FeedReply::Read(read)) = reply {
+            if let Ok(reply) = reply
+                && let Some(FeedReply::Read(read)) = reply.into_ready()
+            {
                 return Ok(dispatch(state, read, request.filter.detail));
             }
         }
