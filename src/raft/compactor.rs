@@ -65,11 +65,11 @@ pub fn follower_max(snapshot_log_bytes: u64, live: u64) -> u64 {
 
 /// The budget and `kept_max` of a log. If it fills its memory while the tier takes no writes, only a purge makes room.
 fn thresholds(log: &LogStore, snapshot_log_bytes: u64, live: u64) -> (u64, u64) {
-    let live = log.budgeted_bytes(live);
-    let threshold = budget(snapshot_log_bytes, live);
+    let (base, live) = (log.base_budget(snapshot_log_bytes), log.budgeted_bytes(live));
+    let threshold = budget(base, live);
     match log.budget_without_tier().filter(|_| log.exceeds_memory(LEADER_BUDGETS)) {
         Some(in_memory) => (threshold.min(in_memory), 0),
-        None => (threshold, kept_max(snapshot_log_bytes, live)),
+        None => (threshold, kept_max(base, live)),
     }
 }
 
@@ -144,7 +144,7 @@ pub async fn run<M: StateMachine>(
     let mut trim_points = std::pin::pin!(trim_points(&raft, &context, reserve(log_bytes)));
     loop {
         let live = machine.read().machine.live_bytes();
-        let due = budget(log_bytes, log.budgeted_bytes(live));
+        let due = budget(log.base_budget(log_bytes), log.budgeted_bytes(live));
         // Polls too: a full log grows no more, and its entries may be applied only later.
         let trim_point = tokio::select! {
             biased;

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use raftcache_core::types::{LogKey, wire};
 use tokio::sync::{Semaphore, mpsc};
 
+use super::compactor::FOLLOWER_BUDGETS;
 use super::entry_codec::{decode_log_id, decode_parts, decode_vote};
 use super::log_spill::LogSpill;
 use super::log_state::MemoryLog;
@@ -63,7 +64,7 @@ pub(super) fn restore(
 /// Opens a log, and spills its entries while they are read. Also returns `Recovered::fresh`.
 ///
 /// # Errors
-/// `Refused` if the tier does not take the entries. The call may then be repeated.
+/// `Refused` if the entries fit neither in the tier nor in memory. The call may then be repeated.
 pub(super) async fn restore_spilling(
     key: LogKey,
     wal: Arc<dyn Wal>,
@@ -84,8 +85,14 @@ pub(super) async fn restore_spilling(
         let mut failure = None;
         while let Some(entry) = receiver.recv().await {
             overwrite(&mut log.lock(), entry);
+            // While the tier takes no writes, a start may hold as much as a running follower.
+            let fits = log.lock().resident_bytes() <= FOLLOWER_BUDGETS * spill.memory_budget();
+            if fits && spill.is_failing() {
+                continue;
+            }
             if failure.is_none()
                 && let Err(error) = spill.step(&log).await
+                && !fits
             {
                 // The queued entries still arrive, so a scan that has ended is complete.
                 receiver.close();

@@ -68,6 +68,15 @@ impl LogSpill {
         (self.tier.memory_bytes / self.tier.open_logs.load(Relaxed)).max(SHARE_BYTES_MIN)
     }
 
+    fn tier_share(&self) -> u64 {
+        self.tier.tier_bytes / TIER_DIVISOR / self.tier.open_logs.load(Relaxed)
+    }
+
+    /// Bytes of log that fit in its share of memory or of the tier.
+    pub(super) fn capacity(&self) -> u64 {
+        self.share().max(self.tier_share())
+    }
+
     /// The budget from which the bounds of leader and follower follow, for entries in memory.
     pub(super) fn memory_budget(&self) -> u64 {
         self.share().max(BATCH_BYTES_MAX as u64)
@@ -75,7 +84,7 @@ impl LogSpill {
 
     /// The largest budget of the whole log. The engine's index of a durable one may take two shares of memory.
     pub(super) fn budget_max(&self, log: &MemoryLog, is_durable: bool) -> u64 {
-        let of_tier = self.tier.tier_bytes / TIER_DIVISOR / self.tier.open_logs.load(Relaxed);
+        let of_tier = self.tier_share();
         let entries_max = (2 * self.share() / INDEX_BYTES_PER_ENTRY).max(BUDGET_ENTRIES_MIN);
         match log.bytes().checked_div(log.next_index() - log.first_index()) {
             Some(average) if is_durable => of_tier.min(average.saturating_mul(entries_max)),

@@ -165,6 +165,12 @@ impl LogStore {
         live.min(2 * spill.budget_max(&self.shared.state.lock(), self.is_durable()))
     }
 
+    /// Lowers `raft.snapshot_log_size` for a small tier. Logs that filled it would stop the writes, and so never grow
+    /// to their next purge.
+    pub(super) fn base_budget(&self, configured: u64) -> u64 {
+        self.shared.spill.as_ref().map_or(configured, |spill| configured.min(spill.capacity()))
+    }
+
     /// True if entries take so many memory budgets, because the tier or the write-ahead log lags.
     pub(super) fn exceeds_memory(&self, budgets: u64) -> bool {
         let Some(spill) = &self.shared.spill else { return false };

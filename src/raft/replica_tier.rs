@@ -193,8 +193,12 @@ impl ReplicaTier {
             let spilled = link.residency.wait_for_spill().await;
             return spilled.map_err(|error| self.stop_unreadable(&error));
         }
-        let wait = link.residency.wait_to_apply(leads);
-        self.stopped.run_until_cancelled(wait).await.ok_or_else(has_stopped)
+        // openraft takes an error for a storage failure, so a stop fails only an apply that waits.
+        tokio::select! {
+            biased;
+            () = link.residency.wait_to_apply(leads) => Ok(()),
+            () = self.stopped.cancelled() => Err(has_stopped()),
+        }
     }
 }
 

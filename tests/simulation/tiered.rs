@@ -208,7 +208,8 @@ fn a_broken_tier_gives_no_wrong_value_and_no_miss() {
 #[test]
 fn idle_values_outlive_the_reclaim_of_their_segments() {
     let run = async {
-        let cluster = filled(Plan { snapshot_log_size: 64 << 10, ..Plan::steady(2, 2) }).await;
+        // Logs of this size would fill the tier.
+        let cluster = filled(Plan { snapshot_log_size: 8 << 20, ..Plan::steady(2, 2) }).await;
         // More than twice the size of the tier. Each idle key is written again, so that it lies between dead values.
         for round in 0..IDLE_KEYS {
             write(&cluster, &format!("idle-{round}"), round).await;

@@ -171,6 +171,16 @@ async fn a_long_log_is_read_into_the_tier_once_that_has_room() {
     assert_eq!((log.bytes(), disks.values.live_bytes()), (0, 0));
 }
 
+#[tokio::test]
+async fn a_short_log_opens_while_the_tier_is_full() {
+    let mut disks = Disks::new().await;
+    let model: Vec<_> = (0..60).map(|index| entry(1, index, 500)).collect();
+    disks.open().await.unwrap().append(model.clone(), IOFlushed::noop()).await.unwrap();
+    disks.restart();
+    disks.scratch.set_scratch_faults(full());
+    assert_holds(&mut disks.open().await.unwrap(), &model, 0).await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_follower_catches_up_from_spilled_entries() {
     for wal in [false, true] {
