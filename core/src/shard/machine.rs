@@ -508,13 +508,17 @@ fn is_wrong_kind_for(entry: &EntryRef<'_>, condition: &Condition) -> bool {
 }
 
 fn condition_holds(condition: &Condition, current: Option<EntryRef<'_>>) -> bool {
+    // The lengths first: they need neither the disk nor decompression.
+    let holds = |value: &[u8]| {
+        current.is_some_and(|e| e.value_len() == value.len() && e.value_bytes() == value)
+    };
     match condition {
         Condition::Always => true,
         Condition::IfAbsent => current.is_none(),
         Condition::IfPresent => current.is_some(),
         Condition::IfVersion(version) => current.is_some_and(|e| e.version == version.0),
-        Condition::IfValue(value) => current.is_some_and(|e| e.value_bytes() == value),
-        Condition::IfNotValue(value) => current.is_none_or(|e| e.value_bytes() != value),
+        Condition::IfValue(value) => holds(value),
+        Condition::IfNotValue(value) => !holds(value),
         Condition::IfDigest(digest) => {
             current.is_some_and(|e| value_digest(&e.value_bytes()) == *digest)
         }

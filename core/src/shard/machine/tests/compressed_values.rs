@@ -1,11 +1,14 @@
 //! Compression changes sizes, and no answer.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 
 use super::call_rows::{level_two, redis, restored};
 use super::write;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::commands::tests::{get, machine, put, run, text};
+use crate::shard::tiered::TierUsage;
 use crate::types::commands::fields::{CacheSettings, Limits, value_digest};
 use crate::types::compression::Codec;
 use crate::types::reply_record::{get_answer, put_answer};
@@ -111,4 +114,19 @@ fn a_damaged_value_or_a_compressed_part_is_refused() {
     set.value.data.truncate(12);
     let error = Command::Set(set).check(&Limits::default()).unwrap_err();
     assert!(error.to_string().contains("compressed value"), "{error}");
+}
+
+#[test]
+fn a_comparison_with_another_length_does_not_read_the_value() {
+    let (mut machine, usage) = (level_two(1 << 20), Arc::new(TierUsage::default()));
+    machine.set_tier(Arc::clone(&usage));
+    let long: String = (0..400).map(|n| format!("number-{}-", n * n)).collect();
+    run(&mut machine, compressed_put("k", &long, Codec::Lz4));
+    machine.take_new_values()[0].upgrade().unwrap().spill_to_memory();
+    let condition = Condition::IfNotValue("x".into());
+    let watches = vec![Watch { key: "k".into(), condition, since: None }];
+    let steps = vec![TransactionStep::Write(put("other", "v"))];
+    run(&mut machine, Command::Transaction(Transaction { watches, steps }));
+    assert!(get(&machine, "other").is_some());
+    assert_eq!(usage.backstop_loads(), 0);
 }
