@@ -10,7 +10,7 @@ pub(crate) mod lost_quorum;
 pub(crate) mod lua_scripts;
 pub(crate) mod memory_limit;
 pub(crate) mod overload;
-pub(crate) mod spilling;
 pub(crate) mod spilled_logs;
+pub(crate) mod spilling;
 pub(crate) mod storage_suite;
 pub(crate) mod traps;
