@@ -177,7 +177,7 @@ def inject_faults(binary: str, source: LocalCluster, follower: LocalCluster, lin
                 restart(cluster, 1)
                 output(binary, "shard", "add", 1, f"--addr={cluster.addresses('grpc')}")
             link.is_cut = True
-            bench(binary, source, *LOAD, "--rate=10000", "--value-bytes=512", seconds=CUT_S)
+            bench(binary, source, *LOAD, "--value-bytes=512", seconds=CUT_S)
             link.is_cut = False
             for cluster in (source, follower):
                 restart(cluster, 2)

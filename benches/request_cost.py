@@ -149,6 +149,7 @@ def main() -> None:
     for name, depth, cost, profile in measure(options.binary, [PIPELINED] if options.check else [PIPELINED, 1]):
         print(f"{name}, {depth:2} in flight: {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations")
         if options.profiles:
+            options.profiles.mkdir(parents=True, exist_ok=True)
             (options.profiles / f"{name}-{depth}").write_text(by_function(profile))
         if options.check and not is_near(cost, EXPECTED[name]):
             off[name] = EXPECTED[name]
