@@ -44,6 +44,15 @@ impl SlotSet {
         self.words[usize::from(slot.0 / 64)] |= 1 << (slot.0 % 64);
     }
 
+    /// Adds the slots `first..=last`, a word at a time.
+    fn insert_range(&mut self, first: usize, last: usize) {
+        for at in first / 64..=last / 64 {
+            let (below, above) =
+                (first.saturating_sub(64 * at), (64 * at + 63).saturating_sub(last));
+            self.words[at] |= (u64::MAX << below) & (u64::MAX >> above);
+        }
+    }
+
     /// Removes a slot.
     ///
     /// # Panics
@@ -148,7 +157,7 @@ impl SlotSet {
             if last >= u64::from(SLOTS) {
                 return Err(malformed());
             }
-            (first..=last).for_each(|slot| set.insert(Slot(slot as u16)));
+            set.insert_range(first as usize, last as usize);
             next = last + 1;
         }
         Ok(set)
