@@ -125,18 +125,29 @@ async fn stop(target: &Target) -> anyhow::Result<ExitCode> {
 }
 
 async fn promote(target: &Target, yes: bool) -> anyhow::Result<ExitCode> {
-    confirm(yes, &promotion_warning(&fetch(target).await?), "Promote this cluster?")?;
+    let mut before = fetch(target).await?;
+    confirm(yes, &promotion_warning(&before), "Promote this cluster?")?;
+    if !yes {
+        // The copy continued during the question.
+        before = fetch(target).await?;
+    }
     let answer =
         connect(target).await?.follow_promote(target.request(pb::FollowPromoteRequest {})).await;
-    show(target, &page(answer, "promoted")?)
+    let shown = show(target, &page(answer, "promoted")?);
+    check_promoted_copy(&before).and(shown)
+}
+
+/// Scripts read no warnings, so an incomplete copy gives exit code 1.
+fn check_promoted_copy(before: &FollowPage) -> anyhow::Result<()> {
+    let Some(why) = before.incomplete_copy() else { return Ok(()) };
+    anyhow::bail!("the cluster is promoted, but may lack keys: {why}; keep the source's data")
 }
 
 fn promotion_warning(page: &FollowPage) -> String {
-    let copying: usize = page.shards.iter().map(|shard| shard.copying_slots).sum();
-    let state = match copying {
+    let state = match page.incomplete_copy() {
         _ if page.from.is_empty() => String::new(),
-        0 => format!(" (lag: {})", lag(page.lag_ms)),
-        _ => format!(" (THE COPY OF {copying} SLOTS IS INCOMPLETE)"),
+        None => format!(" (lag: {})", lag(page.lag_ms)),
+        Some(why) => format!(" ({})", why.to_uppercase()),
     };
     format!(
         "a promotion loses the writes that have not arrived{state}, and does not stop the source"
@@ -235,4 +246,44 @@ fn text(page: &FollowPage) -> String {
         page.shards.iter().map(row).collect(),
     );
     format!("{cluster}\n{shards}")
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::ShardId;
+
+    use super::*;
+    use crate::service::follow::FeederState;
+
+    #[test]
+    fn promoting_an_incomplete_or_unknown_copy_warns_and_fails() {
+        for (state, copying_slots, problem) in [
+            (FeederState::Connecting, 0, None),
+            (FeederState::Connecting, 7, Some("7 slots is incomplete")),
+            (FeederState::Unknown, 0, Some("shard 2 is unknown")),
+        ] {
+            let shard = FeederStatus {
+                shard: ShardId(2),
+                node: None,
+                state,
+                lag_ms: None,
+                copying_slots,
+                halted_slots: 0,
+                problem: None,
+            };
+            let before = FollowPage {
+                state: "following".to_owned(),
+                from: vec!["east:8080".to_owned()],
+                bytes_per_second_max: 1,
+                lag_ms: None,
+                shards: vec![shard],
+            };
+            let checked = check_promoted_copy(&before);
+            assert_eq!(checked.is_ok(), problem.is_none());
+            if let Some(problem) = problem {
+                assert!(checked.unwrap_err().to_string().contains(problem));
+                assert!(promotion_warning(&before).contains(&problem.to_uppercase()));
+            }
+        }
+    }
 }

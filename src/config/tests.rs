@@ -2,6 +2,7 @@
 
 mod secrets;
 pub(crate) mod spellings;
+mod tier_rules;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -31,6 +31,19 @@ pub struct FollowPage {
 }
 
 impl FollowPage {
+    /// Why a promotion now may lose more than the writes within the lag.
+    pub fn incomplete_copy(&self) -> Option<String> {
+        let copying: usize = self.shards.iter().map(|of| of.copying_slots).sum();
+        let unknown = self.shards.iter().find(|of| of.state == FeederState::Unknown);
+        match copying {
+            // A promoted shard no longer knows what it has copied.
+            _ if self.state == FollowPhase::Promoting.name() => None,
+            0 => unknown
+                .map(|of| format!("the state of the copy of shard {} is unknown", of.shard.0)),
+            _ => Some(format!("the copy of {copying} slots is incomplete")),
+        }
+    }
+
     /// Asks every node, unless the cluster follows nothing.
     pub async fn gather(service: &impl Admin) -> Self {
         Self::gather_by(service, now() + 2 * NODE_TIMEOUT).await
@@ -150,6 +163,9 @@ impl PromoteOrder {
         service: &impl Admin,
         deadline: Instant,
     ) -> Result<FollowPage, Error> {
+        if let Some(why) = FollowPage::gather_by(service, deadline).await.incomplete_copy() {
+            tracing::warn!(why, "promoting a follower that may lack keys");
+        }
         service.change_follow(FollowOrder::Promote, deadline).await?;
         Ok(FollowPage::gather_by(service, deadline).await)
     }

@@ -16,7 +16,7 @@ use super::host::Host;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::{Instant, now};
 use crate::storage::disk::offload;
-use crate::storage::health::LowSpace;
+use crate::storage::health::{LowSpace, TIER_STALL};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Polls between two measurements of disk usage.
@@ -30,18 +30,43 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
 /// The backoff is not reset for a disk that fails again within this time.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
+const TIER_PAUSE_MIN: Duration = Duration::from_secs(1);
+const TIER_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Longer than a restart takes to fill the tier again.
+const TIER_PAUSE_RESET_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Slows the restarts that a failing tier causes. The data disk is healthy then, so nothing else delays them.
+#[derive(Default)]
+struct TierPauses {
+    last: Option<(Instant, Duration)>,
+}
+
+impl TierPauses {
+    fn after_failure(&mut self, at: Instant) -> Duration {
+        let pause = match self.last {
+            Some((last, pause)) if at < last + TIER_PAUSE_RESET_AFTER => {
+                (pause * 2).clamp(TIER_PAUSE_MIN, TIER_PAUSE_MAX)
+            }
+            Some(_) | None => Duration::ZERO,
+        };
+        self.last = Some((at, pause));
+        pause
+    }
+}
 
 /// Runs until cancelled.
 pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     let mut health = host.storage.health.watch();
     let (mut polls, mut low_polls) = (0u32, 0u32);
     let (mut backoff, mut healed): (Backoff, Option<Instant>) = (BACKOFF, None);
+    let mut tier_pauses = TierPauses::default();
     loop {
-        if host.storage.health.stall().is_some() {
+        if let Some(stall) = host.storage.health.stall() {
+            let pause = (stall.what == TIER_STALL).then(|| tier_pauses.after_failure(now()));
             if healed.is_none_or(|at| now() >= at + BACKOFF_RESET_AFTER) {
                 backoff.reset();
             }
-            if cancel.run_until_cancelled(restart(&host, &mut backoff)).await.is_none() {
+            if cancel.run_until_cancelled(restart(&host, pause, &mut backoff)).await.is_none() {
                 return;
             }
             (low_polls, healed) = (0, Some(now()));
@@ -106,12 +131,15 @@ async fn report_pressure(host: &Host, low: Option<LowSpace>, shed: bool) {
 
 /// Stops everything durable, waits until the disk can be used, and opens the logs again. The driver
 /// and the controller then start the replicas.
-async fn restart(host: &Arc<Host>, backoff: &mut Backoff) {
+async fn restart(host: &Arc<Host>, pause: Option<Duration>, backoff: &mut Backoff) {
     let storage = &host.storage;
     let stopped = if host.durable() { host.stop_all(false).await } else { 0 };
     let stopped = stopped + usize::from(host.control_storage.lock().is_some());
     host.stalled.store(stopped, Ordering::Relaxed);
     tracing::warn!(stopped, "durable replicas stopped until the disk can be used again");
+    if let Some(pause) = pause {
+        sleep(pause).await;
+    }
     loop {
         sleep(backoff.pause()).await;
         let at = Arc::clone(host);
@@ -136,5 +164,18 @@ impl Host {
             self.shard_files.sweep()?;
         }
         self.control_files.sweep()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_grow_while_the_tier_keeps_failing() {
+        let (mut pauses, start) = (TierPauses::default(), now());
+        let seconds = [0, 5, 10, 15, 20, 25, 30, 35, 90, 150]
+            .map(|minute| pauses.after_failure(start + Duration::from_secs(60 * minute)).as_secs());
+        assert_eq!(seconds, [0, 1, 2, 4, 8, 16, 32, 60, 60, 0]);
     }
 }

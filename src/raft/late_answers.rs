@@ -1,6 +1,8 @@
 //! Answers whose values are cold or compressed. They were decided under the machine's lock, and hold handles on values
 //! that never change. So they are linearizable however late their bytes come (INV-1).
 
+use std::collections::BTreeMap;
+
 use raftcache_core::shard::machine::LateAnswer;
 use raftcache_core::shard::tiered::PinnedValue;
 use raftcache_core::types::{Answer, Error};
@@ -35,6 +37,18 @@ impl LateAnswers {
             }
             is_loaded
         });
+    }
+
+    /// Drops the answers whose size `check` refuses, and returns the errors by place. Their placeholders must not be
+    /// used.
+    pub fn refuse(&mut self, check: impl Fn(usize) -> Result<(), Error>) -> BTreeMap<usize, Error> {
+        let mut refused = BTreeMap::new();
+        self.list.retain(|late| {
+            let Err(error) = check(late.reply_bytes()) else { return true };
+            refused.insert(late.index(), error);
+            false
+        });
+        refused
     }
 
     /// The place of each answer, and the bytes that `finish` will add to it.

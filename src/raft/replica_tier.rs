@@ -19,7 +19,7 @@ use super::replica::ReplicaDeps;
 use super::residency::{LOADING_BYTES_MAX, Residency};
 use super::state_machine::StateMachine;
 use crate::runtime::clock::Instant;
-use crate::storage::health::Reporter;
+use crate::storage::health::{Reporter, TIER_STALL};
 use crate::tier;
 
 /// Cheap to clone. The default has no tier.
@@ -83,7 +83,7 @@ impl ReplicaTier {
             tracing::error!(replica = %link.key, %error, "the disk tier failed; the replica stops");
             match &link.storage {
                 // This kind says that the write-ahead log has lost nothing, also in `wal-async`.
-                Some(storage) => storage.failed("tier", &why, io::ErrorKind::StorageFull),
+                Some(storage) => storage.failed(TIER_STALL, &why, io::ErrorKind::StorageFull),
                 None => {
                     link.lost.report(link.key, LostReplica { node: link.node, why: why.clone() });
                 }

@@ -6,14 +6,18 @@
 use futures_util::future::join_all;
 use raftcache_core::shard::PACKED_BYTES_MAX;
 use raftcache_core::types::{
-    Answer, Consistency, GroupId, NodeId, Query, ShardAnswer, ShardId, TransactionStep,
+    Answer, Consistency, Error, GroupId, NodeId, Query, ShardAnswer, ShardId, TransactionStep,
 };
 
 use super::attempts::{Attempts, RetryDecision};
 use super::local_group::LocalGroup;
 use super::shards::{Caller, Shards, StepResult};
-use super::values;
+use super::values::{self, Reservation};
+use crate::raft::late_answers::LateAnswers;
 use crate::runtime::clock::now;
+
+/// Queries in one round of `read_in_rounds`. Those beyond the work limit are looked up again.
+const ROUND_QUERIES_MAX: usize = 1_024;
 
 impl<G: LocalGroup> Shards<G> {
     /// One result for each query.
@@ -41,6 +45,16 @@ impl<G: LocalGroup> Shards<G> {
             _ => Vec::new(),
         };
         if results.len() < queries.len() {
+            let is_string = |query: &Query| matches!(query, Query::Get(_) | Query::GetRange(_));
+            if let Some(local) = &local
+                && server == Some(self.node)
+                && !results.is_empty()
+                && queries[results.len()..].iter().any(is_string)
+            {
+                // Boxed: every read would carry its size.
+                Box::pin(self.read_in_rounds(local, &queries, consistency, caller, &mut results))
+                    .await;
+            }
             let alone =
                 |query| self.alone(TransactionStep::Read(query), consistency, caller.clone());
             let rest = join_all(queries.drain(results.len()..).map(alone)).await;
@@ -77,14 +91,54 @@ impl<G: LocalGroup> Shards<G> {
             self.measures.read(&answers);
             return answers.into_iter().map(result).collect();
         }
-        let charged = |(answer, query): (Answer, &Query)| {
-            // A small value shares its buffer with others, which the budget may refuse.
-            let is_part = is_part(query) || answer.payload_bytes() <= PACKED_BYTES_MAX;
-            let answer = values::read(&caller.budget, answer, is_part)?;
-            self.measures.read(std::slice::from_ref(&answer));
-            result(answer)
-        };
+        let charged =
+            |(answer, query): (Answer, &Query)| result(self.charge_read(answer, query, caller)?);
         answers.into_iter().zip(queries).map(charged).collect()
+    }
+
+    fn charge_read(&self, answer: Answer, query: &Query, caller: &Caller) -> Result<Answer, Error> {
+        // A small value shares its buffer with others, which the budget may refuse.
+        let is_part =
+            matches!(query, Query::GetRange(_)) || answer.payload_bytes() <= PACKED_BYTES_MAX;
+        let answer = values::read(&caller.budget, answer, is_part)?;
+        self.measures.read(std::slice::from_ref(&answer));
+        Ok(answer)
+    }
+
+    /// Continues a local read that reached its work limit, up to the first failure. Yields between rounds, and neither
+    /// loads nor decompresses a value that the reply budget already refuses.
+    async fn read_in_rounds(
+        &self,
+        local: &G,
+        queries: &[Query],
+        consistency: Consistency,
+        caller: &Caller,
+        results: &mut Vec<StepResult>,
+    ) {
+        while results.len() < queries.len() && now() < caller.deadline {
+            tokio::task::yield_now().await;
+            let round =
+                &queries[results.len()..queries.len().min(results.len() + ROUND_QUERIES_MAX)];
+            let mut late = LateAnswers::default();
+            let read = local.read_lazily(round, consistency, caller.deadline, &mut late).await;
+            let Ok((mut answers, freshness)) = read else { return };
+            let mut refused =
+                late.refuse(|bytes| Reservation::new(&caller.budget, bytes).map(drop));
+            if late.finish(&mut answers, caller.deadline).await.is_err() {
+                return;
+            }
+            for (at, (answer, query)) in answers.into_iter().zip(round).enumerate() {
+                let answer = match (answer, refused.remove(&at)) {
+                    (Answer::Deferred, _) if at > 0 => break,
+                    (Answer::Deferred | Answer::NotOwner(_), _) => return,
+                    (_, Some(error)) => Err(error),
+                    (answer, None) => self.charge_read(answer, query, caller),
+                };
+                results.push(
+                    answer.and_then(|answer| ShardAnswer::Read { answer, freshness }.into_result()),
+                );
+            }
+        }
     }
 
     /// The results of the first queries, from the leader on another node.

@@ -49,9 +49,14 @@ pub fn check_space(before: bool, free_bytes: Option<u64>, reserve_bytes: u64) ->
     (free_bytes < line).then_some(LowSpace { free_bytes, reserve_bytes })
 }
 
+/// `Stall::what` for the disk tier.
+pub const TIER_STALL: &str = "tier";
+
 /// Why the storage is stalled.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Stall {
+    /// What failed first, for example `log`.
+    pub what: &'static str,
     /// The most recent error.
     pub why: String,
     /// Acknowledged writes may be lost although the logs look intact. This is only possible if writes are
@@ -181,7 +186,7 @@ impl Reporter {
             health.metrics.storage_errors.with_label_values(&[what]).inc();
             health.metrics.storage_stalled.set(1);
             tracing::error!(what, %error, "the disk failed: everything durable on this node stops");
-            state.stall = Some(Stall { why: error.to_string(), lost });
+            state.stall = Some(Stall { what, why: error.to_string(), lost });
             true
         });
     }
@@ -346,7 +351,10 @@ mod tests {
         assert!(!first.is_over());
         first.failed("log", "no room", io::ErrorKind::StorageFull);
         twin.failed("log", "another", io::ErrorKind::StorageFull);
-        assert_eq!(health.stall(), Some(Stall { why: "no room".to_owned(), lost: false }));
+        assert_eq!(
+            health.stall(),
+            Some(Stall { what: "log", why: "no room".to_owned(), lost: false })
+        );
         assert_eq!(metrics.storage_errors.with_label_values(&["log"]).get(), 1);
         assert_eq!(metrics.storage_stalled.get(), 1);
         first.over().await;

@@ -19,6 +19,8 @@ const SEGMENTS_MIN: u64 = 32;
 const FIRST_SEGMENT_BYTES: u64 = 16 << 20;
 /// Left free on the device, which the write-ahead log may share.
 const DEVICE_RESERVE_BYTES: u64 = 256 << 20;
+/// Most segments that were left after a failed write. Each may have the rest of that write beyond its counted size.
+pub(super) const ABANDONED_MAX: usize = 8;
 
 /// The files of a log.
 pub(super) struct SegmentList {
@@ -82,6 +84,8 @@ pub(super) struct Appender {
     list: Arc<SegmentList>,
     /// By `RecordLifetime`.
     active: [Option<Arc<Segment>>; 2],
+    /// Ids of the segments that were left after a failed write.
+    abandoned: Vec<u64>,
     last_id: u64,
     buffer: Vec<u8>,
     /// Keeps other nodes out of a real directory.
@@ -116,8 +120,14 @@ impl Appender {
         for name in disk.list(dir)?.iter().filter(|name| is_segment(name)) {
             disk.remove(&dir.join(name))?;
         }
-        let mut appender =
-            Appender { list, active: [None, None], last_id: 0, buffer: Vec::new(), _lock };
+        let mut appender = Appender {
+            list,
+            active: [None, None],
+            abandoned: Vec::new(),
+            last_id: 0,
+            buffer: Vec::new(),
+            _lock,
+        };
         // A wrong directory must fail the start, not the first write. A full disk may recover.
         match appender.start_segment(RecordLifetime::Unknown) {
             Err(error) if error.kind() != io::ErrorKind::StorageFull => Err(error),
@@ -140,6 +150,20 @@ impl Appender {
         for active in &mut self.active {
             active.take_if(|active| active.id == segment.id);
         }
+    }
+
+    /// Continues in a new file, because the end of `segment` may be a bad sector. An empty file is kept as long as
+    /// possible, so that the file system does not allocate that sector again.
+    fn abandon(&mut self, segment: &Segment) -> Result<(), Error> {
+        let mut earlier = self.list.all();
+        earlier.retain(|it| self.abandoned.contains(&it.id));
+        if earlier.len() >= ABANDONED_MAX {
+            let Some(empty) = earlier.iter().find(|it| it.file_bytes() == 0) else { return Ok(()) };
+            self.list.remove(empty)?;
+        }
+        self.abandoned = earlier.iter().map(|it| it.id).chain([segment.id]).collect();
+        self.seal(segment);
+        Ok(())
     }
 
     /// Adds a record to `records` for each value, up to the first error.
@@ -183,8 +207,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Writes at least the first of `values` in one call, and keeps all files within `limit` bytes. The next write
-    /// overwrites what a failed one has left.
+    /// Writes at least the first of `values` in one call, and keeps all files within `limit` bytes.
     fn write(
         &mut self,
         values: &[Bytes],
@@ -212,6 +235,9 @@ impl Appender {
         });
         let values = &values[..fitting.count()];
         let written = segment.file.write_at(start, values, &mut self.buffer);
+        if written.as_ref().is_err_and(|error| error.kind() != io::ErrorKind::StorageFull) {
+            self.abandon(&segment)?;
+        }
         written.map_err(|error| Error::Write(format!("{}: {error}", segment.path.display())))?;
         let (mut records, mut offset) = (Vec::with_capacity(values.len()), start);
         for (i, value) in values.iter().enumerate() {

@@ -13,6 +13,7 @@ use raftcache_core::shard::tiered::ColdRecord;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::appender::ABANDONED_MAX;
 use super::segment::ValueRecord;
 use super::{Error, TierSettings, ValueLog, bulk_read, dead_space, read_pool};
 use crate::metrics::Metrics;
@@ -162,6 +163,26 @@ async fn a_full_or_failing_disk_refuses_writes_and_keeps_earlier_values() {
     assert!(log.append(values(1, 512)).await.unwrap_err().to_string().contains("has 4KiB free"));
     assert_readable(&written).await;
     wait_until(|| log.write_problem().is_none()).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_write_is_repeated_in_another_file_and_the_files_stay_few() {
+    let (log, _, files) = simulated(MIB).await;
+    let mut written = append(&log, values(1, 600)).await.unwrap();
+    for failures in [1, 100, 1] {
+        let writes = Some(ErrorKind::Other);
+        files.set_scratch_faults(ScratchFaults { writes, ..ScratchFaults::default() });
+        for _ in 0..failures {
+            assert!(matches!(log.append(values(1, 700)).await, Err(Error::Write(_))));
+        }
+        let failed = files.paths();
+        assert!(failed.len() <= ABANDONED_MAX, "INV-8");
+        files.set_scratch_faults(ScratchFaults::default());
+        let next = append(&log, values(1, 700)).await.unwrap();
+        assert!(!failed.contains(&next[0].0.location().segment.path));
+        written.extend(next);
+    }
+    assert_readable(&written).await;
 }
 
 #[tokio::test(start_paused = true)]

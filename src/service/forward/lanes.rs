@@ -17,7 +17,7 @@ use prometheus::{Histogram, IntCounter};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
 use raftcache_core::codec::forward_timing::ServedTimes;
-use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, WHAT_TIER};
 use raftcache_core::types::{
     Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, RoutingEpoch, ShardAnswer,
     ShardId,
@@ -238,13 +238,7 @@ impl Lanes {
         lane.in_flight -= 1;
         let (answers, deferred) = match answers {
             Ok(answers) => answers,
-            Err(error) => {
-                for outgoing in sent {
-                    let error = keep_unknown(&outgoing, error.clone());
-                    outgoing.answer(Err(error), Some(times));
-                }
-                return;
-            }
+            Err(error) => return fail_frame(lane, sent, &error, times),
         };
         let count = answers.len() + deferred.bytes.len();
         let total_bytes: usize = answers.iter().map(ShardAnswer::payload_bytes).sum();
@@ -299,6 +293,23 @@ impl Lanes {
     }
 }
 
+/// Fails the operations of a frame. A full tier refuses a frame before it is proposed, so the writes that add no data
+/// are resent.
+fn fail_frame(lane: &mut Lane, sent: Vec<Outgoing>, error: &Error, times: FrameTimes) {
+    let refuses_growth = matches!(error.reason, Reason::ResourceExhausted { what: WHAT_TIER, .. })
+        && sent.iter().any(Outgoing::may_increase_size);
+    let mut resent = Vec::new();
+    for outgoing in sent {
+        if refuses_growth && !outgoing.may_increase_size() {
+            resent.push(Outgoing { avoids_growth: true, ..outgoing });
+        } else {
+            let error = keep_unknown(&outgoing, error.clone());
+            outgoing.answer(Err(error), Some(times));
+        }
+    }
+    resent.into_iter().rev().for_each(|outgoing| lane.queued.push_front(outgoing));
+}
+
 fn operation_count(sent: &[Outgoing]) -> usize {
     sent.iter().map(|outgoing| outgoing.payload.count()).sum()
 }
@@ -342,7 +353,9 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
             || bytes >= limits.batch_size_max
             || known >= ANSWERS_BYTES_MAX
             || guessed.saturating_add(guess - lane.answer_bytes) >= ANSWERS_FREE_BYTES;
-        if full && !taken.is_empty() {
+        let ends_before =
+            |first: &Outgoing| full || first.avoids_growth && next.may_increase_size();
+        if taken.first().is_some_and(ends_before) {
             break;
         }
         let Some(outgoing) = lane.queued.pop_front() else { break };

@@ -126,6 +126,7 @@ impl Forwarder {
             claim: claimed,
             served: false,
             is_cold,
+            avoids_growth: false,
             budget: caller.budget.clone(),
             reservation: None,
             reply,

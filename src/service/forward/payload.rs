@@ -103,6 +103,8 @@ pub(super) struct Outgoing {
     pub(super) served: bool,
     /// It needs a value from the peer's disk.
     pub(super) is_cold: bool,
+    /// The peer's tier refused its frame because of other writes. It is resent without such writes.
+    pub(super) avoids_growth: bool,
     /// The budget that the answer is charged to.
     pub(super) budget: ReplyBudget,
     /// Reserved for a value that did not fit an earlier frame, at its length then.
@@ -113,6 +115,10 @@ pub(super) struct Outgoing {
 impl Outgoing {
     pub(super) fn is_write(&self) -> bool {
         self.payload.consistency().is_none()
+    }
+
+    pub(super) fn may_increase_size(&self) -> bool {
+        matches!(&self.payload, Payload::One(ShardOp::Write(write)) if write.command.may_increase_size())
     }
 
     /// Whether its answer is known to be long.

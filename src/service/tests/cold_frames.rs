@@ -1,18 +1,22 @@
-//! Forwarded reads of a leader with a slow disk tier, under virtual time.
+//! Operations at a leader with a slow or full disk tier, under virtual time.
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
+use raftcache_core::types::limits::WHAT_TIER;
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
 use super::fake::{set, table};
 use super::forwarded_reads::get_all;
+use super::machine_fake::Pair;
 use crate::metrics::Metrics;
 use crate::raft::shard_group::ShardGroup;
-use crate::raft::tests::kit::{Cluster, GROUP};
+use crate::raft::tests::kit::{Cluster, GROUP, put};
 use crate::raft::tests::spilling::{LATENCY, filled, slow_down, value_of};
+use crate::reply_budget::{NodeReplyBudget, is_over_budget};
 use crate::runtime::clock::now;
 use crate::runtime::{task, watch};
 use crate::service::testing::standalone;
@@ -92,5 +96,46 @@ async fn cold_values_that_overflow_a_frame_are_loaded_once_at_both_levels() {
         check(origin, 0..80).await;
         assert_eq!(cluster.metrics.tier.reads.get(), 80);
         assert_eq!(cluster.residencies[&leader].usage().backstop_loads(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_tier_refuses_only_the_writes_of_a_frame_that_add_data() {
+    let (pair, leader) = (Pair::new(), usize::from(slot_of(b"k").0 % 2));
+    let full = Reason::ResourceExhausted { what: WHAT_TIER, limit: 1 };
+    pair.groups[leader].state.lock().failures.push(full.clone());
+    let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
+    let operations = [Operation::from(delete), set("k", 1_000).operation];
+    let results = join_all(operations.map(|operation| pair.ask(1 - leader, operation))).await;
+    assert!(results[0].is_ok(), "{results:?}");
+    assert_eq!(results[1].as_ref().unwrap_err().reason, full);
+    assert_eq!(pair.writes(), 1);
+}
+
+/// INV-8. The first round has 16 values.
+#[tokio::test(start_paused = true)]
+async fn a_long_local_read_stops_loading_when_its_reply_budget_is_used() {
+    const BYTES: usize = 512 << 10;
+    let (cluster, leader, group) = filled(false).await;
+    put(&group, "long", &"x".repeat(BYTES)).await.unwrap();
+    cluster.until("spilled", |all| all.residencies[&leader].bytes() < BYTES as u64).await;
+    let mut table = table(1, &[leader.0]);
+    table.shards.get_mut(&ShardId(0)).unwrap().replicas[0].replica = ReplicaId(leader.0);
+    let (registry, (_sender, table)) = (Registry::default(), watch::channel(Arc::new(table)));
+    registry.insert(GROUP, group);
+    let service = Service::new(standalone(leader, registry, table, Metrics::new()));
+    let share = NodeReplyBudget::new(usize::MAX, 1 << 30, &Metrics::new()).share();
+    let loads = || cluster.metrics.tier.reads.get() + cluster.metrics.tier.shared_reads.get();
+    let keys = vec!["long".to_owned(); 40];
+    for (fitting, loads_max) in [(2, 16), (40, 40)] {
+        let (before, budget) = (loads(), share.budget(fitting * BYTES + BYTES / 2));
+        let request = Request { operation: get_all(&keys), budget, ..set("", 30_000) };
+        let Response::Multi(results) = service.execute(request).await.unwrap() else {
+            panic!("several were asked")
+        };
+        assert_eq!(results.len(), keys.len());
+        assert!(results[..fitting].iter().all(|it| it.as_ref().unwrap().payload_bytes() == BYTES));
+        assert!(results[fitting..].iter().all(|it| it.as_ref().is_err_and(is_over_budget)));
+        assert!((1..=loads_max).contains(&(loads() - before)), "{}", loads() - before);
     }
 }
