@@ -82,10 +82,11 @@ class Containers:
         return ",".join(f"127.0.0.1:{port}" for port in self.ports[listener])
 
     def start_empty(self, at: int) -> None:
-        settings = [f"cluster.shard_size_max={self.data_mib * 5 // 4 // SHARDS + 1}MiB", "runtime.worker_threads=1"]
+        shard_mib = self.data_mib * 5 // 4 // SHARDS + 1
+        settings = [f"cluster.shard_size_max={shard_mib}MiB", "runtime.worker_threads=1"]
         cap = []
         if self.has_tier:
-            settings += ["tier.dir=/var/lib/raftcache/tier", f"tier.size_max={2 * self.data_mib}MiB", *self.options.set]
+            settings += ["tier.dir=/var/lib/raftcache/tier", f"tier.size_max={2 * SHARDS * shard_mib}MiB", *self.options.set]
             cap = [f"--{flag}={self.options.cap_mib}m" for flag in ("memory", "memory-swap")]
         serve = ["serve", f"--node-id={at + 1}", f"--seeds={self.addresses('peer')}"]
         serve += [f"--durability={'wal' if self.has_tier else 'memory'}", *(f"--set={setting}" for setting in settings)]
@@ -335,7 +336,7 @@ def main() -> None:
         ("--seconds", 3, "length of one turn of reads"),
         ("--hot-rate", 2000, "reads of hot keys a second"),
         ("--cold-rate", 1000, "reads of any key a second, beside them"),
-        ("--timeout-s", 300, "longest wait for the nodes"),
+        ("--timeout-s", 900, "longest wait for the nodes"),
     ]:
         parser.add_argument(flag, type=int, default=default, help=f"{meaning} (default: {default})")
     options = parser.parse_args()

@@ -245,7 +245,8 @@ impl<'a> EntryRef<'a> {
         if !matches!(self.shared, Some(EntryData::Flat(_))) || !self.is_spillable() {
             return None;
         }
-        let (head, stored) = (self.joined(&[], None), self.stored_value().into_stored());
+        // A slice would keep a second copy of the key, which no budget counts.
+        let (head, stored) = (self.joined(&[], None), Bytes::copy_from_slice(self.inline_value()));
         let value = tier.create(head.into(), stored, self.value_len());
         let soft_ms = self.refill().map_or(NEVER, |refill| refill.soft_ms);
         let data = EntryData::Split(SplitData::Tiered { value, soft_ms });
