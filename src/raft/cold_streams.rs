@@ -54,8 +54,8 @@ pub(super) async fn spill(
         unplaced.values = values[records.len()..].iter().map(|value| value.downgrade()).collect();
         for (value, record) in values.iter().zip(records) {
             value.set_record(record);
-            value.demote();
         }
+        residency.demote(values);
     }
     if unplaced.values.is_empty() {
         return Ok(());

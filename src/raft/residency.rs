@@ -255,7 +255,7 @@ impl Residency {
     }
 
     /// Returns the values that must be written first.
-    fn demote(&self, mut values: Vec<TieredValue>) -> Vec<TieredValue> {
+    pub(super) fn demote(&self, mut values: Vec<TieredValue>) -> Vec<TieredValue> {
         let count = values.len();
         values.retain(|value| !value.demote());
         self.metrics.demotions.inc_by((count - values.len()) as u64);
