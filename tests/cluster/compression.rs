@@ -1,5 +1,7 @@
 //! Compressed values in the protocols, in watches, and in a backup.
 
+use std::process::Command;
+
 use raftcache_client::{CallReply, WatchOptions};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 
@@ -43,8 +45,10 @@ async fn values_read_plain_and_stay_compressed_in_a_restore() {
     call(&client, &format!("MSET first {value} second {value}")).await;
     for (at, key) in KEYS[3..].iter().enumerate() {
         let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
-        let reply = raftcache(&source, at, &["call", "EVAL", script, "1", key, &value]);
-        assert!(reply.contains(&value), "{reply}");
+        let mut eval = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+        eval.args(["call", "--addr", &source.members[at].grpc, "EVAL", script, "1", key, &value]);
+        let output = eval.env_clear().output().unwrap();
+        assert!(String::from_utf8_lossy(&output.stdout).contains(&value), "{output:?}");
     }
     check(&source, &value).await;
 

@@ -95,10 +95,13 @@ async fn assert_holds(log: &mut LogStore, model: &[Entry], skipped: usize) {
 async fn a_spilling_log_equals_a_list_across_restarts() {
     let (mut disks, mut random) = (Disks::new().await, SmallRng::seed_from_u64(7));
     let latency = Duration::from_millis(3);
-    disks.scratch.set_scratch_faults(ScratchFaults { latency, ..ScratchFaults::default() });
     let (mut model, mut term, mut first, mut spilled) = (Vec::<Entry>::new(), 1, 0, 0);
     for _ in 0..12 {
+        // Virtual time stands still while a thread reads the write-ahead log.
+        disks.scratch.set_scratch_faults(ScratchFaults::default());
+        tokio::time::sleep(10 * latency).await;
         let mut log = disks.open().await.unwrap();
+        disks.scratch.set_scratch_faults(ScratchFaults { latency, ..ScratchFaults::default() });
         assert_holds(&mut log, &model, 0).await;
         let mut visited = Vec::new();
         let visit = |entry| {
