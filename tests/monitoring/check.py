@@ -26,6 +26,8 @@ INCIDENTAL = {
 }
 # Empty while the cluster is healthy.
 ALERTS_PANEL = "cluster-overview/Alerts/A"
+# Only a follower cluster has this series.
+FOLLOW_LAG = "raftcache_follow_lag_seconds"
 
 
 def expect(what, observe, expected, patience_s=2 * PATIENCE_S):
@@ -82,7 +84,7 @@ def check_data(cluster, prometheus, queries):
     rules = RULES.read_text().replace('outcome="unknown"', 'outcome="ok"')
     selectors = {selector: (selector, []) for selector in re.findall(r"\w+{job=.*?}", rules)}
     missing = queries | selectors
-    del missing[ALERTS_PANEL]
+    del missing[ALERTS_PANEL], missing[FOLLOW_LAG + '{job=~".*raftcache.*"}']
 
     def without_data():
         cluster.entry.request("/call", {"args": ["EVAL", "return 1", 1, "k"]})
@@ -95,6 +97,18 @@ def check_data(cluster, prometheus, queries):
     expect("slots on each node", lambda: prometheus.values("sum by (instance) (raftcache_shard_slots)"), [16384] * 3)
     for node in cluster.nodes:
         run("promtool", "check", "metrics", stdin=node.request("/metrics").decode())
+
+
+def check_follower(binary, source, follower):
+    def lag_series():
+        return sum(node.request("/metrics").decode().count(f"\n{FOLLOW_LAG}{{shard=") for node in follower.nodes)
+
+    try:
+        follower.start()
+        run(binary, "follow", "start", f"--from={source.entry.address['grpc']}", f"--addr={follower.entry.address['grpc']}")
+        expect("series of a follower's lag", lag_series, 1)
+    finally:
+        follower.stop()
 
 
 def check_exporter(node, port, directory):
@@ -162,6 +176,7 @@ def check_cluster(binary, until_firing):
             expect("targets up", lambda: prometheus.values("up"), [1] * 3)
             check_data(cluster, prometheus, queries)
             check_exporter(cluster.entry, next(ports), directory)
+        check_follower(binary, cluster, Cluster(binary, 1, ports, directory / "follower"))
         check_failures(cluster, prometheus, queries, until_firing)
 
 
