@@ -12,7 +12,11 @@ const CLUSTER_KEYS = 20;
 const REMOVAL_KEYS = 40;
 const REMOVAL_PATIENCE_MS = 10000;
 // A cluster client connects to the leader itself, so it sees the kill. It leaves the retry to the application.
-const TRANSIENT = /^(CLUSTERDOWN|TRYAGAIN|UNKNOWN|MOVED|Socket closed|Disconnects client|The client is closed)|ECONN|EPIPE/;
+const TRANSIENT = /^(CLUSTERDOWN|TRYAGAIN|UNKNOWN|MOVED|Socket closed|Disconnects client|The client is closed)/;
+// Not every message names its code: a write after the peer's FIN is an EPIPE that does not.
+const LOST_CONNECTION = ['ECONNABORTED', 'ECONNREFUSED', 'ECONNRESET', 'EPIPE'];
+
+const isTransient = (error) => TRANSIENT.test(error.message) || LOST_CONNECTION.includes(error.code);
 
 const script = (source) => defineScript({
   NUMBER_OF_KEYS: 1,
@@ -44,13 +48,13 @@ async function plainRound(clients, key) {
   assert.deepStrictEqual(counts.sort((a, b) => a - b), upTo(5 * clients.length));
 }
 
-async function retry(call, isTransient = (error) => TRANSIENT.test(error.message)) {
+async function retry(call, mayRetry = isTransient) {
   const deadline = Date.now() + PATIENCE_MS / 2;
   for (;;) {
     try {
       return await call();
     } catch (error) {
-      if (!isTransient(error) || Date.now() > deadline) throw error;
+      if (!mayRetry(error) || Date.now() > deadline) throw error;
     }
     await sleep(PAUSE_MS);
   }
@@ -69,7 +73,7 @@ async function clusterRound([cluster], prefix) {
     for (const key of keys) assert.strictEqual(await retry(() => cluster.get(key)), '3');
     const lists = await Promise.all(cluster.getMasters().map(({ client }) => client.keys(`${prefix}:*`)));
     assert.deepStrictEqual(lists.flat().sort(), keys);
-  }, (error) => error.operator === 'deepStrictEqual' || TRANSIENT.test(error.message));
+  }, (error) => error.operator === 'deepStrictEqual' || isTransient(error));
 }
 
 // The first round writes the keys. Every round reads them.
@@ -94,7 +98,7 @@ async function main(mode, url) {
     ? [createCluster({ rootNodes: [{ url }], scripts })]
     : upTo(4).map(() => createClient({ url, scripts }));
   for (const client of clients) {
-    client.on('error', (error) => (isCluster && TRANSIENT.test(error.message)) || fail(error));
+    client.on('error', (error) => (isCluster && isTransient(error)) || fail(error));
     await client.connect();
   }
   let isFirst = true;
