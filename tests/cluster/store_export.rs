@@ -120,9 +120,9 @@ fn directories_that_may_lack_a_write_are_refused() {
     let today = dir.path().join("today");
     Identity::start(Arc::new(RealDisk), &today, NodeId(3), None, false, || 7).unwrap();
     refused("node2,today", 2, "reads only format 3");
-    let lock = DirLock::acquire(&dir.path().join("node3")).unwrap();
-    refused("node2,node3", 2, "node3 is in use");
-    drop(lock);
+    // No later step uses node1: another test's child may hold this lock until its exec.
+    let _lock = DirLock::acquire(&dir.path().join("node1")).unwrap();
+    refused("node2,node1", 2, "node1 is in use");
     fs::write(dir.path().join("node3/wal/flushed"), "damaged").unwrap();
     refused("node2,node3", 1, "cannot read node3");
     fs::remove_dir_all(dir.path().join("node3/wal")).unwrap();

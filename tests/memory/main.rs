@@ -7,6 +7,7 @@
 
 mod feed;
 mod wal_disk;
+mod wal_kill;
 mod watch;
 
 use std::path::Path;

@@ -218,15 +218,7 @@ fn goes_on<E: Engine>(
         return Verdict::Wrong(format!("cannot be closed: {error}"));
     }
     drop(wal);
-    // A process that another test starts shares the closed store's lock between fork and exec.
-    let (mut opened, until) = (open(), now() + Duration::from_secs(5));
-    let is_locked =
-        |error: &Error| matches!(error, Error::Io(e) if e.kind() == std::io::ErrorKind::WouldBlock);
-    while opened.as_ref().is_err_and(is_locked) && now() < until {
-        std::thread::yield_now();
-        opened = open();
-    }
-    let again = match opened {
+    let again = match open() {
         Ok(again) => again,
         Err(error) => return Verdict::Wrong(format!("does not open again: {error}")),
     };

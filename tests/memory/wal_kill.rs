@@ -1,4 +1,7 @@
 //! A process that is killed in the middle of writing keeps everything it acknowledged (INV-2).
+//!
+//! Until its exec, a child holds every file lock of its parent, also one that the parent has closed meanwhile. Many unit
+//! tests reopen a locked directory, so these tests cannot share their process. They take `ALONE` for the same reason.
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -7,18 +10,36 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache::metrics::Metrics;
+use raftcache::storage::raft_engine_wal::{RaftEngineWal, Sizes};
+use raftcache::storage::sled_wal::SledWal;
+use raftcache::storage::wal::{FlushMode, LogRecord, Wal, WalOp};
+use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
-use super::wal_suite::{entries, key, small, submit};
-use crate::metrics::Metrics;
-use crate::storage::raft_engine_wal::RaftEngineWal;
-use crate::storage::sled_wal::SledWal;
-use crate::storage::wal::{FlushMode, Wal, WalOp};
+use crate::ALONE;
 
 const DIR: &str = "RAFTCACHE_TEST_WAL_DIR";
 const LOGS: u64 = 4;
 
 const MODE: &str = "RAFTCACHE_TEST_WAL_MODE";
 const ENGINE: &str = "RAFTCACHE_TEST_WAL_ENGINE";
+
+/// Files are closed and given back all the time.
+const SMALL: Sizes = Sizes { file_bytes: 8 << 10, purge_bytes: 16 << 10 };
+
+fn key(replica: u64) -> LogKey {
+    LogKey { group: GroupId(1), replica: ReplicaId(replica) }
+}
+
+fn record_at(index: u64) -> LogRecord {
+    LogRecord { term: 1, index, tag: 1, payload: Bytes::from(vec![index as u8; 400]) }
+}
+
+fn write(wal: &dyn Wal, replica: u64, op: WalOp) {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    wal.submit(key(replica), op, Box::new(move |result| drop(sender.send(result))));
+    receiver.blocking_recv().unwrap().unwrap();
+}
 
 fn open(path: &Path, engine: &str, mode: &str) -> Arc<dyn Wal> {
     let mode = match mode {
@@ -29,8 +50,7 @@ fn open(path: &Path, engine: &str, mode: &str) -> Arc<dyn Wal> {
     match engine {
         "sled" => SledWal::open(path, Metrics::new(), mode).unwrap(),
         "raft-engine" => RaftEngineWal::open(path, Metrics::new(), mode).unwrap(),
-        // Files are closed and given back all the time.
-        _ => RaftEngineWal::open_with(path, Metrics::new(), mode, &small()).unwrap(),
+        _ => RaftEngineWal::open_with(path, Metrics::new(), mode, &SMALL).unwrap(),
     }
 }
 
@@ -47,17 +67,17 @@ fn child_that_writes_until_it_is_killed() {
         .map(|replica| {
             let (wal, out) = (Arc::clone(&wal), Arc::clone(&out));
             std::thread::spawn(move || {
-                let found = wal.open(key(1, replica)).unwrap();
+                let found = wal.open(key(replica)).unwrap();
                 let purged = found.purged.as_ref().map_or(0, |p| p.0 + 1);
                 let start = found.records.last().map_or(purged, |r| r.index + 1);
                 for index in start.. {
-                    let op = WalOp::Append(entries(1, index, 1, 400));
-                    submit(wal.as_ref(), key(1, replica), op).blocking_recv().unwrap().unwrap();
+                    let op = WalOp::Append(vec![record_at(index)]);
+                    write(wal.as_ref(), replica, op);
                     writeln!(out.lock(), "acknowledged {replica} {index}").unwrap();
                     if index % 50 == 49 {
                         let marker = Bytes::from_static(b"m");
                         let op = WalOp::Purge { index: index - 20, marker };
-                        submit(wal.as_ref(), key(1, replica), op).blocking_recv().unwrap().unwrap();
+                        write(wal.as_ref(), replica, op);
                     }
                 }
             })
@@ -90,12 +110,13 @@ fn a_killed_process_keeps_what_it_acknowledged_before_the_device_has_it_on_raft_
 }
 
 fn kill_and_look(engine: &str, mode: &str) {
+    let _alone = ALONE.blocking_lock();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("wal");
     let mut total = 0;
     for round in 1..=6u64 {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "storage::tests::kill::child_that_writes_until_it_is_killed"])
+            .args(["--exact", "wal_kill::child_that_writes_until_it_is_killed"])
             .args(["--ignored", "--nocapture", "--test-threads=1"])
             .env(DIR, &path)
             .env(MODE, mode)
@@ -122,12 +143,12 @@ fn kill_and_look(engine: &str, mode: &str) {
         total += count;
         let wal = open(&path, engine, mode);
         for replica in 1..=LOGS {
-            let found = wal.open(key(1, replica)).unwrap();
+            let found = wal.open(key(replica)).unwrap();
             let last = found.records.last().map(|r| r.index);
             let acknowledged = acknowledged[replica as usize];
             assert!(last >= acknowledged, "log {replica}: {last:?} < {acknowledged:?}");
             for record in &found.records {
-                assert_eq!(*record, entries(1, record.index, 1, 400)[0]);
+                assert_eq!(*record, record_at(record.index));
             }
         }
         wal.close().unwrap();
