@@ -195,10 +195,18 @@ async fn messages_reach_every_node_once_and_in_order() {
     assert_eq!(sharded.read(), "smessage s 1");
 }
 
-/// Skips the invalidations of everything, which a busy machine may cause at any time.
-fn next_specific(client: &mut WordClient) -> String {
-    let mut frames = std::iter::repeat_with(|| client.read()).take(30);
-    frames.find(|frame| frame != "invalidate null").expect("the feed recovers")
+/// Whether the next invalidation names `key`. A busy machine may cause an invalidation of everything at any time. The
+/// key's own is then dropped or comes later, so it joins `optional`.
+fn is_invalidated_by_name(client: &mut WordClient, key: &str, optional: &mut Vec<String>) -> bool {
+    let expected = format!("invalidate {key}");
+    let mut frames = std::iter::repeat_with(|| client.read());
+    let frame = frames.find(|frame| !optional.contains(frame)).unwrap();
+    if frame == "invalidate null" {
+        optional.push(expected);
+        return false;
+    }
+    assert_eq!(frame, expected);
+    true
 }
 
 async fn changes_of_unreadable_keys_stay_hidden(cluster: &ProcessCluster) {
@@ -209,13 +217,18 @@ async fn changes_of_unreadable_keys_stay_hidden(cluster: &ProcessCluster) {
     notified.wait_for("CONFIG GET notify-*", "notify-keyspace-events $xE").await;
     assert_eq!(notified.ask("PSUBSCRIBE *"), "psubscribe * 1");
     assert!(caching.ask("HELLO 3 AUTH app any\nCLIENT TRACKING on BCAST").ends_with(" OK"));
+    let mut optional = Vec::new();
     for tag in 0..6 {
-        admin.ask(&format!("SET hidden{{{tag}}} 1\nSET own{{{tag}}} 1"));
-        assert_eq!(notified.read(), format!("pmessage * __keyevent@0__:set own{{{tag}}}"));
-        assert_eq!(next_specific(&mut caching), format!("invalidate own{{{tag}}}"));
+        let is_named = (0..30).any(|attempt| {
+            let key = format!("own{{{tag}}}{attempt}");
+            admin.ask(&format!("SET hidden{{{tag}}} 1\nSET {key} 1"));
+            assert_eq!(notified.read(), format!("pmessage * __keyevent@0__:set {key}"));
+            is_invalidated_by_name(&mut caching, &key, &mut optional)
+        });
+        assert!(is_named, "the feed does not recover");
     }
-    admin.ask("PEXPIRE own{0} 100");
-    assert_eq!(notified.read(), "pmessage * __keyevent@0__:expired own{0}");
+    admin.ask("PEXPIRE own{0}0 100");
+    assert_eq!(notified.read(), "pmessage * __keyevent@0__:expired own{0}0");
     assert_eq!(admin.ask("ACL DELUSER app"), "1");
     assert_eq!(notified.rest(), 0);
     caching.rest();
@@ -224,7 +237,8 @@ async fn changes_of_unreadable_keys_stay_hidden(cluster: &ProcessCluster) {
 fn a_closed_redirect_is_reported(cluster: &ProcessCluster) {
     let (mut caching, mut target) = (at(cluster, 0), at(cluster, 0));
     let id = target.ask("CLIENT ID");
-    caching.ask(&format!("HELLO 3\nCLIENT TRACKING on REDIRECT {id}\nEXISTS k"));
+    // An invalidation of everything forgets a tracked key, but not a prefix.
+    caching.ask(&format!("HELLO 3\nCLIENT TRACKING on REDIRECT {id} BCAST"));
     assert_eq!(at(cluster, 0).ask(&format!("CLIENT KILL ID {id}\nSET k 1")), "1 OK");
     assert_eq!(caching.read(), format!("tracking-redir-broken {id}"));
 }
@@ -238,7 +252,9 @@ async fn key_changes_reach_other_nodes_and_a_gap_is_reported() {
 
     let mut notified = subscriber(&cluster, 0, "__keyevent@0__:expired");
     let mut caching = at(&cluster, 0);
-    caching.ask("HELLO 3\nCLIENT TRACKING on\nGET k");
+    caching.send("HELLO 3\nCLIENT TRACKING on\nGET k");
+    // An invalidation may overtake the reply of a slow read.
+    while caching.read() != "1" {}
     (1..3).for_each(|node| cluster.kill(node));
     assert_eq!(caching.read(), "invalidate null");
     // The shards have lost their majorities, and begin new generations.
