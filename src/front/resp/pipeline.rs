@@ -290,7 +290,11 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
 
     async fn exec_queued(&mut self) -> RespValue {
         let deadline = self.call().deadline;
-        let mut exec = match Exec::of(self.resp, self.session, deadline).await {
+        let planned = {
+            let plan = pin!(Exec::of(self.resp, self.session, deadline));
+            self.sink.write_during(plan).await
+        };
+        let mut exec = match planned {
             Ok(exec) => exec,
             Err(refused) => return refused,
         };
@@ -303,7 +307,8 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
-        exec.finish(self.resp.front.service.broker(), answered, self.session).await
+        let finish = pin!(exec.finish(self.resp.front.service.broker(), answered, self.session));
+        self.sink.write_during(finish).await
     }
 
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
@@ -358,7 +363,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             Ok(Plan::Step { step, render }) => {
                 let operation = self.join_steps(vec![step]);
                 let reply = render(self.execute(operation).await.and_then(Response::into_shard));
-                publishing::finish_script(service.broker(), reply).await
+                self.sink.write_during(publishing::finish_script(service.broker(), reply)).await
             }
             Ok(Plan::Reply(reply)) => reply,
             other => unexpected_reply(other),

@@ -12,6 +12,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::types::RespValue;
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Answer, Error, Freshness, NodeId, Query, Reason, Reply, ShardAnswer, ShardId, ShardOp,
     TransactionStep,
@@ -28,8 +29,13 @@ use super::shared::Resp;
 use crate::front::FrontLimits;
 use crate::front::front_end::FrontEnd;
 use crate::metrics::Metrics;
-use crate::runtime::clock::{SystemClock, now};
+use crate::runtime::clock::{Instant, SystemClock, now};
 use crate::service::{Execute, NodeStatus, Operation, Request, Response};
+
+tokio::task_local! {
+    /// Set inside `ReplySink::write_during`.
+    static WRITING: ();
+}
 
 /// Answers every operation, after a while, as an empty cache would.
 #[derive(Default)]
@@ -69,6 +75,11 @@ impl Execute for Noting {
             }
             _ => Reply::NotFound.into(),
         })
+    }
+
+    async fn find_script(&self, _: ScriptSha, _: Instant) -> Result<Option<ScriptSource>, Error> {
+        WRITING.try_with(|()| ()).expect("the connection writes while it waits for the controller");
+        Ok(None)
     }
 
     fn status(&self) -> NodeStatus {
@@ -135,7 +146,7 @@ impl ReplySink for Output {
     where
         F::Output: Send,
     {
-        work.await
+        WRITING.scope((), work).await
     }
 
     async fn closed(&mut self) {

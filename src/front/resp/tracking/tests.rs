@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::feed::{FeedEvent, ResyncReason};
 use raftcache_core::redis::command_table;
-use raftcache_core::types::{Consistency, RespValue, SlotSet};
+use raftcache_core::types::{Consistency, Level, RespValue, SlotSet};
 
 use super::{Tracking, TrackingOptions};
 use crate::auth::Authenticator;
@@ -15,7 +15,7 @@ use crate::front::FrontLimits;
 use crate::front::resp::change_relay::ChangeRelay;
 use crate::front::resp::dispatch;
 use crate::front::resp::session::Session;
-use crate::front::resp::tests::{front, session};
+use crate::front::resp::tests::{ask, front, session};
 use crate::metrics::Metrics;
 
 const BYTES_MAX: usize = 1 << 16;
@@ -152,4 +152,14 @@ async fn a_tracked_read_is_never_stale() {
     client.session.readonly = true;
     let context = dispatch::context(&resp, &mut client.session, false);
     assert_eq!(context.consistency, Consistency::Linearizable);
+}
+
+/// `Noting::find_script` asserts it.
+#[tokio::test]
+async fn invalidations_are_written_while_exec_waits_for_a_script() {
+    let resp = front(FrontLimits::default());
+    resp.front.service.table.lock().level = Level::TWO;
+    let script = format!("EVALSHA {} 1 a", "0".repeat(40));
+    let replies = ask(&resp, &mut session(&resp), &["MULTI", &script, "EXEC"]).await;
+    assert!(replies.contains("*1\r\n-NOSCRIPT"), "{replies}");
 }
