@@ -67,7 +67,8 @@ impl Handler for PeerHandler {
                 Box::pin(async move { Ok(report) })
             }
             FrameKind::Publish | FrameKind::Census => {
-                Box::pin(self.service.peer_broker().handle(from, kind, payload))
+                let broker = self.service.broker().cloned().expect("a node's service has a broker");
+                Box::pin(broker.handle(from, kind, payload))
             }
             FrameKind::Status => {
                 let counters = (payload == NodeStatus::WITH_COUNTERS)

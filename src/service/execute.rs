@@ -176,11 +176,6 @@ impl<G: LocalGroup> Service<G> {
         self.inner.shards.router.registry()
     }
 
-    /// Serves the pub/sub frames of peers.
-    pub fn peer_broker(&self) -> Arc<Broker> {
-        Arc::clone(&self.inner.broker)
-    }
-
     pub fn feed_hub(&self) -> Arc<FeedHub> {
         Arc::clone(&self.inner.feed)
     }

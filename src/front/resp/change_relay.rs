@@ -228,7 +228,8 @@ impl ChangeRelay {
     }
 
     pub(super) async fn relay<S: Execute>(&self, service: &S, events: &[FeedEvent]) {
-        let setting = Some(service.table().keyspace_events).filter(|_| self.has_listeners());
+        let setting = self.has_listeners().then(|| service.table().keyspace_events);
+        let setting = setting.filter(|setting| setting.is_on());
         let (auth, mut notifications) = (service.auth(), Notifications::default());
         {
             let mut tracked = self.tracked.lock();

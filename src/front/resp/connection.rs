@@ -23,6 +23,7 @@ use super::budget::BufferShare;
 use super::clients::{BufferSizes, Client, Endpoints};
 use super::closing::Closing;
 use super::pipeline::Pipeline;
+use super::reply_sink::ReplySink as _;
 use super::session::Session;
 use super::shared::Resp;
 use super::wire::{Event, Wire};
@@ -263,10 +264,7 @@ impl<S: Execute> RespConnection<S> {
     }
 
     async fn renew_login(&mut self) {
-        let auth = self.resp.front.service.auth();
-        if !self.session.login.is_current(auth) {
-            Box::pin(self.session.login.renew(auth, Some(&self.activity))).await;
-        }
+        self.session.login.renew(self.resp.front.service.auth(), Some(&self.activity)).await;
     }
 
     /// Ends the connection of a client that begins a long command before it has authenticated.

@@ -71,7 +71,14 @@ impl Login {
         service.check_users_version(self.users_version)
     }
 
+    /// Checks the credentials again if the users have changed.
     pub(super) async fn renew(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
+        if !self.is_current(auth) {
+            Box::pin(self.verify(auth, activity)).await;
+        }
+    }
+
+    async fn verify(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
         let version = auth.version();
         let of_connection = || activity.map(|activity| activity.client.credentials());
         match auth

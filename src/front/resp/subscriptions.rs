@@ -101,9 +101,7 @@ impl Subscriptions {
         if self.feed.is_checked() {
             return;
         }
-        if !login.is_current(auth) {
-            Box::pin(login.renew(auth, activity)).await;
-        }
+        login.renew(auth, activity).await;
         let is_allowed = |kind: ChannelKind| {
             let mut names = self.subscriber.names(kind).iter();
             login.user().is_none_or(|user| names.all(|name| user.rights().has_channel(kind, name)))

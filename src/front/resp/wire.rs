@@ -107,29 +107,6 @@ impl Wire {
         .await
     }
 
-    /// Ends when the client has closed its side, or writing fails. Meanwhile what waits is written, and what comes
-    /// is read as far as one read takes.
-    pub(super) async fn closed(&mut self) {
-        poll_fn(|cx| {
-            if let Err(error) = self.poll_write_pushes(cx) {
-                self.failed = Some(error);
-                return Poll::Ready(());
-            }
-            while self.input.len() < READ_BYTES_MAX {
-                match ready!(self.poll_read(cx)) {
-                    Ok(Event::End) => return Poll::Ready(()),
-                    Ok(Event::Read | Event::Drained) => {}
-                    Err(error) => {
-                        self.failed = Some(error);
-                        return Poll::Ready(());
-                    }
-                }
-            }
-            Poll::Pending
-        })
-        .await;
-    }
-
     /// Fails if the client went away while something was worked on.
     pub(super) fn check(&mut self) -> io::Result<()> {
         self.failed.take().map_or(Ok(()), Err)
@@ -297,8 +274,26 @@ impl ReplySink for Wire {
         .await
     }
 
+    /// Also returns if a write fails. Buffers up to `READ_BYTES_MAX` of input meanwhile.
     async fn closed(&mut self) {
-        Wire::closed(self).await;
+        poll_fn(|cx| {
+            if let Err(error) = self.poll_write_pushes(cx) {
+                self.failed = Some(error);
+                return Poll::Ready(());
+            }
+            while self.input.len() < READ_BYTES_MAX {
+                match ready!(self.poll_read(cx)) {
+                    Ok(Event::End) => return Poll::Ready(()),
+                    Ok(Event::Read | Event::Drained) => {}
+                    Err(error) => {
+                        self.failed = Some(error);
+                        return Poll::Ready(());
+                    }
+                }
+            }
+            Poll::Pending
+        })
+        .await;
     }
 
     async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {

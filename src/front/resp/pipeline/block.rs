@@ -102,9 +102,7 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
         if session.subscriptions.is_none() && session.login.is_current(auth) {
             return Ok(());
         }
-        if !session.login.is_current(auth) {
-            Box::pin(session.login.renew(auth, self.activity)).await;
-        }
+        session.login.renew(auth, self.activity).await;
         if let Some(subscriptions) = &session.subscriptions {
             subscriptions.check_rights(&mut session.login, auth, self.activity).await;
         }
