@@ -53,6 +53,7 @@ impl Controller {
         let detail = match table.follow.phase {
             _ if !behind.is_empty() => format!("the order is recorded, and waits for {behind}"),
             phase if phase == wanted => return Ok(table),
+            FollowPhase::None => "the cluster keeps its keys and takes writes: a client wrote a key during the start, or another order promoted it".to_owned(),
             phase => format!("another order has changed the state to {}", phase.name()),
         };
         Err(Reason::Lost { detail }.into())

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raftcache_core::cluster::machine::{ClusterCommand, FollowCommand, RoleReport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{Machine, version_epoch};
-use raftcache_core::types::{Command, Error, Level, ShardId, Write};
+use raftcache_core::types::{Command, Error, Level, Reply, ShardId, Write};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -71,8 +71,11 @@ async fn update(
     }
     // Also if the group has the role: a new leader must not report the state of an entry that it is replaying.
     let set = Write::from(Command::SetRole(Box::new(table.follow.role.clone())));
-    group.write(vec![set], now() + REPORT_TIMEOUT).await?;
-    let report = FollowCommand::Report(group.replica().with_machine(read));
+    let replies = group.write(vec![set], now() + REPORT_TIMEOUT).await?;
+    let report = match replies[..] {
+        [Reply::ConditionFailed { .. }] => FollowCommand::Declined(table.follow.role.epoch),
+        _ => FollowCommand::Report(group.replica().with_machine(read)),
+    };
     controller.propose_for_table(ClusterCommand::Follow(report), now() + REPORT_TIMEOUT).await?;
     Ok(())
 }

@@ -93,6 +93,8 @@ pub struct StartFollow {
     pub secret: FollowSecret,
     /// A new copy may delete the cluster's keys.
     pub may_replace: bool,
+    /// The sender found no keys. A client may have written one since.
+    pub was_empty: bool,
     /// Halted slots are copied again.
     pub accept_data_loss: bool,
 }

@@ -394,7 +394,7 @@ impl ClusterMachine {
             self.move_replicas();
             self.move_controller();
             self.share_memory();
-            self.advance_promotion();
+            self.advance_role();
         }
         if self.state.table != before {
             assert!(refused.is_none(), "a refused command changes nothing");

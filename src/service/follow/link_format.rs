@@ -9,7 +9,8 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
-use raftcache_core::feed::{Content, Cursor, Effect, FeedEvent, TreeRequest};
+use raftcache_core::feed::{Content, Cursor, FeedEvent, TreeRequest};
+use raftcache_core::shard::follower::key_effect;
 use raftcache_core::types::limits::UPDATE_BYTES_MAX;
 use raftcache_core::types::wire::{self, Error, get_u8, get_u32, get_u64, get_varint, put_varint};
 use raftcache_core::types::{Slot, SlotSet};
@@ -81,12 +82,7 @@ pub struct LinkStep {
 
 /// The slot and the first page of each large collection that the events only refer to.
 pub(super) fn trees(events: &[FeedEvent]) -> impl Iterator<Item = (Slot, TreeRequest)> {
-    events.iter().filter_map(|event| {
-        let (FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect)) =
-            event
-        else {
-            return None;
-        };
+    events.iter().filter_map(key_effect).filter_map(|effect| {
         let Content::Tree { digest, .. } = effect.content else { return None };
         Some((effect.slot(), TreeRequest { key: effect.key.clone(), digest, number: 0 }))
     })
@@ -157,11 +153,7 @@ fn decode_events(mut input: Bytes) -> Result<Vec<FeedEvent>, Error> {
     let (mut events, mut slot_sets) = (Vec::new(), 0);
     while !input.is_empty() {
         let event = FeedEvent::decode(&mut input)?;
-        let is_key = matches!(
-            event,
-            FeedEvent::Change { effect: Effect::Key(_), .. } | FeedEvent::Listed(_)
-        );
-        slot_sets += usize::from(!is_key);
+        slot_sets += usize::from(key_effect(&event).is_none());
         if slot_sets * SlotSet::ENCODED_BYTES > 4 * UPDATE_BYTES_MAX {
             return Err(Error::Malformed { what: MESSAGE });
         }

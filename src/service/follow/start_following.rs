@@ -125,7 +125,8 @@ impl<G: LocalGroup> Inner<G> {
         let order = StartFollow {
             cluster_id,
             version_epoch,
-            may_replace: start.replace_keys || (!resumes && self.has_no_keys(deadline).await?),
+            may_replace: start.replace_keys,
+            was_empty: !start.replace_keys && !resumes && self.has_no_keys(deadline).await?,
             addrs: start.from,
             rate: start.bytes_per_second,
             secret: FollowSecret(start.access.encode()),

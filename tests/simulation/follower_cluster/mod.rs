@@ -7,7 +7,11 @@ use std::time::Duration;
 
 use raftcache::front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
 use raftcache::runtime::clock::now;
-use raftcache::service::{Admin as _, Response};
+use raftcache::runtime::random::Random;
+use raftcache::service::follow::FeederState;
+use raftcache::service::{Admin as _, Execute as _, Response};
+use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::follow_config::{FollowOrder, StartFollow};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
 use tokio::time::sleep;
@@ -16,7 +20,7 @@ use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences}
 use crate::book::Book;
 use crate::client::Client;
 use crate::cluster::Cluster;
-use crate::disks::put;
+use crate::disks::{get, put};
 use crate::intent::{Intent, operation};
 use crate::nemesis::Nemesis;
 use crate::plan::Plan;
@@ -71,13 +75,17 @@ impl Site {
         }
     }
 
-    /// The contents at the first moment when the reported lag covers the present.
-    async fn copy(&mut self) -> Contents {
+    /// Returns at the first moment when the reported lag covers the present.
+    async fn catch_up(&self) {
         let began = now();
         self.wait_for(|page| {
             page.lag_ms.is_some_and(|ms| Duration::from_millis(ms) < now() - began)
         })
         .await;
+    }
+
+    async fn copy(&mut self) -> Contents {
+        self.catch_up().await;
         contents(&mut self.client).await
     }
 
@@ -115,6 +123,13 @@ impl Site {
         self.cluster.restart(&[2, 3]).await;
         formed(&self.cluster).await.unwrap();
         assert!(self.cluster.generations().iter().all(|(shard, new)| *new > before[shard]));
+    }
+
+    /// 0 lifts the limit.
+    async fn limit_keys(&self, keys: u64) {
+        let change = EvictionChange { entries_max: Some(keys), ..EvictionChange::default() };
+        let life = self.cluster.life(1).unwrap();
+        Box::pin(life.service.change_eviction(change, now() + PATIENCE)).await.unwrap();
     }
 
     async fn add_shard(&self) {
@@ -261,5 +276,59 @@ fn a_loss_and_a_move_behind_a_cut_link_empty_no_follower_until_an_operator_accep
             )
             .await;
         assert_same(&after_loss, &follower.copy().await);
+    });
+}
+
+/// INV-2.
+#[test]
+fn a_write_after_the_check_for_keys_is_kept_and_cancels_the_start() {
+    let run = async {
+        let mut site = Site::start(Plan::steady(5, 3)).await;
+        put(&site.cluster, 1, "raced", "kept").await.unwrap();
+        let (life, addrs) = (site.cluster.life(1).unwrap(), vec![address(1)]);
+        let start = StartFollow { cluster_id: 9, addrs, was_empty: true, ..StartFollow::default() };
+        let order = life.service.change_follow(FollowOrder::Start(start), now() + PATIENCE);
+        let error = Box::pin(order).await.unwrap_err();
+        assert!(error.to_string().contains("keeps its keys"), "{error}");
+        assert_eq!(get(&site.cluster, 1, "raced").await.unwrap().unwrap(), "kept");
+        // The empty shards take writes again too.
+        site.fencing_tokens(1).await;
+    };
+    let ((), panics) = in_virtual_time(5, Box::pin(run));
+    assert!(panics.is_empty(), "{panics:?}");
+}
+
+#[test]
+fn a_full_follower_says_so_keeps_its_keys_and_continues_with_a_higher_limit() {
+    simulate(async |source, mut follower, written| {
+        follower.limit_keys(4).await;
+        put(&source.cluster, 1, "more", "value").await.unwrap();
+        follower.wait_for(|page| page.shards.iter().any(|of| of.state == FeederState::Full)).await;
+        assert_same(&written, &contents(&mut follower.client).await);
+        follower.limit_keys(0).await;
+        assert_same(&written, &follower.copy().await);
+        assert_eq!(get(&follower.cluster, 1, "more").await.unwrap().unwrap(), "value");
+    });
+}
+
+#[test]
+fn the_shards_of_a_follower_share_its_rate() {
+    simulate(async |source, follower, _| {
+        follower.cluster.dialer.cut();
+        // No compression makes these values smaller than 1 MiB in all.
+        let mut random = Random::new(1);
+        for number in 0..128 {
+            let words = Vec::from_iter((0..1024).map(|_| format!("{:016x}", random.bits())));
+            put(&source.cluster, 1, &format!("noise-{number}"), &words.concat()).await.unwrap();
+        }
+        let order = FollowStartOrder { rate: Some("128KiB".to_owned()), ..Default::default() };
+        let life = follower.cluster.life(1).unwrap();
+        // Or a feeder of the old rate could use the new link.
+        Box::pin(life.service.change_follow(FollowOrder::Stop, now() + PATIENCE)).await.unwrap();
+        let began = now();
+        follower.follow(&source, order).await;
+        follower.catch_up().await;
+        // Each shard's first chunk does not wait.
+        assert!((7..30).contains(&(now() - began).as_secs()), "{:?}", now() - began);
     });
 }

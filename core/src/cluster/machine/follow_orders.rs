@@ -23,6 +23,8 @@ pub enum FollowCommand {
         after: RoutingEpoch,
     },
     Report(RoleReport),
+    /// A shard has keys, and has declined the role of this epoch. That cancels the start.
+    Declined(RoutingEpoch),
 }
 
 /// The applied state of a shard's group.
@@ -43,13 +45,10 @@ impl ClusterMachine {
     }
 
     pub(super) fn follow(&mut self, command: FollowCommand) -> Option<ClusterReply> {
+        if let Some(refusal) = self.refuse_unless_formed_at(Level::TWO) {
+            return Some(refusal);
+        }
         let table = &mut self.state.table;
-        if table.shards.is_empty() {
-            return Some(ClusterReply::NotFormed);
-        }
-        if let Err(error) = table.level.allows(Level::TWO) {
-            return Some(ClusterReply::Invalid { problem: error.to_string() });
-        }
         let changed = match command {
             FollowCommand::Order { after, .. } if after != table.follow.role.epoch => {
                 return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
@@ -60,17 +59,29 @@ impl ClusterMachine {
             FollowCommand::Order { order: FollowOrder::Stop, .. } => table.stop_following(),
             FollowCommand::Order { order: FollowOrder::Promote, .. } => table.begin_promotion(),
             FollowCommand::Report(report) => table.record_role(report, self.state.unix_ms),
+            FollowCommand::Declined(epoch) => {
+                if table.follow.role.if_empty && table.follow.role.epoch == epoch {
+                    table.take_writes(table.follow.role.version_epoch);
+                }
+                Ok(())
+            }
         };
         changed.err().map(|problem| ClusterReply::Invalid { problem })
     }
 
-    /// Takes the next step of a promotion once all shards have applied the previous one.
-    pub(super) fn advance_promotion(&mut self) {
+    /// Takes the next step of a start or a promotion once all shards have applied the previous one.
+    pub(super) fn advance_role(&mut self) {
         let table = &mut self.state.table;
         if !table.follow.has_credentials {
             self.credentials = FollowSecret::default();
         }
-        if !table.follow.phase.is_promoting() || table.shards_before_role().next().is_some() {
+        let has_next_step = table.follow.role.if_empty || table.follow.phase.is_promoting();
+        if !has_next_step || table.shards_before_role().next().is_some() {
+            return;
+        }
+        if table.follow.role.if_empty {
+            table.follow.role.if_empty = false;
+            table.enter(table.follow.phase);
             return;
         }
         if table.follow.phase == FollowPhase::Promoting {
@@ -79,9 +90,7 @@ impl ClusterMachine {
         }
         let seen = table.shards.values().map(|of| of.version_epoch).max().unwrap_or(0);
         let version_epoch = seen.saturating_add(EPOCHS_UNSEEN_MAX + 1).min(VERSION_EPOCH_MAX - 1);
-        let role = ShardRole { since: table.next_epoch(), version_epoch, ..ShardRole::default() };
-        table.follow = FollowConfig { role, ..FollowConfig::default() };
-        table.enter(FollowPhase::Promoting);
+        table.take_writes(version_epoch);
     }
 }
 
@@ -109,10 +118,16 @@ impl RoutingTable {
     fn enter(&mut self, phase: FollowPhase) {
         self.follow.phase = phase;
         self.follow.role.epoch = self.next_epoch();
-        self.follow.role.is_fed = phase == FollowPhase::Following;
+        self.follow.role.is_fed = phase == FollowPhase::Following && !self.follow.role.if_empty;
         for of in self.shards.values_mut() {
             of.version_epoch = of.version_epoch.max(self.follow.role.version_epoch);
         }
+    }
+
+    fn take_writes(&mut self, version_epoch: u32) {
+        let role = ShardRole { since: self.next_epoch(), version_epoch, ..ShardRole::default() };
+        self.follow = FollowConfig { role, ..FollowConfig::default() };
+        self.enter(FollowPhase::Promoting);
     }
 
     fn start_following(&mut self, start: &StartFollow) -> Result<(), String> {
@@ -125,7 +140,7 @@ impl RoutingTable {
         if self.follow.phase.is_promoting() {
             return Err(PROMOTING.to_owned());
         }
-        if !resumes && !start.may_replace {
+        if !resumes && !start.may_replace && !start.was_empty {
             return Err(
                 "from: following this source deletes all keys of this cluster; pass --replace-keys"
                     .to_owned(),
@@ -141,6 +156,8 @@ impl RoutingTable {
         let role = ShardRole {
             since: if resumes { old.since } else { self.next_epoch() },
             source: Some(FollowedSource { cluster_id, name: start.addrs.join(",") }),
+            // Needed for as long as any shard may take the writes of clients.
+            if_empty: !start.may_replace && (old.source.is_none() || old.if_empty),
             accepted: if start.accept_data_loss { self.next_epoch() } else { old.accepted },
             version_epoch: old.version_epoch.max(start.version_epoch),
             ..ShardRole::default()

@@ -38,6 +38,15 @@ impl SetClusterLevel {
 }
 
 impl ClusterMachine {
+    /// `None` if the cluster has its shards and has reached `level`.
+    pub(super) fn refuse_unless_formed_at(&self, level: Level) -> Option<ClusterReply> {
+        if self.state.table.shards.is_empty() {
+            return Some(ClusterReply::NotFormed);
+        }
+        let error = self.state.table.level.allows(level).err()?;
+        Some(ClusterReply::Invalid { problem: error.to_string() })
+    }
+
     pub(super) fn set_level(&mut self, set: &SetClusterLevel) -> Option<ClusterReply> {
         let table = &mut self.state.table;
         if table.cluster_id == 0 {

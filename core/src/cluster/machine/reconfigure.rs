@@ -35,13 +35,10 @@ pub enum Reconfigure {
 
 impl ClusterMachine {
     pub(super) fn reconfigure(&mut self, command: Reconfigure) -> Option<ClusterReply> {
+        if let Some(refusal) = self.refuse_unless_formed_at(Level::TWO) {
+            return Some(refusal);
+        }
         let table = &mut self.state.table;
-        if table.shards.is_empty() {
-            return Some(ClusterReply::NotFormed);
-        }
-        if let Err(error) = table.level.allows(Level::TWO) {
-            return Some(ClusterReply::Invalid { problem: error.to_string() });
-        }
         let changed = match command {
             Reconfigure::Eviction { after, .. } if after != table.eviction.epoch => {
                 return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });

@@ -7,4 +7,5 @@ mod update_record;
 
 pub(super) use copy_state::{CopyState, MovedCursor};
 pub use update_packer::{FollowPoint, UpdateError, UpdatePacker};
-pub(super) use update_record::{SourceStep, SourceUpdate, key_effect, stored_bytes};
+pub use update_record::key_effect;
+pub(super) use update_record::{SourceStep, SourceUpdate, stored_bytes};

@@ -27,6 +27,8 @@ pub struct ShardRole {
     pub source: Option<FollowedSource>,
     /// The shard applies `Replicate`.
     pub is_fed: bool,
+    /// A shard declines the role if that would delete a live key. No shard is fed until all have taken it.
+    pub if_empty: bool,
     /// The routing epoch at which an operator last accepted the source's losses.
     pub accepted: RoutingEpoch,
     /// The shard's own versions are of this epoch or a later one.

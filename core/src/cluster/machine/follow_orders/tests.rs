@@ -139,3 +139,35 @@ fn a_forced_controller_learns_a_forgotten_promotion_from_a_shard() {
     assert_eq!(phase(&forced), FollowPhase::None);
     assert_eq!(forced.machine.table().follow.role.version_epoch, promoted.version_epoch);
 }
+
+/// Shard 0 has taken the role of a start that may delete no key.
+fn half_started() -> (Cluster, ClusterCommand) {
+    let mut cluster = Cluster::formed(3, 2);
+    let stores = cluster.machine.table().stores();
+    cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level: Level::TWO, stores }));
+    let FollowOrder::Start(first) = start(900, false) else { unreachable!() };
+    assert!(order(&mut cluster, FollowOrder::Start(StartFollow { was_empty: true, ..first })));
+    assert!(order(&mut cluster, start(900, false)), "a retry");
+    applied(&mut cluster, 0, |_| {});
+    let ShardRole { epoch, if_empty, is_fed, .. } = cluster.machine.table().follow.role;
+    assert!(if_empty && !is_fed);
+    (cluster, ClusterCommand::Follow(FollowCommand::Declined(epoch)))
+}
+
+#[test]
+fn one_shard_with_keys_cancels_a_start() {
+    let (mut cluster, declined) = half_started();
+    assert!(is_done(&mut cluster, declined));
+    all_applied(&mut cluster);
+    assert_eq!(phase(&cluster), FollowPhase::None);
+    assert!(cluster.machine.table().follow.role.source.is_none());
+    assert!(cluster.machine.follow_secret().0.is_empty());
+}
+
+#[test]
+fn shards_are_fed_once_all_are_empty_and_a_late_decline_changes_nothing() {
+    let (mut cluster, declined) = half_started();
+    applied(&mut cluster, 1, |_| {});
+    assert!(is_done(&mut cluster, declined));
+    assert!(cluster.machine.table().follow.role.is_fed);
+}

@@ -74,7 +74,7 @@ impl Machine {
         self.role().epoch == point.role_epoch && self.fed_slots() == point.slots
     }
 
-    /// An older role changes nothing.
+    /// An older role changes nothing. `ConditionFailed` declines a role with `if_empty`.
     pub(super) fn set_role(&mut self, role: &ShardRole, version: u64) -> Reply {
         if !role.is_newer_than(self.role()) {
             return Reply::Done;
@@ -84,6 +84,9 @@ impl Machine {
         } else if role.since != self.role().since {
             if self.ownership.moves().next().is_some() {
                 return Reply::Refused(self.not_owner());
+            }
+            if role.if_empty && self.keyspace.len() > self.deadlines.due(self.log_time_ms).count() {
+                return Reply::ConditionFailed { current: None };
             }
             // Keys keep the source's versions, which must never be compared with those of another cluster.
             let slots = self.ownership.owned().clone();

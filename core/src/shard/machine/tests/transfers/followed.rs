@@ -16,6 +16,8 @@ use crate::shard::follower::{UpdateError, UpdatePacker, key_effect};
 use crate::shard::machine::commands::tests::{get, put, version};
 use crate::shard::machine::versions_from;
 use crate::shard::tiered::TierUsage;
+use crate::types::commands::fields::CacheSettings;
+use crate::types::compression::Codec;
 use crate::types::slot::slot_of;
 use crate::types::*;
 
@@ -465,4 +467,37 @@ fn cold_values_are_listed_replaced_and_swept_without_a_blocking_read() {
     }
     assert_eq!((usage.resident_bytes(), usage.backstop_loads()), (0, 0));
     assert!(copied(&follower) == copied(&source.machine));
+}
+
+/// INV-2.
+#[test]
+fn a_shard_declines_to_follow_while_that_would_delete_a_live_key() {
+    let mut machine = started(level_2());
+    must(&mut machine, "set raced 1 px 50");
+    let first = ShardRole { if_empty: true, is_fed: false, ..role(1) };
+    let reply = log(&mut machine, &Command::SetRole(Box::new(first.clone())));
+    assert_eq!(reply, Reply::ConditionFailed { current: None });
+    assert!(!machine.is_follower() && get(&machine, "raced").is_some());
+    let due_ms = machine.log_time_ms() + 100;
+    tick(&mut machine, due_ms);
+    set_role(&mut machine, first);
+    assert!(machine.is_follower());
+}
+
+#[test]
+fn compressed_values_stay_compressed_in_a_listing_and_in_changes() {
+    for compression in [Codec::Lz4, Codec::Zstd] {
+        let (mut source, mut follower) = (SourceShard::with_keys(0), follower());
+        for key in ["listed", "changed"] {
+            let mut set = put(key, &"v".repeat(9_000));
+            CacheSettings { compression, ..CacheSettings::default() }.compress(&mut set);
+            run(&mut source.machine, set);
+            source.sync(&mut follower);
+            assert_eq!(redis(&mut follower, &format!("strlen {key}")), RespValue::Integer(9_000));
+        }
+        assert!(follower.entries().all(|entry| entry.kind.is_compressed()));
+        source.must("pexpire listed 5000");
+        source.must("append changed w");
+        source.sync(&mut follower);
+    }
 }
