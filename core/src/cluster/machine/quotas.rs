@@ -190,11 +190,11 @@ impl RoutingTable {
     /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets.
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
+        let evicts = !self.eviction.policy.protects_keys() && self.follow.role.source.is_none();
         self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
-            // A shard of protected keys would keep the memory, and the node would exceed its budget.
-            let frees =
-                !self.eviction.policy.protects_keys() || placement.quota.spare >= self.quota_step();
+            // A shard that cannot evict would keep the memory, and the node would exceed its budget.
+            let frees = evicts || placement.quota.spare >= self.quota_step();
             is_other && frees && !placement.waits && placement.quota.is_in_force()
         })
     }
@@ -228,6 +228,7 @@ mod tests {
     use super::*;
     use crate::cluster::machine::ClusterCommand;
     use crate::cluster::machine::tests::Cluster;
+    use crate::types::FollowedSource;
 
     fn quota(cluster: &Cluster, shard: u16) -> u64 {
         cluster.machine.table().shards[&ShardId(shard)].quota.bytes_max
@@ -286,6 +287,20 @@ mod tests {
         let end = last[last.len() - 1];
         assert!(end.iter().all(|quota| quota.abs_diff(begin) <= 2 * step), "{end:?}");
         assert!(last.iter().rev().take(20).all(|quotas| *quotas == end), "they rest");
+    }
+
+    /// INV-8.
+    #[test]
+    fn a_full_shard_of_a_follower_gives_no_memory() {
+        let mut cluster = Cluster::formed(3, 3);
+        let table = &mut cluster.machine.state.table;
+        let (step, node) = (table.quota_step(), NodeId(1));
+        let large = &mut table.shards.get_mut(&ShardId(0)).unwrap().quota;
+        large.bytes_max += 4 * step;
+        large.held = large.bytes_max;
+        assert_eq!(table.donor(ShardId(1), node, &BTreeSet::new()), Some(ShardId(0)));
+        table.follow.role.source = Some(FollowedSource { cluster_id: 9, name: "a:1".to_owned() });
+        assert_eq!(table.donor(ShardId(1), node, &BTreeSet::new()), None);
     }
 
     proptest! {
