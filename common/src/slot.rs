@@ -60,8 +60,7 @@ pub fn crc16(mut bytes: &[u8]) -> u16 {
     bytes.iter().fold(crc, |crc, byte| (crc << 8) ^ of(0, (crc >> 8) as u8 ^ *byte))
 }
 
-/// The slot of a key. If the key has a non-empty hash tag (the bytes between the first `{` and the next `}`), only the
-/// tag is hashed, so that a client can place keys together.
+/// The slot of a key. If the key has a [`hash_tag`], only the tag is hashed, so that a client can place keys together.
 pub fn slot_of(key: &[u8]) -> Slot {
     let tag = if has_open_brace(key) { hash_tag(key) } else { None };
     Slot(crc16(tag.unwrap_or(key)) % SLOTS)
@@ -79,7 +78,8 @@ fn has_open_brace(key: &[u8]) -> bool {
         .map_or_else(|| key.contains(&b'{'), |last| has(last) || key.as_chunks().0.iter().any(has))
 }
 
-fn hash_tag(key: &[u8]) -> Option<&[u8]> {
+/// The bytes between the first `{` and the next `}`, unless they are empty.
+pub fn hash_tag(key: &[u8]) -> Option<&[u8]> {
     let open = key.iter().position(|byte| *byte == b'{')?;
     let rest = &key[open + 1..];
     let close = rest.iter().position(|byte| *byte == b'}')?;

@@ -103,11 +103,6 @@ impl Cursor {
         self.slots_where(|track| track.unlisted.is_some() || track.resync.is_some())
     }
 
-    /// Effects that were read while catching up may have a higher epoch.
-    pub fn version_epoch_max(&self) -> u32 {
-        self.tracks.keys().map(|track| track.version_epoch).max().unwrap_or(0)
-    }
-
     /// The part of the cursor for these slots.
     pub fn restrict(&self, slots: &SlotSet) -> Cursor {
         let mut part = Cursor::new(self.cluster_id);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::types::database::split_stored_key;
-use crate::types::slot::slot_of;
+use crate::types::slot::{hash_tag, slot_of};
 use crate::types::{Database, SlotSet};
 
 /// By default: all keys of all databases, without values.
@@ -55,15 +55,10 @@ impl Filter {
     pub fn slots(&self) -> SlotSet {
         match &self.keys {
             KeyMatch::Key(key) => [slot_of(key)].into_iter().collect(),
-            KeyMatch::Prefix(prefix) if has_hash_tag(prefix) => {
+            KeyMatch::Prefix(prefix) if hash_tag(prefix).is_some() => {
                 [slot_of(prefix)].into_iter().collect()
             }
             KeyMatch::All | KeyMatch::Prefix(_) => SlotSet::all(),
         }
     }
-}
-
-fn has_hash_tag(prefix: &[u8]) -> bool {
-    let mut after_brace = prefix.iter().skip_while(|byte| **byte != b'{').skip(1);
-    after_brace.position(|byte| *byte == b'}').is_some_and(|length| length > 0)
 }

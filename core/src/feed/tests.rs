@@ -143,7 +143,7 @@ fn the_parts_of_a_cursor_merge_into_the_same_cursor() {
     rest.merge(&part);
     assert_eq!(rest, whole);
     rest.relist(&slots(7..8));
-    assert_eq!((rest.listing_slots(), rest.version_epoch_max()), (slots(7..10), 5));
+    assert_eq!(rest.listing_slots(), slots(7..10));
     rest.merge(&part);
     assert_eq!(rest, whole);
 }

@@ -24,25 +24,19 @@ pub(super) struct MachineFeed {
     pub(super) bytes_max: usize,
     /// The index of the last log entry. Invariant: only grows.
     pub(super) applied: u64,
-    effects: u64,
-    last_index: u64,
 }
 
 impl MachineFeed {
     pub(super) fn new() -> Self {
         let (lease, bytes_max) = (FeedLease::default(), FEED_RING_BYTES_DEFAULT);
-        MachineFeed { lease, recorder: None, bytes_max, applied: 0, effects: 0, last_index: 0 }
+        MachineFeed { lease, recorder: None, bytes_max, applied: 0 }
     }
 }
 
-/// The state of a replica's ring.
+/// The state of a replica's ring, for tests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FeedStats {
     pub bytes: u64,
-    /// Effects and ends of migrations that were recorded. Only grows.
-    pub effects: u64,
-    /// The log index of the newest of them.
-    pub last_index: u64,
     /// The oldest log index that can be read; 0 while nothing is recorded.
     pub floor: u64,
     pub applied: u64,
@@ -71,11 +65,11 @@ impl Machine {
         self.if_recording(|recorder| recorder.ring.set_bytes_max(bytes));
     }
 
+    #[cfg(test)]
     pub fn feed_stats(&self) -> FeedStats {
-        let MachineFeed { effects, last_index, applied, .. } = self.feed;
         let ring = self.feed.recorder.as_ref().map(|recorder| &recorder.ring);
         let (bytes, floor) = ring.map_or((0, 0), |ring| (ring.bytes() as u64, ring.floor().index));
-        FeedStats { bytes, effects, last_index, floor, applied }
+        FeedStats { bytes, floor, applied: self.feed.applied }
     }
 
     /// States that the log is applied up to `index`. Call it for a log entry that holds no batch, and after a restore.
@@ -94,10 +88,6 @@ impl Machine {
         feed.lease.expire(self.log_time_ms);
         let recorder =
             feed.recorder.get_or_insert_with(|| Box::new(Recorder::new(end, feed.bytes_max)));
-        if recorder.entry_records > 0 {
-            feed.effects += std::mem::take(&mut recorder.entry_records);
-            feed.last_index = feed.applied;
-        }
         if feed.lease.deadline_ms(FeedMode::Replication) > 0 {
             recorder.replication_floor.get_or_insert(end);
             let unpinned =
@@ -122,7 +112,6 @@ impl Machine {
 
     pub(super) fn inherit_feed(&mut self, old: &Machine) {
         self.set_feed_bytes_max(old.feed.bytes_max);
-        self.feed.effects = old.feed.effects;
     }
 
     #[inline(always)]

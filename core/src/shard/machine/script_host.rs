@@ -20,7 +20,7 @@ use crate::types::limits::{
 };
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost};
-use crate::types::slot::slot_of;
+use crate::types::slot::{hash_tag, slot_of};
 use crate::types::units::time::millis;
 use crate::types::{
     CallOrigin, Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply,
@@ -531,8 +531,7 @@ fn resolve(args: &[Bytes], read_only: bool) -> Result<&'static Row, &'static str
 fn tagged_prefix(pattern: &Bytes) -> Option<Bytes> {
     let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
     let open = literal.iter().position(|byte| *byte == b'{')?;
-    let close = open + literal[open..].iter().position(|byte| *byte == b'}')?;
-    (close > open + 1).then(|| pattern.slice(..=close))
+    hash_tag(literal).map(|tag| pattern.slice(..open + tag.len() + 2))
 }
 
 fn not_of_one_shard(row: &Row) -> RespValue {

@@ -81,7 +81,8 @@ impl Attachment {
                 ValueBytes::Borrowed(short) if short.len() <= PACKED_BYTES_MAX => {
                     return (short, None);
                 }
-                _ => Attachment::Shared(entry.stored_value().into_stored()),
+                ValueBytes::Borrowed(_) => Attachment::Shared(entry.stored_value().into_stored()),
+                ValueBytes::Shared(tiered) => Attachment::Shared(tiered),
             },
             Some(tree) if tree.logical_bytes() <= FEED_INLINE_TREE_BYTES_MAX => {
                 Attachment::InlineTree(tree.clone())
@@ -226,6 +227,7 @@ impl EffectRing {
         self.floor = self.floor.max(floor);
     }
 
+    #[cfg(test)]
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -48,8 +48,6 @@ pub struct Recorder {
     pub unrecorded: Option<Unrecorded>,
     /// A large collection has lost its last element, and is removed next. Readers know it by this version.
     pub emptied: Option<Version>,
-    /// Records of the current log entry.
-    pub entry_records: u64,
     /// The current group. Invariant: only grows, and depends on nothing but the log.
     point: Point,
     /// If false, each effect is a group of its own.
@@ -69,7 +67,6 @@ impl Recorder {
             cause: Cause::default(),
             unrecorded: None,
             emptied: None,
-            entry_records: 0,
             point: floor,
             is_atomic: false,
             fences: BTreeMap::new(),
@@ -103,7 +100,6 @@ impl Recorder {
     fn next_point(&mut self) -> Point {
         let point = self.point;
         self.point.group += u32::from(!self.is_atomic);
-        self.entry_records += 1;
         point
     }
 
