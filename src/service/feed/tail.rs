@@ -82,9 +82,15 @@ impl ShardTail {
     async fn read_leader_point(&self, failures: u32) -> Result<Point, Error> {
         let mut request = FeedRequest { confirm: true, ..self.request(ReadFrom::Now) };
         request.filter.detail = self.state.lock().detail_if_wanted(Detail::Replication);
-        match self.feeds.read(FeedReadMode::Leader, &request, failures).await?.0 {
-            FeedReply::Read(read) => Ok(read.next),
-            _ => Err(Reason::NotReady.into()),
+        loop {
+            match self.feeds.read(FeedReadMode::Leader, &request, failures).await?.0 {
+                FeedReply::Read(read) => return Ok(read.next),
+                // A shard that began to follow refuses replication. The other watches still need their progress.
+                FeedReply::NotRecording if request.filter.detail == Detail::Replication => {
+                    request.filter.detail = Detail::Keys;
+                }
+                _ => return Err(Reason::NotReady.into()),
+            }
         }
     }
 

@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use futures_util::FutureExt as _;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Expiry, Flush, FlushTarget, Reason, ShardId, SlotSet, Transaction, TransactionStep,
+    Expiry, Flush, FlushTarget, FollowedSource, Reason, RoutingEpoch, ShardId, ShardRole, SlotSet,
+    Transaction, TransactionStep,
 };
 
 use super::*;
@@ -159,4 +160,16 @@ async fn watches_need_level_2_are_limited_and_end_at_a_stop() {
     pair.nodes[0].shutdown().await;
     assert!(matches!(watch.next().await, Ok(WatchUpdate::Progress { .. })));
     assert_eq!(watch.next().await.unwrap_err().reason, Reason::Stopping);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_replication_holds_up_no_other_watch() {
+    let pair = pair(FeedLimits::default());
+    let mut keys = live(&pair, "{b}", Detail::Keys).await;
+    let mut copy = live(&pair, "{b}", Detail::Replication).await;
+    let (epoch, source) = (RoutingEpoch(9), Some(FollowedSource::default()));
+    let role = ShardRole { since: epoch, epoch, source, ..ShardRole::default() };
+    pair.groups[0].write(vec![Command::SetRole(Box::new(role)).into()], soon()).await.unwrap();
+    assert_eq!(drain(&mut keys).await, ["flush"]);
+    assert!(timeout_at(soon(), drain(&mut copy)).await.is_err());
 }
