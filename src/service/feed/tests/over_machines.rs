@@ -167,7 +167,8 @@ async fn a_refused_replication_holds_up_no_other_watch() {
     let pair = pair(FeedLimits::default());
     let mut keys = live(&pair, "{b}", Detail::Keys).await;
     let mut copy = live(&pair, "{b}", Detail::Replication).await;
-    let (epoch, source) = (RoutingEpoch(9), Some(FollowedSource::default()));
+    let source = Some(FollowedSource { cluster_id: 7, name: "source:1".to_owned() });
+    let epoch = RoutingEpoch(9);
     let role = ShardRole { since: epoch, epoch, source, ..ShardRole::default() };
     pair.groups[0].write(vec![Command::SetRole(Box::new(role)).into()], soon()).await.unwrap();
     assert_eq!(drain(&mut keys).await, ["flush"]);
