@@ -19,6 +19,11 @@ use crate::runtime::clock::now;
 /// Queries in one round of `read_in_rounds`. Those beyond the work limit are looked up again.
 const ROUND_QUERIES_MAX: usize = 1_024;
 
+/// Whether the answer may be a slice that keeps a longer value in memory.
+fn is_range(query: &Query) -> bool {
+    matches!(query, Query::GetRange(_))
+}
+
 impl<G: LocalGroup> Shards<G> {
     /// One result for each query.
     pub(super) async fn reads(
@@ -84,8 +89,7 @@ impl<G: LocalGroup> Shards<G> {
             answers.truncate(at);
         }
         let result = |answer| ShardAnswer::Read { answer, freshness }.into_result();
-        let is_part = |query: &Query| matches!(query, Query::GetRange(_));
-        if !queries.iter().any(is_part)
+        if !queries.iter().any(is_range)
             && caller.budget.reserve_all(answers.iter().map(Answer::payload_bytes))
         {
             self.measures.read(&answers);
@@ -98,8 +102,7 @@ impl<G: LocalGroup> Shards<G> {
 
     fn charge_read(&self, answer: Answer, query: &Query, caller: &Caller) -> Result<Answer, Error> {
         // A small value shares its buffer with others, which the budget may refuse.
-        let is_part =
-            matches!(query, Query::GetRange(_)) || answer.payload_bytes() <= PACKED_BYTES_MAX;
+        let is_part = is_range(query) || answer.payload_bytes() <= PACKED_BYTES_MAX;
         let answer = values::read(&caller.budget, answer, is_part)?;
         self.measures.read(std::slice::from_ref(&answer));
         Ok(answer)

@@ -427,7 +427,7 @@ impl Keyspace {
     #[inline(always)]
     fn write_cell(&mut self, id: EntryId, entry: &EntryRef<'_>) {
         packed::write(self.slab.cell_mut(id), entry);
-        if self.tier.is_some() {
+        if self.tier.is_some() && entry.is_spillable() {
             self.make_tiered(id);
         }
     }

@@ -502,9 +502,7 @@ pub fn entry_bytes_max(limit: u64) -> u64 {
 /// A lock is no value, and only a string can be compared.
 #[inline]
 fn is_wrong_kind_for(entry: &EntryRef<'_>, condition: &Condition) -> bool {
-    use Condition::{Always, IfAbsent, IfPresent, IfVersion};
-    !entry.is_string()
-        && (entry.is_lock() || !matches!(condition, Always | IfAbsent | IfPresent | IfVersion(_)))
+    !entry.is_string() && (entry.is_lock() || condition.reads_value())
 }
 
 fn condition_holds(condition: &Condition, current: Option<EntryRef<'_>>) -> bool {

@@ -9,8 +9,7 @@ use std::fmt;
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::keyspace::EntryRef;
-use super::tiered::{StoredValue, TieredValue, ValueSource};
-use crate::types::ValueKind;
+use super::tiered::{TieredValue, ValueSource};
 use crate::types::wire::{put_bytes, put_varint};
 
 /// A `T` that may need cold values.
@@ -53,10 +52,7 @@ impl<T> Unfilled<T> {
 
     /// Completes the output with blocking reads, which panic if they fail.
     pub fn fill_blocking(self) -> T {
-        let sources = self.cold().iter().cloned().map(ValueSource::Cold);
-        let stored =
-            sources.map(|source| StoredValue { source, kind: ValueKind::Bytes }.into_stored());
-        let stored = stored.collect();
+        let stored = self.cold().iter().map(TieredValue::stored).collect();
         self.fill(stored)
     }
 }

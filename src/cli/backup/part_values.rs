@@ -57,9 +57,6 @@ impl ColdRecord for PartValue {
 
 /// Completes an export of a machine that `BackupDirectory::read` has loaded.
 pub(super) fn fill_from_part<T>(output: Unfilled<T>) -> Result<T, String> {
-    let read = |value: &TieredValue| {
-        value.record::<PartValue>().expect("a part's cold values are in its file").read_blocking()
-    };
-    let stored = output.cold().iter().map(read).collect::<Result<_, _>>()?;
+    let stored = output.cold().iter().map(TieredValue::read_blocking).collect::<Result<_, _>>()?;
     Ok(output.fill(stored))
 }

@@ -53,8 +53,7 @@ impl<'a> ValuePins<'a> {
     }
 
     fn add_condition(&mut self, key: &Bytes, condition: &Condition) {
-        use Condition::{Always, IfAbsent, IfPresent, IfVersion};
-        if !matches!(condition, Always | IfAbsent | IfPresent | IfVersion(_)) {
+        if condition.reads_value() {
             self.add_key(key);
         }
     }

@@ -41,9 +41,7 @@ impl Machine {
             self.order.export(),
         ));
         walk.feed_lease = self.feed.lease.to_record();
-        if let Some(walk) = &mut self.walk {
-            walk.follower = self.copy.export().collect();
-        }
+        walk.follower = self.copy.export().collect();
     }
 
     /// Next chunk of about `bytes_max` bytes (more by one entry or page at most); `None` when the walk is complete

@@ -212,9 +212,7 @@ impl Machine {
 
     pub(super) fn add_steps<'a>(&self, transaction: &'a Transaction, work: &mut ApplyWork<'a>) {
         for watch in &transaction.watches {
-            use Condition::{IfDigest, IfNotDigest, IfNotValue, IfValue};
-            if matches!(watch.condition, IfValue(_) | IfNotValue(_) | IfDigest(_) | IfNotDigest(_))
-            {
+            if watch.condition.reads_value() {
                 self.add_decompression(&watch.key, work);
             }
         }

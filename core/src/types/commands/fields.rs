@@ -351,6 +351,17 @@ impl Expiry {
 }
 
 impl Condition {
+    /// Whether the condition depends on the bytes of the key's value.
+    #[inline]
+    pub(crate) fn reads_value(&self) -> bool {
+        match self {
+            Self::Always | Self::IfAbsent | Self::IfPresent | Self::IfVersion(_) => false,
+            Self::IfValue(_) | Self::IfNotValue(_) | Self::IfDigest(_) | Self::IfNotDigest(_) => {
+                true
+            }
+        }
+    }
+
     pub(super) fn value_bytes(&self) -> usize {
         match self {
             Condition::IfValue(value) | Condition::IfNotValue(value) => value.len(),
