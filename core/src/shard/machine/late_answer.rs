@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Machine;
 use super::overlay::Overlay;
 use super::value_pins::ValuePins;
-use super::{Due, Machine};
 use crate::shard::keyspace::EntryRef;
 use crate::shard::tiered::{PinnedValue, StoredValue, TieredValue};
 use crate::types::{Answer, Call, PackedResp, RespValue};
@@ -71,12 +71,10 @@ impl LateAnswer {
                 found.value.data =
                     if is_part { Bytes::copy_from_slice(&plain[range]) } else { plain };
             }
-            (LateRead::Value(..), _) => unreachable!("only a hit has a value"),
-            (LateRead::Call { call, keys, seed }, answer) => {
-                *answer = keys
-                    .read_call(&call, 0, seed, &mut 0)
-                    .expect("nothing is due before log time 0");
+            (LateRead::Call { call, keys, seed }, Answer::Resp(reply, _)) => {
+                *reply = keys.read_reply(&call, seed, &mut 0);
             }
+            _ => unreachable!("a late answer has a placeholder of its kind"),
         }
     }
 }
@@ -112,26 +110,24 @@ pub(super) fn part_of(value: Bytes, range: Option<Range<usize>>) -> Bytes {
 }
 
 impl Machine {
-    /// As `read_call`. If a value is cold, the reply is a placeholder.
-    pub(super) fn read_call_lazily(
+    /// As `read_reply`. If a value is cold, the reply is a placeholder.
+    pub(super) fn read_reply_lazily(
         &self,
         call: &Arc<Call>,
-        leader_now_ms: u64,
         seed: u64,
         work: &mut usize,
         sink: LateSink<'_>,
-    ) -> Result<Answer, Due> {
+    ) -> PackedResp {
         let mut needed = ValuePins::new(self);
         needed.add_call(call);
         needed.note_reads();
         if needed.are_loaded() {
-            return self.read_call(call, leader_now_ms, seed, work);
+            return self.read_reply(call, seed, work);
         }
-        let is_hit = self.finds_any_key(call, leader_now_ms)?;
         *work += needed.bytes;
         let keys = Box::new(Overlay::for_trial(self, call.keys.iter()).machine);
         let read = LateRead::Call { call: Arc::clone(call), keys, seed };
         sink.late.push(LateAnswer { index: sink.index, pins: needed.pins, read });
-        Ok(Answer::Resp(PackedResp::new(&RespValue::Null), is_hit))
+        PackedResp::new(&RespValue::Null)
     }
 }

@@ -253,7 +253,7 @@ impl Machine {
             }
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
             Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
-            Query::Call(call) => self.read_call(call, leader_now_ms, self.version, &mut 0),
+            Query::Call(call) => self.read_call(call, leader_now_ms),
         }
     }
 
@@ -316,7 +316,7 @@ impl Machine {
     }
 
     #[inline]
-    fn entry_wants_touch(&self, id: EntryId) -> bool {
+    pub(super) fn entry_wants_touch(&self, id: EntryId) -> bool {
         let entry = self.keyspace.get(id);
         entry.is_alive(self.log_time_ms)
             && !entry.is_lock()

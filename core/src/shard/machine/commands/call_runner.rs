@@ -104,28 +104,26 @@ impl Machine {
         }
     }
 
-    #[inline]
-    pub(in crate::shard::machine) fn finds_any_key(
-        &self,
-        call: &Call,
-        leader_now_ms: u64,
-    ) -> Result<bool, Due> {
-        let mut is_hit = false;
-        for key in &call.keys {
-            is_hit |= self.lookup(key, leader_now_ms)?.is_some();
-        }
-        Ok(is_hit)
-    }
-
-    /// Answers a call outside the log, and adds its work to `work`. Its random choices follow from `seed`.
+    /// Answers a call outside the log.
     pub(in crate::shard::machine) fn read_call(
         &self,
         call: &Call,
         leader_now_ms: u64,
+    ) -> Result<Answer, Due> {
+        let mut is_hit = false;
+        for key in &call.keys {
+            is_hit |= self.lookup(key, leader_now_ms)?.is_some();
+        }
+        Ok(Answer::Resp(self.read_reply(call, self.version, &mut 0), is_hit))
+    }
+
+    /// Runs a call none of whose keys is due, and adds its work to `work`. Its random choices follow from `seed`.
+    pub(in crate::shard::machine) fn read_reply(
+        &self,
+        call: &Call,
         seed: u64,
         work: &mut usize,
-    ) -> Result<Answer, Due> {
-        let is_hit = self.finds_any_key(call, leader_now_ms)?;
+    ) -> PackedResp {
         let meter = CallMeter::new(0, 0);
         let packed = match self.too_much_work(call) {
             Some(refusal) => Err(refusal),
@@ -136,8 +134,7 @@ impl Machine {
             ),
         };
         *work += meter.work();
-        let packed = packed.unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal)));
-        Ok(Answer::Resp(packed, is_hit))
+        packed.unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal)))
     }
 
     /// Answers a call of `read_all`, whose calls have done `work` so far.
@@ -153,17 +150,27 @@ impl Machine {
         if *work > BATCH_WORK_BYTES_MAX {
             return Ok(Answer::Deferred);
         }
+        let (mut is_hit, mut has_tiered) = (false, false);
         for key in &call.keys {
-            *work += self.saved_bytes(key) as usize;
-            if let Some(hash) = self.wants_touch(key) {
+            let hash = self.keyspace.hash_of(key);
+            let Some(id) = self.keyspace.find(hash, key) else { continue };
+            let entry = self.keyspace.get(id);
+            if !self.alive(&entry, leader_now_ms)? {
+                continue;
+            }
+            is_hit = true;
+            has_tiered |= entry.tiered().is_some();
+            *work += entry.saved_bytes();
+            if self.entry_wants_touch(id) {
                 touch(&[(hash, key)]);
             }
         }
         let seed = self.budget.reads.fetch_add(1, Ordering::Relaxed);
-        match self.keyspace.tier() {
-            Some(_) => self.read_call_lazily(call, leader_now_ms, seed, work, sink),
-            None => self.read_call(call, leader_now_ms, seed, work),
-        }
+        let reply = match has_tiered {
+            true => self.read_reply_lazily(call, seed, work, sink),
+            false => self.read_reply(call, seed, work),
+        };
+        Ok(Answer::Resp(reply, is_hit))
     }
 
     /// Any key of a call on strings may get the greatest length.
