@@ -22,7 +22,7 @@ pub(super) struct CallBudget {
     pub(super) entry_work: usize,
     /// Work of the calls of the current command, transaction or script.
     pub(super) request_work: usize,
-    /// Set in an overlay, which has other limits than its shard.
+    /// Set in the overlay of scripts, which has other limits than its shard.
     pub(super) shard_collection_bytes_max: Option<u64>,
     /// Counts the calls that were read outside the log, so that `SRANDMEMBER` varies in an idle shard. Apply never reads it.
     pub(super) reads: AtomicU64,

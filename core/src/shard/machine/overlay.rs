@@ -16,7 +16,7 @@ use crate::shard::ownership::SlotState;
 use crate::shard::tiered::PinnedValue;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::slot::slot_of;
-use crate::types::{Batch, MigrationId, Refusal, Slot, SlotSet, Watch};
+use crate::types::{Batch, MigrationId, Refusal, SetEviction, Slot, SlotSet, Watch};
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
 const VERSIONS_FROM: u64 = VERSION_IMPORTED_MAX + (1 << 48);
@@ -65,8 +65,11 @@ impl Overlay {
     /// copy the pages that they share.
     pub(super) fn for_trial<'a>(shard: &Machine, keys: impl Iterator<Item = &'a Bytes>) -> Self {
         let mut trial = Overlay::new(shard, &Batch::default());
-        // The budget of locks follows from it.
+        // The budgets of locks and collections follow from these, and change when a step takes a lock.
+        let shard_memory = shard.eviction().shard_memory;
+        trial.machine.order.configure(SetEviction { shard_memory, ..SetEviction::default() });
         trial.machine.bytes_max = shard.bytes_max;
+        trial.machine.budget.shard_collection_bytes_max = shard.budget.shard_collection_bytes_max;
         trial.machine.budget.entry_work = shard.budget.entry_work;
         for key in keys {
             if let (Some(entry), None) = (shard.entry(key), trial.machine.entry(key)) {

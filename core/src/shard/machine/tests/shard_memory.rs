@@ -5,6 +5,7 @@ use proptest::sample::select;
 
 use super::call_rows::{machine_of, restored};
 use super::policies::{check_restored, one, redis};
+use super::spilled_values::step_of;
 use super::*;
 use crate::types::EvictionPolicy::{self, Lru, NoEviction, VolatileLru};
 use crate::types::{RespValue, SetEviction};
@@ -70,6 +71,36 @@ fn a_collection_and_locks_get_a_share_of_it() {
     assert_eq!(machine.keys(), 0);
     [1, 400].into_iter().for_each(|len| _ = store(&mut machine, 0, len));
     assert_eq!(machine.keys(), 1, "beside locks above the limit");
+}
+
+fn lock_step(key: &str) -> TransactionStep {
+    let lock = Lock { key: key.to_owned().into(), owner: "me".into(), ttl_ms: 9, locks_max: 999 };
+    TransactionStep::Write(Command::Lock(lock))
+}
+
+fn run_steps(machine: &mut Machine, steps: Vec<TransactionStep>) -> Reply {
+    one(machine, write(Command::Transaction(Transaction { watches: Vec::new(), steps })))
+}
+
+/// A trial that granted the lock would not count the value.
+#[test]
+fn a_trial_refuses_the_locks_that_the_shard_refuses() {
+    let mut machine = limited(NoEviction, 256);
+    let steps = vec![lock_step("k"), step_of(&format!("set k {}", "v".repeat(400)))];
+    assert_eq!(run_steps(&mut machine, steps), OOM);
+}
+
+#[test]
+fn a_transaction_whose_locks_leave_no_room_for_its_collection_is_refused_whole() {
+    // Locks take a quarter, and the list lies between the rest and a collection's share.
+    let mut machine = limited(Lru, 64_000);
+    let push = step_of(&format!("rpush list {}", "v".repeat(49_000)));
+    let steps = (0..200).map(|n| lock_step(&n.to_string())).chain([push.clone()]);
+    let reply = run_steps(&mut machine, steps.collect());
+    assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
+    assert_eq!(machine.bytes(), 0);
+    run_steps(&mut machine, vec![push]);
+    assert_eq!(machine.keys(), 1);
 }
 
 #[test]

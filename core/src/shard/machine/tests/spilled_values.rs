@@ -164,7 +164,7 @@ fn long_text(seed: u64) -> String {
     half.concat().repeat(2)
 }
 
-fn step_of(line: &str) -> TransactionStep {
+pub(super) fn step_of(line: &str) -> TransactionStep {
     let mut step = match plan_of(&Vec::from_iter(line.split(' '))) {
         Plan::Step { step, .. } => step,
         Plan::Steps { mut steps, .. } => steps.remove(0),
