@@ -33,6 +33,9 @@ pub(super) struct ApplyWork<'a> {
     made: BTreeMap<&'a Bytes, usize>,
     /// One of the writes so far sets a compressed value.
     pub(super) has_compressed: bool,
+    /// Counts every value that a transaction reads: a replica may have to load or decompress it. Only for the leader's
+    /// choice of an entry's writes, which is no rule of apply.
+    counts_all_reads: bool,
 }
 
 impl<'a> ApplyWork<'a> {
@@ -80,10 +83,12 @@ impl Machine {
         }
     }
 
-    /// Adds a read that decompresses a whole value, and that the size of its reply does not bound.
-    fn add_decompression(&self, key: &Bytes, work: &mut ApplyWork<'_>) {
+    /// Adds a read of a whole value that the size of its reply does not bound. Apply counts it if it decompresses.
+    fn add_whole_read(&self, key: &Bytes, work: &mut ApplyWork<'_>) {
         let has_compressed = work.has_compressed || self.keyspace.saved_bytes() > 0;
-        if has_compressed && (work.made.contains_key(key) || self.saved_bytes(key) > 0) {
+        if work.counts_all_reads
+            || (has_compressed && (work.made.contains_key(key) || self.saved_bytes(key) > 0))
+        {
             work.touch(self.length(key, work));
         }
     }
@@ -95,7 +100,7 @@ impl Machine {
         units: impl Iterator<Item = &'a [Write]>,
         bytes_max: usize,
     ) -> usize {
-        let mut work = ApplyWork::default();
+        let mut work = ApplyWork { counts_all_reads: true, ..ApplyWork::default() };
         let mut fit = 0;
         for unit in units {
             unit.iter().for_each(|write| self.add_work(&write.command, &mut work));
@@ -213,7 +218,7 @@ impl Machine {
     pub(super) fn add_steps<'a>(&self, transaction: &'a Transaction, work: &mut ApplyWork<'a>) {
         for watch in &transaction.watches {
             if watch.condition.reads_value() {
-                self.add_decompression(&watch.key, work);
+                self.add_whole_read(&watch.key, work);
             }
         }
         for step in &transaction.steps {
@@ -221,7 +226,10 @@ impl Machine {
                 TransactionStep::Write(command) => self.add_work(command, work),
                 TransactionStep::Read(Query::Call(call)) => _ = self.work_of_reading(call, work),
                 TransactionStep::Read(Query::GetRange(range)) => {
-                    self.add_decompression(&range.key, work)
+                    self.add_whole_read(&range.key, work)
+                }
+                TransactionStep::Read(Query::Get(get)) if work.counts_all_reads => {
+                    work.touch(self.length(&get.key, work));
                 }
                 TransactionStep::Read(_) => {}
             }

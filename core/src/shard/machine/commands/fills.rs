@@ -52,6 +52,7 @@ impl Machine {
     }
 
     pub(super) fn work_of_fill<'a>(&self, fill: &'a Fill, work: &mut ApplyWork<'a>) {
+        work.has_compressed |= fill.value.kind.is_compressed();
         // An outdated token is refused.
         self.add_put(&fill.key, fill.value.plain_len(), &Condition::IfPresent, work);
     }

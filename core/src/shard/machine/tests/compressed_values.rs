@@ -20,6 +20,20 @@ fn compressed_put(key: &str, value: &str, compression: Codec) -> Command {
     command
 }
 
+fn compressed_fill(value_bytes: usize, compression: Codec) -> Command {
+    let mut command = Command::Fill(Fill {
+        key: "k".into(),
+        value: text(&"v".repeat(value_bytes)),
+        soft_ms: Some(500),
+        expiry: Expiry::AfterMs(900),
+        cost_ms: 3,
+        token: 1,
+        since: Some(Version(u64::MAX)),
+    });
+    CacheSettings { compression, ..CacheSettings::default() }.compress(&mut command);
+    command
+}
+
 fn transaction(steps: impl IntoIterator<Item = TransactionStep>) -> Command {
     Command::Transaction(Transaction { watches: Vec::new(), steps: steps.into_iter().collect() })
 }
@@ -129,4 +143,28 @@ fn a_comparison_with_another_length_does_not_read_the_value() {
     run(&mut machine, Command::Transaction(Transaction { watches, steps }));
     assert!(get(&machine, "other").is_some());
     assert_eq!(usage.backstop_loads(), 0);
+}
+
+#[test]
+fn a_compressed_fill_keeps_its_value_and_its_times() {
+    let [plain, lz4, zstd] = [Codec::Off, Codec::Lz4, Codec::Zstd].map(|codec| {
+        let mut machine = level_two(1 << 20);
+        assert!(matches!(run(&mut machine, compressed_fill(9_000, codec)), Reply::Set { .. }));
+        assert_eq!(machine.stats().saved_bytes > 0, codec != Codec::Off);
+        restored(&mut machine).refillable(b"k", 600).unwrap()
+    });
+    assert_eq!([&lz4, &zstd], [&plain, &plain]);
+}
+
+#[test]
+fn a_compressed_fill_meets_the_limits_of_a_compressed_set() {
+    let fill = compressed_fill(100_000, Codec::Zstd);
+    assert_eq!(fill.level(), Level::TWO);
+    let reply = run(&mut level_two(1 << 20), fill.clone());
+    assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
+    let range = Query::GetRange(GetRange { key: "k".into(), start: 0, end: 0 });
+    let mut steps = vec![TransactionStep::Read(range); 1_000];
+    steps[0] = TransactionStep::Write(fill);
+    let reply = run(&mut level_two(64 << 20), transaction(steps));
+    assert!(matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. })));
 }

@@ -365,3 +365,14 @@ fn the_memory_check_covers_resident_values_and_loads_no_other() {
     assert_eq!(twins.tiered.verify(0, usize::MAX), Err(0));
     twins.check();
 }
+
+/// INV-8: these values are in memory together while the entry is applied.
+#[test]
+fn transactions_that_read_large_values_are_spread_over_entries() {
+    let mut machine = level_two(64 << 20);
+    apply(&mut machine, &at(0, vec![put("k", &"v".repeat(100_000))]));
+    for (line, fitting) in [("get k", 10), ("getrange k 0 0", 10), ("strlen k", 50)] {
+        let writes = vec![write_of(line); 50];
+        assert_eq!(machine.units_within(writes.chunks(1), 1_000_000), fitting, "{line}");
+    }
+}
