@@ -8,6 +8,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use prometheus::Histogram;
+use raftcache_core::shard::tiered::catch_unreadable;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
@@ -255,10 +256,12 @@ impl<M: StateMachine> StateStore<M> {
         }
         let applied = match entry.payload {
             EntryPayload::Blank => Applied::Nothing,
-            EntryPayload::Normal(payload) => state
-                .machine
-                .apply(index, payload.0)
-                .map_err(|e| undecodable_entry(self.key, index, &e))?,
+            // An entry may read more cold values than were loaded for it.
+            EntryPayload::Normal(payload) => {
+                catch_unreadable(|| state.machine.apply(index, payload.0))
+                    .map_err(|error| self.tier.stop_unreadable(&error))?
+                    .map_err(|e| undecodable_entry(self.key, index, &e))?
+            }
             EntryPayload::Membership(membership) => {
                 state.membership = StoredMembership::new(Some(entry.log_id), membership);
                 Applied::Nothing

@@ -7,6 +7,7 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -25,8 +26,24 @@ pub trait ColdRecord: Any + Debug + Send + Sync {
     /// Reads the bytes of a value that was not loaded in advance.
     ///
     /// # Errors
-    /// The record is unreadable. The machine then panics, because it has no right answer.
+    /// The record is unreadable. The machine has no right answer then, and unwinds to `catch_unreadable`.
     fn read_blocking(&self) -> Result<Bytes, String>;
+}
+
+/// The payload with which a failed blocking read unwinds.
+struct UnreadableRecord(String);
+
+/// Runs code that may block on the tier. Other panics pass through.
+///
+/// # Errors
+/// A record is unreadable. `run` has stopped halfway, so a machine that it changed must not be used again.
+pub fn catch_unreadable<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|payload| {
+        match payload.downcast::<UnreadableRecord>() {
+            Ok(unreadable) => unreadable.0,
+            Err(other) => resume_unwind(other),
+        }
+    })
 }
 
 /// Totals over the tiered values of a node.
@@ -228,12 +245,12 @@ impl TieredValue {
     }
 
     /// # Panics
-    /// If the record is unreadable.
+    /// If the record is unreadable: see `catch_unreadable`.
     #[cold]
     pub(super) fn read_record(&self) -> Bytes {
         let stored = self
             .read_blocking()
-            .unwrap_or_else(|error| panic!("a value in the disk tier is unreadable: {error}"));
+            .unwrap_or_else(|error| resume_unwind(Box::new(UnreadableRecord(error))));
         assert_eq!(stored.len(), self.stored_len(), "a record holds its value");
         stored
     }

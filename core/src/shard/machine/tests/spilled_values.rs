@@ -15,7 +15,7 @@ use crate::redis::tests::plan_of;
 use crate::shard::digest::mix;
 use crate::shard::machine::{LateAnswer, Refillable};
 use crate::shard::tiered::{
-    ColdRecord, MemoryRecord, PinnedValue, TierUsage, TieredValue, WeakValue,
+    ColdRecord, MemoryRecord, PinnedValue, TierUsage, TieredValue, WeakValue, catch_unreadable,
 };
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::compression::Codec;
@@ -337,7 +337,6 @@ fn the_backstop_loads_and_counts() {
 }
 
 #[test]
-#[should_panic(expected = "unreadable: bad checksum")]
 fn an_unreadable_value_is_never_a_miss() {
     #[derive(Debug)]
     struct Unreadable;
@@ -354,7 +353,10 @@ fn an_unreadable_value_is_never_a_miss() {
     assert!(!value.demote(), "the only copy stays");
     value.set_record(Arc::new(Unreadable));
     assert!(value.demote());
-    value_of(&twins.tiered, "k");
+    let unreadable = Some("bad checksum".to_owned());
+    assert_eq!(catch_unreadable(|| value_of(&twins.tiered, "k")).err(), unreadable);
+    let append = at(0, vec![write_of("append k x")]);
+    assert_eq!(catch_unreadable(|| apply(&mut twins.tiered, &append)).err(), unreadable);
 }
 
 #[test]
