@@ -316,7 +316,10 @@ impl<'a> EntryRef<'a> {
         let now = match self.tiered().map(TieredValue::resident) {
             None => hash_data(self.data, self.key_len.into(), seed),
             Some(Some(stored)) => hash_data(&self.joined(&stored, None), self.key_len.into(), seed),
-            Some(None) => return hash_key(self.key(), seed) == self.hash(),
+            Some(None) => {
+                return !self.tiered().is_some_and(TieredValue::is_record_damaged)
+                    && hash_key(self.key(), seed) == self.hash();
+            }
         };
         match self.hashes {
             Hashes::Known { data, .. } => now ^ self.tree().map_or(0, Large::digest) == data,

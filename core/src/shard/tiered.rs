@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::types::{ValueKind, compression};
 
@@ -89,6 +90,8 @@ struct Presence {
     record: Option<Arc<dyn ColdRecord>>,
     pins: u32,
     is_demoted: bool,
+    /// The bytes had changed in memory when the record was written, so the record's own checksum passes them.
+    is_record_damaged: bool,
 }
 
 impl Presence {
@@ -107,7 +110,13 @@ struct SharedValue {
     stored_len: u32,
     plain_len: u32,
     stamp: AtomicU32,
+    /// Of the stored bytes at creation. More bits would make every value larger.
+    checksum: u16,
     reads: AtomicU8,
+}
+
+fn checksum_of(stored: &[u8]) -> u16 {
+    xxh3_64(stored) as u16
 }
 
 impl Drop for SharedValue {
@@ -166,7 +175,17 @@ impl TieredValue {
 
     /// A value keeps its first record, so a second demotion writes nothing.
     pub fn set_record(&self, record: Arc<dyn ColdRecord>) {
-        self.presence().record.get_or_insert_with(|| Arc::clone(&record));
+        let is_damaged =
+            self.resident().is_some_and(|stored| checksum_of(&stored) != self.0.checksum);
+        let mut presence = self.presence();
+        if presence.record.is_none() {
+            (presence.record, presence.is_record_damaged) = (Some(record), is_damaged);
+        }
+    }
+
+    /// Whether faulty memory changed the value before it spilled.
+    pub(super) fn is_record_damaged(&self) -> bool {
+        self.presence().is_record_damaged
     }
 
     /// Frees the bytes, now or with the last pin. False if the value has no record.
@@ -390,14 +409,22 @@ impl TierLink {
         self.usage.values.fetch_add(1, Relaxed);
         self.usage.stored_bytes.fetch_add(stored_len.into(), Relaxed);
         self.usage.resident_bytes.fetch_add(stored_len.into(), Relaxed);
+        let checksum = checksum_of(&stored);
         let bytes = Some(Box::new(stored));
         let value = TieredValue(Arc::new(SharedValue {
             head,
             usage: Arc::clone(&self.usage),
-            presence: Mutex::new(Presence { bytes, record: None, pins: 0, is_demoted: false }),
+            presence: Mutex::new(Presence {
+                bytes,
+                record: None,
+                pins: 0,
+                is_demoted: false,
+                is_record_damaged: false,
+            }),
             stored_len,
             plain_len,
             stamp: AtomicU32::new(0),
+            checksum,
             reads: AtomicU8::new(0),
         }));
         locked(&self.new_values).push(value.downgrade());
@@ -428,6 +455,12 @@ impl ColdRecord for MemoryRecord {
 
 #[cfg(any(test, feature = "testing"))]
 impl TieredValue {
+    /// For tests: replaces the bytes in memory, as faulty memory would.
+    #[cfg(test)]
+    pub(super) fn damage(&self, stored: Bytes) {
+        self.presence().bytes = Some(Box::new(stored));
+    }
+
     /// For tests: demotes the value to a `MemoryRecord`.
     pub fn spill_to_memory(&self) {
         if let Some(stored) = self.resident() {

@@ -378,3 +378,13 @@ fn transactions_that_read_large_values_are_spread_over_entries() {
         assert_eq!(machine.units_within(writes.chunks(1), 1_000_000), fitting, "{line}");
     }
 }
+
+#[test]
+fn the_memory_check_finds_a_value_that_was_damaged_before_it_spilled() {
+    let mut twins = Twins::with_cold_keys(&[]);
+    twins.apply(&at(0, vec![put("k", &long_text(1))]));
+    twins.values().for_each(|value| value.damage(long_text(2).into()));
+    twins.spill_all();
+    assert_eq!(twins.tiered.verify(0, usize::MAX), Err(0));
+    twins.check();
+}
