@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft::{EntryPayload, RaftLogReader as _};
 use parking_lot::RwLock;
-use raftcache_core::shard::tiered::PinnedValue;
+use raftcache_core::shard::tiered::{PinnedValue, catch_unreadable};
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use tokio::sync::{Semaphore, mpsc};
@@ -92,9 +92,8 @@ async fn apply_behind<M: StateMachine>(
     }
     {
         let mut state = state.write();
-        state
-            .machine
-            .apply(index, payload.0)
+        catch_unreadable(|| state.machine.apply(index, payload.0))
+            .map_err(|error| tier.stop_unreadable(&error))?
             .map_err(|error| undecodable_entry(key, index, &error))?;
         state.applied = applied;
         residency.inspect(|residency| residency.admit(state.machine.take_new_values()));
