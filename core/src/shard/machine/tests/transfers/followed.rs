@@ -190,6 +190,7 @@ fn moved(from: &mut Machine) -> Machine {
     migrate(from, MigrationStep::Fence);
     let (last, manifest) = from.take_final_delta(migration).unwrap().into_parts(parts.len() as u32);
     parts.into_iter().chain(last).for_each(|part| migrate(&mut to, MigrationStep::Stage(part)));
+    assert_eq!(to.charged_bytes(), to.staged_bytes(), "a follower needs quota for what it stages");
     migrate(&mut to, MigrationStep::Seal(manifest));
     restart(&mut to);
     migrate(&mut to, MigrationStep::Own);
