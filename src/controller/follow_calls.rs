@@ -53,7 +53,13 @@ impl Controller {
         let detail = match table.follow.phase {
             _ if !behind.is_empty() => format!("the order is recorded, and waits for {behind}"),
             phase if phase == wanted => return Ok(table),
-            FollowPhase::None => "the cluster keeps its keys and takes writes: a client wrote a key during the start, or another order promoted it".to_owned(),
+            FollowPhase::None if wanted == FollowPhase::Following => {
+                let problem = "the start is cancelled, and the cluster keeps its keys: a client wrote a key \
+                               meanwhile, or another order promoted the cluster";
+                return Err(
+                    Reason::InvalidArgument { field: "from", problem: problem.into() }.into()
+                );
+            }
             phase => format!("another order has changed the state to {}", phase.name()),
         };
         Err(Reason::Lost { detail }.into())

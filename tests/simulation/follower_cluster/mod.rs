@@ -290,6 +290,7 @@ fn a_write_after_the_check_for_keys_is_kept_and_cancels_the_start() {
         let order = life.service.change_follow(FollowOrder::Start(start), now() + PATIENCE);
         let error = Box::pin(order).await.unwrap_err();
         assert!(error.to_string().contains("keeps its keys"), "{error}");
+        assert!(matches!(error.reason, Reason::InvalidArgument { .. }), "{error}");
         assert_eq!(get(&site.cluster, 1, "raced").await.unwrap().unwrap(), "kept");
         // The empty shards take writes again too.
         site.fencing_tokens(1).await;
