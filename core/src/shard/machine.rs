@@ -33,7 +33,6 @@ use std::sync::Arc;
 
 pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry, ExportedForm};
-pub use feed_hooks::FeedStats;
 pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX};

@@ -33,7 +33,8 @@ impl MachineFeed {
     }
 }
 
-/// The state of a replica's ring, for tests.
+/// The state of a replica's ring.
+#[cfg(test)]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct FeedStats {
     pub bytes: u64,
