@@ -2,12 +2,13 @@
 
 Every value is distinct, does not compress, and is compared after the fill. Further phases:
 
-  reads    Zipf 0.99 reads, and the p99 of hot keys beside reads of cold ones
+  reads    the p99 of hot keys, alone and beside reads of cold ones
+  memory   Zipf 0.99 reads, in turns with a second cluster that has no cap and no tier
   kill     SIGKILL for all nodes, then every value is compared
   replace  node 3 loses its disk, then every value is compared at that node
-  memory   the same Zipf reads on uncapped nodes without a tier
 
-Fails on a wrong value, a node that ends, a Zipf rate below half of that in memory, or a p99 that more than doubles.
+Fails on a wrong value, a node that ends or stays above `memory.process_max`, a Zipf rate below half of that in memory,
+or a p99 that more than doubles.
 """
 
 import argparse
@@ -35,11 +36,12 @@ from local_cluster import free_ports, output
 
 MIB = 1 << 20
 NODES = range(3)
-PHASES = ("reads", "kill", "replace", "memory")
+PHASES = ("reads", "memory", "kill", "replace")
 SHARDS = 6
 IN_FLIGHT = 384
 HOT_KEYS = 500
-TURNS = 3
+TURNS = 7
+LEAD_IN_MS = 500
 PROGRESS_S = 10
 DISK_FREE_GIB_MIN = 3
 RATE_RATIO_MIN = 0.5
@@ -119,6 +121,12 @@ class Containers:
         if free_gib < DISK_FREE_GIB_MIN:
             raise RuntimeError(f"{self.disk} is nearly full")
         self.reported = time.monotonic()
+
+    def check_takes_writes(self) -> None:
+        for at in NODES:
+            used, limit = (self.metric(f'budget_{name}_bytes{{budget="process"}}', [at]) / MIB for name in ("used", "max"))
+            if not 0 < used <= limit:
+                raise RuntimeError(f"node {at + 1} takes {used:.0f} MiB, and refuses writes above {limit:.0f} MiB")
 
     def progress(self, text: str) -> None:
         if time.monotonic() - self.reported > PROGRESS_S:
@@ -251,8 +259,8 @@ def compare_values(cluster: Containers, only_at: int | None = None) -> None:
         raise RuntimeError("values must come from the tier, and without blocking")
 
 
-def get_load(cluster: Containers, keys: int, seed: int, *flags: str) -> dict[str, Any]:
-    load = ["--op=get", "--no-fill", f"--keys={keys}", f"--seed={seed}", "--warmup=500ms", f"--duration={cluster.options.seconds}"]
+def get_load(cluster: Containers, keys: int, seed: int, seconds: int, *flags: str) -> dict[str, Any]:
+    load = ["--op=get", "--no-fill", f"--keys={keys}", f"--seed={seed}", f"--warmup={LEAD_IN_MS}ms", f"--duration={seconds}"]
     client = ["--json", "--threads=1", "--via=resp-cluster", f"--addr={cluster.addresses('resp')}"]
     report: dict[str, Any] = json.loads(output(cluster.options.binary, "bench", *load, *client, *flags))
     if report["missed"] or report["errors"]:
@@ -260,19 +268,34 @@ def get_load(cluster: Containers, keys: int, seed: int, *flags: str) -> dict[str
     return report
 
 
-def zipf_rate(cluster: Containers) -> float:
-    """Each turn has its own seed: a repeated one would find its cold keys in memory. The first turn warms up."""
-    rates = []
-    for turn in range(1 + TURNS):
-        before = cluster.metric("tier_reads_total")
-        rates.append(float(get_load(cluster, cluster.keys, turn, "--distribution=zipf:0.99")["operations_per_second"]))
-        cluster.report(f"Zipf: {rates[-1]:.0f} reads/s, {cluster.metric('tier_reads_total') - before:.0f} reads of the tier")
-    return median(rates[1:])
+def zipf_rate(cluster: Containers, seed: int, seconds: int) -> float:
+    before = cluster.metric("tier_reads_total")
+    rate = float(get_load(cluster, cluster.keys, seed, seconds, "--distribution=zipf:0.99")["operations_per_second"])
+    cold = (cluster.metric("tier_reads_total") - before) / (rate * (seconds + LEAD_IN_MS / 1000))
+    cluster.report(f"Zipf {'with' if cluster.has_tier else 'without'} a tier: {rate:.0f} reads/s, {cold:.0%} from the disk")
+    return rate
+
+
+def zipf_ratio(tiered: Containers, in_memory: Containers) -> float:
+    """Each turn has its own seed: a repeated one would find its cold keys in memory."""
+    options, ratios = tiered.options, []
+    for cluster in (in_memory, tiered):
+        zipf_rate(cluster, 0, options.warmup_s)
+    for turn in range(1, 1 + TURNS):
+        order = (tiered, in_memory) if turn % 2 else (in_memory, tiered)
+        rates = {cluster: zipf_rate(cluster, turn, options.seconds) for cluster in order}
+        ratios.append(rates[tiered] / rates[in_memory])
+    say(f"Zipf with a tier against {in_memory.data_mib} MiB in memory: {summary(ratios)}, at least {RATE_RATIO_MIN}")
+    return median(ratios)
+
+
+def summary(ratios: list[float]) -> str:
+    return f"{median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
 def hot_p99_ratio(cluster: Containers) -> float:
     def p99_us(keys: int, seed: int, rate: int) -> int:
-        report = get_load(cluster, keys, seed, f"--rate={rate}")
+        report = get_load(cluster, keys, seed, cluster.options.seconds, f"--rate={rate}")
         if report["unsent"]:
             say(f"{report['unsent']} reads of {keys} keys were due and not sent")
         return int(report["latency_us"]["p99"])
@@ -287,46 +310,41 @@ def hot_p99_ratio(cluster: Containers) -> float:
             reads = cluster.metric("tier_reads_total") - before
             say(f"p99 of hot keys: {alone} us alone, {beside} us beside {reads:.0f} reads of the tier (p99 {cold_us} us)")
             ratios.append(beside / alone)
+    say(f"p99 of hot keys beside cold reads against alone: {summary(ratios)}, at most {P99_RATIO_MAX}")
     return median(ratios)
 
 
 def run(options: argparse.Namespace, image: str) -> bool:
     """Returns whether the reads were fast enough."""
-    is_fast, tier_rate = True, None
-    if options.phases != ["memory"]:
-        with filled(options, image, has_tier=True) as cluster:
+    is_fast = True
+    with filled(options, image, has_tier=True) as cluster:
+        compare_values(cluster)
+        if "reads" in options.phases:
+            is_fast &= hot_p99_ratio(cluster) <= P99_RATIO_MAX
+        if "memory" in options.phases:
+            with filled(options, image, has_tier=False) as in_memory:
+                is_fast &= zipf_ratio(cluster, in_memory) >= RATE_RATIO_MIN
+        if "kill" in options.phases:
+            cluster.report("killing all nodes")
+            for action in ("kill", "wait", "start"):
+                output("docker", action, *cluster.ids.values())
+            cluster.wait_until_equal(cluster.keys)
             compare_values(cluster)
-            if "reads" in options.phases:
-                tier_rate, ratio = zipf_rate(cluster), hot_p99_ratio(cluster)
-                say(f"Zipf with the tier: {tier_rate:.0f} reads/s; p99 of hot keys: {ratio:.2f} times, at most {P99_RATIO_MAX}")
-                is_fast = ratio <= P99_RATIO_MAX
-            if "kill" in options.phases:
-                cluster.report("killing all nodes")
-                for action in ("kill", "wait", "start"):
-                    output("docker", action, *cluster.ids.values())
-                cluster.wait_until_equal(cluster.keys)
-                compare_values(cluster)
-            if "replace" in options.phases:
-                cluster.report("replacing node 3")
-                cluster.remove(2)
-                cluster.start_empty(2)
-                cluster.wait_until_equal(cluster.keys)
-                compare_values(cluster, only_at=2)
-            cluster.report(f"no node passed {options.cap_mib} MiB")
-    if "memory" in options.phases:
-        with filled(options, image, has_tier=False) as cluster:
-            rate = zipf_rate(cluster)
-            say(f"Zipf with {cluster.data_mib} MiB in memory: {rate:.0f} reads/s")
-        if tier_rate is not None:
-            say(f"the tier reaches {tier_rate / rate:.2f} of that, at least {RATE_RATIO_MIN}")
-            is_fast = is_fast and tier_rate / rate >= RATE_RATIO_MIN
+        if "replace" in options.phases:
+            cluster.report("replacing node 3")
+            cluster.remove(2)
+            cluster.start_empty(2)
+            cluster.wait_until_equal(cluster.keys)
+            compare_values(cluster, only_at=2)
+        cluster.check_takes_writes()
+        cluster.report(f"no node passed {options.cap_mib} MiB")
     return is_fast
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binary", type=lambda path: Path(path).resolve())
-    parser.add_argument("--phases", nargs="*", choices=PHASES, default=PHASES, help="default: all; `memory` alone skips the tier")
+    parser.add_argument("--phases", nargs="*", choices=PHASES, default=PHASES, help="default: all")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of the capped nodes")
     parser.add_argument("--memory-data-mib", type=int, help="data of the phase `memory` (default: --data-mib)")
     for flag, default, meaning in [
@@ -334,13 +352,14 @@ def main() -> None:
         ("--cap-mib", 512, "memory of each node"),
         ("--value-bytes", 8192, "size of a value"),
         ("--seconds", 3, "length of one turn of reads"),
+        ("--warmup-s", 30, "Zipf reads that promote the hot values before the turns"),
         ("--hot-rate", 2000, "reads of hot keys a second"),
         ("--cold-rate", 1000, "reads of any key a second, beside them"),
         ("--timeout-s", 900, "longest wait for the nodes"),
     ]:
         parser.add_argument(flag, type=int, default=default, help=f"{meaning} (default: {default})")
     options = parser.parse_args()
-    needed_mib = len(NODES) * (options.memory_data_mib or options.data_mib) * 3 // 2
+    needed_mib = len(NODES) * (options.memory_data_mib or options.data_mib) * 3 // 2 + len(NODES) * options.cap_mib
     if "memory" in options.phases and needed_mib > kib_field("/proc/meminfo", "MemAvailable") >> 10:
         parser.error(f"the phase `memory` needs {needed_mib} MiB of free memory: lower --memory-data-mib")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
