@@ -20,6 +20,7 @@ use super::user::{DEFAULT_USER, User};
 use crate::metrics::Metrics;
 use crate::metrics::denials::{DenialLog, Requester};
 use crate::runtime::clock::now;
+use crate::runtime::task;
 use crate::runtime::watch;
 
 /// A wrong password is answered this long after it came. That also hides whether the user exists.
@@ -230,7 +231,7 @@ impl Authenticator {
     ) -> Result<T, Error> {
         let permit = Arc::clone(&self.hashing).acquire_owned().await.expect("it is never closed");
         // The permit moves along: the work goes on when its caller leaves.
-        let done = tokio::task::spawn_blocking(move || (work(), permit).0).await;
+        let done = task::spawn_blocking(move || (work(), permit).0).await;
         done.map_err(|_| Reason::Stopping.into())
     }
 

@@ -13,6 +13,7 @@ use super::{disk_checkup, memory_guard, open_files, tier_checkup};
 use crate::config::Config;
 use crate::diagnostics::finding::Finding;
 use crate::runtime::clock::{Clock as _, SystemClock};
+use crate::runtime::task;
 use crate::tls::{Certificates, ClientProtocol, PortTls};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +40,7 @@ impl Checkup {
     pub async fn run(self, data_bytes: u64) -> Vec<Finding> {
         let checks = async {
             let config = self.0.lock_owned().await;
-            tokio::task::spawn_blocking(move || examine(&config, data_bytes)).await
+            task::spawn_blocking(move || examine(&config, data_bytes)).await
         };
         match tokio::time::timeout(TIMEOUT, checks).await {
             Ok(Ok(findings)) => findings,

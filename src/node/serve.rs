@@ -24,6 +24,7 @@ use crate::front::socket::listen::ClientPort;
 use crate::front::{
     FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
 };
+use crate::runtime::task;
 use crate::runtime::task::spawn;
 use crate::service::Execute;
 use crate::tls::ClientProtocol;
@@ -50,7 +51,7 @@ pub struct RunningNode {
 
 /// Opens the environment, with a transport that proves this node to its peers.
 async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerSecurity>)> {
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = task::spawn_blocking(move || {
         // First, so that a bad certificate leaves the data directory unchanged.
         let security = Arc::new(config.load_security()?);
         let (environment, data) = Environment::open(&config)?;
@@ -218,7 +219,7 @@ impl RunningNode {
         // A panicked task has been logged by its guard.
         join_all(self.tasks).await;
         let data = self.data;
-        tokio::task::spawn_blocking(move || data.close()).await?
+        task::spawn_blocking(move || data.close()).await?
     }
 }
 

@@ -83,7 +83,7 @@ impl SurvivorPermit {
     /// Empties the cache. Dropping a machine is slow, so another thread does it.
     pub async fn free(&mut self) {
         let cached = self.0.take();
-        drop(tokio::task::spawn_blocking(move || drop(cached)).await);
+        drop(task::spawn_blocking(move || drop(cached)).await);
     }
 }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::scratch_file::{RealScratchFile, ScratchFile};
+use crate::runtime::task;
 
 /// A file being written, from its beginning.
 pub trait FileWriter: Send + Debug {
@@ -98,7 +99,7 @@ pub async fn offload<T: Send + 'static>(
     if disk.simulated() {
         return f();
     }
-    match tokio::task::spawn_blocking(f).await {
+    match task::spawn_blocking(f).await {
         Ok(value) => value,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

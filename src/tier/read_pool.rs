@@ -132,7 +132,7 @@ impl ReadPool {
                 }
             });
         } else {
-            tokio::task::spawn_blocking(move || {
+            task::spawn_blocking(move || {
                 while let Some(record) = self.next_record() {
                     self.serve(&record, &mut buffer);
                 }

@@ -18,6 +18,7 @@ use super::{CertificateInfo, MaybeTls, PortTls, TlsSettings, close_gracefully};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Clock as _, SystemClock};
 use crate::runtime::log_limit::LogLimit;
+use crate::runtime::task;
 
 /// The files are read and compared, because neither their times nor inotify show every swap of a symlink.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -139,7 +140,7 @@ impl Certificates {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             let (this, before) = (Arc::clone(&self), previous.take());
-            let poll = tokio::task::spawn_blocking(move || {
+            let poll = task::spawn_blocking(move || {
                 let read = PemFiles::read(&this.settings);
                 // Two equal reads: files that are being written may be valid and incomplete.
                 let is_settled = before.as_ref() == Some(&read);

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::handler::Shared;
 use super::page::SlotsPage;
+use crate::runtime::task;
 use crate::service::Admin;
 
 #[derive(Serialize)]
@@ -43,7 +44,7 @@ struct PendingMove {
 pub(super) async fn page<S: Admin>(State(http): Shared<S>) -> Response {
     let shared = std::sync::Arc::clone(&http);
     // Planning thousands of moves would hold up a worker. The permit outlives a caller that gives up.
-    let page = tokio::task::spawn_blocking(move || {
+    let page = task::spawn_blocking(move || {
         let _permit = shared.admit_gather()?;
         PlacementPage::new(&shared.front.table())
     });

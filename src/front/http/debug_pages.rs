@@ -17,6 +17,7 @@ use crate::diagnostics::cpu_profile::CpuProfile;
 use crate::diagnostics::profiler::{self, DURATION_DEFAULT, DURATION_MAX};
 use crate::diagnostics::{flame_graph, pprof_format, threads};
 use crate::front::validate::invalid;
+use crate::runtime::task;
 use crate::service::Execute;
 
 const INDEX: &str = r#"<!doctype html>
@@ -81,8 +82,7 @@ pub(super) async fn heap<S: Execute>(State(http): Shared<S>) -> Response {
 
 pub(super) async fn threads<S: Execute>(State(http): Shared<S>) -> Response {
     http.debug_page(async {
-        let dump =
-            tokio::task::spawn_blocking(|| threads::dump(&tokio::runtime::Handle::current()));
+        let dump = task::spawn_blocking(|| threads::dump(&tokio::runtime::Handle::current()));
         Ok(("text/plain; charset=utf-8", dump.await.map_err(|error| http.fault(&error))?.into()))
     })
     .await

@@ -18,6 +18,7 @@ use super::link_format::CHUNK_BYTES_MAX;
 use crate::pb;
 use crate::pb::admin_service_client::AdminServiceClient;
 use crate::runtime::secret::Secret;
+use crate::runtime::task;
 
 /// The HTTP/2 window of a feeder's connection: 50 MiB/s at a round trip of 80 ms.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -99,7 +100,7 @@ impl SourceDialer for GrpcDialer {
 }
 
 async fn call(uri: String, access: SourceAccess, request: Bytes) -> Result<LinkStream, String> {
-    let security = tokio::task::spawn_blocking(|| access.security()).await;
+    let security = task::spawn_blocking(|| access.security()).await;
     let security = security.map_err(|error| error.to_string())??;
     let endpoint = Endpoint::from_shared(uri)
         .map_err(|error| error.to_string())?
