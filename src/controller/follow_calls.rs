@@ -31,12 +31,16 @@ impl Controller {
             return Err(Reason::NotReady.into());
         }
         tables.borrow().level.allows(Level::TWO)?;
+        // The highest version epoch after a declined start. A promotion passes it.
+        let mut declined_max = None;
         let wanted = match &order {
             FollowOrder::Start(start) => {
                 // Before it is sent: an oversized order could not be decoded.
                 if let Err(problem) = start.check() {
                     epoch_of(ClusterReply::Invalid { problem })?;
                 }
+                let own = tables.borrow().follow.role.version_epoch;
+                declined_max = (!start.may_replace).then_some(own.max(start.version_epoch));
                 FollowPhase::Following
             }
             FollowOrder::Stop => FollowPhase::Stopped,
@@ -53,9 +57,11 @@ impl Controller {
         let detail = match table.follow.phase {
             _ if !behind.is_empty() => format!("the order is recorded, and waits for {behind}"),
             phase if phase == wanted => return Ok(table),
-            FollowPhase::None if wanted == FollowPhase::Following => {
-                let problem = "the start is cancelled, and the cluster keeps its keys: a client wrote a key \
-                               meanwhile, or another order promoted the cluster";
+            FollowPhase::None
+                if declined_max.is_some_and(|max| table.follow.role.version_epoch <= max) =>
+            {
+                let problem =
+                    "a client's write has cancelled the start; the cluster keeps its keys";
                 return Err(
                     Reason::InvalidArgument { field: "from", problem: problem.into() }.into()
                 );

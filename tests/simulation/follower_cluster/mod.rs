@@ -13,6 +13,7 @@ use raftcache::service::{Admin as _, Execute as _, Response};
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::{FollowOrder, StartFollow};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
+use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
 use tokio::time::sleep;
 
@@ -286,14 +287,21 @@ fn a_write_after_the_check_for_keys_is_kept_and_cancels_the_start() {
         let mut site = Site::start(Plan::steady(5, 3)).await;
         put(&site.cluster, 1, "raced", "kept").await.unwrap();
         let (life, addrs) = (site.cluster.life(1).unwrap(), vec![address(1)]);
-        let start = StartFollow { cluster_id: 9, addrs, was_empty: true, ..StartFollow::default() };
+        let start = StartFollow {
+            cluster_id: 9,
+            version_epoch: 3,
+            addrs,
+            was_empty: true,
+            ..StartFollow::default()
+        };
         let order = life.service.change_follow(FollowOrder::Start(start), now() + PATIENCE);
         let error = Box::pin(order).await.unwrap_err();
         assert!(error.to_string().contains("keeps its keys"), "{error}");
         assert!(matches!(error.reason, Reason::InvalidArgument { .. }), "{error}");
         assert_eq!(get(&site.cluster, 1, "raced").await.unwrap().unwrap(), "kept");
-        // The empty shards take writes again too.
-        site.fencing_tokens(1).await;
+        // The empty shards take writes again too, in their own version epoch.
+        let tokens = site.fencing_tokens(1).await;
+        assert!(tokens.iter().all(|token| version_epoch(*token) == 0), "{tokens:?}");
     };
     let ((), panics) = in_virtual_time(5, Box::pin(run));
     assert!(panics.is_empty(), "{panics:?}");

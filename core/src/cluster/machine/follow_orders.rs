@@ -61,7 +61,8 @@ impl ClusterMachine {
             FollowCommand::Report(report) => table.record_role(report, self.state.unix_ms),
             FollowCommand::Declined(epoch) => {
                 if table.follow.role.if_empty && table.follow.role.epoch == epoch {
-                    table.take_writes(table.follow.role.version_epoch);
+                    let own = table.shards.values().map(|of| of.version_epoch).min().unwrap_or(0);
+                    table.take_writes(own.min(table.follow.role.version_epoch));
                 }
                 Ok(())
             }
@@ -119,6 +120,9 @@ impl RoutingTable {
         self.follow.phase = phase;
         self.follow.role.epoch = self.next_epoch();
         self.follow.role.is_fed = phase == FollowPhase::Following && !self.follow.role.if_empty;
+        if self.follow.role.if_empty {
+            return;
+        }
         for of in self.shards.values_mut() {
             of.version_epoch = of.version_epoch.max(self.follow.role.version_epoch);
         }

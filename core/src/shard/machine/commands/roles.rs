@@ -109,7 +109,10 @@ impl Machine {
         }
         self.copy.fence_feeders();
         self.uploads.expire(u64::MAX, &mut self.garbage.trees);
-        self.version = self.version.max(versions_from(role.version_epoch));
+        // Such a start may still be cancelled, and followers of this cluster would take a new epoch for a loss.
+        if !role.if_empty {
+            self.version = self.version.max(versions_from(role.version_epoch));
+        }
         Reply::Done
     }
 
