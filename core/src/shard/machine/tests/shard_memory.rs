@@ -92,9 +92,9 @@ fn a_trial_refuses_the_locks_that_the_shard_refuses() {
 
 #[test]
 fn a_transaction_whose_locks_leave_no_room_for_its_collection_is_refused_whole() {
-    // Locks take a quarter, and the list lies between the rest and a collection's share.
+    // Locks take a quarter. The list counts 9/8 of its payload, which lies between the rest and a collection's share.
     let mut machine = limited(Lru, 64_000);
-    let push = step_of(&format!("rpush list {}", "v".repeat(49_000)));
+    let push = step_of(&format!("rpush list {}", "v".repeat(43_500)));
     let steps = (0..200).map(|n| lock_step(&n.to_string())).chain([push.clone()]);
     let reply = run_steps(&mut machine, steps.collect());
     assert!(matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), "{reply:?}");
