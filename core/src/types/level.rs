@@ -16,10 +16,12 @@ pub struct Level(pub u8);
 impl Level {
     /// Released and pinned by fixtures: nothing about it may change.
     pub const ONE: Level = Level(1);
-    /// The open level: new commands, rules and formats belong to it.
+    /// Released and pinned, as level 1 is.
     pub const TWO: Level = Level(2);
+    /// The open level: new commands, rules and formats belong to it.
+    pub const THREE: Level = Level(3);
     /// The highest level of this build.
-    pub const MAX: Level = Level::TWO;
+    pub const MAX: Level = Level::THREE;
 
     /// Reads the level of a record.
     ///
