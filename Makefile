@@ -97,7 +97,7 @@ package: ## Build the crates, a tarball and a Debian package into DIST (dist)
 	if [[ -z "$$binary" && "$(PROFILE)" == release && "$(PGO)" != 0 ]]; then binary=$$(CARGO="$(CARGO)" deploy/build-optimised.sh); fi
 	if [[ -z "$$binary" ]]; then $(BUILD); fi
 	$(FIND_TARGET)
-	$(CARGO) package --workspace --locked --exclude raftcache-jepsen --exclude raftcache-test-support $(PACKAGE_FLAGS)
+	$(CARGO) package --workspace --locked --exclude raftcache-jepsen --exclude raftcache-test-support --exclude raftcache-tidy $(PACKAGE_FLAGS)
 	mkdir -p "$(DIST)"
 	cp "$$target"/package/raftcache-*.crate "$(DIST)"
 	deploy/package.sh "$$binary" "$(DIST)"

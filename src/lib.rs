@@ -5,7 +5,7 @@
 //!
 //! # The layers
 //!
-//! Imports point downward only (`tests/tidy/code.rs` checks it).
+//! Imports point downward only (`tests/tidy/src/code.rs` checks it).
 //!
 //! ```text
 //! L8  node, config,           wiring, settings, logging; the command line stands above them

@@ -3,7 +3,7 @@
 //! Nothing here does IO, waits, reads a clock, draws a random number or iterates over a hash map. Time and
 //! randomness are arguments, so replicas that apply the same log reach the same state (INV-3).
 //!
-//! Imports point downward only (`tests/tidy/code.rs` checks it).
+//! Imports point downward only (`tests/tidy/src/code.rs` checks it).
 //!
 //! ```text
 //! codec                  log records, forwarded operations, the Redis protocol: bytes <-> types

@@ -6,6 +6,8 @@ mod cli;
 mod front;
 mod fuzz;
 mod http;
+mod offered;
+mod reference;
 mod resp;
 mod resp_differential;
 mod rust_client;

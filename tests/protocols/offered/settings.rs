@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use raftcache::config::{Config, Error, Loaded, Override, Sources, load};
 use raftcache_core::types::units::{size, time};
+use raftcache_tidy::repository;
+use raftcache_tidy::source::sources;
 use toml::Value;
 
 use super::Lines;
-use crate::source::{repository, sources};
 
 /// The least that a valid configuration needs.
 const BASE: &str = "[node]\nid = 1\n[cluster]\nexpected_nodes = 1\nreplicas = 1\n";

@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::source::{Source, repository, sources};
+use crate::repository;
+use crate::source::{Source, sources};
 
 /// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
 /// (80 and above) build on each other in this order.
@@ -173,7 +174,7 @@ fn core_is_pure() {
 /// Each crate that `cargo tree` lists for these arguments, as `name version [features]`.
 fn dependencies(arguments: &[&str]) -> Vec<String> {
     let output = std::process::Command::new(env!("CARGO"))
-        .args(["tree", "--locked", "--offline", "--prefix", "none", "--format", "{p} [{f}]"])
+        .args(["tree", "--locked", "--prefix", "none", "--format", "{p} [{f}]"])
         .args(arguments)
         .current_dir(repository())
         .output()

@@ -1,32 +1,11 @@
-//! Holds the documents to the code: files and functions named in them exist, every error and every
-//! configuration key is described as it is.
+//! Holds the documents to the code: files and functions named in them exist, and the runbook has every warning.
 //!
 //! Notation in documents: a path in backticks (`src/a/b.rs`, `src/a/`) must exist; behind a path on the
 //! same line or the next, `fn name` (or struct, enum, trait, const, type) must be defined in that file.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
-use raftcache::config::Config;
-use raftcache::metrics::{COMMON_NAMES, Metrics};
-use raftcache_core::types::{Error, Outcome, Reason};
-
-use crate::source::{Source, repository};
-
-/// The manual and the pages beside it, as paths from the root.
-fn documents() -> Vec<String> {
-    let beside =
-        ["README.md", "client/README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/README.md"];
-    let mut documents = Vec::from(beside.map(str::to_owned));
-    for dir in ["guide", "reference", "operate", "internals", "adr"] {
-        for entry in std::fs::read_dir(repository().join("docs").join(dir)).expect(dir) {
-            let name = entry.expect("a page").file_name();
-            documents.push(format!("docs/{dir}/{}", name.to_string_lossy()));
-        }
-    }
-    documents.sort();
-    documents
-}
+use crate::pages::{assert_no_private_words, documents, private_words, read};
+use crate::repository;
+use crate::source::Source;
 
 /// First parts of a path that is one of this repository.
 const ROOTS: [&str; 15] = [
@@ -48,11 +27,6 @@ const ROOTS: [&str; 15] = [
 ];
 
 const KINDS: [&str; 6] = ["fn", "struct", "enum", "trait", "const", "type"];
-
-fn read(path: &str) -> String {
-    let full = repository().join(path);
-    std::fs::read_to_string(&full).unwrap_or_else(|error| panic!("{}: {error}", full.display()))
-}
 
 /// Code spans of a document, with their lines; fenced blocks are left out.
 fn spans(text: &str) -> Vec<(usize, String)> {
@@ -144,9 +118,9 @@ fn no_page_names_a_commit() {
     for document in documents() {
         let text = read(&document);
         let mut ids = commit_ids(&text);
-        // The two releases that users upgrade from have no other name.
+        // The releases that users upgrade from have no other name.
         if document == "docs/operate/upgrade.md" {
-            ids.retain(|id| !["c01588b", "4a3c642"].contains(id));
+            ids.retain(|id| !["0fc70c6e", "c01588b", "4a3c642"].contains(id));
         }
         assert_eq!(ids, [""; 0], "{document}");
     }
@@ -183,128 +157,6 @@ fn the_reader_of_documents_finds_what_is_wrong() {
     assert_eq!(links(text), ["b.md"]);
 }
 
-/// Cells of the table rows whose first cell is a code span: name to the other cells.
-fn table(text: &str) -> BTreeMap<String, Vec<String>> {
-    text.lines()
-        .filter(|line| line.starts_with("| `"))
-        .map(|line| {
-            let mut cells = line.trim_matches('|').split(" | ").map(|c| c.trim().to_owned());
-            let name = cells.next().expect("a row has a cell").trim_matches('`').to_owned();
-            (name, cells.collect())
-        })
-        .collect()
-}
-
-#[test]
-fn every_error_is_documented_as_it_is() {
-    let rows = table(&read("docs/reference/errors.md"));
-    let reasons = Reason::examples();
-    let mut names: Vec<String> = reasons.iter().map(|r| r.name().to_owned()).collect();
-    assert!(names.len() > 20, "only {names:?}");
-    for reason in reasons {
-        let row = rows.get(reason.name()).unwrap_or_else(|| panic!("{} is missing", reason.name()));
-        let outcome = match reason.outcome() {
-            Outcome::Rejected => "Rejected",
-            Outcome::Unknown => "Unknown",
-        };
-        let retry = if reason.retryable() { "yes" } else { "no" };
-        assert_eq!(row.len(), 5, "{}: cells", reason.name());
-        assert_eq!((row[0].as_str(), row[1].as_str()), (outcome, retry), "{}", reason.name());
-        let code =
-            format!("{:?}", raftcache::front::grpc::error_status::code(&reason)).to_uppercase();
-        assert_eq!(row[2].replace('_', ""), code, "gRPC code of {}", reason.name());
-        let status = raftcache::front::http::problem::status_of(&reason).as_u16();
-        assert_eq!(row[3], status.to_string(), "HTTP status of {}", reason.name());
-        assert!(row[4].len() > 10, "{}: says what to do", reason.name());
-        let hinted = Error::from(reason.clone()).retry_after(Duration::from_millis(1));
-        assert_eq!(hinted.outcome(), reason.outcome(), "a hint changes no outcome");
-    }
-    names.sort();
-    assert_eq!(rows.into_keys().collect::<Vec<_>>(), names, "no error that does not exist");
-}
-
-#[test]
-fn every_configuration_key_is_documented_with_its_default_and_bounds() {
-    let text = read("docs/reference/configuration.md");
-    let rows = table(
-        &text
-            .split("\n## ")
-            .filter(|section| !section.starts_with("Old names"))
-            .collect::<String>(),
-    );
-    let (keys, ranges) = (Config::default().keys(), Config::ranges());
-    for (key, default) in &keys {
-        let row = rows.get(key).unwrap_or_else(|| panic!("{key} is missing"));
-        assert_eq!(row[0], format!("`{default}`"), "default of {key}");
-        assert!(
-            !row[1].is_empty() && row[2].len() > 5,
-            "{key}: says what is allowed and what it means"
-        );
-        if let Some(range) = ranges.get(key) {
-            assert_eq!(row[1], *range, "what {key} may be");
-        }
-    }
-    let documented: Vec<String> = rows.into_keys().collect();
-    let known: Vec<String> = keys.into_iter().map(|(key, _)| key).collect();
-    assert_eq!(documented, known, "no key that does not exist");
-}
-
-#[test]
-fn every_metric_is_documented_with_its_type_and_labels() {
-    let text = read("docs/reference/metrics.md");
-    let mut rows = table(&text);
-    for metric in Metrics::new().described() {
-        let name = &metric.name;
-        let row = rows.remove(name).unwrap_or_else(|| panic!("{name} is missing"));
-        let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let labels = if labels.is_empty() { "-".to_owned() } else { labels.join(", ") };
-        assert_eq!((&row[0], &row[1]), (&metric.kind, &labels), "{name}");
-        assert!(!row[2].is_empty() && row[3].len() > 4, "{name}: has a unit and a meaning");
-    }
-    if cfg!(not(target_os = "linux")) {
-        rows.retain(|name, _| !name.starts_with("process_"));
-    }
-    assert!(rows.is_empty(), "no metric that does not exist: {rows:?}");
-    for name in COMMON_NAMES {
-        assert!(text.contains(&format!("`{name}`")), "{name}");
-    }
-}
-
-/// Words for things that users of Redis and etcd know by other names.
-const PRIVATE_WORDS: [&str; 15] = [
-    "door",
-    "doors",
-    "floor",
-    "floors",
-    "way of a",
-    "sign of life",
-    "countermeasure",
-    "countermeasures",
-    "clients of redis",
-    "client of redis",
-    "value ends",
-    "soft end",
-    "soft ends",
-    "steps back",
-    "getorlease",
-];
-
-/// The private words in a text, code spans and blocks aside, each with its line.
-fn private_words(text: &str) -> Vec<(usize, &'static str)> {
-    let mut found = Vec::new();
-    let mut fenced = false;
-    for (at, line) in text.lines().enumerate() {
-        fenced ^= line.trim_start().starts_with("```");
-        let prose: String = line.split('`').step_by(2).collect::<Vec<_>>().join(" ");
-        let prose = prose.to_lowercase();
-        let words: Vec<&str> = prose.split(|c: char| !c.is_alphanumeric()).collect();
-        let prose = format!(" {} ", words.join(" "));
-        let is_there = |word: &&&str| !fenced && prose.contains(&format!(" {word} "));
-        found.extend(PRIVATE_WORDS.iter().filter(is_there).map(|word| (at + 1, *word)));
-    }
-    found
-}
-
 #[test]
 fn users_read_the_words_of_redis_and_etcd() {
     assert_eq!(
@@ -316,30 +168,7 @@ fn users_read_the_words_of_redis_and_etcd() {
         let text = read(&document);
         texts.push((document, text));
     }
-    let manual = tempfile::tempdir().expect("a directory");
-    let mut write = std::process::Command::new(env!("CARGO_BIN_EXE_raftcache"));
-    assert!(write.arg("man").arg(manual.path()).status().expect("it starts").success());
-    for entry in std::fs::read_dir(manual.path()).expect("manual pages") {
-        let path = entry.expect("a page").path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        texts.push((name, std::fs::read_to_string(&path).expect("a page")));
-    }
-    for metric in Metrics::new().described() {
-        let text = format!("{} {}", metric.name, metric.labels.join(" ")).replace('_', " ");
-        texts.push((metric.name, text));
-    }
-    for (key, _) in Config::default().keys() {
-        texts.push((key.clone(), key.replace(['_', '.'], " ")));
-    }
-    let findings: Vec<String> = texts
-        .iter()
-        .flat_map(|(name, text)| {
-            private_words(text)
-                .into_iter()
-                .map(move |(line, word)| format!("{name}:{line}: {word}"))
-        })
-        .collect();
-    assert!(findings.is_empty(), "{}", findings.join("\n"));
+    assert_no_private_words(&texts);
 }
 
 /// The message among the arguments of a log macro, up to its first `{`. Both slices begin behind the

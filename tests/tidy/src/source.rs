@@ -1,9 +1,9 @@
-//! Reads the repository's Rust files well enough for the rules of `tests/tidy/code.rs` and
-//! `tests/tidy/docs.rs`: comments and literals blanked, braces counted.
+//! Reads the repository's Rust files well enough for the rules of this crate: comments and literals blanked,
+//! braces counted.
 
 use std::path::{Path, PathBuf};
 
-pub use raftcache_test_support::repository;
+use crate::repository;
 
 /// Every Rust file of the crates, sorted by path.
 pub fn sources() -> Vec<Source> {

@@ -9,10 +9,10 @@ mod settings;
 
 use std::collections::BTreeSet;
 
-use crate::source::repository;
+use raftcache_tidy::repository;
 
-const LIST: &str = "tests/tidy/offered/list.txt";
-const ADD: &str = "OFFERED=add cargo test --test tidy offered::";
+const LIST: &str = "tests/protocols/offered/list.txt";
+const ADD: &str = "OFFERED=add cargo test --test protocols offered::";
 
 type Lines = BTreeSet<String>;
 

@@ -1,8 +1,9 @@
 //! The public items of the client crate, read from its source as rustfmt lays it out: `syn` would be built once more
 //! for this alone. The generated part of `pb` follows from the gRPC lines.
 
+use raftcache_tidy::source::{Source, sources};
+
 use super::{Lines, lines};
-use crate::source::{Source, sources};
 
 /// A declaration, and those between its braces.
 struct Item {

@@ -1,0 +1,16 @@
+//! Checks of the repository as text: the shape of the source, and the manual. The checks that need the server are in
+//! `tests/protocols/`, and use the readers of this crate.
+
+#[cfg(test)]
+mod code;
+#[cfg(test)]
+mod docs;
+pub mod pages;
+pub mod source;
+
+use std::path::Path;
+
+/// The root of the workspace.
+pub fn repository() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/tidy")
+}
