@@ -39,6 +39,12 @@ pub enum Safeguard {
     TruncateFirst,
     /// `TruncateFirst`, and a log that contradicts its snapshot is dropped at start-up.
     FollowSnapshot,
+    /// An append whose commit index is of a later term than its vote is refused.
+    CommitTerm,
+    /// A snapshot is installed only after the log's earlier work is done.
+    FlushBeforeInstall,
+    /// A snapshot that the log covers already is acknowledged only after the log is flushed.
+    FlushAfterInstall,
     /// Remembered replies age by a clock that cannot jump, and a retry is looked up before any reply is dropped.
     RetryBeforeExpiry,
     /// A node reports the replica ids that ran on it and whose logs are gone, not all that the table
@@ -115,7 +121,7 @@ mod switched {
     thread_local! {
         // A simulation runs in one thread.
         /// One bit for each disabled safeguard.
-        static OUT: Cell<u64> = const { Cell::new(0) };
+        static OUT: Cell<u128> = const { Cell::new(0) };
         static FAILS_EARLY: Cell<Option<NodeId>> = const { Cell::new(None) };
         static EARLY_FAILURES: Cell<u64> = const { Cell::new(0) };
     }
@@ -152,7 +158,7 @@ mod switched {
         true
     }
 
-    const fn bit(which: Safeguard) -> u64 {
+    const fn bit(which: Safeguard) -> u128 {
         1 << which as u64
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{NodeId, ReplicaId, wire};
 
@@ -17,7 +17,7 @@ use crate::raft::frame_codec::{
     AnswerExtras, decode, decode_append, encode, encode_append_response,
 };
 use crate::raft::stored_formats::check_entry;
-use crate::raft::types::{TypeConfig, first_log_id};
+use crate::raft::types::{TypeConfig, first_log_id, term_of};
 use crate::runtime::clock::now;
 use crate::runtime::task;
 use crate::transport::{FrameKind, PeerRefusal};
@@ -117,6 +117,7 @@ impl<M: StateMachine> Replica<M> {
         let (began, arrived) = (now(), inner.freshness.arrived());
         let arrived_us = inner.context.clock.boot_us();
         let (request, extras) = decode_append(payload).map_err(refuse)?;
+        check_commit_term(&request)?;
         request.entries.iter().try_for_each(check_entry::<M>).map_err(refuse)?;
         if self.lacks(&request.vote, extras.acknowledged) {
             // Beside the flag the answer counts for nothing.
@@ -189,6 +190,18 @@ impl<M: StateMachine> Replica<M> {
             });
         }
         PeerRefusal(format!("replica {key} differs from its leader at index {}", mismatch.index))
+    }
+}
+
+/// A deposed leader can send its old vote with its successor's commit index (openraft #2245). The follower would apply
+/// the old leader's uncommitted entries (INV-1, INV-3).
+fn check_commit_term(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerRefusal> {
+    let term = request.vote.leader_id.term;
+    match request.leader_commit {
+        Some(commit) if term_of(&commit) > term && !is_disabled(Safeguard::CommitTerm) => {
+            Err(PeerRefusal(format!("the commit {commit} is beyond its leader's term {term}")))
+        }
+        _ => Ok(()),
     }
 }
 

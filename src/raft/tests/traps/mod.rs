@@ -7,6 +7,7 @@ mod election;
 mod freshness;
 mod heartbeats;
 mod install;
+mod late_frames;
 mod members;
 mod outcomes;
 mod reads;
