@@ -4,7 +4,7 @@
 //! it carries one operation or hundreds. Several entries are in flight only if the backlog does not fit one. Writes
 //! that waited too long in a standing queue are refused (`raftcache_core::time::queue_delay`).
 //!
-//! After a panic the callers of the entries in flight get `Lost`, and the batcher goes on.
+//! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
 
 pub(super) mod limit;
 mod retry_horizon;
@@ -232,8 +232,6 @@ pub struct Batcher {
     scripts: ScriptRunner,
     backlog: VecDeque<QueuedUnit>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers, Instant)>>,
-    /// A panic dropped entries from `in_flight`, and no later one is applied yet.
-    has_untracked_entries: bool,
     #[cfg(test)]
     panics: Arc<AtomicU8>,
 }
@@ -291,21 +289,18 @@ impl Batcher {
             scripts,
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
-            has_untracked_entries: false,
             #[cfg(test)]
             panics,
         };
         (queue, batcher)
     }
 
-    /// Runs until the queue is closed or the future is dropped. After a panic it goes on with the queued writes;
-    /// callers of the entries in flight get `Lost`.
+    /// Runs until the queue is closed or the future is dropped. After a panic it goes on with the queued writes and
+    /// the entries in flight: limits, scripts and retries depend on knowing all of those.
     pub async fn run(mut self) {
         while task::guarded("batcher", self.serve()).await.is_none() {
-            self.has_untracked_entries |= !self.in_flight.is_empty();
-            self.in_flight = FuturesOrdered::new();
-            self.gate.forget_in_flight();
-            self.opening = None;
+            self.gate.on_dropped();
+            self.opening.take_if(|_| self.in_flight.is_empty());
             task::after_panic().await;
         }
     }
@@ -524,12 +519,11 @@ impl Batcher {
     }
 
     fn answer(&mut self, result: Option<WriteResult>, callers: Callers, proposed: Instant) {
+        self.gate.on_answered();
         #[cfg(test)]
         self.panic_if_asked(2);
-        self.gate.on_answered();
         self.continue_expiring();
         let concluded = self.replica.conclude(result);
-        self.has_untracked_entries &= concluded.is_err();
         if let Some(term) = self.opening.take()
             && concluded.is_ok()
         {

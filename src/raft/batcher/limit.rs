@@ -307,12 +307,6 @@ impl LimitGate {
         self.exclusive &= !self.in_flight.is_empty();
     }
 
-    /// Nobody waits for the entries in flight any more.
-    pub(super) fn forget_in_flight(&mut self) {
-        self.in_flight.clear();
-        self.exclusive = false;
-    }
-
     /// Waits until the plan changes or the wait of `decision` is over.
     pub(super) async fn changed(&mut self, decision: Decision, replica: &Replica<Machine>) {
         let waited = async {

@@ -31,7 +31,7 @@ pub(super) fn wait_if_needed(
 impl Batcher {
     /// Lowers ages where that is safe. Otherwise they stay, and apply may refuse the request.
     pub(super) fn limit_retry_ages(&self, term: u64, writes: &mut [Write]) {
-        if self.in_flight.is_empty() && !self.has_untracked_entries {
+        if self.in_flight.is_empty() {
             self.replica.with_applied(|machine, applied_term, _| {
                 if applied_term == term {
                     machine.limit_retry_ages(writes);

@@ -181,3 +181,16 @@ async fn a_panic_in_a_task_of_a_group_hangs_no_caller_and_the_group_goes_on() {
     assert!(task::panics() >= panics + 3, "each is counted");
     cluster.wait_equal().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_of_the_batcher_keeps_the_other_entries_in_flight() {
+    let cluster = Cluster::start(RaftSettings::default(), 256 << 20).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    leader.write(vec![set("before", "v", Expiry::Never)], soon()).await.unwrap();
+    leader.inject_panic(PanicPoint::Answer);
+    // Each fills an entry.
+    let value = "v".repeat(1 << 20);
+    let writes = ["a", "b"].map(|key| leader.write(vec![set(key, &value, Expiry::Never)], soon()));
+    let results = futures_util::future::join_all(writes).await;
+    assert!(results[0].is_err() && results[1].is_ok(), "{results:?}");
+}
