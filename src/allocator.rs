@@ -93,9 +93,7 @@ mod tests {
     const THREADS: usize = 16;
 
     fn resident_mib() -> usize {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap();
-        let kib = status.split("RssAnon:").nth(1).unwrap().split_whitespace().next().unwrap();
-        kib.parse::<usize>().unwrap() >> 10
+        (raftcache::node::memory_guard::resident_bytes().unwrap() >> 20) as usize
     }
 
     async fn on_all_threads<T: Send + 'static>(work: fn() -> T) -> Vec<T> {

@@ -81,7 +81,7 @@ pub(super) fn fitted(config: &Config) -> Config {
 }
 
 /// Resident bytes that the kernel cannot reclaim, so without mapped files.
-pub(super) fn resident_bytes() -> Option<u64> {
+pub fn resident_bytes() -> Option<u64> {
     parse_resident_bytes(&read_to_string("/proc/self/status").ok()?)
 }
 

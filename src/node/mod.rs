@@ -21,7 +21,7 @@ mod leader_log;
 mod leftovers;
 mod local_users;
 mod memory_check;
-mod memory_guard;
+pub mod memory_guard;
 mod memory_shares;
 mod newer_data;
 mod node_control;

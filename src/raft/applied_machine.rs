@@ -1,10 +1,8 @@
 //! A state machine with its applied log id, shared by the apply task, snapshots and readers.
 
-use std::io;
 use std::sync::Arc;
 
 use parking_lot::RwLock;
-use raftcache_core::types::{LogKey, wire};
 
 use super::types::{LogId, StoredMembership};
 
@@ -24,12 +22,6 @@ pub struct AppliedMachine<M> {
 /// Shared between openraft's apply task and our readers. A parking_lot lock: held for one entry or one read, never
 /// across an await.
 pub type SharedMachine<M> = Arc<RwLock<AppliedMachine<M>>>;
-
-/// The error for a log entry that cannot be decoded.
-pub(super) fn undecodable_entry(key: LogKey, index: u64, error: &wire::Error) -> io::Error {
-    let message = format!("replica {key}: entry {index} cannot be decoded: {error}");
-    io::Error::new(io::ErrorKind::InvalidData, message)
-}
 
 /// Calls its function if a panic drops it. The machine panics when it meets damaged memory, and its lock is not poisoned.
 pub(super) struct OnPanic<F: Fn()>(pub F);

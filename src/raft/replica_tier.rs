@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use raftcache_core::shard::tiered::{PinnedValue, TieredValue, WeakValue};
+use raftcache_core::shard::tiered::{PinnedValue, TieredValue, WeakValue, catch_unreadable};
 use raftcache_core::types::{Error, LogKey, NodeId, Reason};
 use tokio::sync::SemaphorePermit;
 use tokio::time::timeout_at;
@@ -17,7 +17,7 @@ use super::applied_machine::{OnPanic, SharedMachine};
 use super::lost_replicas::{LostReplica, LostReplicas};
 use super::replica::ReplicaDeps;
 use super::residency::{LOADING_BYTES_MAX, Residency};
-use super::state_machine::StateMachine;
+use super::state_machine::{Applied, StateMachine};
 use crate::runtime::clock::Instant;
 use crate::storage::health::{Reporter, TIER_STALL};
 use crate::tier;
@@ -182,6 +182,24 @@ impl ReplicaTier {
             self.load(&cold).await?;
             pins = pin();
         }
+    }
+
+    /// Applies an entry, which may read more cold values than were loaded for it.
+    ///
+    /// # Errors
+    /// The entry cannot be decoded, or a value cannot be read.
+    pub(super) fn apply<M: StateMachine>(
+        &self,
+        key: LogKey,
+        machine: &mut M,
+        index: u64,
+        payload: Bytes,
+    ) -> io::Result<Applied> {
+        let applied = catch_unreadable(|| machine.apply(index, payload));
+        applied.map_err(|error| self.stop_unreadable(&error))?.map_err(|error| {
+            let message = format!("replica {key}: entry {index} cannot be decoded: {error}");
+            io::Error::new(io::ErrorKind::InvalidData, message)
+        })
     }
 
     /// Hands an entry's new values to the spiller, and waits if that lags. Entries that add no value never wait.

@@ -8,13 +8,12 @@ use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
 use parking_lot::RwLock;
 use prometheus::Histogram;
-use raftcache_core::shard::tiered::catch_unreadable;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
 use tokio_util::sync::CancellationToken;
 
-use super::applied_machine::{AppliedMachine, OnPanic, SharedMachine, undecodable_entry};
+use super::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use super::deferred_drop::drop_elsewhere;
 use super::digests::Digests;
 use super::entry_timer::EntryTimer;
@@ -256,11 +255,8 @@ impl<M: StateMachine> StateStore<M> {
         }
         let applied = match entry.payload {
             EntryPayload::Blank => Applied::Nothing,
-            // An entry may read more cold values than were loaded for it.
             EntryPayload::Normal(payload) => {
-                catch_unreadable(|| state.machine.apply(index, payload.0))
-                    .map_err(|error| self.tier.stop_unreadable(&error))?
-                    .map_err(|e| undecodable_entry(self.key, index, &e))?
+                self.tier.apply(self.key, &mut state.machine, index, payload.0)?
             }
             EntryPayload::Membership(membership) => {
                 state.membership = StoredMembership::new(Some(entry.log_id), membership);

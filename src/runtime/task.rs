@@ -21,6 +21,7 @@ where
 }
 
 /// Runs `work` on a blocking thread of the current runtime, and then [`AFTER_BLOCKING`].
+#[expect(clippy::disallowed_methods, reason = "this is the helper")]
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {

@@ -465,7 +465,7 @@ mod tests {
     async fn the_changes_of_one_turn_share_a_wake_up() {
         let shared = Arc::new(FlusherShared::new("/wal".into(), Metrics::new()));
         let (flusher, (lingers, is_lingering)) = (Arc::clone(&shared), oneshot::channel());
-        let taken = tokio::task::spawn_blocking(move || {
+        let taken = crate::runtime::task::spawn_blocking(move || {
             let mut queue = flusher.queue.lock();
             queue.lingers = true;
             lingers.send(()).unwrap();

@@ -180,7 +180,10 @@ impl SnapshotFiles {
     pub fn remove(&self, key: LogKey) -> Result<(), Error> {
         let mut epochs = self.epochs.lock();
         epochs.entry(key).or_default().0 += 1;
-        match self.disk.remove(&self.path(key)) {
+        let removed = self.disk.remove(&self.path(key));
+        // Every replica needs this lock to start, so it is not held over the sync.
+        drop(epochs);
+        match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
             Err(_) => {}
             Ok(()) if self.sync => self.disk.sync_dir(&self.dir)?,

@@ -14,7 +14,7 @@ use crate::half_a_turn;
 const SHARDS: usize = 4;
 
 fn raftcache(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_raftcache")).args(args).env_clear().output().unwrap()
+    Command::new(raftcache_test_support::binary()).args(args).env_clear().output().unwrap()
 }
 
 fn shown(output: &Output) -> String {

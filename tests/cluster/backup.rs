@@ -112,7 +112,7 @@ fn compare(before: &[Found], after: &[Found], passed: Duration) {
 }
 
 pub fn verify(dir: &Path) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(["backup", "verify"]).arg(dir).output().unwrap()
 }
 

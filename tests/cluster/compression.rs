@@ -45,7 +45,7 @@ async fn values_read_plain_and_stay_compressed_in_a_restore() {
     call(&client, &format!("MSET first {value} second {value}")).await;
     for (at, key) in KEYS[3..].iter().enumerate() {
         let script = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
-        let mut eval = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+        let mut eval = Command::new(raftcache_test_support::binary());
         eval.args(["call", "--addr", &source.members[at].grpc, "EVAL", script, "1", key, &value]);
         let output = eval.env_clear().output().unwrap();
         assert!(String::from_utf8_lossy(&output.stdout).contains(&value), "{output:?}");

@@ -14,7 +14,7 @@ use crate::half_a_turn;
 #[track_caller]
 fn expect(cluster: &ProcessCluster, line: &str, code: i32, parts: &[&str]) {
     let variables = line.split(' ').map_while(|word| word.split_once('='));
-    let output = Command::new(env!("CARGO_BIN_EXE_raftcache"))
+    let output = Command::new(raftcache_test_support::binary())
         .args(line.split(' ').skip_while(|word| word.contains('=')))
         .env_clear()
         .env("RAFTCACHE_ADDR", &cluster.members[0].grpc)

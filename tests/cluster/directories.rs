@@ -43,7 +43,7 @@ async fn replicas(cluster: &ProcessCluster, at: usize) -> usize {
 
 /// What `raftcache store list` says of a directory.
 fn listed(dir: &Path) -> serde_json::Value {
-    let out = Command::new(env!("CARGO_BIN_EXE_raftcache"))
+    let out = Command::new(raftcache_test_support::binary())
         .args(["store", "list", "--json", "--data-dir"])
         .arg(dir)
         .env_clear()
@@ -204,7 +204,7 @@ async fn what_the_cluster_replaced_is_set_aside_and_listed() {
 
 /// `raftcache shard recover`: whether it was done, and what it said.
 fn recovery(cluster: &ProcessCluster, shard: u16, how: &[&str]) -> (bool, String) {
-    let out = Command::new(env!("CARGO_BIN_EXE_raftcache"))
+    let out = Command::new(raftcache_test_support::binary())
         .args(["shard", "recover", &shard.to_string(), "--addr", &cluster.members[0].grpc])
         .args(["--timeout-ms", "60000"])
         .args(how)

@@ -127,7 +127,7 @@ async fn a_data_directory_that_may_not_be_written_is_named() {
     for path in [dir.path(), &data] {
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o555)).unwrap();
     }
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(["serve", "--set", "node.id=1", "--set", "cluster.expected_nodes=1"]);
     command.args(["--set", "cluster.replicas=1", "--set"]);
     command.arg(format!("node.data_dir={}", data.display())).env_clear();

@@ -92,7 +92,7 @@ async fn a_node_whose_log_cannot_be_written_goes_on() {
     let _turn = turn().await;
     let cluster = ProcessCluster::prepare(Shape { nodes: 1, shards: 1, ..Shape::new("wal") });
     let full = || File::options().write(true).open("/dev/full").unwrap();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(["serve", "--config"]).arg(cluster.config(0)).env_clear();
     let mut node = Killed(command.stdout(full()).stderr(full()).spawn().unwrap());
     until("the node is ready", FORMS, async || {

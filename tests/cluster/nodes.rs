@@ -18,7 +18,7 @@ const GAP: Duration = Duration::from_secs(3);
 const SHARDS: u16 = 8;
 
 fn raftcache(cluster: &ProcessCluster, asked: usize, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     let addr = ["--addr", &cluster.members[asked].grpc, "--timeout-ms", "60000"];
     command.arg("node").args(args).args(addr).env_clear().output().unwrap()
 }

@@ -25,7 +25,7 @@ pub fn raftcache(cluster: &ProcessCluster, asked: usize, args: &[&str]) -> Strin
 
 pub fn ask(cluster: &ProcessCluster, asked: usize, args: &[&str]) -> Output {
     let addr = ["--addr", &cluster.members[asked].grpc, "--timeout-ms", "60000"];
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(args).args(addr).env_clear().output().unwrap()
 }
 
@@ -200,7 +200,7 @@ async fn orders_that_come_at_once_all_take_effect() {
 
 /// Starts a command that waits, and returns once it says how far it is.
 fn waiting(addrs: &str, args: &[&str]) -> Child {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(args).args(["--addr", addrs, "--timeout-ms", "60000"]).env_clear();
     let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();

@@ -11,7 +11,7 @@ use raftcache_test_support::process::until;
 use crate::half_a_turn;
 
 fn raftcache(args: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_raftcache")).args(args).env_clear().output().unwrap()
+    Command::new(raftcache_test_support::binary()).args(args).env_clear().output().unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {

@@ -62,7 +62,7 @@ async fn target(flags: &'static [&'static str]) -> (ProcessCluster, Connection) 
 
 /// The exit code, and both outputs.
 fn import(cluster: &ProcessCluster, url: &str, flags: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(["import", "--timeout-ms=30s", "--addr", &cluster.members[0].grpc, "--from", url]);
     let output = command.args(flags).output().unwrap();
     (

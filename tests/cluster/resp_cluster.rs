@@ -104,7 +104,7 @@ async fn masters_share_the_keys_and_a_drained_node_redirects_them_all() {
     let fourth = cluster.add_member();
     cluster.launch_with(fourth, &["--resp-cluster", &ports[fourth]]);
     cluster.ready(fourth).await;
-    let mut drain = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut drain = Command::new(raftcache_test_support::binary());
     drain.args(["node", "drain", "1", "--timeout-ms", "60000", "--addr", &cluster.members[1].grpc]);
     let drained = drain.env_clear().output().unwrap();
     assert!(drained.status.success(), "{drained:?}");

@@ -32,7 +32,7 @@ fn unpack(engine: &str) -> (TempDir, Expected) {
 }
 
 fn run(dir: &TempDir, args: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(args).current_dir(dir.path()).output().unwrap()
 }
 

@@ -153,7 +153,7 @@ async fn a_wal_is_purged_too() {
     cluster.shutdown().await;
     tokio::time::timeout(
         Duration::from_secs(60),
-        tokio::task::spawn_blocking(move || {
+        raftcache::runtime::task::spawn_blocking(move || {
             for wal in wals {
                 wal.close().unwrap();
             }

@@ -95,7 +95,7 @@ pub fn watch(cluster: &Cluster, dir: &Path, base: u64) -> Watcher {
         (cluster.groups.values().cloned().collect(), dir.to_owned(), cancel.clone());
     ALLOCATOR.reset_peak_usage();
     let task = task::spawn("watch", async move {
-        let sampling = tokio::task::spawn_blocking(move || {
+        let sampling = raftcache::runtime::task::spawn_blocking(move || {
             let mut peaks = Peaks::default();
             while !stop.is_cancelled() {
                 sample(&groups, &dir, &mut peaks);

@@ -99,7 +99,7 @@ fn every_metric_is_documented_with_its_type_and_labels() {
 fn help_metrics_and_settings_have_the_words_of_redis_and_etcd() {
     let mut texts = Vec::new();
     let manual = tempfile::tempdir().expect("a directory");
-    let mut write = std::process::Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut write = std::process::Command::new(raftcache_test_support::binary());
     assert!(write.arg("man").arg(manual.path()).status().expect("it starts").success());
     for entry in std::fs::read_dir(manual.path()).expect("manual pages") {
         let path = entry.expect("a page").path();

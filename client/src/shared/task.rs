@@ -148,6 +148,7 @@ mod tests {
     fn the_threads_of_a_runtime_know_their_node() {
         let runtimes = [runtime(Some(7), 1).unwrap(), runtime(Some(8), 1).unwrap()];
         for (runtime, own) in runtimes.iter().zip([7, 8]) {
+            #[expect(clippy::disallowed_methods, reason = "any other thread serves")]
             let here = async { (node(), tokio::task::spawn_blocking(node).await.unwrap()) };
             let _entered = runtime.enter();
             let told = runtime.block_on(spawn("asked in a test", here)).unwrap();

@@ -137,6 +137,7 @@ async fn join(
 ) -> io::Result<()> {
     let (near, far) = (socket.local_addr()?, socket.peer_addr()?);
     let processes = shared.processes.lock().clone();
+    #[expect(clippy::disallowed_methods, reason = "this program has the system allocator")]
     let from = tokio::task::spawn_blocking(move || owner(&processes, far, near)).await??;
     let Some(from) = from else { return Ok(()) };
     let behind = TcpStream::connect(node).await?;

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use openraft::{EntryPayload, RaftLogReader as _};
 use parking_lot::RwLock;
-use raftcache_core::shard::tiered::{PinnedValue, catch_unreadable};
+use raftcache_core::shard::tiered::PinnedValue;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Replica, StateMachine};
-use crate::raft::applied_machine::{AppliedMachine, undecodable_entry};
+use crate::raft::applied_machine::AppliedMachine;
 use crate::raft::cold_streams::fill;
 use crate::raft::log_recovery::for_each_entry;
 use crate::raft::replica_tier::{ReplicaTier, unloaded};
@@ -92,9 +92,7 @@ async fn apply_behind<M: StateMachine>(
     }
     {
         let mut state = state.write();
-        catch_unreadable(|| state.machine.apply(index, payload.0))
-            .map_err(|error| tier.stop_unreadable(&error))?
-            .map_err(|error| undecodable_entry(key, index, &error))?;
+        tier.apply(key, &mut state.machine, index, payload.0)?;
         state.applied = applied;
         residency.inspect(|residency| residency.admit(state.machine.take_new_values()));
     }

@@ -190,7 +190,7 @@ fn a_killed_peer_is_told_and_found_again_when_it_is_back() {
         let sent = call(&transport, "x");
         starts.wait_for(|n| *n == 1).await.unwrap();
         let kill = move || peer.shutdown_timeout(Duration::from_secs(5));
-        tokio::task::spawn_blocking(kill).await.unwrap();
+        crate::runtime::task::spawn_blocking(kill).await.unwrap();
         assert!(detail(sent.await).starts_with("no answer: "), "it was sent");
         // Known to be down: each call fails at once, however many they are.
         let (calls, asked) = (10_000, now());
@@ -212,7 +212,7 @@ fn a_killed_peer_is_told_and_found_again_when_it_is_back() {
 }
 
 async fn killable_async(address: String) -> (tokio::runtime::Runtime, SocketAddr) {
-    tokio::task::spawn_blocking(move || killable(&address, echo())).await.unwrap()
+    crate::runtime::task::spawn_blocking(move || killable(&address, echo())).await.unwrap()
 }
 
 #[tokio::test]

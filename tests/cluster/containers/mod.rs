@@ -99,7 +99,7 @@ async fn secured_containers_need_the_password_and_never_see_the_key_of_the_ca() 
     let refusal = stack.make(&["up"]).unwrap_err();
     assert!(refusal.contains("the containers use TLS"), "{refusal}");
     for (login, is_served) in [(Some("--password-file=password"), true), (None, false)] {
-        let mut set = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+        let mut set = Command::new(raftcache_test_support::binary());
         set.args(["set", "k", "v", "--cacert=ca.crt", "--addr", &stack.grpc[0]]).args(login);
         let output = set.current_dir(&secrets).env_clear().output().unwrap();
         assert_eq!(output.status.success(), is_served, "{output:?}");
@@ -115,7 +115,7 @@ fn up(stack: &Stack, when: &str) {
 
 /// Replicas on each node, the fewest first, as `raftcache node list` has it.
 fn holds(stack: &Stack) -> Vec<u64> {
-    let mut list = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut list = Command::new(raftcache_test_support::binary());
     list.args(["node", "list", "--json", "--addr", &stack.grpc[0]]);
     let listed = list.env_clear().output().unwrap();
     assert!(listed.status.success(), "{listed:?}");

@@ -9,7 +9,7 @@ use raftcache::runtime::clock::now;
 use raftcache_test_support::ports;
 
 fn raftcache(args: &[&str], env: &[(&str, &str)]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_raftcache"))
+    Command::new(raftcache_test_support::binary())
         .args(args)
         .env_clear()
         .envs(env.iter().copied())
@@ -152,7 +152,7 @@ impl Node {
     fn start(ports: &[u16], extra: &[&str]) -> (Node, tempfile::TempDir) {
         let dir = tempfile::tempdir().unwrap();
         let addr = |at: usize| format!("127.0.0.1:{}", ports[at]);
-        let child = Command::new(env!("CARGO_BIN_EXE_raftcache"))
+        let child = Command::new(raftcache_test_support::binary())
             .args(["serve", "--node-id", "1", "--grpc", &addr(0), "--http", &addr(1)])
             .args(["--peer", &addr(2), "--resp", &addr(4)])
             .args(["--data-dir", dir.path().to_str().unwrap()])

@@ -22,7 +22,7 @@ fn start(dir: &Path, ports: &[u16], mut command: Command, env: &[(&str, &str)]) 
 }
 
 fn serve(dir: &Path, ports: &[u16], env: &[(&str, &str)]) -> Node {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(["serve", "--node-id", "1", "--shards", "1"]).args(LONE);
     for (flag, port) in ["--grpc", "--http", "--resp", "--peer"].iter().zip(ports) {
         command.args([*flag, format!("127.0.0.1:{port}").as_str()]);
@@ -74,7 +74,7 @@ fn redis_clients_are_not_sent_to_a_wildcard() {
 #[test]
 fn dev_takes_the_same_spellings_and_warns_of_variables() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args("dev --nodes 1 --shards 1 --data-dir nodes --durability WAL_ASYNC".split(' '));
     command.args(["--shard-size-max", "128Mi", "--log-filter", "notice"]);
     for (name, port) in ["grpc", "http", "resp", "peer"].iter().zip(&ports) {
@@ -87,7 +87,7 @@ fn dev_takes_the_same_spellings_and_warns_of_variables() {
 
 #[test]
 fn a_variable_that_is_not_utf8_is_warned_of() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    let mut command = Command::new(raftcache_test_support::binary());
     command.args(["serve", "--print-config", "--node-id", "1"]).args(LONE).env_clear();
     let output = command.env("RAFTCACHE_NODE__ZONE", OsStr::from_bytes(b"\xfc")).output().unwrap();
     let said = text(&output.stderr);

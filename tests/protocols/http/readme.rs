@@ -162,7 +162,8 @@ async fn shell(command: String, cluster: &ProcessCluster) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-c", &command]).current_dir(cluster.dir.path());
     shell.env("PATH", path).env("RAFTCACHE_ADDR", nodes.join(","));
-    let output = tokio::task::spawn_blocking(move || shell.output()).await.unwrap().unwrap();
+    let output =
+        raftcache::runtime::task::spawn_blocking(move || shell.output()).await.unwrap().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command}: {} {said}", output.status);
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -215,7 +216,7 @@ pub async fn run(addr: &str) -> bool {
         let here = at(&command, &ports);
         assert_ne!(here, command, "{command} goes through the proxy");
         let shell = move || Command::new("sh").args(["-c", &here]).output();
-        let output = tokio::task::spawn_blocking(shell).await.unwrap().unwrap();
+        let output = raftcache::runtime::task::spawn_blocking(shell).await.unwrap().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         println!("{command}\n{text}");
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
