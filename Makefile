@@ -8,6 +8,10 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 
 CARGO ?= cargo
+# Compiles some test binaries without optimisation. Set it for cargo's own commands too, so that they share the build.
+export RUSTC_WORKSPACE_WRAPPER ?= $(CURDIR)/.ci/rustc
+# `make check` checks the crates that differ from this commit (empty: uncommitted changes, or else the last commit).
+BASE ?=
 # Directory of the three-process cluster: configurations, logs, process ids, data.
 RUN_DIR ?= run
 # Seconds to wait for a node to become ready, or to stop.
@@ -82,7 +86,7 @@ PROGRAMS = binary="$(BINARY)"; jepsen="$(JEPSEN)"; \
 # alive PID NODE: true if that process lives and is that node (a number may have been given anew).
 ALIVE = alive() { kill -0 "$$1" 2>/dev/null && [[ "$$(ps -p "$$1" -o args=)" == *"$(RUN_DIR)/node$$2.toml"* ]]; }
 
-.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-libraries test-console test-monitoring dashboards test-upgrade demo-membership fuzz fmt lint verify cover \
+.PHONY: help build package run run-local stop-local test test-all test-unit test-chaos test-seeds test-campaign mutants test-partition test-libraries test-console test-monitoring dashboards test-upgrade demo-membership fuzz fmt tidy check lint verify cover \
 	start-cluster stop-cluster image docker up down bench bench-instructions bench-load bench-table bench-compare bench-long profile
 
 help: ## Show this list
@@ -106,7 +110,7 @@ run: PROFILE = dev
 run: ## Run a cluster of three nodes in one process, in the foreground (PROFILE=release: to measure it)
 	@exec $(CARGO) run --profile $(PROFILE) --locked -- dev
 
-test: ## Run the quick tier, whatever fails, and sum up: which failed, seconds of each binary
+test: ## Run the quick tier, whatever fails, and sum up: which failed or skipped, seconds of each binary
 	@CARGO="$(CARGO)" TIER="$(TIER)" tests/run.sh
 
 test-all: TIER = all
@@ -247,10 +251,15 @@ lint: ## Run the lints
 	$(LINT)
 	.ci/lint
 
-verify: ## Formatting, lints and the quick tier; changes no file of the tree
-	@echo "== formatting"
-	$(CARGO) fmt --all -- --check
-	echo "== lints"
+tidy: ## Check formatting, the shape of the source and the manual, in seconds
+	@$(CARGO) fmt --all -- --check
+	$(CARGO) test --quiet --locked --package raftcache-tidy
+
+check: tidy ## After an edit: the same, then clippy and unit tests of the changed crates (BASE=COMMIT)
+	@CARGO="$(CARGO)" BASE="$(BASE)" tests/check.sh
+
+verify: tidy ## Formatting, lints and the quick tier; changes no file of the tree
+	@echo "== lints"
 	$(LINT)
 	.ci/lint
 	echo "== tests"

@@ -1,90 +1,99 @@
 #!/usr/bin/env bash
-# Runs the tests of the workspace, whatever fails, and ends with a summary: seconds and counts of each
-# test binary, and the name of each test that failed. With arguments for `cargo test` it runs that alone.
-# Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`. With `ci` it keeps what
-# tests/ci-tier lists.
-#
-# Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep the
-# processors busy; what the second lane says is shown when the first has ended.
+# Runs the tests of the workspace, whatever fails, and ends with a summary (tests/summary.awk). With arguments for
+# `cargo test` it runs that alone. Otherwise it leaves out what tests/long-tier lists, unless TIER is `all`. With `ci`
+# it keeps what tests/ci-tier lists. With REQUIRE_PROGRAMS=1, a test that lacks a program fails the run.
 set -uo pipefail
-cd "$(dirname "$0")/.."
+cd "$(dirname "$0")/.." || exit
 
 cargo="${CARGO:-cargo}"
+workspace=(--workspace --exclude raftcache-test-support --locked)
 output="$(mktemp -d)"
+export TEST_SKIPS="$output/skips"
+: > "$TEST_SKIPS"
 lanes=()
-# A lane is a process group of its own, so that it can be ended as a whole.
-set -m
 trap 'for lane in "${lanes[@]}"; do kill -- "-$lane" 2> /dev/null; done; rm -rf "$output"' EXIT
 started=$SECONDS
+status=0
 
 run() {
-  "$cargo" test --workspace --exclude raftcache-test-support --locked --no-fail-fast "$@" 2>&1
+  "$cargo" test "${workspace[@]}" --no-fail-fast "$@" 2>&1
 }
 
-if (( $# > 0 )); then
-  run "$@" | tee "$output/1"
-  status=${PIPESTATUS[0]}
-else
-  tier=() second=(--test cluster --test memory)
-  case "${TIER:-quick}" in
-    all) ;;
-    quick | ci)
-      # Little is left of the second lane, and these tests mostly wait too.
-      second+=(--test protocols)
-      kept=/dev/null
-      if [[ "${TIER:-}" == ci ]]; then
-        kept=tests/ci-tier
-        export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}"
-      fi
-      export SEEDS="${SEEDS:-10}"
-      while read -r name; do tier+=(--skip "$name"); done < <(grep -vE '^(#|$)' tests/long-tier | grep -vxFf "$kept")
-      ;;
-    *) echo "TIER is $TIER; it must be quick, ci or all" >&2; exit 2 ;;
+# tests_of LIST: prints the tests whose names begin with a line of the list. Fails if a line matches none.
+tests_of() {
+  awk '
+    NR == FNR { if (sub(/: test$/, "")) names[$0]; next }
+    /^(#|$)/ { next }
+    { found = 0; for (name in names) if (index(name, $0) == 1) { print name; found = 1 } }
+    !found { print FILENAME ": no test begins with " $0 > "/dev/stderr"; exit 2 }
+  ' "$output/names" "$1"
+}
+
+# Sets `tier` to the arguments that leave out the tests beyond TIER.
+select_tier() {
+  "$cargo" test --quiet "${workspace[@]}" --tests -- --list > "$output/names" || exit
+  tests_of tests/long-tier > "$output/long" || exit
+  tests_of tests/ci-tier > "$output/ci" || exit
+  local kept=/dev/null
+  case "$TIER" in
+    all) kept="$output/long" ;;
+    ci) kept="$output/ci"; export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}" ;;
+    quick) export SEEDS="${SEEDS:-10}" ;;
   esac
-  first=(--lib --bins --examples)
+  tier=(--exact)
+  while read -r name; do tier+=(--skip "$name"); done < <(grep -vxFf "$kept" "$output/long")
+}
+
+# Without cargo-nextest. Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep
+# the processors busy; what the second lane says is shown when the first has ended.
+run_in_lanes() {
+  local first=(--lib --bins --examples) second=(--test cluster --test memory)
+  # Little is left of the second lane, and these tests mostly wait too.
+  if [[ "$TIER" == quick ]]; then second+=(--test protocols); fi
   for file in tests/*/main.rs jepsen-like/tests/*/main.rs; do
     name="$(basename "$(dirname "$file")")"
     if [[ " ${second[*]} " != *" $name "* ]]; then first+=(--test "$name"); fi
   done
-  # Built once, before either lane: each would wait for the other.
-  "$cargo" test --workspace --locked --no-run || exit
-  echo "== built after $((SECONDS - started)) s"
-  run "${second[@]}" -- "${tier[@]}" > "$output/2" &
+  # A lane is a process group of its own, so that it can be ended as a whole.
+  set -m
+  run "${second[@]}" -- "${tier[@]}" > "$output/2.log" &
   lanes+=($!)
-  ({ run "${first[@]}" -- "${tier[@]}"; first_status=$?; run --doc; exit $((first_status | $?)); } | tee "$output/1") &
+  (run "${first[@]}" -- "${tier[@]}" | tee "$output/1.log") &
   lanes+=($!)
-  status=0
   wait "${lanes[1]}" || status=$?
   wait "${lanes[0]}" || status=$?
+  set +m
   lanes=()
-  cat "$output/2"
+  cat "$output/2.log"
+}
+
+if (( $# > 0 )); then
+  run "$@" | tee "$output/1.log" || status=$?
+else
+  TIER="${TIER:-quick}"
+  if [[ ! "$TIER" =~ ^(quick|ci|all)$ ]]; then
+    echo "TIER is $TIER; it must be quick, ci or all" >&2
+    exit 2
+  fi
+  "$cargo" test "${workspace[@]}" --no-run || exit
+  echo "== built after $((SECONDS - started)) s"
+  select_tier
+  # The second test fails without cargo-nextest, and with one that is too old for .config/nextest.toml.
+  if [[ "${RUNNER:-}" != cargo ]] && "$cargo" nextest show-config version > /dev/null 2>&1; then
+    "$cargo" nextest run "${workspace[@]}" --color never --test-threads $(($(getconf _NPROCESSORS_ONLN) + 2)) \
+      -- "${tier[@]}" 2>&1 | tee "$output/1.log" || status=$?
+  else
+    run_in_lanes
+  fi
+  run --doc | tee "$output/3.log" || status=$?
 fi
 
 echo
 echo "== summary"
-# cargo names each binary on standard error; both streams together keep the order of what happens.
-awk '
-  # "     Running unittests src/lib.rs (target/debug/deps/x-0)", which each crate has, "   Doc-tests x"
-  /^ +Running unittests .*\(.*\)$/ {
-    path = $3; sub(/.*\//, ""); sub(/-[0-9a-f]+\)$/, ""); binary = $0 " " path; next
-  }
-  /^ +Running .*\(.*\)$/ { sub(/^ +Running /, ""); sub(/ \([^()]*\)$/, ""); binary = $0; next }
-  /^ +Doc-tests / { binary = "doc tests of " $2; next }
-  /^test .* \.\.\. FAILED$/ { name = $0; sub(/^test /, "", name); sub(/ \.\.\. FAILED$/, "", name)
-                             failed[++failures] = binary ": " name; next }
-  /^test result: / {
-    seconds = $0; sub(/.*finished in /, "", seconds); sub(/s$/, "", seconds)
-    counts = $0; sub(/^test result: [A-Za-z]+\. /, "", counts); sub(/; [0-9]+ measured.*/, "", counts)
-    if (counts !~ /^0 passed; 0 failed; 0 ignored/) printf "%9.1f s  %-32s %s\n", seconds, binary, counts
-    split(counts, n, " "); passed += n[1]; wrong += n[3]; ignored += n[5]; next
-  }
-  # A binary that did not come to its result.
-  /^error: test failed, to rerun pass / || /^  *process didn.t exit successfully/ { ended[++ends] = $0; next }
-  END {
-    printf "%d passed, %d failed, %d ignored\n", passed, wrong, ignored
-    for (i = 1; i <= failures; i++) print "FAILED " failed[i]
-    for (i = 1; i <= ends; i++) print ended[i]
-  }
-' "$output"/*
+sort -u "$TEST_SKIPS" | awk -f tests/summary.awk "$output"/*.log in_skips=1 -
+if [[ "${REQUIRE_PROGRAMS:-}" == 1 ]] && grep -qE '^SKIPPED [^ ]+ missing ' "$TEST_SKIPS"; then
+  echo "a test lacks a program, and REQUIRE_PROGRAMS is 1"
+  status=1
+fi
 echo "$((SECONDS - started)) s in all, building included; exit code $status"
 exit "$status"

@@ -1,7 +1,6 @@
 //! `raftcache dev` as a newcomer meets it: its output, the printed commands, the largest value, the shutdown.
 //! Also `raftcache cert create`, on which `dev --tls` builds.
 
-use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -124,9 +123,7 @@ fn assert_shell(dir: &Path, line: &str, code: i32, text: &str) {
 fn is_installed(program: &str) -> bool {
     let found = shell(Path::new("/"), &format!("command -v {program}")).0 == 0;
     if !found {
-        // Past the capture of the test's output.
-        let line = format!("SKIPPED, a part of dev: there is no {program}\n");
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
+        raftcache_test_support::skip::missing(program);
     }
     found
 }

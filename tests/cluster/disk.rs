@@ -139,7 +139,7 @@ async fn a_data_directory_that_may_not_be_written_is_named() {
     let out = match command.output() {
         Ok(out) => out,
         Err(error) => {
-            eprintln!("SKIPPED: the binary cannot be run as nobody: {error}");
+            raftcache_test_support::skip::unsupported(format!("running as nobody: {error}"));
             return;
         }
     };

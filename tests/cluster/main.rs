@@ -46,16 +46,29 @@ mod store_export;
 mod trace;
 mod watches;
 
+use std::fs::File;
+
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 static TURN: Semaphore = Semaphore::const_new(2);
 
+/// Held while a test runs.
+type Turn = (SemaphorePermit<'static>, Option<File>);
+
 /// Waits until no other test runs. A test that panicked before does not matter to the next.
-async fn turn() -> SemaphorePermit<'static> {
-    TURN.acquire_many(2).await.unwrap()
+async fn turn() -> Turn {
+    (TURN.acquire_many(2).await.unwrap(), lock_across_processes(File::lock))
 }
 
 /// The same for a test that mostly waits, and measures nothing: another one may run beside it.
-async fn half_a_turn() -> SemaphorePermit<'static> {
-    TURN.acquire().await.unwrap()
+async fn half_a_turn() -> Turn {
+    (TURN.acquire().await.unwrap(), lock_across_processes(File::lock_shared))
+}
+
+/// cargo-nextest runs each test in a process of its own, two of this binary at a time.
+fn lock_across_processes(lock: fn(&File) -> std::io::Result<()>) -> Option<File> {
+    std::env::var_os("NEXTEST")?;
+    let binary = File::open(std::env::current_exe().unwrap()).unwrap();
+    lock(&binary).unwrap();
+    Some(binary)
 }

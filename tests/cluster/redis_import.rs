@@ -29,7 +29,11 @@ impl SourceProcess {
             .current_dir(dir.path())
             .stdout(Stdio::null())
             .spawn();
-        let child = child.inspect_err(|error| eprintln!("*** SKIPPED: {program}: {error}")).ok()?;
+        let child = child
+            .inspect_err(|error| {
+                raftcache_test_support::skip::missing(format!("{program}: {error}"))
+            })
+            .ok()?;
         let url = format!("redis://:p%40ss@127.0.0.1:{}", ports[0]);
         let source = SourceProcess { _child: Killed(child), ports, url, _dir: dir };
         until("the source listens", FORMS, async || connect(&source.url).ok()).await;

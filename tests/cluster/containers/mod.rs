@@ -5,7 +5,6 @@
 mod little_memory;
 mod stack;
 
-use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
@@ -26,9 +25,7 @@ const CALL: Duration = Duration::from_secs(20);
 /// Says why, if there is nothing to test here.
 fn skipped() -> bool {
     let Some(reason) = missing() else { return false };
-    // Past the capture of the test's output: a test that did nothing must not look like one that passed.
-    let said = format!("SKIPPED, containers: {reason}\n");
-    std::io::stderr().write_all(said.as_bytes()).unwrap();
+    raftcache_test_support::skip::unsupported(reason);
     true
 }
 

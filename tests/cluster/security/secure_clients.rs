@@ -93,7 +93,7 @@ impl Secured {
     fn expect_if_installed(&self, probe: &str, lines: &str) {
         match self.shell(probe).0 {
             0 => self.expect(lines),
-            _ => eprintln!("SKIPPED: a program is missing: `{probe}` fails"),
+            _ => raftcache_test_support::skip::missing(format!("a program: `{probe}` fails")),
         }
     }
 

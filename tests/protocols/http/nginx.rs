@@ -31,9 +31,7 @@ impl Nginx {
             .into_iter()
             .find(|path| Command::new(path).arg("-v").stderr(Stdio::null()).status().is_ok());
         let Some(program) = found else {
-            eprintln!(
-                "SKIPPED: there is no nginx on this machine; deploy/nginx.conf is NOT tested"
-            );
+            raftcache_test_support::skip::missing("nginx");
             return None;
         };
         let dir = tempfile::tempdir().unwrap();

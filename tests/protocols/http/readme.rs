@@ -104,7 +104,7 @@ async fn follow(command: &str, cluster: &mut ProcessCluster) -> Option<String> {
     let program = command.split(' ').next().unwrap();
     let installed = || Command::new(program).arg("--version").output().is_ok();
     if matches!(program, "redis-cli" | "curl") && !installed() {
-        eprintln!("SKIPPED: there is no {program} on this machine: {command}");
+        raftcache_test_support::skip::missing(program);
         return None;
     }
     // As on a terminal.
@@ -204,7 +204,7 @@ async fn commands_of_the_documents_work_as_printed() {
 /// Runs the marked commands of every document through the proxy at `addr`; false if there is no curl.
 pub async fn run(addr: &str) -> bool {
     if Command::new("curl").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: there is no curl on this machine");
+        raftcache_test_support::skip::missing("curl");
         return false;
     }
     let documents = DOCUMENTS.into_iter().chain(["docs/reference/http.md"]);

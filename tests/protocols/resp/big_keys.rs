@@ -30,7 +30,7 @@ async fn report(address: &str, option: &str) -> String {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redis_cli_finds_the_biggest_key_of_each_type() {
     if let Err(error) = Command::new("redis-cli").arg("--version").output() {
-        eprintln!("\n*** SKIPPED: this test needs redis-cli: {error} ***\n");
+        raftcache_test_support::skip::missing(format!("redis-cli: {error}"));
         return;
     }
     let nodes = Nodes::start(1, |config| config.cluster.shards = 3).await;

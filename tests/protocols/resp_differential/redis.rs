@@ -28,7 +28,7 @@ impl Redis {
         let version = version.map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
         let version = version.unwrap_or_else(|error| error.to_string());
         if !version.contains("v=7.0.") {
-            eprintln!("\n*** SKIPPED: this test needs redis-server 7.0, found: {version} ***\n");
+            raftcache_test_support::skip::missing(format!("redis-server 7.0, found: {version}"));
             return None;
         }
         let dir = tempfile::tempdir().unwrap();

@@ -122,7 +122,7 @@ impl ProcessCluster {
         match Mount::tmpfs(&self.data_dir(at), mebibytes) {
             Ok(mount) => self.mounts.push(mount),
             Err(why) => {
-                eprintln!("SKIPPED: no small disk can be mounted here: {why}");
+                crate::skip::unsupported(format!("mounting a small disk: {why}"));
                 return false;
             }
         }

@@ -12,6 +12,7 @@ pub mod one_shard;
 pub mod ports;
 pub mod process;
 pub mod shard;
+pub mod skip;
 
 use std::path::{Path, PathBuf};
 

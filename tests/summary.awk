@@ -1,0 +1,48 @@
+# Sums up the output of `cargo test` and cargo-nextest: seconds and counts of each test binary, and the name of each
+# test that failed or skipped. The input after `in_skips=1` holds the lines of tests/support/src/skip.rs.
+
+function add(binary, time, good, bad) {
+  if (good + bad == 0) return
+  if (!(binary in seconds)) order[++binaries] = binary
+  seconds[binary] += time; ran[binary] += good + bad; passed += good; wrong += bad
+}
+
+function fail(binary, name) {
+  notes[++count] = "FAILED " binary ": " name; has_failed[name]
+}
+
+# The harness has counted a test that skipped as passed.
+in_skips {
+  notes[++count] = $0
+  if (!($2 in has_skipped) && !($2 in has_failed)) { has_skipped[$2]; skipped++; passed-- }
+  next
+}
+
+# cargo-nextest: "  PASS [  0.1s] (1/2) BINARY TEST". It repeats the failures after its summary.
+FNR == 1 { repeats = 0 }
+/^ +Summary \[/ { repeats = 1 }
+repeats { next }
+/^ *[A-Z][-A-Z +]* \[ *[0-9.]+s\] / {
+  time = $0; sub(/^[^[]*\[ */, "", time); sub(/s\].*/, "", time)
+  good = ($1 == "PASS" || $1 == "LEAK" || $1 == "SLOW")
+  add($(NF - 1), time, good, !good)
+  if (!good) fail($(NF - 1), $NF)
+  next
+}
+
+# cargo: "     Running unittests src/lib.rs (target/debug/deps/x-0)", which each crate has, "   Doc-tests x"
+/^ +Running unittests .*\(.*\)$/ {
+  path = $3; sub(/.*\//, ""); sub(/-[0-9a-f]+\)$/, ""); current = $0 " " path; next
+}
+/^ +Running .*\(.*\)$/ { current = $2; next }
+/^ +Doc-tests / { current = "doc tests of " $2; next }
+/^test .* \.\.\. FAILED$/ { sub(/^test /, ""); sub(/ \.\.\. FAILED$/, ""); fail(current, $0); next }
+/^test result: / { add(current, $NF + 0, $4, $6); next }
+# A binary that did not come to its result.
+/^error: test failed, to rerun pass / || /^  *process didn.t exit successfully/ { notes[++count] = $0 }
+
+END {
+  for (i = 1; i <= binaries; i++) printf "%9.1f s %5d tests  %s\n", seconds[order[i]], ran[order[i]], order[i]
+  printf "%d passed, %d failed, %d skipped\n", passed, wrong, skipped
+  for (i = 1; i <= count; i++) print notes[i]
+}
