@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 
 use super::Config;
-use super::spelling::unquoted;
+use super::env_text::unquoted;
 
 /// Longest `host:port`, bytes: RFC 1035 allows 253 for a host name.
 const ADDRESS_BYTES_MAX: usize = 260;

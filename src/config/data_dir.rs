@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use raftcache_core::types::NodeId;
 use rustix::fs::{Access, access};
 
-use super::spelling::unquoted;
-use super::{Node, variables};
+use super::Node;
+use super::env_text::{self, unquoted};
 use crate::storage::disk::RealDisk;
 use crate::storage::identity::{self, Error};
 
@@ -28,7 +28,7 @@ pub(super) fn resolve(
     env: &[(String, String)],
     warnings: &mut Vec<String>,
 ) -> bool {
-    let home = variables::value(env, "HOME");
+    let home = env_text::value(env, "HOME");
     let written = &node.data_dir;
     if let Some(expanded) = written.to_str().map(|text| expand(text, home))
         && (expanded != *written || written.starts_with("~"))
@@ -38,10 +38,10 @@ pub(super) fn resolve(
              quotes or space around it, and move the data there"
         ));
     }
-    let Some(named) = variables::value(env, VARIABLE).map(|text| expand(text, home)) else {
+    let Some(named) = env_text::value(env, VARIABLE).map(|text| expand(text, home)) else {
         return false;
     };
-    let right = variables::variable(KEY);
+    let right = env_text::variable(KEY);
     let switched = match named {
         _ if is_given && named == node.data_dir => return false,
         _ if is_given => Err(format!("{KEY} is set")),

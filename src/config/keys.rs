@@ -7,7 +7,15 @@ use serde::Serialize;
 use toml::{Table, Value};
 
 use super::Config;
-use super::security::{HIDDEN, is_secret};
+
+/// The keys whose values no message contains.
+pub(super) const SECRET_KEYS: [&str; 3] = ["auth.password", "cluster.secret", "tracing.headers"];
+/// Printed instead of a secret.
+pub(super) const HIDDEN: &str = "<hidden>";
+
+pub(super) fn is_secret(key: &str) -> bool {
+    SECRET_KEYS.contains(&key)
+}
 
 /// Values by key, such as `node.id`.
 pub(super) type Values = BTreeMap<String, Value>;

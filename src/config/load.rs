@@ -9,11 +9,12 @@ use raftcache_core::types::section::Section as _;
 use raftcache_core::types::units::size;
 use toml::{Table, Value};
 
-use super::keys::{Values, flat, plain, read};
+use super::env_text::{self, variable};
+use super::keys::{SECRET_KEYS, Values, flat, plain, read};
 use super::names::{SHARD_BYTES_FLAG, closest, deprecated, new_name, retired, with_unit};
-use super::security::{SECRET_KEYS, readings_of, secret_problem};
+use super::security::{readings_of, secret_problem};
 use super::spelling::{self, readings};
-use super::variables::{self, VariableKind, variable};
+use super::variables::{self, VariableKind};
 use super::{Config, Error, Problem, data_dir, otel, short, toml_file};
 
 /// The inputs of a configuration. The environment is passed in, so that tests have their own.
@@ -166,7 +167,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         return Err(Error(problems));
     }
     warnings.extend(ignored.iter().map(Problem::to_string));
-    let home = variables::value(&sources.env, "HOME");
+    let home = env_text::value(&sources.env, "HOME");
     config.tier.dir = data_dir::expand(&config.tier.dir.to_string_lossy(), home);
     let is_given = value_sources.contains_key(data_dir::KEY);
     if data_dir::resolve(&mut config.node, is_given, &sources.env, &mut warnings) {
@@ -265,7 +266,7 @@ impl SourceReader {
     /// start.
     fn reply_limit(&mut self, env: &[(String, String)]) {
         let (name, key) = short::REPLY_LIMIT;
-        let Some(text) = variables::value(env, name) else { return };
+        let Some(text) = env_text::value(env, name) else { return };
         let value = spelling::value(key, &self.defaults[key], &readings(text));
         let why = match (value, self.value_sources.get(key)) {
             (Ok(value), Some(_)) if spelling::same(key, &value, &self.values[key]) => return,

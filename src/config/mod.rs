@@ -12,6 +12,7 @@
 mod addresses;
 mod data_dir;
 pub mod dev_cluster;
+mod env_text;
 mod keys;
 mod load;
 mod log_filter;

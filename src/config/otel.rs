@@ -3,9 +3,10 @@
 //! A platform may set those variables for every program, and earlier releases start with any value of them. So one that
 //! the node cannot follow gives a warning, and then none of them counts.
 
+use super::env_text::{self, switch, unquoted};
 use super::rules::Validator;
-use super::spelling::{is_allowed, switch, unquoted};
-use super::{Config, Problem, variables};
+use super::spelling::is_allowed;
+use super::{Config, Problem};
 use crate::trace::{Collector, parse_headers};
 
 const SERVICE_NAME_BYTES_MAX: usize = 255;
@@ -44,7 +45,7 @@ impl Config {
 /// The warning. It quotes no value that may hold credentials.
 pub(super) fn settings(env: &[(String, String)]) -> Result<Vec<OtelSetting<'_>>, Problem> {
     let get = |name: &'static str| {
-        Some((name, variables::value(env, name).map(unquoted).filter(|it| !it.is_empty())?))
+        Some((name, env_text::value(env, name).map(unquoted).filter(|it| !it.is_empty())?))
     };
     let refuse = |name, why: &str| {
         Err(Problem::of(name, format!("is {why}; the node ignores all OTEL_* variables")))

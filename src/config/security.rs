@@ -2,20 +2,12 @@
 
 use toml::Value;
 
+use super::keys::{HIDDEN, is_secret};
 use super::rules::Validator;
 use super::{Config, Error, Problem, spelling};
 use crate::tls::{self, Certificates, PeerTls, PortTls, SettingFile};
 use crate::transport::cluster_secret::ClusterSecret;
 use crate::transport::peer_security::PeerSecurity;
-
-/// The keys whose values no message contains.
-pub(super) const SECRET_KEYS: [&str; 3] = ["auth.password", "cluster.secret", "tracing.headers"];
-/// Printed instead of a secret.
-pub(super) const HIDDEN: &str = "<hidden>";
-
-pub(super) fn is_secret(key: &str) -> bool {
-    SECRET_KEYS.contains(&key)
-}
 
 /// As `spelling::readings`, but a secret is the text itself, with any quotes, brackets and spaces.
 pub(super) fn readings_of(key: &str, text: &str) -> Vec<Value> {

@@ -3,8 +3,8 @@
 
 use raftcache_core::types::units::time;
 
-use super::spelling::{switch, unquoted};
-use super::{Problem, variables};
+use super::Problem;
+use super::env_text::{self, switch, unquoted};
 
 /// Enables the short names.
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";
@@ -30,7 +30,7 @@ pub(super) const REPLY_LIMIT: (&str, &str) = ("MAX_SEND_MSG_SIZE", "clients.grpc
 /// # Errors
 /// The switch is not a boolean.
 pub(super) fn is_on(env: &[(String, String)]) -> Result<bool, Problem> {
-    let Some(text) = variables::value(env, SWITCH) else { return Ok(false) };
+    let Some(text) = env_text::value(env, SWITCH) else { return Ok(false) };
     switch(text).ok_or_else(|| Problem::of(SWITCH, format!("is {text:?}, not true or false")))
 }
 

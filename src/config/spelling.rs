@@ -6,6 +6,7 @@ use raftcache_core::types::units::{size, time};
 use toml::{Table, Value};
 
 use super::addresses;
+use super::env_text::{switch, unquoted};
 use super::keys::{Values, plain, read};
 
 /// A number without a unit that is at least this large is surely bytes, not megabytes.
@@ -16,22 +17,6 @@ const FLOAT_EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 /// `Node.Data-Dir` is `node.data_dir`.
 pub(super) fn key(written: &str) -> String {
     written.to_ascii_lowercase().replace('-', "_")
-}
-
-/// Strips surrounding whitespace and quotes: env files pass both on.
-pub(super) fn unquoted(text: &str) -> &str {
-    let text = text.trim();
-    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
-}
-
-/// A boolean as TOML, Redis, YAML and shells write it.
-pub(super) fn switch(text: &str) -> Option<bool> {
-    match unquoted(text).to_ascii_lowercase().as_str() {
-        "true" | "yes" | "on" | "1" => Some(true),
-        "false" | "no" | "off" | "0" => Some(false),
-        _ => None,
-    }
 }
 
 fn literal(text: &str) -> Option<Value> {

@@ -7,8 +7,7 @@ use std::path::Path;
 use raftcache_core::types::units::size;
 use toml::Table;
 
-use super::keys::flat;
-use super::security::is_secret;
+use super::keys::{flat, is_secret};
 use super::{Config, spelling};
 
 /// Far above any configuration. Bounds the read of a device or a log that was named by mistake.

@@ -2,13 +2,11 @@
 //!
 //! No message contains the value of an unknown variable: it may be a password.
 
+use super::env_text::{PREFIX, SEPARATOR, variable};
 use super::keys::Values;
 use super::names::{closest, near};
 use super::{Config, Problem, data_dir, short};
 
-const PREFIX: &str = "RAFTCACHE_";
-/// Separates sections in the name of a variable.
-const SEPARATOR: &str = "__";
 /// Read by the command line client.
 const ADDR: &str = "RAFTCACHE_ADDR";
 /// Our variables that are not configuration keys.
@@ -77,15 +75,6 @@ pub(super) enum VariableKind {
     Unknown,
     /// Read elsewhere, or by another program.
     Foreign,
-}
-
-/// The variable that sets a key.
-pub(super) fn variable(key: &str) -> String {
-    format!("{PREFIX}{}", key.replace('.', SEPARATOR).to_ascii_uppercase())
-}
-
-pub(super) fn value<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
-    env.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
 }
 
 /// The variables of this process, and a warning for each of ours that is left out because it is not UTF-8.

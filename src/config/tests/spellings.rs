@@ -56,7 +56,7 @@ fn every_key_takes_the_other_spellings_of_its_kind_from_every_source() {
         let pairs = || spelled.iter().map(|(key, texts)| (*key, &texts[round % texts.len()]));
         let lines = pairs().map(|(key, text)| format!("{key} = {}\n", Value::from(text.as_str())));
         std::fs::write(&path, lines.collect::<String>()).unwrap();
-        let env = pairs().map(|(key, text)| (variables::variable(key), text.clone())).collect();
+        let env = pairs().map(|(key, text)| (env_text::variable(key), text.clone())).collect();
         let flags = pairs().map(|(key, text)| set(&key.replace('_', "-"), text)).collect();
         for sources in [
             Sources { file: Some(path.clone()), ..Sources::default() },
