@@ -2,12 +2,11 @@
 
 mod allocator;
 
-use clap::Parser as _;
 use raftcache::cli::Cli;
 
 fn main() -> std::process::ExitCode {
     if let Err(error) = allocator::start() {
         eprintln!("warning: cannot start the thread that returns freed memory: {error}");
     }
-    Cli::parse().run()
+    Cli::run()
 }

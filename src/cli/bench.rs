@@ -15,7 +15,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::ports::{self, PortKind};
 use super::security_args::SecurityArgs;
 use super::{render, trace_file};
-use crate::config::parse_address;
+use crate::config::{address_list, parse_address};
 use crate::runtime::clock::{Clock as _, SystemClock};
 
 /// Without --rate the load is a closed loop: each caller sends its next operation after the previous reply.
@@ -139,6 +139,7 @@ fn options(args: Args) -> anyhow::Result<Options> {
         vec![Target { system: args.target, via, addrs, security: Security::default() }];
     targets.extend(args.compare);
     for target in &mut targets {
+        target.addrs = address_list(std::mem::take(&mut target.addrs));
         // One program's password must not reach another.
         let flags = if target.system == args.target {
             args.security.clone()

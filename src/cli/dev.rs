@@ -29,7 +29,7 @@ pub struct Args {
     durability: DurabilityArg,
     /// Parent of the nodes' data directories; the default is a temporary directory that is removed on exit
     #[arg(long, value_name = "DIR")]
-    data_dir: Option<String>,
+    data_dir: Option<PathBuf>,
     /// gRPC port of the first node; each further node adds 2
     #[arg(long, value_name = "PORT", default_value_t = 8080)]
     grpc_port: u16,
@@ -111,7 +111,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         None => Some(TemporaryDir::new()?),
     };
     let data_dir = match (&args.data_dir, &temporary) {
-        (Some(dir), _) => PathBuf::from(dir),
+        (Some(dir), _) => dir.clone(),
         (None, Some(dir)) => dir.path().to_owned(),
         (None, None) => unreachable!("without a directory a temporary one was made"),
     };

@@ -17,7 +17,7 @@ use super::exit::Error;
 use super::security_args::strip_tls_schemes;
 use super::target::{Admin, Target, TargetArgs, json, refused};
 use super::{block_on, render};
-use crate::config::parse_address;
+use crate::config::{address_list, parse_address};
 use crate::front::follow_page::{FollowPage, RATE_DEFAULT};
 use crate::front::http::page::StatusPage;
 use crate::pb;
@@ -97,6 +97,7 @@ async fn start(mut args: FollowArgs) -> anyhow::Result<ExitCode> {
             "--from must not hold credentials; use --source-user and --source-password-file";
         return Err(Error::Usage(problem.to_owned()).into());
     }
+    args.from = address_list(args.from);
     let order = pb::FollowStartRequest {
         tls: strip_tls_schemes(&mut args.from)? || args.source_tls,
         from: args.from,

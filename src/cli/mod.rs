@@ -23,6 +23,7 @@ mod http_addr;
 pub mod http_client;
 pub mod keys;
 mod kubernetes;
+mod local_files;
 mod log_level;
 mod manual;
 mod new_password;
@@ -51,7 +52,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 
 /// A Raft-backed, strongly consistent, sharded cache.
 #[derive(Debug, Parser)]
@@ -158,15 +159,24 @@ enum Command {
 }
 
 impl Cli {
-    /// Runs the command to completion, and reports an error on standard error.
-    pub fn run(self) -> ExitCode {
-        let is_health_check = matches!(self.command, Command::Status(_) | Command::Health(_));
-        self.command.run().unwrap_or_else(|error| exit::report(&error, is_health_check))
+    /// Runs the command of this process to completion, and reports an error on standard error.
+    pub fn run() -> ExitCode {
+        let arguments = Cli::command().get_matches();
+        let Cli { command } =
+            Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
+        let is_health_check = matches!(command, Command::Status(_) | Command::Health(_));
+        let checked = local_files::refuse_urls(&arguments).map_err(anyhow::Error::from);
+        checked
+            .and_then(|()| command.run())
+            .unwrap_or_else(|error| exit::report(&error, is_health_check))
     }
 }
 
 impl Command {
     fn run(self) -> anyhow::Result<ExitCode> {
+        if matches!(self, Command::Serve(_) | Command::Dev(_) | Command::Backup(_)) {
+            local_files::make_new_files_private();
+        }
         match self {
             Command::Serve(args) => serve::run(*args),
             Command::Dev(args) => dev::run(args),
@@ -225,8 +235,6 @@ fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Res
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory;
-
     use super::*;
 
     #[test]
@@ -267,7 +275,9 @@ mod tests {
             let Command::Status(target) = parsed.unwrap().command else { panic!("it is status") };
             target::Target::try_from(target).unwrap().addrs
         };
-        assert_eq!(addrs(&["--addr", "a:1,b:2"]), ["a:1", "b:2"]);
+        for list in ["a:1,b:2", "a:1,b:2,", ",a:1,, b:2,\r", "a:1 b:2", "a:1;b:2", "\"a:1,b:2\""] {
+            assert_eq!(addrs(&["--addr", list]), ["a:1", "b:2"], "{list}");
+        }
         if std::env::var_os("RAFTCACHE_ADDR").is_none() {
             assert_eq!(addrs(&[]).len(), 3);
         }

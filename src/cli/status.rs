@@ -11,7 +11,7 @@ use raftcache_core::types::units::time;
 use super::security_args::SecurityArgs;
 use super::target::{Target, TargetArgs, health as health_of, page};
 use super::{block_on, exit, http_addr, render};
-use crate::config::parse_address;
+use crate::config::{address_list, parse_address};
 use crate::front::http::gather::{ClusterStatus, gather_from};
 use crate::front::http::page::NodeSummary;
 use crate::pb::health_response::Status;
@@ -41,6 +41,7 @@ pub(super) fn status(args: TargetArgs) -> anyhow::Result<ExitCode> {
 
 pub(super) fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
     let timeout = Duration::from_millis(args.timeout_ms);
+    args.addr = address_list(args.addr);
     let security = args.security.load(Security::builder().env(), &mut args.addr)?;
     let target = Target { addrs: args.addr, timeout, json: false, security };
     block_on(run_health(&target, &mut stdout()))

@@ -48,6 +48,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         Command::List { data_dir, json: true } => write_json(&StoreList::read(&data_dir)?, out)?,
         Command::List { data_dir, json: false } => StoreList::read(&data_dir)?.write(&mut out)?,
         Command::Export { data_dir, to, json } => {
+            super::local_files::make_new_files_private();
             let exported = format3::export(&data_dir, &to)?;
             if json { write_json(&exported, out)? } else { exported.write(&mut out)? }
         }

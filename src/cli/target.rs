@@ -22,7 +22,7 @@ use super::exit::{self, Error};
 use super::ports::{self, PortKind, explain};
 use super::security_args::SecurityArgs;
 use crate::cli::http_client::HttpClient;
-use crate::config::parse_address;
+use crate::config::{address_list, parse_address};
 use crate::front::grpc::error_status::detail_of;
 use crate::front::http::page::StatusPage;
 use crate::pb;
@@ -68,6 +68,7 @@ impl TryFrom<TargetArgs> for Target {
     type Error = Error;
 
     fn try_from(mut args: TargetArgs) -> Result<Self, Error> {
+        args.addr = address_list(args.addr);
         let security = args.security.load(Security::builder().env(), &mut args.addr)?;
         let timeout = Duration::from_millis(args.timeout_ms);
         Ok(Target { addrs: args.addr, timeout, json: args.json, security })

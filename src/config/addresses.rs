@@ -44,6 +44,15 @@ pub fn parse_address(text: &str) -> Result<String, Infallible> {
     Ok(without_scheme(text).to_owned())
 }
 
+/// The addresses among the items of `--addr`, which may be written as `cluster.seeds` is. A list without any address
+/// stays as it is and fails when connecting: it must not select a default cluster.
+pub fn address_list(mut items: Vec<String>) -> Vec<String> {
+    if items.iter().any(|item| !item.is_empty()) {
+        items.retain(|item| !item.is_empty());
+    }
+    split_again(&items).unwrap_or(items)
+}
+
 /// Converts `localhost:8080` to `IP:port`, and also `:8080` and `*:8080`, which mean all interfaces.
 pub(super) fn to_listen_on(text: &str) -> String {
     let text = without_scheme(text);
@@ -57,7 +66,8 @@ pub(super) fn to_listen_on(text: &str) -> String {
 /// The addresses of a list that is separated by spaces or semicolons, or stands in brackets without quotes.
 fn split_again(seeds: &[String]) -> Option<Vec<String>> {
     let all = seeds.join(",");
-    let all = all.strip_prefix('[').and_then(|all| all.strip_suffix(']')).unwrap_or(&all);
+    let all = unquoted(&all);
+    let all = all.strip_prefix('[').and_then(|all| all.strip_suffix(']')).unwrap_or(all);
     let items = all.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
     let items: Vec<String> =
         items.filter(|item| !item.is_empty()).map(|item| without_scheme(item).to_owned()).collect();
@@ -76,6 +86,13 @@ fn is_wildcard(host: &str) -> bool {
     matches!(host, "*" | "0") || ip(host).is_some_and(|ip| ip.is_unspecified())
 }
 
+/// Whether the text has the form of an IP address or a host name.
+fn is_host(host: &str) -> bool {
+    let without_scope = host.split_once('%').map_or(host, |(address, _)| address);
+    ip(without_scope).is_some()
+        || host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c))
+}
+
 /// The host to advertise instead of a wildcard. `others` are the node's addresses for clients. The peer address is not
 /// among them, because it is often a name in a network that clients do not see.
 fn host_instead(listen: SocketAddr, others: &[String]) -> String {
@@ -91,6 +108,27 @@ fn host_instead(listen: SocketAddr, others: &[String]) -> String {
 }
 
 impl Config {
+    /// Reports hosts that no resolver knows, such as `$(POD_IP)`.
+    pub(super) fn host_warnings(&self) -> Vec<String> {
+        let all = &self.advertise;
+        let advertised = [
+            ("advertise.grpc", &all.grpc),
+            ("advertise.http", &all.http),
+            ("advertise.resp", &all.resp),
+            ("advertise.resp_cluster", &all.resp_cluster),
+            ("advertise.peer", &all.peer),
+        ];
+        let seeds = self.cluster.seeds.iter().map(|seed| ("cluster.seeds", seed));
+        let hosts = advertised.into_iter().chain(seeds).map(|(key, address)| (key, host(address)));
+        let warning = |(key, host)| {
+            format!(
+                "{key} has {host:?}, which is no host name or IP address, so nobody can connect to it; \
+                 the node expands no variables"
+            )
+        };
+        hosts.filter(|(_, host)| !is_host(host) && !is_wildcard(host)).map(warning).collect()
+    }
+
     /// Normalizes seeds and advertised addresses to `host:port`, and replaces wildcards in addresses for clients.
     /// Returns the warnings. Unparsable addresses stay, for validation to refuse.
     pub(super) fn normalize_addresses(&mut self) -> Vec<String> {

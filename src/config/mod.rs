@@ -14,6 +14,7 @@ mod data_dir;
 pub mod dev_cluster;
 mod env_text;
 mod keys;
+mod literal_values;
 mod load;
 mod log_filter;
 mod names;
@@ -29,7 +30,8 @@ mod tests;
 mod toml_file;
 mod variables;
 
-pub use addresses::parse_address;
+pub use addresses::{address_list, parse_address};
+pub use literal_values::url_scheme;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
 pub use names::{SHARD_BYTES_FLAG, deprecated};
 pub use rules::Problem;

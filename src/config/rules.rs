@@ -92,9 +92,12 @@ impl Validator<'_> {
         if !holds && !keys.iter().any(|key| self.unparsed.contains(*key)) {
             let value = self.value_text(keys[0]);
             let value = if value.is_empty() { "empty" } else { &value };
-            let problem = format!("is {value}, {}", problem());
-            self.problems.push(Problem { key: keys[0].to_owned(), problem, from: String::new() });
+            self.refuse(keys[0], format!("is {value}, {}", problem()));
         }
+    }
+
+    pub(super) fn refuse(&mut self, key: &str, problem: String) {
+        self.problems.push(Problem::of(key, problem));
     }
 
     fn order(&mut self, (key, is, other): (&str, Relation, &str)) {
@@ -147,6 +150,7 @@ impl Config {
         ORDER.into_iter().for_each(|order| check.order(order));
         self.check_sums(&mut check);
         self.check_security(&mut check);
+        self.check_file_paths(&mut check);
         self.check_tracing(&mut check);
         check.problems
     }
@@ -258,7 +262,8 @@ impl Config {
 
     /// Settings that are allowed but probably unintended.
     pub(super) fn warnings(&self) -> Vec<String> {
-        let mut warnings = self.security_warnings();
+        let mut warnings =
+            [self.security_warnings(), self.literal_warnings(), self.host_warnings()].concat();
         let (own, seeds) = (self.advertised().peer, &self.cluster.seeds);
         if !seeds.is_empty() && !seeds.contains(&own) {
             warnings.push(format!(

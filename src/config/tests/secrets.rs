@@ -58,6 +58,7 @@ fn settings_that_protect_nothing_are_reported() {
         ("RAFTCACHE_TLS__CERT", "c", "the peer port accepts nodes without proof"),
         ("RAFTCACHE_TLS_CERT", "c", "did you mean RAFTCACHE_TLS__CERT?"),
         ("RAFTCACHE_AUTH_PASSWORD", "p", "did you mean RAFTCACHE_AUTH__PASSWORD?"),
+        ("RAFTCACHE_DEBUG_PROFILING", "true", "did you mean RAFTCACHE_DEBUG__PROFILING?"),
         ("RAFTCACHE_AUTH__PASSWORD", "", "is empty, which means not set"),
     ] {
         let env = [lone_node(), env(&[(name, value), ("RAFTCACHE_CACERT", "ca.crt")])].concat();

@@ -5,8 +5,9 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use raftcache_test_support::ports;
 
@@ -92,4 +93,56 @@ fn a_variable_that_is_not_utf8_is_warned_of() {
     let output = command.env("RAFTCACHE_NODE__ZONE", OsStr::from_bytes(b"\xfc")).output().unwrap();
     let said = text(&output.stderr);
     assert!(output.status.success() && said.contains("RAFTCACHE_NODE__ZONE is ignored"), "{said}");
+}
+
+/// Runs the arguments in `line`, in `dir`.
+fn run_in(dir: &Path, line: &str, env: &[(&str, &str)]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_raftcache"));
+    command.args(line.split(' ')).current_dir(dir).env_clear();
+    command.envs(env.iter().copied()).output().unwrap()
+}
+
+/// Returns the number of files.
+fn assert_private(path: &Path) -> usize {
+    let mode = path.metadata().unwrap().permissions().mode();
+    assert_eq!(mode & 0o077, 0, "{} has mode {mode:o}", path.display());
+    if path.is_file() {
+        return 1;
+    }
+    path.read_dir().unwrap().map(|entry| assert_private(&entry.unwrap().path())).sum()
+}
+
+#[test]
+fn backups_and_logs_are_local_and_private() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let node = serve(dir.path(), &ports, &[]);
+    let addrs = format!("127.0.0.1:{},", ports[0]);
+    let run = |line| run_in(dir.path(), line, &[("RAFTCACHE_ADDR", &addrs)]);
+    for line in [
+        "backup create s3://key:hush@bucket/monday",
+        "backup verify s3://bucket/monday",
+        "backup restore s3://bucket/monday",
+        "store export --data-dir data --to s3://bucket",
+        "cert create --dir s3://bucket",
+        "man s3://bucket",
+        "set k --file s3://bucket/k",
+    ] {
+        let output = run(line);
+        let said = text(&output.stderr);
+        assert_eq!(output.status.code(), Some(2), "{line}: {said}");
+        assert!(said.contains("is a URL") && !said.contains("hush"), "{line}: {said}");
+        assert!(!dir.path().join("s3:").exists(), "{line}");
+    }
+    for line in [
+        "set s3://key s3://value --timeout-ms 1m",
+        "health --timeout-ms 1m",
+        "backup create ./s3://monday --timeout-ms 1m",
+    ] {
+        let output = run(line);
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+    }
+    assert!(!run("health --addr ,").status.success(), "no node was asked");
+    drop(node);
+    assert!(assert_private(&dir.path().join("s3:")) >= 2);
+    assert!(assert_private(&dir.path().join("data")) >= 3);
 }
