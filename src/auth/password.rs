@@ -118,3 +118,14 @@ fn from_hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     let bytes = text.chunks(2).map(|pair| Some(digit(pair[0])? << 4 | digit(*pair.get(1)?)?));
     bytes.collect::<Option<Vec<u8>>>()?.try_into().ok()
 }
+
+/// A warning if the password has characters that its writer probably did not see. They stay a part of it, because
+/// clients may already send them. `origin` names the setting or the flag.
+pub fn warning_of(origin: &str, password: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(password);
+    let is_invisible =
+        |c: char| c.is_whitespace() || c.is_control() || matches!(c, '\u{200b}' | '\u{feff}');
+    (text.starts_with(is_invisible) || text.ends_with(is_invisible)).then(|| {
+        format!("{origin} starts or ends with a space or an invisible character, which is part of the password")
+    })
+}

@@ -8,7 +8,7 @@ use std::path::Path;
 use raftcache_core::cluster::stored_users::{Fingerprints, StoredUsers, USERS_MAX, UserRecord};
 
 use super::auth_settings::AuthSettings;
-use super::password::{PasswordDigest, PasswordHash};
+use super::password::{PasswordDigest, PasswordHash, warning_of};
 use super::user::{DEFAULT_USER, User};
 
 /// Longest file, with its comments.
@@ -45,12 +45,18 @@ impl AuthSettings {
     ///
     /// # Errors
     /// A file is unreadable, empty or malformed, or a limit is exceeded.
-    pub fn new_sources(&self, imported: &Fingerprints) -> Result<Vec<UserSource>, SourceError> {
+    pub fn new_sources(
+        &self,
+        imported: &Fingerprints,
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<UserSource>, SourceError> {
         let password = self.read_password()?;
+        let setting = if self.password.is_empty() { "auth.password_file" } else { "auth.password" };
+        warnings.extend(password.as_ref().and_then(|password| warning_of(setting, password)));
         let mut sources = Vec::new();
         if is_set(&self.acl_file) {
             let source = read(&self.acl_file)
-                .and_then(|text| of_acl_file(&text, imported, password.is_some()));
+                .and_then(|text| of_acl_file(&text, imported, password.is_some(), warnings));
             sources.extend(
                 source.map_err(|problem| in_file("auth.acl_file", &self.acl_file, &problem))?,
             );
@@ -58,8 +64,6 @@ impl AuthSettings {
         if let Some(password) =
             password.filter(|text| !fits(&imported.password, PasswordDigest::of(text)))
         {
-            let setting =
-                if self.password.is_empty() { "auth.password_file" } else { "auth.password" };
             let user = User::open_default().with_rules([&[b">", &password[..]].concat()[..]]);
             let user = user.map_err(|problem| SourceError(format!("{setting}: {problem}")))?;
             sources.push(UserSource::new(
@@ -126,6 +130,7 @@ fn of_acl_file(
     text: &[u8],
     imported: &Fingerprints,
     has_password: bool,
+    warnings: &mut Vec<String>,
 ) -> Result<Option<UserSource>, String> {
     let mut lines = BTreeMap::new();
     for (line, number) in text.split(|byte| *byte == b'\n').zip(1..) {
@@ -150,10 +155,9 @@ fn of_acl_file(
         return Ok(None);
     }
     if has_password && let Some((line, _)) = lines.remove(DEFAULT_USER.as_bytes()) {
-        tracing::warn!(
-            line,
-            "auth.acl_file: the user default is ignored, because auth.password sets it"
-        );
+        warnings.push(format!(
+            "auth.acl_file: line {line}: the user default is ignored, because auth.password sets it"
+        ));
     }
     let users = lines.into_iter().map(|(name, (number, words))| {
         let user = User::new(name).and_then(|user| user.with_rules(words[2..].iter().copied()));
@@ -223,7 +227,7 @@ mod tests {
             SourceKind::Password => settings.password_file = file.path().into(),
             SourceKind::AclFile => settings.acl_file = file.path().into(),
         }
-        let sources = settings.new_sources(&users.imported)?;
+        let sources = settings.new_sources(&users.imported, &mut Vec::new())?;
         sources.iter().for_each(|source| source.apply(users));
         Ok(sources.len())
     }
@@ -234,7 +238,7 @@ mod tests {
         assert_eq!(import(SourceKind::Password, b"\xef\xbb\xbfa (b \r\n", &mut users).unwrap(), 1);
         let inline =
             AuthSettings { password: "a (b ".to_owned().into(), ..AuthSettings::default() };
-        assert!(inline.new_sources(&users.imported).unwrap().is_empty());
+        assert!(inline.new_sources(&users.imported, &mut Vec::new()).unwrap().is_empty());
         for (text, new) in [
             ("user a on (~k +get)\nuser default off", 1),
             ("\u{feff}# all\r\nuser default off\r\n\r\n\tuser  a on (~k +get)\r\n", 0),

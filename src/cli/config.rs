@@ -10,7 +10,7 @@ const EXIT_INVALID: u8 = 2;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Validate a file together with the RAFTCACHE_* variables. Prints OK, or all problems with exit code 2.
+    /// Validate a file, the RAFTCACHE_* variables and the files that they name. Prints OK, or all problems with exit code 2.
     Check {
         /// TOML file; see docs/reference/configuration.md for the keys
         file: PathBuf,
@@ -19,18 +19,25 @@ pub enum Command {
 
 pub fn run(command: Command) -> ExitCode {
     let Command::Check { file } = command;
-    let loaded = config::load_for_process(Some(file), Vec::new());
-    match loaded.and_then(|loaded| loaded.config.load_security().map(|_| loaded)) {
-        Ok(loaded) => {
-            for warning in &loaded.warnings {
-                eprintln!("warning: {warning}");
-            }
-            println!("OK");
-            ExitCode::SUCCESS
-        }
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::from(EXIT_INVALID)
-        }
+    let problems = match config::load_for_process(Some(file), Vec::new()) {
+        Ok(loaded) => read_files(loaded),
+        Err(error) => vec![error.to_string()],
+    };
+    if problems.is_empty() {
+        println!("OK");
+        return ExitCode::SUCCESS;
     }
+    eprintln!("{}", problems.join("\n"));
+    ExitCode::from(EXIT_INVALID)
+}
+
+/// Reads the files of the settings as a start does. Prints the warnings, and returns the problems.
+fn read_files(loaded: config::Loaded) -> Vec<String> {
+    let config::Loaded { config, mut warnings, .. } = loaded;
+    let security = config.load_security().err();
+    let users = config.auth.new_sources(&Default::default(), &mut warnings).err();
+    for warning in warnings {
+        eprintln!("warning: {warning}");
+    }
+    security.iter().map(ToString::to_string).chain(users.iter().map(ToString::to_string)).collect()
 }

@@ -14,7 +14,7 @@ use tonic::{Response, Status};
 
 use super::confirmation::confirm;
 use super::exit::Error;
-use super::security_args::strip_tls_schemes;
+use super::security_args::{strip_tls_schemes, warn_of_password};
 use super::target::{Admin, Target, TargetArgs, json, refused};
 use super::{block_on, render};
 use crate::config::{address_list, parse_address};
@@ -176,6 +176,7 @@ fn read_password(path: PathBuf) -> Result<String, Error> {
         .password_file(path)
         .build()
         .map_err(|error| Error::Usage(error.message))?;
+    warn_of_password("--source-password-file", &security);
     let password = security.credentials().and_then(|(_, password)| str::from_utf8(password).ok());
     password
         .map(str::to_owned)

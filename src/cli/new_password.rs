@@ -8,7 +8,7 @@ use raftcache_core::types::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
 use super::exit::Error;
-use crate::auth::password::to_hex;
+use crate::auth::password::{to_hex, warning_of};
 
 /// A whole line of a terminal, and more than any password.
 const INPUT_BYTES_MAX: usize = 4096;
@@ -48,6 +48,9 @@ impl NewPasswordArgs {
                 "the new password must be one line of 1 to {PASSWORD_BYTES_MAX} bytes; \
                  give it on standard input or with --new-password-file, or use --generate"
             )));
+        }
+        if let Some(warning) = warning_of("the input", password.as_bytes()) {
+            eprintln!("warning: {warning}");
         }
         Ok(Some(password.to_owned()))
     }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use raftcache_client::{Security, SecurityBuilder};
 
 use super::exit::Error;
+use crate::auth::password::warning_of;
 use crate::runtime::secret::Secret;
 
 /// An address with one of these turns TLS on.
@@ -57,7 +58,17 @@ impl SecurityArgs {
         builder = self.user.into_iter().fold(builder, SecurityBuilder::user);
         builder = self.password.iter().map(Secret::expose).fold(builder, SecurityBuilder::password);
         builder = self.password_file.into_iter().fold(builder, SecurityBuilder::password_file);
-        builder.build().map_err(|error| Error::Usage(error.message))
+        let security = builder.build().map_err(|error| Error::Usage(error.message))?;
+        warn_of_password("the password", &security);
+        Ok(security)
+    }
+}
+
+pub(super) fn warn_of_password(origin: &str, security: &Security) {
+    if let Some(warning) =
+        security.credentials().and_then(|(_, password)| warning_of(origin, password))
+    {
+        eprintln!("warning: {warning}");
     }
 }
 

@@ -36,9 +36,11 @@ pub(super) async fn load(
             saved_by == store_id,
             "the saved users are of another data directory: {REMEDY}"
         );
-        Ok((settings.new_sources(&saved.imported)?, saved))
+        let mut warnings = Vec::new();
+        Ok((settings.new_sources(&saved.imported, &mut warnings)?, saved, warnings))
     });
-    let (sources, saved) = read.await?;
+    let (sources, saved, warnings) = read.await?;
+    crate::telemetry::warn_of_settings(&warnings);
     for source in &sources {
         tracing::info!(target: "raftcache::audit", setting = source.setting(), "the setting is new to this node");
     }

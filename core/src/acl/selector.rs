@@ -17,6 +17,15 @@ pub const CATEGORIES: [&str; 21] = [
     "@transaction", "@scripting",
 ];
 
+/// Commands of Valkey 9.1 that are not served. A rule for one is accepted but not stored, because a build of level 2
+/// would disable its user.
+#[rustfmt::skip]
+pub(super) const IGNORED_COMMANDS: &[&str] = &[
+    "client|capa", "client|import-source", "cluster|cancelslotmigrations", "cluster|flushslot",
+    "cluster|getslotmigrations", "cluster|migrateslots", "cluster|myshardid", "cluster|slot-stats", "cluster|syncslots",
+    "clusterscan", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len", "commandlog|reset", "waitaof",
+];
+
 /// The category of a name without its `@`, in any case.
 pub fn category(name: &[u8]) -> Option<&'static str> {
     CATEGORIES.into_iter().find(|known| known.as_bytes()[1..].eq_ignore_ascii_case(name))
@@ -42,6 +51,10 @@ pub enum RuleError {
     NotText,
     #[error("The rules of a user may have at most {RIGHTS_BYTES_MAX} bytes")]
     TooLong,
+    #[error(
+        "A user cannot be limited to databases: replace 'db=' and 'resetdbs' with key patterns"
+    )]
+    Databases,
 }
 
 /// What a `+` or `-` rule names.
@@ -114,6 +127,12 @@ impl Selector {
             "resetkeys" => self.keys.clear(),
             "allchannels" | "&*" => self.channels = vec!["*".to_owned()],
             "resetchannels" => self.channels.clear(),
+            // Valkey saves it for every user without a limit. To ignore a limit would grant more than the rule does.
+            "alldbs" => {}
+            _ if lower == "resetdbs" || lower.starts_with("db=") => {
+                return Err(RuleError::Databases);
+            }
+            _ if rule.starts_with(['+', '-']) && IGNORED_COMMANDS.contains(&&lower[1..]) => {}
             _ if rule.starts_with(['~', '%']) => self.add_keys(rule)?,
             _ if rule.starts_with('&') => self.add_channels(&rule[1..])?,
             _ if rule.starts_with(['+', '-']) => {

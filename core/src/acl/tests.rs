@@ -103,3 +103,15 @@ fn orders_need_the_admin_category() {
     assert_eq!(reader.check_order(Some(Access::READ)), Ok(()));
     assert_eq!(reader.check_order(Some(Access::WRITE)), Err(Denial::AllKeys(Access::WRITE)));
 }
+
+#[test]
+fn rules_of_valkey_grant_nothing_and_are_stored_as_level_2_reads_them() {
+    assert_eq!(rights("~a alldbs +get (~b ALLDBS +set)"), rights("~a +get (~b +set)"));
+    for name in selector::IGNORED_COMMANDS {
+        assert!(!command_table::is_acl_name(name), "the rules for {name} must be stored");
+        assert_eq!(rights(&format!("+get -{name} +{name}")), rights("+get"));
+    }
+    for rules in ["db=0,1 +@all", "resetdbs", "(db=1 +get)"] {
+        assert_eq!(Rights::parse(rules.as_bytes()), Err(RuleError::Databases), "{rules}");
+    }
+}

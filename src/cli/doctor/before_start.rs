@@ -15,7 +15,7 @@ use crate::node::checkup::Checkup;
 const CORRECT: &str = "Correct the setting: see docs/reference/configuration.md.";
 
 pub(super) async fn examine(file: Option<PathBuf>, timeout: Duration) -> Vec<Finding> {
-    let Loaded { config, warnings, .. } = match config::load_for_process(file, Vec::new()) {
+    let Loaded { config, mut warnings, .. } = match config::load_for_process(file, Vec::new()) {
         Ok(loaded) => loaded,
         Err(config::Error(all)) => {
             return all
@@ -24,7 +24,7 @@ pub(super) async fn examine(file: Option<PathBuf>, timeout: Duration) -> Vec<Fin
                 .collect();
         }
     };
-    let mut findings = vec![match config.auth.new_sources(&Default::default()) {
+    let mut findings = vec![match config.auth.new_sources(&Default::default(), &mut warnings) {
         Ok(_) => Finding::ok("settings", format!("valid for node {}", config.node.id)),
         Err(error) => Finding::error("settings", error.to_string(), CORRECT),
     }];

@@ -7,6 +7,7 @@ use percent_encoding::percent_decode_str;
 use raftcache_client::{Security, SecurityBuilder};
 
 use crate::cli::exit::Error;
+use crate::cli::security_args::warn_of_password;
 use crate::runtime::secret::Secret;
 
 #[derive(Debug, clap::Args)]
@@ -50,6 +51,7 @@ impl SourceArgs {
         builder = self.from_cert.into_iter().fold(builder, SecurityBuilder::cert_file);
         builder = self.from_key.into_iter().fold(builder, SecurityBuilder::key_file);
         let security = builder.build().map_err(|error| invalid(&error.message))?;
+        warn_of_password("the password of --from", &security);
         Ok(RedisSource { address, database, security, timeout })
     }
 }

@@ -146,3 +146,50 @@ fn backups_and_logs_are_local_and_private() {
     assert!(assert_private(&dir.path().join("s3:")) >= 2);
     assert!(assert_private(&dir.path().join("data")) >= 3);
 }
+
+fn config_check(dir: &Path, env: &[(&str, &str)]) -> (Option<i32>, String) {
+    let lone = "node.id = 1\ncluster = { expected_nodes = 1, replicas = 1 }";
+    std::fs::write(dir.join("node.toml"), lone).unwrap();
+    let output = run_in(dir, "config check node.toml", env);
+    (output.status.code(), text(&output.stderr))
+}
+
+#[test]
+fn config_check_reads_the_files_of_the_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    for (variable, content, code, expected) in [
+        ("RAFTCACHE_AUTH__ACL_FILE", "user a on +gett", 2, "auth.acl_file: file: line 1"),
+        ("RAFTCACHE_AUTH__ACL_FILE", "user a on db=0,1", 2, "cannot be limited to databases"),
+        ("RAFTCACHE_AUTH__PASSWORD_FILE", "\n", 2, "the file is empty"),
+        ("RAFTCACHE_AUTH__PASSWORD_FILE", "hush \r\n", 0, "part of the password"),
+        ("RAFTCACHE_AUTH__PASSWORD_FILE", "\u{a0}hush", 0, "part of the password"),
+        ("RAFTCACHE_CLUSTER__SECRET_FILE", "hush", 2, "cluster.secret_file"),
+        ("RAFTCACHE_TLS__CERT", "hush", 2, "tls.cert"),
+    ] {
+        std::fs::write(dir.path().join("file"), content).unwrap();
+        let (ended, said) = config_check(dir.path(), &[(variable, "file")]);
+        assert_eq!(ended, Some(code), "{content}: {said}");
+        assert!(said.contains(expected) && !said.contains("hush"), "{content}: {said}");
+    }
+}
+
+#[test]
+fn a_node_serves_the_users_that_valkey_saved_and_warns_of_a_space_in_its_password() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let users = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/valkey-9.1.acl");
+    std::fs::write(dir.path().join("password"), "hush \n").unwrap();
+    let env = [("RAFTCACHE_AUTH__ACL_FILE", users), ("RAFTCACHE_AUTH__PASSWORD_FILE", "password")];
+    let _node = serve(dir.path(), &ports, &env);
+    assert!(log(dir.path()).contains("auth.password_file starts or ends"), "{}", log(dir.path()));
+    let addr = format!("127.0.0.1:{}", ports[0]);
+    for (line, code, expected) in [
+        ("set app:1 v --user app --password pw", 0, ""),
+        ("set b1 v --user app --password pw", 2, "b1"),
+        ("set b1 v --user sel --password pw", 0, ""),
+        ("get b1 --password-file password", 0, "part of the password"),
+    ] {
+        let output = run_in(dir.path(), &format!("{line} --addr {addr} --timeout-ms 1m"), &[]);
+        let said = text(&output.stderr);
+        assert!(output.status.code() == Some(code) && said.contains(expected), "{line}: {said}");
+    }
+}
