@@ -7,7 +7,7 @@
 # anything but COPY and metadata.
 FROM rust:1.95-slim-bookworm AS build
 # Luau is C++, and the slim image has only a C compiler. deploy/rootfs.sh copies libstdc++ into the image.
-RUN apt-get update && apt-get install --yes --no-install-recommends g++
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates g++
 WORKDIR /src
 COPY . .
 RUN cargo build --release --locked && deploy/rootfs.sh target/release/raftcache /out

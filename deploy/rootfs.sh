@@ -1,6 +1,6 @@
 #!/bin/sh
-# Lays out the files of the container image: in DIR/root the binary without debug information and the
-# shared libraries it is linked to (none if it is linked statically), in DIR/data the data directory.
+# Lays out the files of the container image: in DIR/root the binary without debug information, root certificates and
+# the shared libraries it is linked to (none if it is linked statically), in DIR/data the data directory.
 #
 #     deploy/rootfs.sh BINARY DIR
 #
@@ -40,3 +40,12 @@ for library in $libraries; do
   esac
 done
 echo "hosts: files dns" > "$root/etc/nsswitch.conf"
+
+# For TLS to a collector of traces, or to the source of an import. The paths are those of Debian, Fedora and SUSE.
+for roots in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem; do
+  if [ -s "$roots" ]; then
+    install -D -m 644 "$roots" "$root/etc/ssl/certs/ca-certificates.crt"
+    exit 0
+  fi
+done
+echo "deploy/rootfs.sh: the image gets no root certificates; install the package ca-certificates" >&2

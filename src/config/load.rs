@@ -174,6 +174,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
         value_sources
             .insert(data_dir::KEY.to_owned(), ValueSource::Variable(data_dir::VARIABLE.to_owned()));
     }
+    warnings.extend(otel::choose_transport(&mut config.tracing, &sources.env));
     warnings.extend(config.warnings());
     Ok(Loaded { config, warnings, value_sources })
 }

@@ -7,7 +7,7 @@ use super::env_text::{self, switch, unquoted};
 use super::rules::Validator;
 use super::spelling::is_allowed;
 use super::{Config, Problem};
-use crate::trace::{Collector, parse_headers};
+use crate::trace::{Collector, Exporter, TraceSettings, parse_headers};
 
 const SERVICE_NAME_BYTES_MAX: usize = 255;
 
@@ -37,6 +37,43 @@ impl Config {
             check.require(problem.is_none(), &[key], || problem.unwrap_or_default());
         }
     }
+}
+
+/// Gives an endpoint without a scheme the one of `OTEL_EXPORTER_OTLP_INSECURE`. Returns the warnings about TLS.
+pub(super) fn choose_transport(
+    tracing: &mut TraceSettings,
+    env: &[(String, String)],
+) -> Vec<String> {
+    let Ok(Collector { address, .. }) = Collector::parse(&tracing.endpoint) else {
+        return Vec::new();
+    };
+    let get = |option: &str| {
+        ["TRACES_", ""].iter().find_map(|signal| {
+            let name = format!("OTEL_EXPORTER_OTLP_{signal}{option}");
+            let value = env_text::value(env, &name).filter(|it| !unquoted(it).is_empty())?;
+            Some((name, value))
+        })
+    };
+    let mut warnings = Vec::new();
+    if !tracing.endpoint.contains("://") {
+        match get("INSECURE") {
+            Some((_, text)) if switch(text) == Some(true) => {}
+            Some(_) => tracing.endpoint = format!("https://{address}"),
+            // OpenTelemetry's default is TLS, but existing nodes reach their collectors without it.
+            None => warnings.push(format!(
+                "tracing.endpoint has no scheme, so spans and headers are sent in plaintext: write \
+                 http://{address} or https://{address}"
+            )),
+        }
+    }
+    for (option, why) in [
+        ("CERTIFICATE", "name the collector's CA in SSL_CERT_FILE"),
+        ("CLIENT_CERTIFICATE", "the node shows no certificate to a collector"),
+    ] {
+        warnings.extend(get(option).map(|(name, _)| format!("{name} is ignored: {why}")));
+    }
+    warnings.extend(Exporter::warning(tracing));
+    warnings
 }
 
 /// The settings that the `OTEL_*` variables give.
@@ -165,6 +202,23 @@ mod tests {
         ] {
             let text = with(&format!("RAFTCACHE_TRACING__{bad}")).unwrap_err().to_string();
             assert!(text.contains("tracing.") && !text.contains("hush"), "{text}");
+        }
+    }
+
+    #[test]
+    fn insecure_decides_only_for_an_endpoint_without_a_scheme() {
+        for (variables, endpoint, warns) in [
+            ("*TRACES_ENDPOINT=c:1 *INSECURE=false", "https://c:1", false),
+            ("*TRACES_ENDPOINT=c *INSECURE=true *TRACES_INSECURE=False", "https://c:4317", false),
+            ("RAFTCACHE_TRACING__ENDPOINT=c:1 *INSECURE=flase", "https://c:1", false),
+            ("*TRACES_ENDPOINT=c:1 *INSECURE=true", "c:1", false),
+            ("*TRACES_ENDPOINT=c:1 *INSECURE=", "c:1", true),
+            ("*TRACES_ENDPOINT=https://c:1 *INSECURE=true", "https://c:1", false),
+            ("*INSECURE=false", "http://c:4317", false),
+        ] {
+            let loaded = with(&variables.replace('*', "OTEL_EXPORTER_OTLP_")).unwrap();
+            assert_eq!(loaded.config.tracing.endpoint, endpoint, "{variables}");
+            assert_eq!(loaded.warnings.concat().contains("plaintext"), warns, "{variables}");
         }
     }
 }

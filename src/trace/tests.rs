@@ -89,3 +89,20 @@ fn endpoints_are_read_as_people_write_them() {
         assert!(Collector::parse(bad).is_err(), "{bad}");
     }
 }
+
+#[test]
+fn an_exhausted_collector_gets_a_retry_only_if_it_names_a_delay() {
+    use tonic::{Code, Status};
+    use tonic_types::{ErrorDetails, StatusExt as _};
+
+    let delay = Some(Duration::from_secs(2));
+    for (code, plain, with_delay) in [
+        (Code::Unavailable, Some(Duration::ZERO), delay),
+        (Code::ResourceExhausted, None, delay),
+        (Code::Unauthenticated, None, None),
+    ] {
+        let throttled = Status::with_error_details(code, "", ErrorDetails::with_retry_info(delay));
+        assert_eq!(otlp::retry_delay(&Status::new(code, "")), plain, "{code}");
+        assert_eq!(otlp::retry_delay(&throttled), with_delay, "{code}");
+    }
+}

@@ -24,9 +24,14 @@ use crate::backup::connect;
 use crate::half_a_turn;
 use crate::orders::raftcache;
 
-/// Each span with its node. The collector hangs while a test holds the lock.
+/// A collector that accepts each export only at its second attempt.
 #[derive(Clone, Default)]
-struct Receiver(Arc<tokio::sync::Mutex<Vec<(String, Span)>>>);
+struct Receiver {
+    /// Each span with its node. The collector hangs while a test holds the lock.
+    spans: Arc<tokio::sync::Mutex<Vec<(String, Span)>>>,
+    /// The id of the first span of each export.
+    attempted: Arc<parking_lot::Mutex<BTreeSet<Vec<u8>>>>,
+}
 
 #[tonic::async_trait]
 impl TraceService for Receiver {
@@ -35,6 +40,10 @@ impl TraceService for Receiver {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         assert_eq!(request.metadata().get("authorization").unwrap(), "Basic a=");
+        let first = &request.get_ref().resource_spans[0].scope_spans[0].spans[0];
+        if self.attempted.lock().insert(first.span_id.clone()) {
+            return Err(Status::unavailable("try again"));
+        }
         for batch in request.into_inner().resource_spans {
             let id = batch
                 .resource
@@ -46,7 +55,7 @@ impl TraceService for Receiver {
                 panic!("no text")
             };
             let spans = batch.scope_spans.into_iter().flat_map(|scope| scope.spans);
-            self.0.lock().await.extend(spans.map(|span| (node.clone(), span)));
+            self.spans.lock().await.extend(spans.map(|span| (node.clone(), span)));
         }
         Ok(Response::new(ExportTraceServiceResponse::default()))
     }
@@ -64,7 +73,7 @@ impl Receiver {
     /// The spans of a trace as `node:name/node:name/...`, once the caller's span has a descendant named `leaf`.
     async fn paths(&self, trace: u128, leaf: &str) -> BTreeSet<String> {
         until(leaf, FORMS, async || {
-            let spans = self.0.lock().await;
+            let spans = self.spans.lock().await;
             let (mut paths, mut parents) =
                 (BTreeSet::new(), vec![(7_u64.to_be_bytes().to_vec(), String::new())]);
             while let Some((id, path)) = parents.pop() {
@@ -177,14 +186,14 @@ async fn a_collector_that_is_gone_or_hangs_costs_only_spans() {
         })
         .await
     };
-    let hang = receiver.0.lock().await;
+    let hang = receiver.spans.lock().await;
     let failed = serve_until("raftcache_spans_dropped_total{reason=\"export_failed\"}").await;
     receiver.listen(port);
     let full = serve_until("raftcache_spans_dropped_total{reason=\"queue_full\"}").await;
     drop(hang);
     serve_until("raftcache_spans_exported_total").await;
     assert!(cluster.process(failed).err().contains("spans were not exported"));
-    let _hang = receiver.0.lock().await;
+    let _hang = receiver.spans.lock().await;
     (0..10).for_each(|_| mget.exec(&mut connections[full]).unwrap());
     drop(connections);
     cluster.stop(full).await;

@@ -193,3 +193,16 @@ fn a_node_serves_the_users_that_valkey_saved_and_warns_of_a_space_in_its_passwor
         assert!(output.status.code() == Some(code) && said.contains(expected), "{line}: {said}");
     }
 }
+
+#[test]
+fn a_node_without_root_certificates_starts_and_warns_of_its_collector() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("https://{}", collector.local_addr().unwrap());
+    std::fs::write(dir.path().join("roots"), "").unwrap();
+    let env = [("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()), ("SSL_CERT_FILE", "roots")];
+    let (code, said) = config_check(dir.path(), &env);
+    assert!(code == Some(0) && said.contains("needs root certificates"), "{said}");
+    let _node = serve(dir.path(), &ports, &env);
+    assert!(log(dir.path()).contains("needs root certificates"), "{}", log(dir.path()));
+}
