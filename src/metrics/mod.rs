@@ -56,6 +56,8 @@ pub struct Metrics {
     pub deletes: IntCounter,
     /// Valid operations that clients sent to this node, by name.
     pub operations: IntCounterVec,
+    /// The same, with each operation of a batch or transaction under its own name.
+    pub client_operations: IntCounterVec,
     /// Cache entries evicted by this node's replicas, by shard.
     pub evictions: IntCounterVec,
     /// Cache entries expired and reaped by this node's replicas, by shard.
@@ -332,6 +334,11 @@ impl Metrics {
             operations: r.counters(
                 "cache_operations_total",
                 "Operations received by this node",
+                &["operation"],
+            ),
+            client_operations: r.counters(
+                "client_operations_total",
+                "Operations received by this node, each one of a batch counted",
                 &["operation"],
             ),
             evictions: r.counters(

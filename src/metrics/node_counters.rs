@@ -51,7 +51,8 @@ impl NodeCounters {
                 *buckets.entry(bound_us).or_default() += bucket.cumulative_count();
             }
         }
-        let operations = series(&metrics.operations).map(|of| of.get_counter().get_value() as u64);
+        let operations =
+            series(&metrics.client_operations).map(|of| of.get_counter().get_value() as u64);
         let connections = series(&metrics.connections).map(|of| of.get_gauge().get_value() as u64);
         NodeCounters {
             started_unix_ms: (process::started() * 1e3) as u64,

@@ -443,7 +443,7 @@ impl<G: LocalGroup> Inner<G> {
         if request.operation.may_increase_size() {
             self.admission.admit_growth()?;
         }
-        shards.measures.asked(request.operation.kind());
+        shards.measures.asked(&request.operation);
         if self.users.is_confirmed() {
             self.users.check_arrival(request.arrived)?;
         } else {

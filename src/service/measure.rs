@@ -1,15 +1,16 @@
 //! The service's metrics. The front ends measure durations.
 
-use std::collections::BTreeMap;
-
 use prometheus::{IntCounter, IntCounterVec};
 use raftcache_core::types::limits::{
     WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
     WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
     WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_TIER,
 };
-use raftcache_core::types::{Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer};
+use raftcache_core::types::{
+    Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
+};
 
+use super::api::Operation;
 use super::mitigator::WHAT_HOT_KEY;
 use crate::metrics::Metrics;
 use crate::reply_budget::is_over_budget;
@@ -54,6 +55,13 @@ fn add(counter: &IntCounter, count: usize) {
     }
 }
 
+#[derive(Debug)]
+struct KindCounters {
+    /// A batch is one request of the kind `multi`.
+    requests: IntCounter,
+    operations: IntCounter,
+}
+
 /// Handles resolved once, so that counting costs no look-up of labels.
 #[derive(Debug)]
 pub(super) struct Measures {
@@ -61,7 +69,8 @@ pub(super) struct Measures {
     misses: IntCounter,
     sets: IntCounter,
     deletes: IntCounter,
-    operations: BTreeMap<OperationKind, IntCounter>,
+    /// By `OperationKind`; `None` for the kinds that no client sends.
+    operations: Vec<Option<KindCounters>>,
     pub(super) retried: IntCounter,
     refused: IntCounterVec,
 }
@@ -75,8 +84,12 @@ impl Measures {
             deletes: metrics.deletes.clone(),
             operations: OperationKind::ALL
                 .iter()
-                .filter(|kind| kind.is_client_operation())
-                .map(|kind| (*kind, metrics.operations.with_label_values(&[kind.name()])))
+                .map(|kind| {
+                    kind.is_client_operation().then(|| KindCounters {
+                        requests: metrics.operations.with_label_values(&[kind.name()]),
+                        operations: metrics.client_operations.with_label_values(&[kind.name()]),
+                    })
+                })
                 .collect(),
             retried: metrics.retried.clone(),
             refused: metrics.refused.clone(),
@@ -100,10 +113,32 @@ impl Measures {
     }
 
     /// Counts an operation that passed validation.
-    pub(super) fn asked(&self, kind: OperationKind) {
-        match self.operations.get(&kind) {
-            Some(counter) => counter.inc(),
-            None => debug_assert!(false, "{} passed the checks", kind.name()),
+    pub(super) fn asked(&self, operation: &Operation) {
+        let kind = operation.kind();
+        let Some(counters) = &self.operations[kind as usize] else {
+            return debug_assert!(false, "{} passed the checks", kind.name());
+        };
+        counters.requests.inc();
+        match operation {
+            Operation::Multi(multi) => self.count_steps(&multi.steps),
+            _ => counters.operations.inc(),
+        }
+    }
+
+    /// Adds once to the counter of each kind that occurs.
+    fn count_steps(&self, steps: &[TransactionStep]) {
+        let mut counts = [0; OperationKind::ALL.len()];
+        for step in steps {
+            let kind = match step {
+                TransactionStep::Write(command) => command.kind(),
+                TransactionStep::Read(query) => query.kind(),
+            };
+            counts[kind as usize] += 1;
+        }
+        for (counters, count) in self.operations.iter().zip(&counts) {
+            if let Some(counters) = counters {
+                add(&counters.operations, *count);
+            }
         }
     }
 

@@ -175,3 +175,27 @@ async fn the_cluster_page_does_not_depend_on_advertised_http_addresses() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn metrics_and_the_console_count_each_operation_of_a_pipeline() {
+    let _turn = crate::half_a_turn().await;
+    let mut cluster = ProcessCluster::prepare(Shape { shards: 6, ..Shape::new("memory") });
+    (0..3).for_each(|at| cluster.launch_with(at, &["--set", "clients.deadline_default=1m"]));
+    cluster.all_ready().await;
+    let redis = redis::Client::open(format!("redis://{}", cluster.members[0].resp)).unwrap();
+    let (redis, mut pipeline) = (&mut redis.get_connection().unwrap(), redis::pipe());
+    for key in 0..500 {
+        pipeline.set(key, "v").get(key).get(key);
+    }
+    pipeline.exec(redis).unwrap();
+    redis::pipe().atomic().set("k", "v").get("k").exec(redis).unwrap();
+    redis::cmd("GET").arg("k").exec(redis).unwrap();
+    let page = cluster.page(0, "/metrics").await.1;
+    let counted =
+        page.lines().filter_map(|line| line.strip_prefix("raftcache_client_operations_total"));
+    let counted: Vec<&str> = counted.filter(|line| !line.ends_with(" 0")).collect();
+    assert_eq!(counted, [r#"{operation="get"} 1002"#, r#"{operation="set"} 501"#]);
+    let status = cluster.page(0, "/admin/cluster/status").await.1;
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    assert_eq!(status["nodes"][0]["counters"]["operations"], 1503);
+}
