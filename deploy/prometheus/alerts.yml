@@ -375,8 +375,16 @@ groups:
 
   - name: raftcache-upkeep
     rules:
+      # With `unless`, the limits in days also hold for a node that reports no lifetime.
       - alert: RaftcacheCertificateExpiring
-        expr: raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() < 14 * 86400 >= 2 * 86400
+        expr: |
+          (
+            raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() < 14 * 86400
+            unless raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() >= raftcache_tls_lifetime_seconds{job=~".*raftcache.*"} / 5
+          ) unless (
+            raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() < 2 * 86400
+            unless raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() >= raftcache_tls_lifetime_seconds{job=~".*raftcache.*"} / 10
+          )
         for: 5m
         labels:
           severity: warning
@@ -386,7 +394,9 @@ groups:
           runbook_url: docs/operate/runbook.md#raftcachecertificateexpiring
 
       - alert: RaftcacheCertificateExpiring
-        expr: raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() < 2 * 86400
+        expr: |
+          raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() < 2 * 86400
+          unless raftcache_tls_expiry_timestamp_seconds{job=~".*raftcache.*"} - time() >= raftcache_tls_lifetime_seconds{job=~".*raftcache.*"} / 10
         for: 5m
         labels:
           severity: critical

@@ -107,6 +107,7 @@ pub struct Metrics {
     pub spans_dropped: IntCounterVec,
     /// Unix time at which the certificate in use expires, by file.
     pub tls_expiry: IntGaugeVec,
+    pub tls_lifetime: IntGaugeVec,
     /// 1 while the TLS files are unusable and the node keeps the previous ones.
     pub tls_reload_failing: IntGauge,
     /// Connections that failed the TLS handshake or the proof of a peer, by protocol.
@@ -417,6 +418,7 @@ impl Metrics {
                 "Unix time at which the certificate expires",
                 &["file"],
             ),
+            tls_lifetime: r.gauges("tls_lifetime_seconds", "Certificate lifetime", &["file"]),
             tls_reload_failing: r.gauge("tls_reload_failing", "1 while the TLS files are unusable"),
             handshakes_failed: r.counters(
                 "handshakes_failed_total",

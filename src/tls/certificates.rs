@@ -132,6 +132,7 @@ impl Certificates {
         loop {
             for (file, info) in &self.current().expiring {
                 metrics.tls_expiry.with_label_values(&[file]).set(info.not_after_s);
+                metrics.tls_lifetime.with_label_values(&[file]).set(info.lifetime_s());
                 if let Some(warning) = info.expiry_warning(now_s())
                     && warned.allows(warning.clone())
                 {

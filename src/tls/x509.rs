@@ -52,9 +52,13 @@ impl CertificateInfo {
         Err(format!("the certificate {:?} {problem}", self.subject))
     }
 
+    pub fn lifetime_s(&self) -> i64 {
+        self.not_after_s - self.not_before_s
+    }
+
     /// A warning in the last fifth of the lifetime, by which automatic renewals are overdue.
     pub fn expiry_warning(&self, now_s: i64) -> Option<String> {
-        let warning_s = ((self.not_after_s - self.not_before_s) / 5).min(WARNING_SECONDS_MAX);
+        let warning_s = (self.lifetime_s() / 5).min(WARNING_SECONDS_MAX);
         self.check_time(now_s).err().or_else(|| {
             (self.not_after_s - now_s <= warning_s).then(|| {
                 format!("the certificate {:?} expires on {}", self.subject, date(self.not_after_s))

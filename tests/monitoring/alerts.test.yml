@@ -374,6 +374,22 @@ tests:
               description: 'tls.cert of a2 of raftcache-a has 1d 0h 0m 0s left.'
               runbook_url: docs/operate/runbook.md#raftcachecertificateexpiring
 
+  - name: certificates of 24 hours with 8 hours, 4 hours and 1 hour left
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_tls_expiry_timestamp_seconds{job="raftcache-a", instance="a1", file="cert"}', values: 29100x70}
+      - {series: 'raftcache_tls_lifetime_seconds{job="raftcache-a", instance="a1", file="cert"}', values: 86400x70}
+      - {series: 'raftcache_tls_expiry_timestamp_seconds{job="raftcache-a", instance="a2", file="cert"}', values: 14700x70}
+      - {series: 'raftcache_tls_lifetime_seconds{job="raftcache-a", instance="a2", file="cert"}', values: 86400x70}
+      - {series: 'raftcache_tls_expiry_timestamp_seconds{job="raftcache-a", instance="a3", file="cert"}', values: 3900x70}
+      - {series: 'raftcache_tls_lifetime_seconds{job="raftcache-a", instance="a3", file="cert"}', values: 86400x70}
+    promql_expr_test:
+      - expr: count by (instance, severity) (ALERTS{alertname="RaftcacheCertificateExpiring", alertstate="firing"})
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{instance="a2", severity="warning"}', value: 1}
+          - {labels: '{instance="a3", severity="critical"}', value: 1}
+
   - name: a follower lags, and then halts
     interval: 1m
     input_series:
