@@ -8,9 +8,6 @@
 set -euo pipefail
 umask 022
 
-# The symbol table gives backtraces their function names. It is kept if the binary stays within this size.
-readonly BINARY_BYTES_MAX=35000000
-
 fail() {
   echo "deploy/package.sh: $*" >&2
   exit 1
@@ -25,11 +22,8 @@ require() {
 stage_common() {
   local prefix="$1" program="$1/bin/raftcache" share="$1/share"
   mkdir -p "$prefix/bin" "$share"/{bash-completion/completions,fish/vendor_completions.d,zsh/site-functions}
+  # The symbol table stays: it gives profiles and backtraces their function names.
   strip --strip-debug -o "$program" "$binary"
-  if (($(stat --format %s "$program") > BINARY_BYTES_MAX)); then
-    echo "deploy/package.sh: removing the symbol table: the binary exceeds $BINARY_BYTES_MAX bytes with it" >&2
-    strip --strip-all "$program"
-  fi
   chmod 755 "$program"
   "$binary" man "$share/man/man1" > /dev/null
   gzip -9 --no-name "$share"/man/man1/*.1
