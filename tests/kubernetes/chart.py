@@ -57,8 +57,19 @@ def output(*command, **options):
     return done.stdout
 
 
-def template(values):
-    return "helm", "template", "shop", CHART, "--namespace", "test", "--set", values
+def template(values, chart=CHART):
+    return "helm", "template", "shop", chart, "--namespace", "test", "--set", values
+
+
+def scale_down_limits(before, after):
+    """The limits of the Job from five pods to three. A file stands in for the installed StatefulSet."""
+    with tempfile.TemporaryDirectory() as directory:
+        chart = shutil.copytree(CHART, Path(directory, "chart"))
+        installed = output(*template(f"replicaCount=5,{before}"), "--show-only", "templates/statefulset.yaml")
+        (chart / "installed.yaml").write_text(installed)
+        sizes = chart / "templates/_sizes.tpl"
+        sizes.write_text(re.sub(r"lookup [^|]*", '.Files.Get "installed.yaml" | fromYaml ', sizes.read_text()))
+        return dict(re.findall(r"--node-(\w+)-max=(\w+)", output(*template(f"replicaCount=3,{after}", chart))))
 
 
 class Chart(unittest.TestCase):
@@ -78,6 +89,15 @@ class Chart(unittest.TestCase):
     def test_scaling_restarts_no_pod(self):
         three, five = (output(*template(f"replicaCount={count}")) for count in (3, 5))
         self.assertEqual(three.replace("  replicas: 3\n", "  replicas: 5\n"), five)
+
+    def test_a_scale_down_must_fit_the_old_and_the_new_pods(self):
+        for before, after, limits in [
+            ("tier.size=", "resources.limits.memory=4Gi", {"size": "512Mi"}),
+            ("tier.size=12Gi", "tier.size=12Gi", {"size": "6144Mi", "memory": "682Mi"}),
+            ("tier.size=12Gi", "tier.size=24Gi", {"size": "6144Mi", "memory": "682Mi"}),
+            ("tier.size=", "tier.size=12Gi", {"size": "512Mi", "memory": "682Mi"}),
+        ]:
+            self.assertEqual(scale_down_limits(before, after), limits, f"{before} to {after}")
 
     def test_the_rules_select_the_job_of_the_release(self):
         rendered = output(*template(SECURED))

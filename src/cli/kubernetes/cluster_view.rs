@@ -124,14 +124,38 @@ impl ClusterView {
 
     /// Checks that the shards' quotas fit on `pods` nodes.
     pub(super) fn check_size(&self, pods: u64, node_size_max: u64) -> Result<(), String> {
-        let quotas: Option<u64> = self.shards.iter().map(|shard| shard.bytes_max).sum();
-        let quotas = quotas.ok_or("a shard has no leader")?;
-        let each = quotas * self.replicas_per_shard() as u64 / pods;
-        if each > node_size_max {
-            let (each, max) = (size::print_rounded(each), size::print_rounded(node_size_max));
+        self.check_share(pods, self.quotas()?, node_size_max, "memory, or tier.size with a tier")
+    }
+
+    /// The same for the data that cannot spill to the tier. A `shard_memory_max` of 0 is no limit.
+    pub(super) fn check_memory(
+        &self,
+        pods: u64,
+        shard_memory_max: u64,
+        node_memory_max: u64,
+    ) -> Result<(), String> {
+        let bytes = match shard_memory_max.saturating_mul(self.shards.len() as u64) {
+            0 => self.quotas()?,
+            limit => self.quotas()?.min(limit),
+        };
+        self.check_share(pods, bytes, node_memory_max, "memory for the data that cannot spill")
+    }
+
+    fn quotas(&self) -> Result<u64, &'static str> {
+        self.shards
+            .iter()
+            .map(|shard| shard.bytes_max)
+            .sum::<Option<u64>>()
+            .ok_or("a shard has no leader")
+    }
+
+    fn check_share(&self, pods: u64, bytes: u64, max: u64, resource: &str) -> Result<(), String> {
+        let each = bytes * self.replicas_per_shard() as u64 / pods;
+        if each > max {
+            let (each, max) = (size::print_rounded(each), size::print_rounded(max));
             return Err(format!(
-                "each of {pods} nodes would hold up to {each}, and its memory allows {max}: remove shards or add \
-                 memory first"
+                "each of {pods} nodes would hold up to {each}, and has room for {max}: first remove shards or add \
+                 {resource}"
             ));
         }
         Ok(())
@@ -211,6 +235,8 @@ mod tests {
         view.shards[0].replicas.push(joins);
         assert!(view.check_remaining(3).is_ok() && view.check_remaining(2).is_err());
         assert!(view.check_size(4, 75).is_ok() && view.check_size(3, 99).is_err());
+        assert!(view.check_memory(3, 10, 10).is_ok() && view.check_memory(3, 10, 9).is_err());
+        assert!(view.check_memory(3, 500, 100).is_ok() && view.check_memory(3, 0, 99).is_err());
         view.nodes[0].state = NodeState::Silent;
         assert!(view.check_remaining(3).is_err());
     }

@@ -13,6 +13,7 @@ use crate::cli::http_client::HttpClient;
 use crate::cli::security_args::SecurityArgs;
 use crate::cli::target::json;
 use crate::config::parse_address;
+use crate::front::eviction_page::EvictionPage;
 use crate::front::orders::{Change, NodeOrder};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -45,6 +46,10 @@ impl TryFrom<HttpAdminArgs> for HttpAdmin {
 impl HttpAdmin {
     pub(super) async fn view(&self) -> anyhow::Result<ClusterView> {
         json(&self.call(Method::GET, "/admin/cluster/status", Bytes::new()).await?)
+    }
+
+    pub(super) async fn eviction(&self) -> anyhow::Result<EvictionPage> {
+        json(&self.call(Method::GET, "/admin/eviction", Bytes::new()).await?)
     }
 
     pub(super) async fn change(&self, node: u64, change: Change) -> anyhow::Result<()> {

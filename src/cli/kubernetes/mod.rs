@@ -57,6 +57,9 @@ pub(super) enum Command {
         /// Refuse if the quotas on a remaining node would exceed this size on average
         #[arg(long, value_name = "SIZE", value_parser = size::parse)]
         node_size_max: Option<u64>,
+        /// With a disk tier: the same for the data that cannot spill
+        #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+        node_memory_max: Option<u64>,
         /// Longest wait, for example 30m
         #[arg(long, value_name = "TIME", value_parser = time::parse_or_seconds)]
         wait: Duration,
@@ -74,8 +77,8 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
             Command::PreStop { wait, pod, admin } => {
                 pre_stop::run(&pod.try_into()?, &admin.try_into()?, wait).await?;
             }
-            Command::ScaleDown { to, node_size_max, wait, admin } => {
-                scale_down(&admin.try_into()?, to, node_size_max, wait).await?;
+            Command::ScaleDown { to, node_size_max, node_memory_max, wait, admin } => {
+                scale_down(&admin.try_into()?, to, node_size_max, node_memory_max, wait).await?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -117,11 +120,20 @@ async fn scale_down(
     admin: &HttpAdmin,
     pods: u64,
     node_size_max: Option<u64>,
+    node_memory_max: Option<u64>,
     wait: Duration,
 ) -> anyhow::Result<()> {
     let view = admin.view().await.context("nothing was drained")?;
+    let fits_memory = match node_memory_max {
+        Some(max) => {
+            let eviction = admin.eviction().await.context("nothing was drained")?;
+            view.check_memory(pods, eviction.shard_memory_max, max)
+        }
+        None => Ok(()),
+    };
     view.check_remaining(pods)
         .and_then(|()| node_size_max.map_or(Ok(()), |max| view.check_size(pods, max)))
+        .and(fits_memory)
         .map_err(|problem| Error::Usage(format!("nothing was drained: {problem}")))?;
     let (began, mut err) = (now(), stderr());
     let mut progress = Progress::new(&mut err);

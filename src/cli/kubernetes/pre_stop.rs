@@ -61,19 +61,31 @@ pub(super) async fn run(pod: &Pod, admin: &HttpAdmin, wait: Duration) -> anyhow:
     }
 }
 
+/// The size of the StatefulSet, from the API server's answer or else from the last known one.
+fn pods_to_act_on(
+    node: u64,
+    answer: anyhow::Result<u64>,
+    known: Option<u64>,
+) -> Result<u64, StopRound> {
+    match (answer, known) {
+        // An uninstall deletes the role and the service account. A drain that has begun goes on without them.
+        (Err(error), _)
+            if matches!(error.downcast_ref(), Some(Error::Denied(_)))
+                && known.is_none_or(|pods| node <= pods) =>
+        {
+            Err(StopRound::Retry(format!("{error:#}")))
+        }
+        (Ok(pods), _) | (Err(_), Some(pods)) => Ok(pods),
+        (Err(error), None) => Err(StopRound::Wait(format!("{error:#}"))),
+    }
+}
+
 impl StopHook<'_> {
     async fn round(&mut self) -> StopRound {
         // Read in every round: the operator may take a scale-down back.
-        let pods = match (self.pod.desired_pods().await, self.pods) {
-            // An uninstall deletes the role and the service account. A drain that has begun goes on without them.
-            (Err(error), known)
-                if matches!(error.downcast_ref(), Some(Error::Denied(_)))
-                    && known.is_none_or(|pods| self.pod.node <= pods) =>
-            {
-                return StopRound::Retry(format!("{error:#}"));
-            }
-            (Ok(pods), _) | (Err(_), Some(pods)) => *self.pods.insert(pods),
-            (Err(error), None) => return StopRound::Wait(format!("{error:#}")),
+        let pods = match pods_to_act_on(self.pod.node, self.pod.desired_pods().await, self.pods) {
+            Ok(pods) => *self.pods.insert(pods),
+            Err(round) => return round,
         };
         if pods == 0 {
             StopRound::Done
@@ -108,5 +120,23 @@ impl StopHook<'_> {
             true => StopRound::Done,
             false => StopRound::Wait(format!("{}: no quorum without this node", names(&needing))),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_token_ends_the_wait_of_a_restart_but_not_a_drain() {
+        let after = |error: fn(String) -> Error, known| {
+            pods_to_act_on(4, Err(error(String::new()).into()), known)
+        };
+        assert!(matches!(after(Error::Denied, Some(3)), Ok(3)));
+        assert!(matches!(after(Error::Denied, Some(4)), Err(StopRound::Retry(_))));
+        assert!(matches!(after(Error::Denied, None), Err(StopRound::Retry(_))));
+        assert!(matches!(after(Error::Unavailable, Some(4)), Ok(4)));
+        assert!(matches!(after(Error::Unavailable, None), Err(StopRound::Wait(_))));
+        assert!(matches!(pods_to_act_on(4, Ok(5), Some(3)), Ok(5)), "the scale-down is taken back");
     }
 }

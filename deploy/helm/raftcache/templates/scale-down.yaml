@@ -2,9 +2,17 @@
 {{- $installed := include "raftcache.installed" . | fromJson -}}
 {{- $pods := int .Values.replicaCount -}}
 {{- if and $pods (lt $pods (dig "spec" "replicas" 0 $installed | int)) -}}
-{{- /* The drain runs before the pods get a new memory limit. */ -}}
-{{- $before := include "raftcache.mib" (first $installed.spec.template.spec.containers).resources.limits.memory -}}
-{{- $memory := min $before (include "raftcache.mib" .Values.resources.limits.memory) -}}
+{{- /* The drain runs before the pods get their new sizes, so the shards must fit both. */ -}}
+{{- $node := first $installed.spec.template.spec.containers -}}
+{{- $oldMemory := include "raftcache.mib" $node.resources.limits.memory -}}
+{{- $memory := include "raftcache.mib" .Values.resources.limits.memory -}}
+{{- $oldTier := 0 -}}
+{{- range $node.env -}}
+  {{- if eq .name "RAFTCACHE_TIER__SIZE_MAX" }}{{ $oldTier = include "raftcache.mib" .value }}{{ end -}}
+{{- end -}}
+{{- $tier := include "raftcache.tierMib" . | int -}}
+{{- /* The factors are those of raftcache.fixed. */ -}}
+{{- $size := min (div $oldTier 2 | default (div $oldMemory 4)) (div $tier 2 | default (div $memory 4)) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -31,7 +39,10 @@ spec:
             - kubernetes
             - scale-down
             - --to={{ $pods }}
-            - --node-size-max={{ div $memory 4 }}Mi
+            - --node-size-max={{ $size }}Mi
+            {{- if $tier }}
+            - --node-memory-max={{ div (min $oldMemory $memory) 3 }}Mi
+            {{- end }}
             - --wait={{ .Values.stopTimeoutSeconds }}s
             - --http={{ include "raftcache.host" . }}:8081
           {{- include "raftcache.clientContainer" . | nindent 10 }}
