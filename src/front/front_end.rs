@@ -4,14 +4,13 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_client::shared::traceparent::Traceparent;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Error, Keys, NodeId, OperationKind, Reason, ShardAnswer, ShardOp,
+    Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
 };
 use tracing::{Instrument as _, Span};
 
@@ -24,7 +23,7 @@ use crate::reply_budget::ReplyBudget;
 use crate::runtime::clock::{Clock, Instant, SystemClock, now};
 use crate::runtime::task;
 use crate::service::{Demand, Execute, Operation, Request, Response, Shedder};
-use crate::trace::{RequestSummary, SlowRequest, Timeline, Tracer};
+use crate::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
 /// true outcome.
@@ -95,10 +94,8 @@ struct Running<'a, S> {
     call: &'a Call<'a>,
     kind: OperationKind,
     started: Instant,
-    outcome: usize,
-    /// The outcome and the reason of the first error, also if only a part of the request failed.
-    failure: Option<(&'static str, &'static str)>,
-    first_key: Option<Bytes>,
+    has_ended: bool,
+    first_key: Option<KeyPrefix>,
     operations: usize,
     /// The user that a header proved.
     authorized: Option<Arc<User>>,
@@ -107,30 +104,46 @@ struct Running<'a, S> {
 
 impl<S> Drop for Running<'_, S> {
     fn drop(&mut self) {
-        let (front, ended) = (self.front, now());
-        front.in_flight.dec();
-        let seconds = front.seconds[self.kind as usize][self.outcome].get_or_init(|| {
-            front.all_seconds.with_label_values(&[self.kind.name(), OUTCOMES[self.outcome]])
-        });
-        seconds.observe((ended - self.started).as_secs_f64());
-        let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
-        if is_slow || self.timeline.trace_id().is_some() {
-            self.record(ended, is_slow);
+        if !self.has_ended {
+            self.end(None);
         }
     }
 }
 
 impl<S> Running<'_, S> {
+    /// `result` is `None` if the caller went away.
+    fn end(&mut self, result: Option<&Result<Response, Error>>) {
+        self.has_ended = true;
+        let (front, ended) = (self.front, now());
+        front.in_flight.dec();
+        let outcome = match result {
+            None => CANCELLED,
+            Some(Ok(_)) => OK,
+            Some(Err(error)) => {
+                let name = error.outcome().name();
+                OUTCOMES.iter().position(|o| *o == name).expect("every outcome is listed")
+            }
+        };
+        let seconds = front.seconds[self.kind as usize][outcome].get_or_init(|| {
+            front.all_seconds.with_label_values(&[self.kind.name(), OUTCOMES[outcome]])
+        });
+        seconds.observe((ended - self.started).as_secs_f64());
+        let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
+        if is_slow || self.timeline.trace_id().is_some() {
+            self.record(OUTCOMES[outcome], result.and_then(first_error), ended, is_slow);
+        }
+    }
+
     #[cold]
-    fn record(&self, ended: Instant, is_slow: bool) {
+    fn record(&self, outcome: &'static str, error: Option<&Error>, ended: Instant, is_slow: bool) {
         let (call, tracer) = (self.call, &self.front.tracer);
         let summary = RequestSummary {
             protocol: self.front.protocol,
             command: call.command.unwrap_or(self.kind.name()),
             operations: self.operations,
             client: call.activity.and_then(|activity| activity.client.address.get().copied()),
-            outcome: self.failure.map_or(OUTCOMES[self.outcome], |(outcome, _)| outcome),
-            error: self.failure.map(|(_, reason)| reason),
+            outcome: error.map_or(outcome, |error| error.outcome().name()),
+            error: error.map(|error| error.reason.name()),
             arrived: call.arrived,
             started: self.started,
             ended,
@@ -146,7 +159,7 @@ impl<S> Running<'_, S> {
         tracer.slow_log.push(SlowRequest {
             summary,
             time_ms: SystemClock.wall_ms(),
-            key: self.first_key.as_deref().map(client_key).map(SlowRequest::shortened),
+            key: self.first_key.as_ref().map(KeyPrefix::render),
             client_name: call.client.map(NamedClient::name).unwrap_or_default(),
             user: user.map(|user| user.name().to_owned()),
             trace_id: self.timeline.trace_id().or_else(|| call.trace.and_then(trace_id)),
@@ -168,14 +181,11 @@ impl<S: Execute> FrontEnd<S> {
         let refused = "connection_requests";
         let refused_on_connection = metrics.refused.with_label_values(&[refused]);
         let in_flight = metrics.in_flight.clone();
-        let own =
-            || Tracer::new(NodeId::default(), &Default::default(), Default::default(), 0, metrics);
-        let tracer = service.tracer().unwrap_or_else(own);
         FrontEnd {
             shedder: service.shedder(),
+            tracer: service.tracer(),
             service,
             limits,
-            tracer,
             protocol,
             seconds,
             all_seconds,
@@ -224,9 +234,10 @@ impl<S: Execute> FrontEnd<S> {
             call: &call,
             kind,
             started,
-            outcome: CANCELLED,
-            failure: None,
-            first_key: operation.and_then(Operation::first_key).cloned(),
+            has_ended: false,
+            first_key: operation
+                .and_then(Operation::first_key)
+                .map(|key| KeyPrefix::of(client_key(key))),
             operations: operation.map_or(1, Operation::weight),
             authorized: None,
             timeline: self.tracer.begin(call.trace),
@@ -247,18 +258,7 @@ impl<S: Execute> FrontEnd<S> {
         let result = result.unwrap_or_else(|| {
             Err(Reason::Internal { detail: "the request's task panicked".to_owned() }.into())
         });
-        let error = match &result {
-            Ok(Response::Multi(parts)) => parts.iter().find_map(|part| part.as_ref().err()),
-            other => other.as_ref().err(),
-        };
-        running.failure = error.map(|error| (error.outcome().name(), error.reason.name()));
-        running.outcome = match &result {
-            Ok(_) => OK,
-            Err(error) => {
-                let name = error.outcome().name();
-                OUTCOMES.iter().position(|o| *o == name).expect("every outcome is listed")
-            }
-        };
+        running.end(Some(&result));
         result
     }
 
@@ -319,6 +319,14 @@ impl<S: Execute> FrontEnd<S> {
             hide_unreadable_keys(user.rights(), &mut response);
         }
         Ok(response)
+    }
+}
+
+/// Also if only a part of the request failed.
+fn first_error(result: &Result<Response, Error>) -> Option<&Error> {
+    match result {
+        Ok(Response::Multi(parts)) => parts.iter().find_map(|part| part.as_ref().err()),
+        other => other.as_ref().err(),
     }
 }
 

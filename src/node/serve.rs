@@ -113,8 +113,8 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
         spawn("certificate reload", peers_cancel.clone().run_until_cancelled_owned(watch).map(drop))
     }));
     let service = Arc::new(node.service().clone());
-    tasks.extend(exporter.zip(service.tracer()).map(|(exporter, tracer)| {
-        spawn("trace export", exporter.run(tracer, peers_cancel.clone()))
+    tasks.extend(exporter.map(|exporter| {
+        spawn("trace export", exporter.run(service.tracer(), peers_cancel.clone()))
     }));
     if let Some(shedder) = service.shedder().filter(|_| config.admission.cpu_threshold > 0) {
         let guard = cpu_guard::run(shedder, config.admission, peers_cancel.clone());

@@ -84,9 +84,7 @@ pub trait Execute: Send + Sync + 'static {
     fn acknowledge_reply(&self, _id: RequestId, _slot: Slot, _bytes: usize) {}
 
     /// The traces and the slow log that all front ends of the node share.
-    fn tracer(&self) -> Option<std::sync::Arc<Tracer>> {
-        None
-    }
+    fn tracer(&self) -> std::sync::Arc<Tracer>;
 
     /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
     fn shedder(&self) -> Option<std::sync::Arc<Shedder>> {

@@ -297,8 +297,8 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shards.acknowledger.on_receipt(&self.table(), id, slot, bytes);
     }
 
-    fn tracer(&self) -> Option<Arc<Tracer>> {
-        Some(Arc::clone(&self.inner.shards.tracer))
+    fn tracer(&self) -> Arc<Tracer> {
+        Arc::clone(&self.inner.shards.tracer)
     }
 
     fn shedder(&self) -> Option<Arc<Shedder>> {

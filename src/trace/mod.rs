@@ -14,7 +14,7 @@ mod tracer;
 
 pub use otlp::Exporter;
 pub use slow_log::{
-    RequestSummary, SLOW_ENTRIES_MAX, SlowEntry, SlowLog, SlowLogSettings, SlowRequest,
+    KeyPrefix, RequestSummary, SLOW_ENTRIES_MAX, SlowEntry, SlowLog, SlowLogSettings, SlowRequest,
 };
 pub use span::{Attribute, Span};
 pub use stages::{EntryTimes, FrameTimes, Stage, StageTimes, Wait, WaitKind, micros};

@@ -46,6 +46,32 @@ pub struct RequestSummary {
     pub ended: Instant,
 }
 
+/// The start of a key. A request gives its key away before it is known to be slow, and this copy needs neither an
+/// allocation nor a reference count.
+#[derive(Debug)]
+pub struct KeyPrefix {
+    start: [u8; TEXT_BYTES_MAX],
+    key_bytes: usize,
+}
+
+impl KeyPrefix {
+    #[inline]
+    pub fn of(key: &[u8]) -> Self {
+        let mut prefix = KeyPrefix { start: [0; TEXT_BYTES_MAX], key_bytes: key.len() };
+        let kept = key.len().min(TEXT_BYTES_MAX);
+        prefix.start[..kept].copy_from_slice(&key[..kept]);
+        prefix
+    }
+
+    /// The key, cut as Redis cuts an argument.
+    pub fn render(&self) -> Vec<u8> {
+        match self.key_bytes.saturating_sub(TEXT_BYTES_MAX) {
+            0 => self.start[..self.key_bytes].to_vec(),
+            more => [&self.start[..], format!("... ({more} more bytes)").as_bytes()].concat(),
+        }
+    }
+}
+
 /// A slow request. Its stages are computed when it is read: on an overloaded node every request is slow.
 #[derive(Clone, Debug)]
 pub struct SlowRequest {
@@ -61,16 +87,6 @@ pub struct SlowRequest {
 }
 
 impl SlowRequest {
-    /// A copy of a key, cut as Redis cuts an argument.
-    pub fn shortened(text: &[u8]) -> Vec<u8> {
-        match text.split_at_checked(TEXT_BYTES_MAX) {
-            None | Some((_, [])) => text.to_vec(),
-            Some((kept, rest)) => {
-                [kept, format!("... ({} more bytes)", rest.len()).as_bytes()].concat()
-            }
-        }
-    }
-
     pub fn duration_us(&self) -> u32 {
         micros(self.summary.arrived, self.summary.ended)
     }

@@ -64,6 +64,12 @@ impl Tracer {
         })
     }
 
+    /// For a fake service: samples nothing, and its metrics are on no page.
+    #[cfg(feature = "testing")]
+    pub fn for_tests() -> Arc<Self> {
+        Tracer::new(NodeId::default(), &Default::default(), Default::default(), 0, &Metrics::new())
+    }
+
     /// The timeline of a new request. The caller's `traceparent` decides whether it is sampled, or else the ratio.
     #[inline]
     pub fn begin(&self, traceparent: Option<&str>) -> Timeline {

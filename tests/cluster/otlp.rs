@@ -204,7 +204,7 @@ async fn a_collector_that_is_gone_or_hangs_costs_only_spans() {
 async fn the_slow_log_has_the_leaders_stages_without_tracing() {
     type Entry = (u64, u64, u64, Vec<String>, String, String);
     let _turn = half_a_turn().await;
-    let cluster = start("wal", &["slowlog.threshold=10m"]).await;
+    let mut cluster = start("wal", &["slowlog.threshold=10m"]).await;
     let key = "k".repeat(130);
     for at in 0..3 {
         let redis = &mut redis(&cluster, at);
@@ -243,6 +243,11 @@ async fn the_slow_log_has_the_leaders_stages_without_tracing() {
         [0, 1, 2].map(|at| command("SLOWLOG LEN").query::<u8>(&mut redis(&cluster, at)).unwrap()),
         [0, 0, 2]
     );
+    for (at, order) in [(0, "DELETE /admin/slowlog"), (1, "SLOWLOG RESET")] {
+        let is_audit = |line: &str| line.contains("raftcache::audit") && line.contains(order);
+        until(order, FORMS, async || cluster.process(at).err().lines().any(is_audit).then_some(()))
+            .await;
+    }
     let redis = &mut redis(&cluster, 2);
     for line in ["ACL SETUSER app on >pw ~* +@all -@admin", "AUTH app pw"] {
         command(line).exec(redis).unwrap();

@@ -178,7 +178,7 @@ async fn the_cluster_page_does_not_depend_on_advertised_http_addresses() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_and_the_console_count_each_operation_of_a_pipeline() {
-    let _turn = crate::half_a_turn().await;
+    let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::prepare(Shape { shards: 6, ..Shape::new("memory") });
     (0..3).for_each(|at| cluster.launch_with(at, &["--set", "clients.deadline_default=1m"]));
     cluster.all_ready().await;

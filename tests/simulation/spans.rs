@@ -14,7 +14,7 @@ pub async fn execute(
     request: Request,
     book: &Book,
 ) -> Result<Response, Error> {
-    let tracer = service.tracer().expect("a node has a tracer");
+    let tracer = service.tracer();
     let (mut timeline, arrived, command) =
         (tracer.begin(None), request.arrived, request.operation.kind().name());
     let result = timeline.follow(pin!(service.execute(request))).await;

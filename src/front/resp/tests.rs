@@ -31,6 +31,7 @@ use crate::front::front_end::FrontEnd;
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, SystemClock, now};
 use crate::service::{Execute, NodeStatus, Operation, Request, Response};
+use crate::trace::Tracer;
 
 tokio::task_local! {
     /// Set inside `ReplySink::write_during`.
@@ -51,6 +52,10 @@ pub(super) struct Noting {
 }
 
 impl Execute for Noting {
+    fn tracer(&self) -> Arc<Tracer> {
+        Tracer::for_tests()
+    }
+
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let (operation, deadline) = (request.operation.clone(), request.deadline);
         self.seen.lock().push(request);

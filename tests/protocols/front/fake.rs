@@ -16,6 +16,7 @@ use raftcache::runtime::clock::now;
 use raftcache::service::{
     Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase,
 };
+use raftcache::trace::Tracer;
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
     Answer, Command, Condition, Error, Expiry, Found, Freshness, Generation, Get, GroupId, NodeId,
@@ -172,6 +173,10 @@ fn key_of(operation: &Operation) -> Option<&Bytes> {
 }
 
 impl Execute for Fake {
+    fn tracer(&self) -> Arc<Tracer> {
+        Tracer::for_tests()
+    }
+
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let left = request.deadline.saturating_duration_since(now());
         // What is kept here takes no room.

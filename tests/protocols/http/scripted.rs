@@ -8,6 +8,7 @@ use raftcache::front::{FrontHandle, FrontLimits, serve_http};
 use raftcache::metrics::Metrics;
 use raftcache::runtime::clock::{Instant, now};
 use raftcache::service::{Admin, Execute, NodeStatus, Request, Response};
+use raftcache::trace::Tracer;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Answer, Error, Freshness, NodeId, Reason, ShardAnswer};
 use tokio::net::TcpListener;
@@ -24,6 +25,10 @@ pub struct Scripted {
 }
 
 impl Execute for Scripted {
+    fn tracer(&self) -> Arc<Tracer> {
+        Tracer::for_tests()
+    }
+
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let deadline = request.deadline;
         self.seen.lock().push((request, deadline.saturating_duration_since(now())));

@@ -14,6 +14,7 @@ use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone}
 use raftcache::service::{
     Admin, Execute, NodeStatus, Registry, Request, Response, Service, ServiceParts,
 };
+use raftcache::trace::Tracer;
 use raftcache_client::{Client, Options};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
@@ -105,6 +106,10 @@ pub struct FakeNode {
 }
 
 impl Execute for FakeNode {
+    fn tracer(&self) -> Arc<Tracer> {
+        Tracer::for_tests()
+    }
+
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         self.served.fetch_add(1, Ordering::SeqCst);
         let act = self.script.lock().pop();

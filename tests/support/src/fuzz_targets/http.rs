@@ -13,6 +13,7 @@ use raftcache::metrics::Metrics;
 use raftcache::runtime::clock::Instant;
 use raftcache::service::feed::{FeedWatch, WatchOptions};
 use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request, Response};
+use raftcache::trace::Tracer;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
     Answer, Command, Error, Found, Freshness, NodeId, Query, Reply, ShardAnswer, ShardOp,
@@ -48,6 +49,10 @@ fn reply(command: &Command) -> ShardAnswer {
 }
 
 impl Execute for Yes {
+    fn tracer(&self) -> Arc<Tracer> {
+        Tracer::for_tests()
+    }
+
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         Ok(match request.operation {
             Operation::Shard(ShardOp::Write(Write { command, .. })) => {
