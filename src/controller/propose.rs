@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
@@ -15,6 +16,9 @@ use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
 use crate::raft::replica::Replica;
 use crate::runtime::clock::{Instant, now};
 use crate::transport::{self, FrameKind};
+
+/// Changes nothing at any level. Its reply proves a quorum, and has the current epoch.
+pub(super) const NO_OP: ClusterCommand = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
 
 /// The field names that an `Invalid` reply of the state machine can start with.
 const FIELDS: [&str; 10] = [

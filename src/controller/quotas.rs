@@ -122,9 +122,7 @@ impl Quotas {
             let (leader, key) = (group.replica().leader(), group.replica().key());
             let leads = group.replica().is_leader();
             leading.take_if(|_| !leads);
-            // The table may show another generation.
-            let placement = table.shards.get(&shard);
-            if placement.is_some_and(|of| of.all().any(|placed| placed.replica == key.replica)) {
+            if table.placement_with(shard, key.replica).is_some() {
                 let supply = self.supply(&table, shard);
                 let mut state =
                     leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));

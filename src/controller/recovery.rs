@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Recover};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
@@ -17,6 +16,7 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
 use tokio::time::{sleep, timeout_at};
 
 use super::handle::Controller;
+use super::propose::NO_OP;
 use super::timing::{HELLO_TIMEOUT, POLL_INTERVAL, REPORT_TIMEOUT};
 use crate::runtime::clock::{Instant, now};
 
@@ -116,9 +116,8 @@ impl Controller {
             return Err(refused("gone", problem));
         }
         // A no-op that probes for a leader: the leader of a formed controller answers with its epoch.
-        let no_op = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
         let left = deadline.saturating_duration_since(now());
-        let answer = self.propose(&no_op, now() + (left / 2).min(LEADER_PROBE_TIMEOUT)).await;
+        let answer = self.propose(&NO_OP, now() + (left / 2).min(LEADER_PROBE_TIMEOUT)).await;
         if matches!(answer, Ok(ClusterReply::Done { epoch }) if epoch > RoutingEpoch(0)) {
             let problem = "cannot all be gone: the controller has a leader".to_owned();
             return Err(refused("gone", problem));

@@ -60,10 +60,7 @@ async fn raise(
     group: &ShardGroup,
 ) -> Result<(), Error> {
     let (level, replica) = (table.level, group.replica().key().replica);
-    // The table may show another generation.
-    let placement = table.shards.get(&shard);
-    let Some(placement) = placement.filter(|of| of.all().any(|placed| placed.replica == replica))
-    else {
+    let Some(placement) = table.placement_with(shard, replica) else {
         return Ok(());
     };
     if placement.level < level {

@@ -52,10 +52,8 @@ async fn update(
     group: &ShardGroup,
 ) -> Result<(), Error> {
     let replica = group.replica().key().replica;
-    // The table may show another generation.
-    let placement = table.shards.get(&shard).filter(|of| of.level >= Level::TWO);
-    let Some(placement) = placement.filter(|of| of.all().any(|placed| placed.replica == replica))
-    else {
+    let placement = table.placement_with(shard, replica);
+    let Some(placement) = placement.filter(|of| of.level >= Level::TWO) else {
         return Ok(());
     };
     let read = |machine: &Machine| RoleReport {

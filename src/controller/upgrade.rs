@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Founder, SetClusterLevel};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason};
@@ -16,7 +15,7 @@ use tokio::time::{sleep, timeout_at};
 use super::handle::Controller;
 use super::join_state::JoinState;
 use super::messages::{LevelAnswer, LevelRequest, decode, encode};
-use super::propose::epoch_of;
+use super::propose::{NO_OP, epoch_of};
 use super::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
 use crate::runtime::clock::{Instant, now};
 use crate::service::NodeLevels;
@@ -50,8 +49,7 @@ impl Controller {
     pub async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
         let level = self.inner.settings.level_max;
         // A no-op gives a current table, and shows that the controller has a quorum before any directory is raised.
-        let no_op = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
-        let read = self.propose_for_table(no_op, deadline).await;
+        let read = self.propose_for_table(NO_OP, deadline).await;
         let table =
             read.map_err(|error| waits(format!("the controller does not answer ({error})")))?;
         if table.level < level {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
 use raftcache_core::cluster::stored_users::StoredUsers;
 use raftcache_core::cluster::table::RoutingTable;
@@ -12,6 +11,7 @@ use raftcache_core::types::{Error, Level, Outcome, Reason};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use super::handle::Controller;
+use super::propose::NO_OP;
 use super::propose::epoch_of;
 use super::timing::{REPORT_TIMEOUT, RETRY_PAUSE, WARN_EVERY};
 use crate::auth::UserChange;
@@ -67,8 +67,7 @@ impl Controller {
     ) -> Result<(Option<StoredUsers>, usize), Error> {
         let known = &self.inner.settings.users;
         // A no-op gives a current table. Whatever its outcome, the change was not proposed.
-        let read =
-            self.propose_for_table(ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new())), deadline);
+        let read = self.propose_for_table(NO_OP, deadline);
         let table = read.await.map_err(|error| match error.outcome() {
             Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
             Outcome::Rejected => error,

@@ -3,13 +3,15 @@
 
 use bytes::Bytes;
 use openraft::EntryPayload;
+use raftcache_core::cluster::machine::ClusterMachine;
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::snapshot_record::Chunk;
 use raftcache_core::types::wire::{self, Newer};
 use raftcache_core::types::{GroupId, LogKey};
 
 use super::cluster_machine::ClusterStateMachine;
 use super::entry_codec::decode_parts;
-use super::state_machine::{Restorer, StateMachine};
+use super::state_machine::StateMachine;
 use super::types::{Entry, log_id};
 use crate::storage::wal::LogRecord;
 
@@ -32,12 +34,9 @@ pub fn check_record(key: LogKey, record: LogRecord) -> Result<(), Newer> {
 
 /// Fails if a newer build wrote the snapshot of `key` that begins with `chunk`.
 pub fn check_first_chunk(key: LogKey, chunk: Bytes) -> Result<(), Newer> {
-    fn check<M: StateMachine>(chunk: Bytes) -> Result<(), Newer> {
-        let mut restorer = M::Restorer::default();
-        wire::only_newer(restorer.push(chunk).and_then(|()| restorer.finish()))
-    }
     match key.group == GroupId::CONTROLLER {
-        true => check::<ClusterStateMachine>(chunk),
-        false => check::<Machine>(chunk),
+        // The table inside states levels too.
+        true => wire::only_newer(ClusterMachine::decode_snapshot(&chunk)),
+        false => wire::only_newer(Chunk::open(chunk)),
     }
 }

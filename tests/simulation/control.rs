@@ -21,7 +21,7 @@ use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::disks::{get, put};
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, formed, heals, in_virtual_time, settled, started, tables_arrive};
+use crate::run::{Clients, formed, heals, settled, simulate, tables_arrive};
 
 const fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -31,12 +31,6 @@ const fn secs(seconds: u64) -> Duration {
 fn plan(joiners: u64, shards: u16) -> Plan {
     let plan = Plan { durable: true, drop_probability: 0.0, ..Plan::new(5, Bug::None) };
     Plan { nodes: 3 + joiners, founders_max: 3, shards, reshards: true, ..plan }
-}
-
-fn simulate(plan: Plan, test: impl AsyncFnOnce(Arc<Cluster>)) {
-    let run = async { test(started(plan).await.unwrap()).await };
-    let ((), panics) = in_virtual_time(5, Box::pin(run));
-    assert!(panics.is_empty(), "{panics:?}");
 }
 
 async fn order(cluster: &Cluster, id: u64, order: Order) -> Result<Arc<RoutingTable>, Error> {
@@ -323,7 +317,7 @@ fn no_shard_is_created_with_too_few_replicas() {
 
 #[test]
 fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
-    for first_build in [Level::ONE, Level::MAX] {
+    for first_build in [Level::ONE, Level::TWO, Level::MAX] {
         simulate(Plan { first_build, ..plan(1, 1) }, async |cluster| {
             for id in [1, 4] {
                 cluster.crash(id);

@@ -97,6 +97,15 @@ pub fn in_virtual_time<F: Future>(seed: u64, work: F) -> (F::Output, Vec<String>
     (outcome, panics.into_iter().map(|text| format!("panic: {text}")).collect())
 }
 
+/// Runs `test` on a started cluster under virtual time. No task may panic.
+pub fn simulate<T>(plan: Plan, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
+    let seed = plan.seed;
+    let run = async { test(started(plan).await.expect("the cluster forms")).await };
+    let (outcome, panics) = in_virtual_time(seed, Box::pin(run));
+    assert!(panics.is_empty(), "seed {seed}: {panics:?}");
+    outcome
+}
+
 /// `SEED` alone, or the first seeds: as many as the variable `count` says, else `default`.
 pub fn first_seeds(count: &str, default: u64) -> Vec<u64> {
     let all = || Vec::from_iter(1..=crate::env(count).unwrap_or(default));

@@ -26,7 +26,7 @@ use crate::cluster::Cluster;
 use crate::disks::{get, put};
 use crate::nemesis::MARGIN_PPM;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, equal, formed, heals, in_virtual_time, settled, started};
+use crate::run::{self, Clients, equal, formed, heals, settled};
 
 const fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -39,13 +39,10 @@ fn simulate<T>(nodes: u64, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
 
 fn simulate_plan<T>(plan: Plan, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
     let plan = Plan { shards: 1, durable: true, drop_probability: 0.0, ..plan };
-    let (outcome, panics) = in_virtual_time(plan.seed, async {
-        let cluster = started(plan).await.unwrap();
+    run::simulate(plan, async |cluster| {
         sleep(ms(20_000)).await;
         test(cluster).await
-    });
-    assert!(panics.is_empty(), "{panics:?}");
-    outcome
+    })
 }
 
 fn leader(cluster: &Cluster) -> (u64, ShardGroup) {

@@ -17,7 +17,8 @@ use crate::client::{Client, Tried};
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
 use crate::run::{
-    beside_faults, equal, first_seeds, formed, in_virtual_time, started, tables_arrive, try_all,
+    beside_faults, equal, first_seeds, formed, in_virtual_time, simulate, started, tables_arrive,
+    try_all,
 };
 use crate::scripts::{Scripted, reply};
 
@@ -108,12 +109,6 @@ fn the_level_rises_under_faults() {
         (violations, panics)
     });
     assert!(2 * *early.lock() + 1 >= seeds.len(), "most runs raise the level during the faults");
-}
-
-fn simulate(plan: Plan, test: impl AsyncFnOnce(Arc<Cluster>)) {
-    let ((), panics) =
-        in_virtual_time(plan.seed, Box::pin(async { test(started(plan).await.unwrap()).await }));
-    assert_eq!(panics, [""; 0]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::cluster::Cluster;
 use crate::disks::{get, put};
 use crate::plan::{Bug, Plan};
-use crate::run::{in_virtual_time, started};
+use crate::run;
 
 const SETTLES: Duration = Duration::from_secs(15);
 
@@ -25,9 +25,7 @@ fn simulate(seed: u64, first_build: Level, test: impl AsyncFnOnce(Arc<Cluster>))
     let plan =
         Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(seed, Bug::None) };
     let plan = Plan { nodes: 5, founders_max: 3, shards: 1, ..plan };
-    let run = async { test(started(plan).await.unwrap()).await };
-    let ((), panics) = in_virtual_time(seed, Box::pin(run));
-    assert!(panics.is_empty(), "seed {seed}: {panics:?}");
+    run::simulate(plan, test);
 }
 
 /// Adds a key pattern to the user `app`.

@@ -487,6 +487,11 @@ impl RoutingTable {
         all.filter(|replica| replica.node == node).count()
     }
 
+    /// The shard's placement, unless it lacks `replica`: the table may show another generation.
+    pub fn placement_with(&self, shard: ShardId, replica: ReplicaId) -> Option<&ShardPlacement> {
+        self.shards.get(&shard).filter(|of| of.all().any(|placed| placed.replica == replica))
+    }
+
     /// Replicas of a group; `None` if there is no such shard.
     pub fn group(&self, group: GroupId) -> Option<GroupReplicas<'_>> {
         if group == GroupId::CONTROLLER {
