@@ -49,25 +49,34 @@ pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// A node whose build has the upgrade calls.
-async fn connect(target: &Target) -> anyhow::Result<Admin> {
-    let fits = |page: &StatusPage| match page.status.levels.level_max > Level::ONE {
+/// A node with the highest level of all builds, and its page. An older build takes the upgrade for finished.
+async fn connect(target: &Target) -> anyhow::Result<(Admin, UpgradePage)> {
+    // Level 1 lacks the upgrade calls.
+    let (admin, page) = connect_at(target, Level::TWO).await?;
+    match page.nodes.iter().filter_map(|node| node.level_max).max() {
+        Some(highest) if highest > page.target_level => connect_at(target, highest).await,
+        _ => Ok((admin, page)),
+    }
+}
+
+async fn connect_at(target: &Target, level: Level) -> anyhow::Result<(Admin, UpgradePage)> {
+    let fits = |page: &StatusPage| match page.status.levels.level_max >= level {
         true => Ok(()),
-        false => Err("has a build of level 1; give the address of an upgraded node"),
+        false => Err("has an older build; give the address of an upgraded node"),
     };
-    Ok(target.diagnose(target.first_node(fits)).await?.0)
+    let (mut admin, _) = target.diagnose(target.first_node(fits)).await?;
+    let answer = admin.upgrade_status(target.request(pb::UpgradeStatusRequest {})).await;
+    let answer = answer.map_err(|status| exit::Error::Unavailable(status.message().to_owned()))?;
+    Ok((admin, json(&answer.into_inner().json)?))
 }
 
 async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let answer =
-        connect(target).await?.upgrade_status(target.request(pb::UpgradeStatusRequest {})).await;
-    let answer = answer.map_err(|status| exit::Error::Unavailable(status.message().to_owned()))?;
-    target.show(&json(&answer.into_inner().json)?, text, out)?;
+    target.show(&connect(target).await?.1, text, out)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn run_finish(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let (mut admin, until) = (connect(target).await?, now() + SHARDS_TIMEOUT);
+    let (mut admin, until) = (connect(target).await?.0, now() + SHARDS_TIMEOUT);
     loop {
         let answer = admin.upgrade_finish(target.request(pb::UpgradeFinishRequest {})).await;
         let answer = answer.map_err(|status| refused(&status, "finished"))?;

@@ -99,7 +99,7 @@ pub(super) struct Inner {
     pub(super) shard_orders: ShardOrders,
     /// Since when fetching the routing table fails, and why. Held briefly.
     pub(super) fetch_failure: Mutex<Option<(Instant, String)>>,
-    /// When last asked, every node had a build above the cluster's level.
+    /// When last asked, every node had the highest level of this build.
     pub(super) all_upgraded: AtomicBool,
     /// On the leader: `SCRIPT_WRITES_MAX` permits. Few callers wait, because each node bounds its own calls.
     pub(super) script_writes: Semaphore,

@@ -234,14 +234,17 @@ impl Controller {
         true
     }
 
-    fn registration(&self) -> ClusterCommand {
+    /// States no level above the cluster's, which is at least `demanded`. After an interrupted upgrade the directory
+    /// has a higher one, and an older build could not read that in the controller's log.
+    fn registration(&self, demanded: Level) -> ClusterCommand {
+        let cluster_level = self.inner.table.borrow().level.max(demanded);
         let settings = &self.inner.settings;
         ClusterCommand::RegisterNode(RegisterNode {
             node: self.node(),
             info: settings.info.clone(),
             incarnation: settings.incarnation,
             lost: settings.lost.clone(),
-            level: settings.directory.level(),
+            level: settings.directory.level().min(cluster_level),
         })
     }
 
@@ -259,8 +262,9 @@ impl Controller {
             return;
         }
         let (mut backoff, mut store_backoff, mut pause) = (BACKOFF, STORE_BACKOFF, Duration::ZERO);
+        let mut demanded = Level::ONE;
         loop {
-            match self.propose(&self.registration(), now() + PROPOSE_TIMEOUT).await {
+            match self.propose(&self.registration(demanded), now() + PROPOSE_TIMEOUT).await {
                 Ok(ClusterReply::Done { epoch }) => {
                     self.set_join_state(JoinState::Registered { epoch });
                     backoff.reset();
@@ -285,6 +289,7 @@ impl Controller {
                     ));
                 }
                 Ok(ClusterReply::LevelTooLow { needed }) => {
+                    demanded = needed;
                     if !self.reach_level(needed, &mut backoff).await {
                         return;
                     }

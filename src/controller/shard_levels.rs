@@ -32,12 +32,12 @@ pub async fn run(controller: Controller, service: Service<ShardGroup>, cancel: C
             // A forced controller may have started from a table that did not show the upgrade.
             let may_have_forgotten =
                 table.lineage() > 0 && table.level < controller.levels().level_max;
-            let is_above = |(_, group): (ShardId, ShardGroup)| {
-                group.replica().with_machine(Machine::level) > table.level
-            };
-            if may_have_forgotten
-                && led_shards(&service).any(is_above)
-                && let Err(error) = controller.finish_upgrade(now() + REPORT_TIMEOUT).await
+            let levels =
+                led_shards(&service).map(|(_, group)| group.replica().with_machine(Machine::level));
+            // Only to the level that an operator has ordered: the build may have a higher one.
+            let reached = may_have_forgotten.then(|| levels.max()).flatten();
+            if let Some(level) = reached.filter(|level| *level > table.level)
+                && let Err(error) = controller.raise_cluster(level, now() + REPORT_TIMEOUT).await
             {
                 tracing::info!(%error, "cannot finish the upgrade again; will retry");
                 sleep(REPORT_TIMEOUT).await;

@@ -378,9 +378,9 @@ async fn commands_find_the_next_leader_and_replicas_agree() {
 /// Node 4 has no replica of the controller.
 #[tokio::test(start_paused = true)]
 async fn every_node_finds_a_loaded_script_across_a_change_of_leader() {
-    let mut world = World { level_max: Level::TWO, ..World::new(3) };
+    let mut world = World { level_max: Level::MAX, ..World::new(3) };
     (1..=3).for_each(|id| world.start(id));
-    assert_eq!(world.formed().await.level, Level::TWO);
+    assert_eq!(world.formed().await.level, Level::MAX);
     world.stores.insert(4, Store::new(400, 4));
     world.start(4);
     world.registered(4).await;

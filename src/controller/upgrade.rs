@@ -40,14 +40,22 @@ fn lowest(builds: &Builds) -> Result<Level, String> {
 }
 
 impl Controller {
-    /// Raises the cluster to the highest level of this build. Returns when every shard has reached it, or shortly
-    /// before `deadline`; the table shows which. Safe to repeat, at any node.
+    /// Raises the cluster to the highest level of this build. Returns when every shard has reached it, or after half
+    /// of the time that the raise left before `deadline`; the table shows which. Safe to repeat, at any node.
     ///
     /// # Errors
     /// `InvalidArgument` if a node has an older build, `UpgradeWaits` if a node does not answer or slots move: nothing
     /// was changed. An `Unknown` error if data directories may have been raised.
     pub async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        let level = self.inner.settings.level_max;
+        self.raise_cluster(self.inner.settings.level_max, deadline).await
+    }
+
+    /// As `finish_upgrade`, to `level`.
+    pub(super) async fn raise_cluster(
+        &self,
+        level: Level,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
         // A no-op gives a current table, and shows that the controller has a quorum before any directory is raised.
         let read = self.propose_for_table(NO_OP, deadline).await;
         let table =
@@ -185,15 +193,16 @@ impl Controller {
 
     /// Finds out whether the upgrade could finish, for as long as this build is above the cluster's level.
     pub(super) async fn watch_builds(&self) {
+        let level_max = self.inner.settings.level_max;
         loop {
             sleep(WATCH_EVERY).await;
             let table = Arc::clone(&self.inner.table.borrow());
-            if table.level >= self.inner.settings.level_max {
+            if table.level >= level_max {
                 return;
             }
             let builds =
                 self.ask_levels(&table.stores(), Level::ONE, now() + ATTEMPT_TIMEOUT).await;
-            let all_upgraded = lowest(&builds).is_ok_and(|level| level > table.level);
+            let all_upgraded = lowest(&builds).is_ok_and(|level| level >= level_max);
             self.inner.all_upgraded.store(all_upgraded, Ordering::Relaxed);
         }
     }

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout_at};
 
 use super::host::{Host, disk_failed};
 use crate::controller::HostError;
+use crate::raft::first_level::first_level;
 use crate::raft::replica::survivor::recover_machine;
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Survivor, SurvivorState};
@@ -92,17 +93,24 @@ impl Host {
             field: "shard",
             problem: format!("replica {key} is too old: its limits are no longer known"),
         })?;
-        let config = MachineConfig {
+        let genesis = table.borrow().shards.get(&shard).map(|of| of.genesis.level);
+        let level = genesis.unwrap_or_else(|| table.borrow().level);
+        let mut config = MachineConfig {
             bytes_max,
             hash_seed: hash_seed.unwrap_or(0),
             owned: SlotSet::all(),
             versions_from: 0,
             migrations_after: Default::default(),
-            // No leader logs a command above its group's level, so the cluster's level admits the same commands.
-            level: table.borrow().level,
+            level,
         };
         let (files, residency) = (Arc::clone(&self.shard_files), self.residency.clone());
         Ok(Box::pin(async move {
+            let (directory, log) = (Arc::clone(&files), wal.clone());
+            let found = files.offload(move || match (directory.current(key)?, log) {
+                (None, Some(log)) => first_level(key, log.as_ref(), level),
+                _ => Ok(level),
+            });
+            config.level = found.await.map_err(|error| disk_failed(&error))?;
             let mut empty =
                 Box::new(Machine::new(config).with_eviction(eviction.into()).with_guessed_slots());
             if let Some(residency) = &residency {

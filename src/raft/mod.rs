@@ -16,6 +16,7 @@ mod digests;
 mod entry_codec;
 mod entry_timer;
 pub mod fill_tokens;
+pub mod first_level;
 mod frame_codec;
 mod freshness;
 #[cfg(feature = "testing")]

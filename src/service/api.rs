@@ -302,7 +302,7 @@ pub struct NodeLevels {
     pub level_max: Level,
     /// No build below this level starts on the node's data directory.
     pub directory_level: Level,
-    /// Every node has a build above the cluster's level: `raftcache upgrade finish` is due.
+    /// Every node's build has `level_max`, and the cluster is below it: `raftcache upgrade finish` is due.
     pub upgrade_pending: bool,
 }
 

@@ -170,7 +170,7 @@ async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
         "only one command fails: {replies}"
     );
     let status = raftcache(&cluster, 0, &["upgrade", "status"]);
-    assert!(status.ends_with("ready for level 2: run raftcache upgrade finish\n"), "{status}");
+    assert!(status.ends_with("ready for level 3: run raftcache upgrade finish\n"), "{status}");
     until("the metric shows that finish is due", FORMS, async || {
         cluster
             .page(0, "/metrics")

@@ -64,12 +64,8 @@ impl Handler for LifeHandler {
         kind: FrameKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
-        if self.build == Level::ONE && kind == FrameKind::Forward {
-            let frame = raftcache_core::codec::forward::Request::decode(payload.clone());
-            assert!(
-                !frame.is_ok_and(|frame| frame.timing.is_some()),
-                "level 1 cannot read this frame"
-            );
+        if self.build < Level::MAX {
+            crate::upgrades::assert_readable(self.build, kind, &payload);
         }
         let handler = Arc::clone(&self.handler);
         let handle = async move { handler.handle(from, group, kind, payload).await };
@@ -208,6 +204,12 @@ impl Cluster {
 
     pub fn process(&self, id: u64) -> SimProcess {
         self.life(id).expect("it runs").process.clone()
+    }
+
+    /// As an upgrade that is interrupted after it has reached this node.
+    pub async fn raise_directory(&self, id: u64, to: Level) {
+        let directory = Arc::clone(&self.stores.lock()[&id].directory);
+        directory.raise(to).await.unwrap();
     }
 
     /// The node runs a build of this level from its next start on, if its directory allows it.

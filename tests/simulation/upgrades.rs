@@ -3,12 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use raftcache::controller::messages::{ControlRequest, decode};
 use raftcache::runtime::clock::now;
 use raftcache::runtime::random::Random;
 use raftcache::service::{Admin as _, Execute as _};
+use raftcache::transport::FrameKind;
+use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::{cluster_record, forward};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Error, Level, Reason, RespValue};
+use raftcache_core::types::{Error, Level, NodeId, Reason, RespValue};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -23,13 +28,29 @@ use crate::run::{
 use crate::scripts::{Scripted, reply};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const RELEASED: [Level; 2] = [Level::ONE, Level::TWO];
 
-fn at_level_1(seed: u64) -> Plan {
-    Plan { first_build: Level::ONE, ..Plan::new(seed, Bug::None) }
+fn quiet(first_build: Level) -> Plan {
+    Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(2, Bug::None) }
 }
 
-fn quiet() -> Plan {
-    Plan { durable: true, drop_probability: 0.0, ..at_level_1(2) }
+/// A simulated old build has today's decoders. This fails where the released one could not read the frame.
+pub fn assert_readable(build: Level, kind: FrameKind, payload: &Bytes) {
+    match (build, kind) {
+        (Level::ONE, FrameKind::Forward) => {
+            let frame = forward::Request::decode(payload.clone());
+            assert!(!frame.is_ok_and(|frame| frame.timing.is_some()), "level 1 has no timing");
+        }
+        (_, FrameKind::Control) => {
+            let request: ControlRequest = decode(payload, "control").unwrap();
+            if let Ok(ClusterCommand::RegisterNode(node)) =
+                cluster_record::decode_command(request.command)
+            {
+                assert!(node.level <= build, "a build of {build} gets {node:?}");
+            }
+        }
+        _ => {}
+    }
 }
 
 async fn restart(cluster: &Cluster, id: u64, build: Level) {
@@ -84,16 +105,18 @@ async fn keep_finishing(cluster: &Cluster, book: &Book, stop: &CancellationToken
 }
 
 async fn upgrade_under_faults(seed: u64) -> (Vec<String>, bool) {
-    let (cluster, book) = (started(at_level_1(seed)).await.unwrap(), Book::new());
-    roll(&cluster, &cluster.ids(), Level::TWO).await;
-    assert_eq!(cluster.table().unwrap().level, Level::ONE);
+    let first_build = RELEASED[(seed / 2) as usize % RELEASED.len()];
+    let plan = Plan { first_build, ..Plan::new(seed, Bug::None) };
+    let (cluster, book) = (started(plan).await.unwrap(), Book::new());
+    roll(&cluster, &cluster.ids(), Level::MAX).await;
+    assert_eq!(cluster.table().unwrap().level, first_build);
     let work = async |stop: &CancellationToken| keep_finishing(&cluster, &book, stop).await;
     let (mut violations, early) = beside_faults(&cluster, &book, work).await;
     let table = finish(&cluster, 1).await.unwrap();
-    assert_eq!((table.level, table.shards_below_level().count()), (Level::TWO, 0));
+    assert_eq!((table.level, table.shards_below_level().count()), (Level::MAX, 0));
     violations.extend(equal(&cluster, &book).await.err());
     for (id, group) in cluster.groups() {
-        assert_eq!(group.replica().with_machine(Machine::level), Level::TWO, "n{id}");
+        assert_eq!(group.replica().with_machine(Machine::level), Level::MAX, "n{id}");
     }
     assert_eq!(cluster.digest_mismatches(), 0);
     (violations, early)
@@ -113,34 +136,41 @@ fn the_level_rises_under_faults() {
 
 #[test]
 fn finish_changes_nothing_while_a_node_is_older_or_down() {
-    simulate(quiet(), async |cluster| {
-        let pending = || cluster.statuses().iter().filter(|of| of.levels.upgrade_pending).count();
-        roll(&cluster, &[1, 2], Level::TWO).await;
-        let older = finish(&cluster, 1).await.unwrap_err().to_string();
-        assert!(older.contains("node 3 does not have level 2"), "{older}");
-        sleep(TIMEOUT).await;
-        assert_eq!(pending(), 0);
+    for (level, old_build) in
+        [(Level::ONE, Level::ONE), (Level::ONE, Level::TWO), (Level::TWO, Level::TWO)]
+    {
+        simulate(quiet(level), async |cluster| {
+            roll(&cluster, &[3], old_build).await;
+            let pending =
+                || cluster.statuses().iter().filter(|of| of.levels.upgrade_pending).count();
+            roll(&cluster, &[1, 2], Level::MAX).await;
+            let older = finish(&cluster, 1).await.unwrap_err().to_string();
+            assert!(older.contains(&format!("node 3 does not have {}", Level::MAX)), "{older}");
+            sleep(TIMEOUT).await;
+            let is_due = |id| cluster.life(id).unwrap().service.status().levels.upgrade_pending;
+            assert!(!is_due(1) && !is_due(2));
 
-        cluster.install(3, Level::TWO);
-        cluster.crash(3);
-        sleep(TIMEOUT).await;
-        assert_eq!(finish(&cluster, 1).await.unwrap_err().reason.name(), "upgrade_waits");
-        assert!(cluster.statuses().iter().all(|of| of.levels.directory_level == Level::ONE));
+            cluster.install(3, Level::MAX);
+            cluster.crash(3);
+            sleep(TIMEOUT).await;
+            assert_eq!(finish(&cluster, 1).await.unwrap_err().reason.name(), "upgrade_waits");
+            assert!(cluster.statuses().iter().all(|of| of.levels.directory_level == level));
 
-        cluster.start(3).await;
-        formed(&cluster).await.unwrap();
-        sleep(TIMEOUT).await;
-        assert_eq!(pending(), 3);
-        assert_eq!(finish(&cluster, 2).await.unwrap().level, Level::TWO);
-        tables_arrive(&cluster).await.unwrap();
-        assert_eq!(pending(), 0);
-    });
+            cluster.start(3).await;
+            formed(&cluster).await.unwrap();
+            sleep(TIMEOUT).await;
+            assert_eq!(pending(), 3);
+            assert_eq!(finish(&cluster, 2).await.unwrap().level, Level::MAX);
+            tables_arrive(&cluster).await.unwrap();
+            assert_eq!(pending(), 0);
+        });
+    }
 }
 
 #[test]
 fn a_script_is_refused_before_finish_and_runs_after_it() {
-    simulate(quiet(), async |cluster| {
-        roll(&cluster, &cluster.ids(), Level::TWO).await;
+    simulate(quiet(Level::ONE), async |cluster| {
+        roll(&cluster, &cluster.ids(), Level::MAX).await;
         sleep(TIMEOUT).await;
         let mut client = Client::new(1, Arc::clone(&cluster), Book::new());
         let add = || Scripted::Add.operation(1, "count-0");
@@ -153,7 +183,7 @@ fn a_script_is_refused_before_finish_and_runs_after_it() {
         tables_arrive(&cluster).await.unwrap();
         match client.execute(add(), None).await {
             Tried::Answered(_, response) => assert_eq!(reply(&response), RespValue::Integer(1)),
-            Tried::Failed(error) => panic!("a script fails at level 2: {error}"),
+            Tried::Failed(error) => panic!("a script fails after finish: {error}"),
             Tried::Gone => panic!("no node was stopped"),
         }
     });
@@ -161,22 +191,86 @@ fn a_script_is_refused_before_finish_and_runs_after_it() {
 
 #[test]
 fn a_new_directory_is_raised_when_it_joins_and_an_older_build_stays_out() {
-    simulate(Plan { first_build: Level::TWO, ..quiet() }, async |cluster| {
-        assert_eq!(cluster.table().unwrap().level, Level::TWO, "the level of all founders");
+    simulate(quiet(Level::MAX), async |cluster| {
+        assert_eq!(cluster.table().unwrap().level, Level::MAX, "the level of all founders");
         cluster.crash(3);
         cluster.replace_disks(3, &mut Random::new(1));
-        cluster.install(3, Level::ONE);
-        cluster.start(3).await;
-        sleep(4 * TIMEOUT).await;
-        let status = cluster.life(3).unwrap().service.status();
-        assert!(
-            status.not_ready_because.join(";").contains("the cluster is at level 2"),
-            "{status:?}"
-        );
-        assert!(status.replicas.is_empty());
+        for build in RELEASED {
+            restart(&cluster, 3, build).await;
+            sleep(4 * TIMEOUT).await;
+            let status = cluster.life(3).unwrap().service.status();
+            assert!(
+                status
+                    .not_ready_because
+                    .join(";")
+                    .contains(&format!("the cluster is at {}", Level::MAX)),
+                "{status:?}"
+            );
+            assert!(status.replicas.is_empty());
+        }
 
-        roll(&cluster, &[3], Level::TWO).await;
-        assert_eq!(cluster.life(3).unwrap().service.status().levels.directory_level, Level::TWO);
+        roll(&cluster, &[3], Level::MAX).await;
+        assert_eq!(cluster.life(3).unwrap().service.status().levels.directory_level, Level::MAX);
         equal(&cluster, &Book::new()).await.unwrap();
     });
+}
+
+#[test]
+fn founders_of_several_builds_form_at_the_lowest_level() {
+    for build in RELEASED {
+        let run = async {
+            let cluster = Cluster::new(quiet(Level::MAX));
+            cluster.install(3, build);
+            for id in cluster.ids() {
+                cluster.start(id).await;
+            }
+            formed(&cluster).await.unwrap();
+            for status in cluster.statuses() {
+                assert_eq!((status.levels.level, status.levels.directory_level), (build, build));
+            }
+        };
+        assert_eq!(in_virtual_time(2, Box::pin(run)).1, [""; 0]);
+    }
+}
+
+#[test]
+fn a_directory_that_an_interrupted_finish_raised_registers_with_older_builds() {
+    simulate(Plan { nodes: 4, founders_max: 3, ..quiet(Level::TWO) }, async |cluster| {
+        cluster.raise_directory(4, Level::MAX).await;
+        roll(&cluster, &[4], Level::MAX).await;
+        let levels = cluster.life(4).unwrap().service.status().levels;
+        assert_eq!((levels.level, levels.directory_level), (Level::TWO, Level::MAX));
+    });
+}
+
+#[test]
+fn a_forced_controller_returns_to_the_level_of_the_shards_and_no_further() {
+    for (from, to) in [(Level::ONE, Level::TWO), (Level::TWO, Level::MAX)] {
+        simulate(Plan { nodes: 6, founders_max: 3, shards: 6, ..quiet(from) }, async |cluster| {
+            roll(&cluster, &cluster.ids(), to).await;
+            // Node 1 raises its directory, but its table misses the upgrade.
+            cluster.network.set_filter(Box::new(|from, to, kind| {
+                kind == FrameKind::Level || (from.0 != 1 && to.0 != 1)
+            }));
+            sleep(TIMEOUT).await;
+            finish(&cluster, 2).await.unwrap();
+            for id in cluster.ids() {
+                cluster.crash(id);
+                cluster.install(id, Level::MAX);
+            }
+            cluster.network.set_filter(Box::new(|_, _, _| true));
+            cluster.start(1).await;
+            sleep(TIMEOUT).await;
+            let (life, gone) = (cluster.life(1).unwrap(), [2, 3].map(NodeId).into());
+            let forced = life.service.recover(gone, true, now() + 4 * TIMEOUT).await.unwrap();
+            assert_eq!(forced.level, from);
+            for id in [4, 5, 6] {
+                cluster.start(id).await;
+            }
+            sleep(6 * TIMEOUT).await;
+            for status in cluster.statuses() {
+                assert_eq!((status.levels.level, status.levels.directory_level), (to, to));
+            }
+        });
+    }
 }

@@ -202,7 +202,7 @@ pub struct RegisterNode {
     /// Shard replicas that ran on this node earlier and whose logs are gone, as in `ReportLost`. They are in the same
     /// entry so that no table shows the new incarnation with these replicas intact.
     pub lost: Vec<ReplicaId>,
-    /// The level of the node's data directory. A node below the cluster's level is refused.
+    /// A level that the node's data directory has reached. A node below the cluster's level is refused.
     pub level: Level,
 }
 

@@ -123,7 +123,8 @@ pub async fn orders(node: &OneNode) {
     http.post("/admin/rebalance", &json!({ "dry": true })).await.names("body");
 
     let upgrade = http.get("/admin/upgrade").await.json();
-    assert_eq!((&upgrade["level"], &upgrade["finished"]), (&json!(2), &json!(true)), "{upgrade:#}");
+    let level = json!(raftcache_core::types::Level::MAX);
+    assert_eq!((&upgrade["level"], &upgrade["finished"]), (&level, &json!(true)), "{upgrade:#}");
     assert_eq!(http.call("HEAD", "/admin/upgrade", &[], "").await.status, 200);
     assert_eq!(http.post("/admin/upgrade/finish", &json!({})).await.json(), upgrade);
     http.post("/admin/upgrade/finish", &json!({ "level": 3 })).await.names("body");
