@@ -98,7 +98,7 @@ binary="$(realpath -- "$1")"
 out="$2"
 repository="$(realpath -- "$(dirname -- "$0")/..")"
 static="$repository/deploy/debian"
-version="$("$binary" --version | sed -n 's/^raftcache \([0-9][^ ]*\)$/\1/p')"
+version="$("$binary" -V | sed -n 's/^raftcache \([0-9][^ ]*\)$/\1/p')"
 [[ -n "$version" ]] || fail "$1 is not a raftcache binary"
 # Debian sorts 1.0.0~rc.1 before 1.0.0, as Cargo does with 1.0.0-rc.1.
 debian_version="${version//-/'~'}-1"

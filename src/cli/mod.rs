@@ -57,6 +57,7 @@ use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 /// A Raft-backed, strongly consistent, sharded cache.
 #[derive(Debug, Parser)]
 #[command(name = "raftcache", version, propagate_version = true, after_help = exit::HELP)]
+#[command(long_version = upgrade::long_version())]
 pub struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -2,6 +2,7 @@
 
 use std::io::{Write, stdout};
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use raftcache_core::types::Level;
@@ -13,6 +14,7 @@ use super::{block_on, exit, render};
 use crate::front::http::page::StatusPage;
 use crate::front::upgrade_page::{NodeBuild, UpgradePage};
 use crate::pb;
+use crate::runtime::build_id::build_id;
 use crate::runtime::clock::now;
 
 /// How long `finish` waits for the shards to follow the cluster's level.
@@ -37,6 +39,15 @@ pub(super) struct FinishArgs {
     yes: bool,
     #[command(flatten)]
     target: TargetArgs,
+}
+
+/// The text of `--version`.
+pub(super) fn long_version() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let build = build_id().unwrap_or("unknown");
+        format!("{} ({}, build {build})", env!("CARGO_PKG_VERSION"), Level::MAX)
+    });
+    &TEXT
 }
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
@@ -106,10 +117,11 @@ fn text(page: &UpgradePage) -> String {
             version,
             number(node.level_max),
             number(node.directory_level),
+            node.build.clone().unwrap_or_else(|| "?".to_owned()),
             note,
         ]
     };
-    let head = ["NODE", "VERSION", "HIGHEST LEVEL", "DIRECTORY LEVEL", "NOTE"];
+    let head = ["NODE", "VERSION", "HIGHEST LEVEL", "DIRECTORY LEVEL", "BUILD", "NOTE"];
     let mut text = render::aligned(&head, page.nodes.iter().map(row).collect());
     text += &format!("\nthe cluster is at {}\n", page.level);
     for missing in &page.missing {

@@ -13,9 +13,7 @@ use object::{
 };
 
 use super::cpu_profile::{CpuProfile, MappedFile};
-
-/// Still opens the running program after an upgrade has replaced its file.
-const PROGRAM: &str = "/proc/self/exe";
+use crate::runtime::build_id::PROGRAM;
 
 /// The executable mappings of this process, by address.
 pub(super) fn mapped_files() -> io::Result<Vec<MappedFile>> {

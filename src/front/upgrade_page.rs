@@ -33,6 +33,8 @@ pub struct UpgradePage {
 pub struct NodeBuild {
     pub node: NodeId,
     pub version: Option<String>,
+    /// As `NodeStatus::build`.
+    pub build: Option<String>,
     /// The highest level of the build.
     pub level_max: Option<Level>,
     /// No build below this level starts on the node's data directory.
@@ -105,6 +107,7 @@ impl UpgradePage {
         let nodes = statuses.into_iter().map(|(node, status)| NodeBuild {
             node,
             version: status.as_ref().ok().map(|status| status.version.clone()),
+            build: status.as_ref().ok().and_then(|status| status.build.clone()),
             level_max: status.as_ref().ok().map(|status| status.levels.level_max),
             directory_level: status.as_ref().ok().map(|status| status.levels.directory_level),
             error: status.err(),

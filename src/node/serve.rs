@@ -150,15 +150,16 @@ fn front_limits(config: &Config) -> FrontLimits {
 pub async fn run(config: Config, cancel: CancellationToken) -> anyhow::Result<()> {
     let served = start(&config).await?;
     tracing::info!(
-        version = env!("CARGO_PKG_VERSION"),
-        grpc = %config.listen.grpc,
-        http = %config.listen.http,
-        resp = %config.listen.resp,
-        resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
-        peer = %config.listen.peer,
-        durability = ?config.durability,
-        "node started"
-    );
+            version = env!("CARGO_PKG_VERSION"),
+    build = crate::runtime::build_id::build_id(),
+            grpc = %config.listen.grpc,
+            http = %config.listen.http,
+            resp = %config.listen.resp,
+            resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
+            peer = %config.listen.peer,
+            durability = ?config.durability,
+            "node started"
+        );
     let refused = tokio::select! {
         biased;
         () = cancel.cancelled() => None,

@@ -1,5 +1,6 @@
 //! L0: clocks, tasks and watches on top of tokio.
 
+pub mod build_id;
 pub mod clock;
 pub mod log_limit;
 pub mod secret;

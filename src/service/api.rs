@@ -240,6 +240,9 @@ pub struct NodeStatus {
     pub node: NodeId,
     /// Version of the software.
     pub version: String,
+    /// Differs between builds of one version. Builds below level 3 report none.
+    #[serde(default)]
+    pub build: Option<String>,
     /// Serves requests for every shard, by its own leader or by forwarding to one that has a quorum.
     pub ready: bool,
     #[serde(default)]

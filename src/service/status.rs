@@ -9,6 +9,7 @@ use super::api::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified}
 use super::follow::FeederStatus;
 use super::registry::Registry;
 use crate::diagnostics::finding::Finding;
+use crate::runtime::build_id::build_id;
 
 /// The parts of the status that only higher layers know.
 pub trait StatusSource: Send + Sync + 'static {
@@ -139,6 +140,7 @@ pub(super) fn assemble(
     NodeStatus {
         node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        build: build_id().map(str::to_owned),
         ready: not_ready_because.is_empty(),
         stops: source.stops(),
         not_ready_because,

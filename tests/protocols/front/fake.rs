@@ -221,6 +221,7 @@ impl Execute for Fake {
         NodeStatus {
             node: NodeId(1),
             version: "0.1.0".to_owned(),
+            build: None,
             ready,
             stops: ShutdownPhase::No,
             not_ready_because: if ready { vec![] } else { vec!["forming".to_owned()] },
