@@ -7,6 +7,7 @@ mod recording;
 mod script_writes;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,6 +66,8 @@ struct Inner {
     quota: Arc<QuotaLink>,
     throttle: Throttle,
     kill_switch: Arc<KillSwitch>,
+    /// Spares writes the machine's lock. Invariant: at most the group's level; 0 before the first write.
+    seen_level: AtomicU8,
     barrier: Arc<Barrier>,
     touches: Arc<Touches>,
     read_reports: Arc<ReadReports>,
@@ -139,6 +142,7 @@ impl ShardGroup {
             quota,
             throttle: Throttle::default(),
             kill_switch,
+            seen_level: AtomicU8::new(0),
             barrier,
             touches,
             read_reports,
@@ -160,7 +164,7 @@ impl ShardGroup {
             PanicPoint::Propose => self.inner.queue.inject_panic(1),
             PanicPoint::Answer => self.inner.queue.inject_panic(2),
             PanicPoint::Barrier => {
-                self.inner.barrier.panic_next.store(true, std::sync::atomic::Ordering::SeqCst);
+                self.inner.barrier.panic_next.store(true, Ordering::SeqCst);
             }
         }
     }
@@ -204,14 +208,13 @@ impl ShardGroup {
         };
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure()?;
-        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
-        self.check_level(needed)?;
+        self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
         let count = writes.len();
-        let replies = match needed {
-            Level::ONE => self.inner.queue.write(writes, deadline).await?,
+        let replies = match writes.iter().any(script_writes::is_for_leader) {
+            false => self.inner.queue.write(writes, deadline).await?,
             // Boxed: every write would carry its size.
-            _ => Box::pin(self.write_with_scripts(writes, deadline)).await?,
+            true => Box::pin(self.write_with_scripts(writes, deadline)).await?,
         };
         assert_eq!(replies.len(), count, "one reply for each write");
         Ok(replies)
@@ -219,8 +222,18 @@ impl ShardGroup {
 
     /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be
     /// raised, and the caller retries.
-    fn check_level(&self, needed: Level) -> Result<(), Error> {
-        if needed == Level::ONE || needed <= self.inner.replica.with_machine(Machine::level) {
+    fn check_level(&self, writes: &[Write]) -> Result<(), Error> {
+        let seen = Level(self.inner.seen_level.load(Ordering::Relaxed));
+        if seen == Level::MAX {
+            return Ok(());
+        }
+        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
+        if needed <= seen {
+            return Ok(());
+        }
+        let level = self.inner.replica.with_machine(Machine::level);
+        self.inner.seen_level.store(level.0, Ordering::Relaxed);
+        if needed <= level {
             return Ok(());
         }
         let detail = format!("{} has not reached {needed}", self.inner.replica.key().group);

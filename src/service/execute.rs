@@ -432,13 +432,12 @@ impl<G: LocalGroup> Inner<G> {
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let shards = &self.shards;
         stamp(limits, cache, &mut request.operation);
-        choose_read_mode(shards.router.reads(), &mut request.operation);
+        let (reads, level) = shards.router.reads_and_level();
+        choose_read_mode(reads, &mut request.operation);
         check(limits, &request.operation)?;
         // Before it is forwarded: an older build could not decode it.
-        let needed = request.operation.level();
-        if needed > Level::ONE && needed > shards.router.table().level {
-            Box::pin(self.wait_for_level(needed, request.deadline)).await?;
-            shards.router.table().level.allows(needed)?;
+        if level < Level::MAX && request.operation.level() > level {
+            Box::pin(self.require_level(request.operation.level(), request.deadline)).await?;
         }
         if request.operation.may_increase_size() {
             self.admission.admit_growth()?;

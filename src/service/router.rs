@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::RwLock;
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
-use raftcache_core::types::{GroupId, NodeId, RoutingEpoch, ShardId, Slot};
+use raftcache_core::types::{GroupId, Level, NodeId, RoutingEpoch, ShardId, Slot};
 use tokio::time::sleep_until;
 
 use super::api::NodeStatus;
@@ -101,6 +101,12 @@ impl<G: LocalGroup> Router<G> {
     /// How this cluster serves linearizable reads.
     pub(super) fn reads(&self) -> LinearizableReads {
         self.table.borrow().formed.reads
+    }
+
+    /// `reads` and the cluster's level, under one lock.
+    pub(super) fn reads_and_level(&self) -> (LinearizableReads, Level) {
+        let table = self.table.borrow();
+        (table.formed.reads, table.level)
     }
 
     pub(super) fn epoch(&self) -> RoutingEpoch {

@@ -5,6 +5,11 @@ use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, Transaction
 use super::ShardGroup;
 use crate::runtime::clock::Instant;
 
+/// Whether the write needs `write_with_scripts`.
+pub(super) fn is_for_leader(write: &Write) -> bool {
+    write.command.has_script() || matches!(write.command, Command::KillScript)
+}
+
 /// Tells the batcher how much a script adds, so that it asks for quota first.
 fn expect_growth(command: &mut Command, growth: u64) {
     match command {

@@ -14,6 +14,16 @@ use crate::service::{LocalGroup, Permit};
 const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<G: LocalGroup> Inner<G> {
+    /// As `wait_for_level`, and fails if the cluster lacks the level.
+    pub(super) async fn require_level(
+        &self,
+        needed: Level,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.wait_for_level(needed, deadline).await?;
+        self.shards.router.table().level.allows(needed)
+    }
+
     /// Waits until the table has the level, or the cluster is known to lack it.
     pub(super) async fn wait_for_level(
         &self,
@@ -70,8 +80,7 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Permit<'_>, Error> {
         let permit = self.admission.admit_arrived(1, bytes, arrived)?;
-        self.wait_for_level(Level::TWO, deadline).await?;
-        self.shards.router.table().level.allows(Level::TWO)?;
+        self.require_level(Level::TWO, deadline).await?;
         self.confirm_users(arrived, deadline).await.map(|()| permit)
     }
 }
