@@ -43,8 +43,8 @@ BINARY ?=
 # test-partition, test-campaign, test-upgrade and demo-membership take that binary too, and this raftcache-jepsen (empty: build one).
 # test-libraries, package, *-demo, benchmark, bench-compare and bench-long take only the binary.
 JEPSEN ?=
-# The release that make test-upgrade starts from, and its server (empty: build it once, into a cache).
-OLD_COMMIT ?= c01588b
+# The releases that make test-upgrade starts from, or their servers (empty: build each once, into a cache).
+OLD_COMMIT ?= c01588b 0fc70c6e
 OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)
@@ -208,11 +208,15 @@ test-kubernetes: ## Install, scale and roll the chart on a real Kubernetes (SCEN
 
 # Quickly built, like the old server.
 test-upgrade: PROFILE = dev
-test-upgrade: ## Upgrade a cluster of the last release while clients work and nodes fail: docs/internals/testing.md
-	@old="$(OLD_BINARY)"
-	if [[ -z "$$old" ]]; then old=$$(CARGO="$(CARGO)" tests/build-release.sh "$(OLD_COMMIT)"); fi
+test-upgrade: ## Upgrade a cluster of each release while clients work and nodes fail: docs/internals/testing.md
+	@old=($(OLD_BINARY))
+	if [[ -f "$(OLD_BINARY)" ]]; then old=("$(OLD_BINARY)"); fi
+	for commit in $(if $(OLD_BINARY),,$(OLD_COMMIT)); do old+=("$$(CARGO="$(CARGO)" tests/build-release.sh "$$commit")"); done
 	$(PROGRAMS)
-	OLD_BINARY="$$old" BINARY="$$binary" JEPSEN="$$jepsen" OUT="$(RUN_DIR)/upgrade" exec jepsen-like/upgrade.sh
+	for n in "$${!old[@]}"; do
+	  echo "== from $${old[n]}"
+	  OLD_BINARY="$${old[n]}" BINARY="$$binary" JEPSEN="$$jepsen" OUT="$(RUN_DIR)/upgrade/$$((n + 1))" jepsen-like/upgrade.sh
+	done
 
 # Quickly built, as for test-partition.
 demo-membership: PROFILE = dev

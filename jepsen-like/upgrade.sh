@@ -19,7 +19,7 @@ longest_wait() {
   sed -nE 's/^longest wait of a client: ([0-9.]+) s$/\1/p' "$out/$durability-$1/log" | grep .
 }
 
-# The long deadline keeps a time-out from hiding a wait. An upgrade has no scripts, so the restart gets none.
+# The long deadline keeps a time-out from hiding a wait. Level 1 has no scripts, so no measured run gets them.
 measured=(--workload "register,counter" --deadline 30s --no-scripts)
 figures=() status=0
 for durability in "$@"; do

@@ -113,7 +113,7 @@ struct RunArgs {
     /// Clients do not try again.
     #[arg(long)]
     no_retries: bool,
-    /// No Lua scripts, and no workloads `list`, `queue` and `watch`: for a cluster at level 1. The nemesis `upgrade` implies it.
+    /// No Lua scripts, and no workloads `list`, `queue` and `watch`: for a cluster at level 1. An upgrade from level 1 implies it.
     #[arg(long)]
     no_scripts: bool,
     /// Turns this strategy on for all busy keys of the new processes. The run fails if it is never used.
@@ -303,7 +303,7 @@ impl RunArgs {
             );
         }
         if self.cluster.security.tls {
-            return Err("--tls: the nemesis upgrade starts at level 1, which has no TLS".to_owned());
+            return Err("--tls: the nemesis upgrade has no TLS".to_owned());
         }
         if *nodes < upgrade::NODES_MIN {
             return Err(format!("--nodes: upgrade needs at least {}", upgrade::NODES_MIN));
@@ -329,12 +329,14 @@ impl RunArgs {
         }
         let upgrades = nemeses.contains(&Nemesis::Upgrade);
         let time = if upgrades { UPGRADE_TIME } else { TIME };
-        let at_level_one = self.no_scripts || upgrades;
+        let old_binary = self.cluster.old_binary.as_deref();
+        let at_level_one =
+            self.no_scripts || old_binary.map_or(Ok(false), upgrade::is_level_one)?;
         let mut workloads = self.workload.0.clone();
         workloads.retain(|kind| !(at_level_one && kind.needs_level_two()));
         if workloads.is_empty() && !self.workload.0.is_empty() {
             return Err(
-                "--workload: list, queue and watch go with neither --no-scripts nor upgrade"
+                "--workload: list, queue and watch go with neither --no-scripts nor an upgrade from level 1"
                     .to_owned(),
             );
         }

@@ -1,4 +1,4 @@
-//! Raises the cluster's level, and checks a command of level 2 before and after.
+//! Raises the cluster's level, and checks the level and a command of level 2 before and after.
 
 use std::collections::BTreeMap;
 
@@ -28,6 +28,25 @@ pub(super) fn key_of_each_shard(table: &Table) -> Vec<String> {
         }
     }
     keys.into_values().collect()
+}
+
+/// The cluster's level, as this node knows it. A build of level 1 reports none.
+pub(super) async fn of_cluster(node: &Node) -> anyhow::Result<u64> {
+    let (status, page) = page(node, "/status", ANSWERS).await?;
+    ensure!(status == 200, "the status of {}: {page}", node.name);
+    Ok(page["status"]["level"].as_u64().unwrap_or(1))
+}
+
+/// Before `finish`, every node is at the old level and offers what that level has.
+pub(super) async fn is_kept(nodes: &[Node], keys: &[String], old_level: u64) -> anyhow::Result<()> {
+    for node in nodes {
+        let level = of_cluster(node).await?;
+        ensure!(level == old_level, "{} is at level {level} before finish", node.name);
+    }
+    match old_level {
+        1 => command_is_refused(nodes, keys).await,
+        _ => command_works(nodes, keys).await,
+    }
 }
 
 fn finish_command(processes: &Processes, node: &Node) -> anyhow::Result<String> {
@@ -61,10 +80,10 @@ pub(super) async fn finish(processes: &Processes) -> anyhow::Result<()> {
     for node in &nodes {
         let look = async || {
             let (_, page) = page(node, "/admin/upgrade", ANSWERS).await?;
-            let raised = page["finished"] == true && page["level"].as_u64() >= Some(2);
+            let raised = page["finished"] == true && page["level"] == page["target_level"];
             Ok(if raised { Progress::Reached } else { Progress::NotYet(page.to_string()) })
         };
-        wait_for(&format!("level 2 at {}", node.name), look).await?;
+        wait_for(&format!("the new level at {}", node.name), look).await?;
     }
     Ok(())
 }
@@ -90,7 +109,7 @@ fn set_if_empty(connection: &mut Connection, key: &str, value: &str) -> RedisRes
 }
 
 /// Every node refuses the command for every shard, and names the way out.
-pub(super) async fn command_is_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
+async fn command_is_refused(nodes: &[Node], keys: &[String]) -> anyhow::Result<()> {
     for (node, key) in nodes.iter().flat_map(|node| keys.iter().map(move |key| (node, key))) {
         let look = async || match exchange(node, |open| set_if_empty(open, key, "early"))? {
             Ok(_) => bail!("{} runs SET {key} IFDEQ before finish", node.name),
@@ -117,7 +136,7 @@ pub(super) async fn command_works(nodes: &[Node], keys: &[String]) -> anyhow::Re
                 Ok(Progress::Reached)
             }
             Err(error) if error.to_string().contains(FINISH) => {
-                bail!("{} refuses SET {key} IFDEQ after finish: {error}", node.name)
+                bail!("{} refuses SET {key} IFDEQ above level 1: {error}", node.name)
             }
             Err(error) => Ok(Progress::NotYet(error.to_string())),
         };

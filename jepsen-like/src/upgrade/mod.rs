@@ -1,4 +1,4 @@
-//! The nemesis `upgrade`: a cluster of an old release goes to the new build and the next level while clients work.
+//! The nemesis `upgrade`: a cluster of an old release goes to the new build and its level while clients work.
 //!
 //! Nodes go forward one by one, one goes back and forward again, and `finish` raises the level. The other nemeses strike
 //! between the steps and during `finish`. Any step that does not happen fails the run.
@@ -10,6 +10,7 @@ mod replica_states;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+pub use old_build::is_level_one;
 use raftcache_client::shared::clock::now;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
@@ -100,6 +101,7 @@ impl Upgrade<'_> {
         order.shuffle(&mut self.random);
         let (first, last) = (order[0], order[nodes.len() - 1]);
         self.rest().await?;
+        let old_level = level::of_cluster(&nodes[first]).await?;
         for at in order {
             if at == last {
                 // That `first` goes back later shows that this refusal has changed no directory.
@@ -107,10 +109,10 @@ impl Upgrade<'_> {
             }
             self.roll(at, Build::New).await?;
         }
-        level::command_is_refused(&nodes, &keys).await?;
+        level::is_kept(&nodes, &keys, old_level).await?;
         self.roll(first, Build::Old).await?;
         self.roll(first, Build::New).await?;
-        level::command_is_refused(&nodes, &keys).await?;
+        level::is_kept(&nodes, &keys, old_level).await?;
         let old_entries = replica_states::applied(&nodes[first]).await?;
         self.finish().await?;
         level::command_works(&nodes, &keys).await?;

@@ -126,7 +126,7 @@ pub(super) async fn replayed(node: &Node, old_entries: &BTreeMap<u64, u64>) -> a
     };
     ensure!(
         replicas.iter().any(|replica| has(replica) == Some(true)),
-        "{} has replayed no entry of level 1: snapshots cover them; lower --rate",
+        "{} has replayed no entry of the old level: snapshots cover them; lower --rate",
         node.name
     );
     Ok(())
