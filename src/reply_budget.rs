@@ -184,6 +184,11 @@ impl ReplyBudget {
         ReplyBudget { waits: true, ..self }
     }
 
+    /// Whether the caller retries what did not fit.
+    pub fn is_waiting(&self) -> bool {
+        self.waits
+    }
+
     /// The same budget, for a reply that is encoded while its values are still in memory: each value counts twice.
     pub fn counted_twice(self) -> ReplyBudget {
         ReplyBudget { copies: 2, ..self }

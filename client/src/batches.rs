@@ -74,11 +74,17 @@ impl<'a> Known<'a> {
             return Err(Failure::bad_answer("other results than operations"));
         }
         let mut again: Option<Failure> = None;
+        let mut has_older_reads = !self.writes();
         for (i, result) in results.into_iter().enumerate() {
             if self.results[i].is_some() {
                 continue;
             }
-            match Done::of(result) {
+            let result = Done::of(result);
+            // What earlier attempts have read behind this step is older than its result.
+            if !result.as_ref().is_err_and(Failure::again) && std::mem::take(&mut has_older_reads) {
+                self.results[i..].fill(None);
+            }
+            match result {
                 Ok(done) => self.results[i] = Some(Ok(done)),
                 // One that may have been applied decides for all that are tried again.
                 Err(failure) if failure.again() => {
@@ -149,26 +155,23 @@ impl Client {
         ended.into_iter().map(|(_, result)| result).collect()
     }
 
-    /// Runs the steps of one shard. A node caps its reply at gRPC's default message size, so reads that were left out
-    /// are sent again, in a later request.
+    /// Runs the steps of one shard. A node caps its reply at gRPC's default message size. A read that was left out is sent
+    /// again with all reads behind it, so that none of them shows an older state.
     async fn whole_part(&self, steps: Vec<&Step>, consistency: Consistency) -> Outcomes {
-        let mut outcomes = self.part(steps.clone(), consistency).await;
         if steps.iter().any(|step| step.writes) {
-            return outcomes;
+            return self.part(steps, consistency).await;
         }
-        let mut asked = steps.len();
-        loop {
-            let left: Vec<usize> =
-                (0..steps.len()).filter(|at| is_left_out(&outcomes[*at])).collect();
-            // A result that does not fit a reply by itself never will.
-            if left.is_empty() || left.len() == asked {
-                break;
+        let mut outcomes = Vec::new();
+        while outcomes.len() < steps.len() {
+            let rest = &steps[outcomes.len()..];
+            let mut found = self.part(rest.to_vec(), consistency).await;
+            match found.iter().position(is_left_out) {
+                Some(0) if rest.len() > 1 => found = self.part(vec![rest[0]], consistency).await,
+                // A result that does not fit a reply by itself never will.
+                Some(0) | None => {}
+                Some(at) => found.truncate(at),
             }
-            asked = left.len();
-            let again = left.iter().map(|at| steps[*at]).collect();
-            for (at, outcome) in left.into_iter().zip(self.part(again, consistency).await) {
-                outcomes[at] = outcome;
-            }
+            outcomes.append(&mut found);
         }
         outcomes
     }
@@ -366,5 +369,17 @@ mod tests {
         let mut known = Known::new(batch.steps.iter().collect());
         let odd = known.take(results(vec![set(1)]), &attempts()).unwrap_err();
         assert_eq!((odd.outcome, odd.reason.as_str()), (Outcome::Unknown, "bad_answer"));
+    }
+
+    #[test]
+    fn a_retried_read_replaces_the_reads_behind_it() {
+        let mut batch = Batch::new();
+        batch.get("a").get("b").get("c");
+        let mut known = Known::new(batch.steps.iter().collect());
+        let read = || pb::batch_result::Result::Get(pb::GetResponse::default());
+        let busy = || failure("resource_exhausted", false, true);
+        known.take(results(vec![read(), busy(), read()]), &attempts()).unwrap_err();
+        known.take(results(vec![busy(), read(), busy()]), &attempts()).unwrap_err();
+        assert_eq!(Vec::from_iter(known.results.iter().map(Option::is_some)), [true, true, false]);
     }
 }

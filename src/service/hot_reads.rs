@@ -71,11 +71,23 @@ impl<G: LocalGroup> Shards<G> {
             _ => self.read_with_copies(read, distinct).await,
         };
         let (mut found, mut results) = (found.into_iter(), Vec::<StepResult>::new());
+        let unchanged = count_of_first_state(found.as_slice());
+        let mut taken = 0;
         for first in repeats {
             results.push(match first {
+                // The repeated answer would be older than the one before it.
+                Some(_) if taken > unchanged => break,
                 Some(at) => results[at].clone().and_then(|answer| self.take_shared(read, answer)),
-                None => found.next().expect("one result for each query"),
+                None => {
+                    taken += 1;
+                    found.next().expect("one result for each query")
+                }
             });
+        }
+        if results.len() < queries.len() {
+            found.flatten().for_each(|unused| read.caller.budget.release(unused.payload_bytes()));
+            let rest = queries[results.len()..].to_vec();
+            results.extend(self.reads(read.shard, rest, read.consistency, read.caller).await);
         }
         results
     }
@@ -175,6 +187,18 @@ impl<G: LocalGroup> Shards<G> {
         self.mitigator.replicated.inc_by(meta.is_some().into());
         Ok(ShardAnswer::Read { answer, freshness: *freshness })
     }
+}
+
+/// How many of the first results are known to show one state; at least one.
+fn count_of_first_state(results: &[StepResult]) -> usize {
+    let mut first = None;
+    let same = results.iter().take_while(|result| match result {
+        Ok(ShardAnswer::Read { freshness, .. }) => *first.get_or_insert(*freshness) == *freshness,
+        // This error shows a state, and does not say which.
+        Err(error) => error.reason != Reason::WrongKind,
+        Ok(_) => false,
+    });
+    same.count().max(1)
 }
 
 /// Whether the result of `Inspect` and the copy are enough to end the read.

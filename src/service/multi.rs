@@ -109,10 +109,17 @@ impl<G: LocalGroup> Shards<G> {
             TransactionStep::Write(_) => unreachable!("no step writes"),
         }));
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
-        let items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
+        let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
             Some(read) => Box::pin(self.hot_reads(read, queries)).await,
             None => self.reads(shard, queries, consistency, caller).await,
         };
+        // A retried read would show a newer state than the reads behind it, so those are retried too.
+        if caller.budget.is_waiting()
+            && let Some(at) = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))
+        {
+            let refusal = items[at].clone();
+            items[at..].fill(refusal);
+        }
         Placed { places: part.places, items }
     }
 
@@ -250,6 +257,9 @@ impl<G: LocalGroup> Shards<G> {
                 while may_stop && matches!(all.last(), Some(Reply::Refused(Refusal::EntryFull))) {
                     all.pop();
                 }
+                if unit.caller.budget.is_waiting() {
+                    all.truncate(first_read_to_repeat(&steps, &all));
+                }
                 Ok((all, steps))
             }
             Ok(other) => Err((id_reuse_error(&other), steps)),
@@ -298,6 +308,14 @@ fn record_replies(
         true => left.push(steps),
         false => results.extend(&steps.places, replies.into_iter().map(result_of_step)),
     }
+}
+
+/// The first read behind the last write whose value did not fit the entry; without one, the number of replies.
+fn first_read_to_repeat(steps: &[TransactionStep], replies: &[Reply]) -> usize {
+    let last_reads = (0..replies.len()).rev().take_while(|at| steps[*at].write().is_none());
+    let is_left_out =
+        |at: &usize| matches!(replies[*at], Reply::Refused(Refusal::ReplyTooLarge { .. }));
+    last_reads.filter(is_left_out).min().unwrap_or(replies.len())
 }
 
 /// Whether the step is of the kind for which a full shard, or a follower, refused its transaction.

@@ -136,7 +136,16 @@ impl<G: LocalGroup> Shards<G> {
     ///
     /// # Errors
     /// The last attempt's error, a passed deadline, or the shard's refusal.
-    pub(super) async fn run(&self, unit: &Unit) -> Result<ShardAnswer, Error> {
+    pub(super) fn run(&self, unit: &Unit) -> impl Future<Output = StepResult> {
+        self.run_noting_target(unit, None)
+    }
+
+    /// As `run`. Sets `last` to the target of the last attempt.
+    pub(super) async fn run_noting_target(
+        &self,
+        unit: &Unit,
+        mut last: Option<&mut Target>,
+    ) -> StepResult {
         let (mut run, deadline) = (Run::new(unit), unit.caller.deadline);
         let mut first_time = Some(run.began);
         loop {
@@ -163,6 +172,9 @@ impl<G: LocalGroup> Shards<G> {
             };
             let believed = at.local.as_ref().and_then(LocalGroup::leader);
             let target = self.target(&mut run, &at);
+            if let Some(last) = &mut last {
+                **last = target;
+            }
             let error = match self.attempt(&mut run, &at, target).await {
                 Some(Ok(answer)) => {
                     if let Some(id) = run.issued.as_ref().map(IssuedId::id) {

@@ -32,6 +32,7 @@ mod mitigation;
 mod model;
 mod mutants;
 mod nemesis;
+mod pipelines;
 mod plan;
 mod record;
 mod run;

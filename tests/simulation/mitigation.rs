@@ -22,7 +22,7 @@ use crate::intent::Intent;
 use crate::plan::{Bug, Plan};
 use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
 
-async fn started_with(plan: Plan, mitigation_strategy: Mitigation) -> Arc<Cluster> {
+pub async fn started_with(plan: Plan, mitigation_strategy: Mitigation) -> Arc<Cluster> {
     let cluster = started(plan).await.unwrap();
     let order = Order::SetHotKeys(HotKeyConfig {
         threshold_requests_per_second: 1,

@@ -86,6 +86,8 @@ pub enum Safeguard {
     ScriptReplyLogged,
     /// A read of a hot key never joins one that has begun.
     RoundCloses,
+    /// Reads that one frame leaves unanswered continue in their order.
+    ReadsInOrder,
     /// A follower returns its copy of a hot key only if the leader has the same version.
     CopyVersion,
 }

@@ -12,6 +12,7 @@ pub mod fill;
 pub mod ids;
 pub mod job_queue;
 pub mod lock;
+pub mod pipelined_reads;
 pub mod register;
 pub mod scan;
 pub mod set;
@@ -56,6 +57,8 @@ pub enum Kind {
     Ttl,
     /// Several keys at once, each by itself.
     Batch,
+    /// Pipelined reads with large replies, in order.
+    Pipeline,
     /// Keys that are listed while others come and go.
     Scan,
     /// One caller fills a missing key for all.
@@ -84,6 +87,7 @@ impl fmt::Display for Kind {
             Kind::Lock => "lock",
             Kind::Ttl => "ttl",
             Kind::Batch => "batch",
+            Kind::Pipeline => "pipeline",
             Kind::Scan => "scan",
             Kind::Fill => "fill",
             Kind::Bounded => "bounded",
@@ -97,7 +101,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 16] = [
+    pub const ALL: [Kind; 17] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -107,6 +111,7 @@ impl Kind {
         Kind::Lock,
         Kind::Ttl,
         Kind::Batch,
+        Kind::Pipeline,
         Kind::Scan,
         Kind::Fill,
         Kind::Bounded,
@@ -148,6 +153,7 @@ impl Kind {
             Kind::Lock => lock::check(history),
             Kind::Ttl => ttl::check(history, search),
             Kind::Batch => atomic_batch::check(history, search),
+            Kind::Pipeline => pipelined_reads::check(history),
             Kind::Scan => scan::check(history),
             Kind::Fill => fill::check(history, search),
             Kind::Bounded => bounded::check(history),
@@ -181,6 +187,7 @@ impl Kind {
             Kind::Lock => drive(lock::Clients::new(&name), callers, healed).await,
             Kind::Ttl => drive(ttl::Clients::new(&name), callers, healed).await,
             Kind::Batch => drive(atomic_batch::Clients::new(&name), callers, healed).await,
+            Kind::Pipeline => drive(pipelined_reads::Clients::new(&name), callers, healed).await,
             Kind::Scan => drive(scan::Clients::new(&name), callers, healed).await,
             Kind::Fill => drive(fill::Clients::new(&name), callers, healed).await,
             Kind::Bounded => drive(bounded::Clients::new(&name), callers, healed).await,

@@ -175,7 +175,7 @@ impl Lanes {
     fn accept(&mut self, outgoing: Outgoing) -> LaneId {
         // `SCRIPT KILL` takes the second lane: the first is full of the writes that wait for the script.
         let is_kill = matches!(&outgoing.payload, Payload::One(one) if one.kind() == OperationKind::KillScript);
-        let kind = match (outgoing.is_cold, is_kill) {
+        let kind = match (outgoing.is_cold, is_kill || outgoing.is_long()) {
             (true, _) => LaneKind::Cold,
             (false, true) => LaneKind::Long,
             (false, false) => LaneKind::Usual,
@@ -183,7 +183,10 @@ impl Lanes {
         let id = (outgoing.group, outgoing.payload.consistency(), kind);
         let (links, queue_max) = (&self.links, self.links.limits.queue_operations_max);
         let lane = self.lanes.entry(id).or_insert_with(|| Lane::new(links));
-        if lane.queued.len() >= queue_max {
+        if outgoing.reservation.is_some() {
+            // It continues reads that have passed the queue's limits.
+            lane.queued.push_back(outgoing);
+        } else if lane.queued.len() >= queue_max {
             refuse(outgoing, Error::exhausted("forward queue", queue_max));
         } else if lane.queued.len() >= lane.delay.capacity() {
             lane.delay.refused();
@@ -322,11 +325,13 @@ fn deliver(
     times: FrameTimes,
 ) -> Vec<Outgoing> {
     let (answered, mut answers) = (answers.len(), answers.into_iter());
-    let (mut again, mut position) = (Vec::new(), 0);
+    let (mut again, mut position) = (Vec::new(), 0_usize);
     for outgoing in sent {
         let count = outgoing.payload.count();
         if matches!(outgoing.payload, Payload::Reads { .. }) {
-            outgoing.answer_reads(&mut answers, times);
+            let own =
+                position.saturating_sub(answered)..(position + count).saturating_sub(answered);
+            outgoing.answer_reads(&mut answers, &deferred.bytes[own], times);
         } else if let Some(answer) = answers.next() {
             match is_cold(&answer) && !outgoing.is_cold {
                 true => again.push(Outgoing { is_cold: true, ..outgoing }),
@@ -365,6 +370,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
         }
         // A resent operation waited for a response, not in the queue.
         if !outgoing.claim.is_sent()
+            && outgoing.reservation.is_none()
             && let Err(error) = lane.delay.take(outgoing.queued_at, 1)
         {
             refuse(outgoing, error);

@@ -2,6 +2,7 @@
 
 mod lanes;
 mod payload;
+mod unanswered_reads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 pub(super) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
 use self::payload::{CounterGuard, Delivered, Outgoing, Payload};
+pub(super) use self::unanswered_reads::UnansweredReads;
 use super::shards::{Caller, StepResult};
 use super::values::{self, Reservation};
 use crate::runtime::claim::Claim;
@@ -72,31 +74,42 @@ impl Forwarder {
             // Boxed: every operation would carry its size.
             return Box::pin(self.call_alone(to, (group, shard), ask, caller)).await;
         }
-        match self.send(to, (group, shard), Payload::One(operation), false, caller).await? {
+        match self.send(to, (group, shard), Payload::One(operation), (false, None), caller).await? {
             Delivered::One(answer) => Ok(answer),
-            Delivered::Reads(_) | Delivered::Cold => Err(ShardAnswer::mismatch()),
+            Delivered::Reads { .. } | Delivered::Cold => Err(ShardAnswer::mismatch()),
         }
     }
 
-    /// Forwards one or more reads in one frame, and returns the results of the first ones. Fails as `call` does.
+    /// Forwards the first of the reads in one frame, and returns the results of those that it answers. Fails as `call` does.
     pub(super) async fn read(
         &self,
-        to: NodeId,
-        shard: ShardId,
+        (to, shard): (NodeId, ShardId),
         queries: &[Query],
+        unanswered: &mut UnansweredReads,
         consistency: Consistency,
         caller: &Caller,
     ) -> Result<Vec<StepResult>, Error> {
-        let (at, count) = ((GroupId::of_shard(shard), shard), queries.len());
-        for is_cold in [false, true] {
-            let reads = Payload::Reads { consistency, queries: queries.to_vec(), count };
-            match self.send(to, at, reads, is_cold, caller).await? {
-                Delivered::Reads(results) => return Ok(results),
-                Delivered::Cold => {}
-                Delivered::One(_) => break,
+        let at = (GroupId::of_shard(shard), shard);
+        loop {
+            let (count, reservation) =
+                match unanswered.has_sizes().then(|| unanswered.reserve(&caller.budget)) {
+                    None => (queries.len(), None),
+                    Some(Ok((count, reservation))) => (count, Some(reservation)),
+                    Some(Err(error)) => {
+                        unanswered.advance(1, &[]);
+                        return Ok(vec![Err(error)]);
+                    }
+                };
+            let reads = Payload::Reads { consistency, queries: queries[..count].to_vec(), count };
+            match self.send(to, at, reads, (unanswered.is_cold, reservation), caller).await? {
+                Delivered::Reads { results, deferred } => {
+                    unanswered.advance(results.len(), &deferred);
+                    return Ok(results);
+                }
+                Delivered::Cold if !unanswered.is_cold => unanswered.is_cold = true,
+                Delivered::Cold | Delivered::One(_) => return Err(ShardAnswer::mismatch()),
             }
         }
-        Err(ShardAnswer::mismatch())
     }
 
     async fn send(
@@ -104,7 +117,7 @@ impl Forwarder {
         to: NodeId,
         (group, shard): (GroupId, ShardId),
         payload: Payload,
-        is_cold: bool,
+        (is_cold, reservation): (bool, Option<Reservation>),
         caller: &Caller,
     ) -> Result<Delivered, Error> {
         let deadline = caller.deadline;
@@ -128,7 +141,7 @@ impl Forwarder {
             is_cold,
             avoids_growth: false,
             budget: caller.budget.clone(),
-            reservation: None,
+            reservation,
             reply,
         };
         self.queue(to, bytes, outgoing)?;

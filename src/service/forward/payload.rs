@@ -35,8 +35,11 @@ pub(super) enum Payload {
 #[derive(Debug)]
 pub(super) enum Delivered {
     One(ShardAnswer),
-    /// Ends before the first read that did not fit the frame, or whose slot has moved.
-    Reads(Vec<StepResult>),
+    /// `results` end before the first read that was not answered. If the frame was full, `deferred` has the sizes of the others.
+    Reads {
+        results: Vec<StepResult>,
+        deferred: Vec<u64>,
+    },
     /// One of the reads needs the disk. All are to be sent again, so that they see one state.
     Cold,
 }
@@ -167,10 +170,12 @@ impl Outgoing {
 
     /// Takes the answers to a `Payload::Reads`, as far as there are any, and delivers those that fit the reply budget.
     pub(super) fn answer_reads(
-        self,
+        mut self,
         answers: &mut std::vec::IntoIter<ShardAnswer>,
+        deferred: &[u64],
         times: FrameTimes,
     ) {
+        drop(self.reservation.take());
         let own = &answers.as_slice()[..self.payload.count().min(answers.len())];
         let is_unanswered = |answer: &ShardAnswer| {
             matches!(
@@ -197,7 +202,8 @@ impl Outgoing {
         let unused = own.len() - served;
         let results = answers.take(served).map(charged).collect();
         answers.take(unused).for_each(drop);
-        self.answer(Ok(Delivered::Reads(results)), Some(times));
+        let deferred = if unused == 0 { deferred.to_vec() } else { Vec::new() };
+        self.answer(Ok(Delivered::Reads { results, deferred }), Some(times));
     }
 
     /// Prepares to resend an operation whose answer of `bytes` did not fit the frame, by reserving that much. If the

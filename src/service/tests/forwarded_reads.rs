@@ -9,6 +9,9 @@ use raftcache_core::types::*;
 use super::fake::{Cluster, set};
 use super::fake_net::Cut;
 use super::machine_fake::Pair;
+use crate::metrics::Metrics;
+use crate::reply_budget::{NodeReplyBudget, is_over_budget};
+use crate::runtime::clock::now;
 use crate::service::*;
 
 pub(super) fn get_all(keys: &[String]) -> Operation {
@@ -73,5 +76,58 @@ async fn reads_outlive_a_failed_frame_and_a_new_leader() {
         }
         let request = Request { operation: get_all(&keys), ..set("", 1_000) };
         assert_values(cluster.node(4).execute(request).await.unwrap(), &keys, 1);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_stay_together_wherever_they_are_served() {
+    let keys = vec!["a".to_owned(); 100];
+    let bounded = Consistency::Bounded { staleness_ms_max: 10 };
+    for consistency in [Consistency::Linearizable, Consistency::Stale, bounded] {
+        for node in [2, 4] {
+            let cluster = Cluster::new(4, &[1, 2, 3], Some(1));
+            cluster.node(1).execute(set("a", 1_000)).await.unwrap();
+            cluster.shard.state.lock().age_ms.extend([(NodeId(2), 99), (NodeId(3), 99)]);
+            let Operation::Multi(multi) = get_all(&keys) else { panic!("several are asked") };
+            let operation = Operation::Multi(Multi { consistency, ..multi });
+            let request = Request { operation, ..set("", 1_000) };
+            assert_values(cluster.node(node).execute(request).await.unwrap(), &keys, 1);
+            assert!(cluster.frames().len() <= 6, "{consistency:?}: {:?}", cluster.frames());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn reads_without_a_quorum_fail_together() {
+    let (cluster, began) = (Cluster::new(4, &[1, 2, 3], Some(1)), now());
+    cluster.lose_quorum(&[1, 2, 3]);
+    let request = Request { operation: get_all(&vec!["a".to_owned(); 100]), ..set("", 60_000) };
+    let Ok(Response::Multi(results)) = cluster.node(4).execute(request).await else {
+        panic!("several were asked")
+    };
+    assert!(
+        results.iter().all(|it| matches!(it, Err(Error { reason: Reason::NoQuorum { .. }, .. })))
+    );
+    assert!(began.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_read_passes_one_that_its_caller_will_retry() {
+    let (pair, long) = (Pair::new(), format!("{{t}}{}", "x".repeat(2_000)));
+    let keys = ["{t}a".to_owned(), long, "{t}b".to_owned()];
+    for key in &keys {
+        pair.ask(0, set(key, 0).operation).await.unwrap();
+    }
+    let share = NodeReplyBudget::new(1 << 20, 1 << 20, &Metrics::new()).share();
+    for node in [0, 1] {
+        for budget in [share.budget(1_000), share.budget(1_000).waiting()] {
+            let Ok(Response::Multi(results)) = pair.ask_in(node, get_all(&keys), &budget).await
+            else {
+                panic!("several were asked")
+            };
+            let left_out =
+                Vec::from_iter(results.iter().map(|it| it.as_ref().is_err_and(is_over_budget)));
+            assert_eq!(left_out, [false, true, budget.is_waiting()]);
+        }
     }
 }
