@@ -459,10 +459,8 @@ impl<G: LocalGroup> Inner<G> {
                 Box::pin(shards.keyless_script(script, caller)).await.map(Response::Shard)
             }
             Operation::Shard(operation) => {
-                if let ShardOp::Write(write) = &operation
-                    && let Err(error) =
-                        shards.one_shard(write.command.key(), write.command.other_keys())
-                {
+                if let Err(error) = shards.check_one_shard(&operation) {
+                    let ShardOp::Write(write) = &operation else { return Err(error) };
                     let first = Box::pin(shards.first_reply(&write.command, &caller)).await?;
                     return first.map(Response::Shard).ok_or(error);
                 }

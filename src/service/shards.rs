@@ -405,11 +405,15 @@ impl<G: LocalGroup> Shards<G> {
         .into()
     }
 
-    /// How many shards own the slots of a write now; 0 for other operations.
+    /// How many shards own the keys of an operation now.
     fn shards_of(&self, operation: &ShardOp) -> u64 {
-        let ShardOp::Write(write) = operation else { return 0 };
-        let (slots, table) = (Slots::of(&write.command), self.router.table());
-        let owners = slots.as_slice().iter().map(|slot| table.owner(*slot));
+        let slots = match operation {
+            ShardOp::Write(write) => Slots::of(&write.command).as_slice().to_vec(),
+            ShardOp::Read { query, .. } => query.keys().map(|key| slot_of(key)).collect(),
+            ShardOp::GetOrFill(_) => return 1,
+        };
+        let table = self.router.table();
+        let owners = slots.iter().map(|slot| table.owner(*slot));
         owners.collect::<BTreeSet<_>>().len() as u64
     }
 
@@ -437,6 +441,18 @@ impl<G: LocalGroup> Shards<G> {
             }
         }
         Ok(None)
+    }
+
+    /// `one_shard` for the keys of an operation.
+    #[inline]
+    pub(super) fn check_one_shard(&self, operation: &ShardOp) -> Result<(), Error> {
+        match operation {
+            ShardOp::Write(write) => {
+                self.one_shard(write.command.key(), write.command.other_keys())
+            }
+            ShardOp::Read { query, .. } => self.one_shard(query.key(), query.other_keys()),
+            ShardOp::GetOrFill(_) => Ok(()),
+        }
     }
 
     /// Refuses keys of different shards. If a slot migrates later, the state machine refuses.

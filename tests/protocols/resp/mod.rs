@@ -8,7 +8,7 @@ mod large;
 mod library;
 mod limits;
 mod maxmemory;
-mod nodes;
+pub mod nodes;
 mod routing;
 mod session;
 mod transactions;

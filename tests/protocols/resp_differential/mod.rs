@@ -20,6 +20,7 @@ mod pair;
 mod redis;
 mod reply;
 mod scripts;
+mod sharded;
 mod subscribers;
 
 use client::Words;

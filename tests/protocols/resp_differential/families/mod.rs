@@ -123,6 +123,38 @@ async fn round(both: &mut Comparison, templates: &mut Templates, size: usize, wr
     panic!("{missing:?} never succeeded with {size} elements in a {wrapping:?}");
 }
 
+/// One pass over the templates of each family, in each wrapping. All keys have the hash tag `f`.
+pub async fn compare_briefly(ours: u16, theirs: u16, seed: u64) {
+    use sorted_families::{SORTED_SETS, STREAMS};
+    use unsorted_families::{HASHES, LISTS, SETS};
+    let mut both = Comparison::connect(ours, theirs, ["2", "3"][seed as usize % 2]).await;
+    both.allows_other_layout = true;
+    for family in [&HASHES, &LISTS, &SETS, &SORTED_SETS, &STREAMS] {
+        let mut templates = Templates::new(family, seed);
+        for (wrapping, together) in [
+            (Wrapping::Pipeline, 1),
+            (Wrapping::Pipeline, 4 * BATCH_MAX),
+            (Wrapping::Transaction, BATCH_MAX),
+            (Wrapping::Script, BATCH_MAX),
+        ] {
+            both.reset(&family.setup(SIZES[0])).await;
+            let mut commands = templates.pass();
+            commands.retain(|command| can_run(command, wrapping) && has_only_tagged_keys(command));
+            for batch in commands.split_inclusive(ends_batch).flat_map(|part| part.chunks(together))
+            {
+                both.run(batch, wrapping).await;
+            }
+            both.run(&family.dumps(), Wrapping::Pipeline).await;
+        }
+    }
+}
+
+/// A mistake in a command can make any word a key.
+fn has_only_tagged_keys(command: &Words) -> bool {
+    row_of(command)
+        .is_none_or(|row| row.keys_of(&arguments(command)).all(|key| key.starts_with(b"{f}")))
+}
+
 async fn compare(family: &'static Family) {
     let Some(redis) = Redis::start().await else { return };
     let (_node, port) = super::lua::node().await;
