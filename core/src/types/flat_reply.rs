@@ -62,7 +62,7 @@ impl FlatReply {
     }
 
     /// A string of `iter`, without a copy.
-    pub(crate) fn share(&self, string: &[u8]) -> Bytes {
+    fn share(&self, string: &[u8]) -> Bytes {
         self.elements.slice_ref(string)
     }
 

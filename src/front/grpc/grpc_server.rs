@@ -15,6 +15,7 @@ use super::alias::{self, Alias};
 use super::health::HealthGrpc;
 use super::rpc_access::Guarded;
 use super::service::{CacheGrpc, head};
+use super::stream_buffers::LongStreams;
 use crate::front::FrontLimits;
 use crate::front::front_end::FrontEnd;
 use crate::front::front_handle::{FrontHandle, grace, quiet_after};
@@ -73,7 +74,7 @@ async fn serve_router<S: Admin>(
         // Of what is compressed too: tonic unpacks no more than that.
         .max_decoding_message_size(limits.clients.message_max)
         .accept_compressed(CompressionEncoding::Gzip);
-    let cache = InterceptedService::new(cache, head(Arc::clone(front)));
+    let cache = InterceptedService::new(LongStreams(cache), head(Arc::clone(front)));
     let admin = AdminServiceServer::new(AdminGrpc::new(Arc::clone(front), cancel.clone()))
         .max_decoding_message_size(limits.clients.message_max);
     let admin = InterceptedService::new(admin, head(Arc::clone(front)));

@@ -16,6 +16,7 @@ mod receipts;
 pub mod routing;
 pub mod rpc_access;
 pub mod service;
+mod stream_buffers;
 mod watch_rpc;
 
 pub use import::DATABASE_METADATA;

@@ -15,7 +15,7 @@ use super::commands::transaction::CheckedMany;
 use super::commands::{ShardRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
-use super::{error_status, routing, watch_rpc};
+use super::{error_status, routing, stream_buffers, watch_rpc};
 use crate::front::access::{Authorization, authorization};
 use crate::front::front_end::{Call, Checked, FrontEnd};
 use crate::front::socket::tracking::ConnectionHandle;
@@ -405,7 +405,7 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         let activity = info.handle.clone().map(|handle| handle.0);
         let messages = watch_session::open(&self.front, parameters, call, activity).await;
         let responses = messages.map_err(&refuse)?.map_ok(watch_rpc::response).map_err(refuse);
-        Ok(self.answer::<Self::WatchStream>(Box::pin(responses)))
+        Ok(self.answer(stream_buffers::respond(&extensions, Box::pin(responses))))
     }
 
     type PipelineStream = PipelineStream;
@@ -422,7 +422,9 @@ impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
         let authorization = authorization(metadata.as_ref()).to_vec();
         let caller =
             pipeline::Caller { timeout, trace, authorization, activity: handle.map(|v| v.0) };
-        Ok(self.answer(pipeline::run(front, input, caller, cancel)))
+        let input = stream_buffers::requests(&extensions, input, front.limits.clients.message_max);
+        let responses = pipeline::run(front, input, caller, cancel);
+        Ok(self.answer(stream_buffers::respond(&extensions, responses)))
     }
 }
 

@@ -135,7 +135,6 @@ impl<S: Execute> RespConnection<S> {
                     self.session.has_unsent_pop = false;
                     self.set_busy(false);
                 }
-                self.wire.shrink_input();
                 let partial = !(self.parser.is_between_requests() && self.wire.input.is_empty());
                 if partial && let Some(exit) = self.limit_stranger().await {
                     return Ok(exit);
@@ -183,17 +182,13 @@ impl<S: Execute> RespConnection<S> {
         self.session.registration.received(requests.len(), received);
         // The time, until something was waited for.
         let mut time = Some(received);
+        let from_blocking = self.wire.input.detach_blocking(&mut requests);
         while let Some(first) = requests.front() {
             let mut behind = VecDeque::new();
             if clients.pause.is_on() && !client.closing.is_cancelled() {
                 let waiting = time.take().unwrap_or_else(now);
-                let passed =
-                    client.closing.run_until_cancelled(clients.pause.pass(&self.session, first));
-                tokio::select! {
-                    biased;
-                    _ = passed => {}
-                    // The client is gone: drop its commands.
-                    () = self.wire.closed() => return self.wire.check().map(|()| Some(Exit::Killed)),
+                if !self.wait_out_pause(client, first).await {
+                    return self.wire.check().map(|()| Some(Exit::Killed));
                 }
                 if now() > waiting {
                     // Time spent paused is not queueing delay.
@@ -201,6 +196,9 @@ impl<S: Execute> RespConnection<S> {
                 }
                 // During a pause, commands are checked one by one.
                 behind = requests.split_off(1);
+            } else if (1..requests.len()).contains(&from_blocking) {
+                // The memory of the earlier commands is released before the wait.
+                behind = requests.split_off(requests.len() - from_blocking);
             }
             if self.session.subscriptions.is_some() {
                 Box::pin(self.put_messages()).await;
@@ -222,6 +220,10 @@ impl<S: Execute> RespConnection<S> {
             self.wire.put_invalidations();
             self.follow_subscriptions();
             requests.extend(behind);
+            if requests.len() == from_blocking {
+                requests.shrink_to_fit();
+                self.batch_bytes = requests.iter().map(Parsed::bytes).sum();
+            }
             *since = now();
             self.session.usage.took(*since - began);
             let usage = &mut self.session.usage;
@@ -234,6 +236,16 @@ impl<S: Execute> RespConnection<S> {
             }
         }
         Ok(None)
+    }
+
+    /// Waits until `CLIENT PAUSE` lets a command pass. Returns false if the client is gone.
+    async fn wait_out_pause(&mut self, client: &Client, request: &Parsed) -> bool {
+        let passed = self.resp.clients.pause.pass(&self.session, request);
+        tokio::select! {
+            biased;
+            _ = client.closing.run_until_cancelled(passed) => true,
+            () = self.wire.closed() => false,
+        }
     }
 
     /// Tells the wire and the time-outs whether the connection receives pushes.
@@ -368,7 +380,7 @@ impl<S: Execute> RespConnection<S> {
         while requests.len() < limits.resp.pipeline_commands_max
             && self.batch_bytes < limits.commands.transaction_size_max
         {
-            match self.parser.next(&mut self.wire.input) {
+            match self.parser.next(&mut self.wire.input.bytes) {
                 Ok(Some(request)) => {
                     if requests.is_empty() {
                         // Guesses that the others are as long as the first.
@@ -404,6 +416,7 @@ impl<S: Execute> RespConnection<S> {
             if waiting <= output_bytes_max && (has_budget || waiting == 0) {
                 return Ok(None);
             }
+            self.wire.input.shrink();
             // If the shared budget is exhausted, drain the output completely.
             let bytes_max = if has_budget { output_bytes_max } else { 0 };
             let drained = async {
@@ -437,7 +450,7 @@ impl<S: Execute> RespConnection<S> {
         let (arguments, queued) = (self.parser.held_bytes(), self.session.held_bytes());
         client.set_buffers(BufferSizes {
             input,
-            input_free: wire.input.capacity() - input,
+            input_free: wire.input.allocated_bytes() - input,
             arguments,
             queued,
             output,

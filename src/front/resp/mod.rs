@@ -11,6 +11,7 @@ mod clients;
 mod closing;
 mod connection;
 mod dispatch;
+mod input_buffer;
 mod invalidations;
 mod login;
 mod notifications;

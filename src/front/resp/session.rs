@@ -171,7 +171,7 @@ impl Session {
         self.subscriptions = None;
         self.tracking = None;
         self.queue = None;
-        self.watches.clear();
+        self.watches = Vec::new();
         self.failed_watches = FailedWatches::default();
         self.replies = ReplyMode::All;
         self.registration.client.update(|state| {
@@ -261,7 +261,7 @@ impl Session {
 
     /// `UNWATCH`.
     pub(super) fn unwatch(&mut self) -> RespValue {
-        self.watches.clear();
+        self.watches = Vec::new();
         self.failed_watches = FailedWatches::default();
         self.publish_queued();
         RespValue::OK

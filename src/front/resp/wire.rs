@@ -7,22 +7,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
 use super::clients::Client;
+use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
 use super::push_feed::PushFeed;
 use super::reply_sink::ReplySink;
 use crate::front::socket::connection::Connection;
 use crate::reply_budget::HeldReplyBytes;
-
-/// Smallest read buffer, for a connection with little traffic.
-const READ_BYTES_MIN: usize = 4 * 1024;
-/// Largest read buffer.
-const READ_BYTES_MAX: usize = 64 * 1024;
 
 /// How much a connection is read on after the last answer.
 const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -31,7 +27,7 @@ pub(super) struct Wire {
     socket: Connection,
     client: Arc<Client>,
     /// Read and not yet parsed.
-    pub(super) input: BytesMut,
+    pub(super) input: InputBuffer,
     /// Not yet written.
     pub(super) output: Output,
     /// Charges `output` to the node's reply budget.
@@ -44,9 +40,6 @@ pub(super) struct Wire {
     failed: Option<io::Error>,
     /// Something was written since the last flush.
     dirty: bool,
-    read_bytes: usize,
-    /// Read since the input was last given back.
-    read_since: usize,
 }
 
 /// What a wait ended with.
@@ -66,24 +59,13 @@ impl Wire {
         Wire {
             socket,
             client,
-            input: BytesMut::new(),
+            input: InputBuffer::new(),
             output: Output::default(),
             held,
             pushes: None,
             pushed_bytes: 0,
             failed: None,
             dirty: false,
-            read_bytes: READ_BYTES_MIN,
-            read_since: 0,
-        }
-    }
-
-    /// Frees an empty input buffer after heavy use, so that an idle connection does not keep the memory of its
-    /// largest request.
-    pub(super) fn shrink_input(&mut self) {
-        if self.input.is_empty() && self.read_since > READ_BYTES_MAX {
-            self.input = BytesMut::new();
-            (self.read_bytes, self.read_since) = (READ_BYTES_MIN, 0);
         }
     }
 
@@ -126,14 +108,12 @@ impl Wire {
     /// After `close`, discards input until the client closes too, or for `timeout`. A socket that is closed with
     /// unread bytes resets the connection, and the client loses the replies that it has not read.
     pub(super) async fn linger(&mut self, timeout: Duration) {
-        self.input.clear();
+        self.input = InputBuffer::new();
         let mut left = LINGER_BYTES_MAX;
         let read_on = async {
-            while left > 0
-                && let Ok(read @ 1..) = self.socket.read_buf(&mut self.input).await
-            {
-                left = left.saturating_sub(read);
-                self.input.clear();
+            while left > 0 && matches!(poll_fn(|cx| self.poll_read(cx)).await, Ok(Event::Read)) {
+                left = left.saturating_sub(self.input.len());
+                self.input.bytes.clear();
             }
         };
         // Whoever still sends then has had the time to read.
@@ -222,21 +202,16 @@ impl Wire {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Event>> {
-        let free = self.input.capacity() - self.input.len();
-        if free < self.read_bytes / 2 {
-            // Grows with what was read, never with what a client announces.
-            self.input.reserve(self.read_bytes);
+        let room = self.input.make_room();
+        let read = pin!(self.socket.read_buf(&mut self.input.bytes)).poll(cx);
+        if read.is_pending() {
+            self.input.shrink();
         }
-        let free = self.input.capacity() - self.input.len();
-        let read = pin!(self.socket.read_buf(&mut self.input)).poll(cx);
         let read = ready!(read)?;
         if read == 0 {
             return Poll::Ready(Ok(Event::End));
         }
-        self.read_since = self.read_since.saturating_add(read);
-        if read == free {
-            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
-        }
+        self.input.on_read(read, room);
         Poll::Ready(Ok(Event::Read))
     }
 }
@@ -255,7 +230,10 @@ impl ReplySink for Wire {
     }
 
     fn charge(&self) {
-        self.held.resize(self.output.len() - self.pushed_bytes);
+        self.held.resize(match self.pushed_bytes {
+            0 => self.output.len() + self.output.retained_bytes(),
+            pushed => self.output.len() - pushed,
+        });
     }
 
     async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output

@@ -32,6 +32,8 @@ pub struct Connection {
     blocked_us: Option<u64>,
     /// Until the first byte: a stopping node waits for no first request.
     silent: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    /// Most bytes that one read returns.
+    pub(super) read_bytes_max: usize,
     open: IntGauge,
     /// Until the connection is counted: a server may read again after the end.
     closed: Option<IntCounterVec>,
@@ -61,6 +63,7 @@ impl Connection {
             check_us,
             blocked_us,
             silent,
+            read_bytes_max: usize::MAX,
             open,
             closed: Some(closed),
             _permit: permit,
@@ -79,6 +82,18 @@ impl Connection {
     /// The connection's file descriptor.
     pub fn descriptor(&self) -> i32 {
         self.socket.as_ref().tcp().as_raw_fd()
+    }
+
+    #[inline]
+    fn poll_socket(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if buf.remaining() <= self.read_bytes_max {
+            return Pin::new(&mut self.socket).poll_read(cx, buf);
+        }
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(self.read_bytes_max));
+        ready!(Pin::new(&mut self.socket).poll_read(cx, &mut part))?;
+        let read = part.filled().len();
+        buf.advance(read);
+        Poll::Ready(Ok(()))
     }
 
     /// Ready when the connection is to be closed; otherwise the task is woken when it may be.
@@ -175,7 +190,7 @@ impl AsyncRead for Connection {
             return Poll::Ready(Ok(()));
         }
         let before = buf.filled().len();
-        if let Poll::Ready(read) = Pin::new(&mut this.socket).poll_read(cx, buf) {
+        if let Poll::Ready(read) = this.poll_socket(cx, buf) {
             if this.silent.is_some() {
                 this.silent = None;
                 if let MaybeTls::Plain(socket) = this.socket.as_ref()

@@ -28,6 +28,9 @@ use crate::tls::{Certificates, ClientProtocol, HandshakeThread, MaybeTls, PortTl
 /// What the kernel holds of replies for one client: by itself it takes up to 4 MiB, which no budget counts and a
 /// container pays for. Enough for 500 MB/s with a round trip of a millisecond.
 const SEND_BUFFER_BYTES: usize = 512 * 1024;
+/// hyper doubles its buffer whenever a read fills it, up to 408 KiB, and an idle connection keeps it. Reads of this size
+/// stop that at 16 KiB. hyper's own setting would also limit the head of a request.
+const HTTP_READ_BYTES_MAX: usize = 16 * 1024 - 1;
 /// How long to wait when the process has no descriptors left to accept with.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// TCP keepalive of quiet connections, as Redis has it by default: the first probe after five minutes, and the end
@@ -303,7 +306,9 @@ impl axum::serve::Listener for Listener {
     type Addr = SocketAddr;
 
     async fn accept(&mut self) -> (Connection, SocketAddr) {
-        self.next().await
+        let (mut connection, peer) = self.next().await;
+        connection.read_bytes_max = HTTP_READ_BYTES_MAX;
+        (connection, peer)
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {

@@ -4,6 +4,7 @@
 //! `RAFTCACHE_OVERLOAD_S` is how long the storm lasts, 10 seconds unless set.
 
 mod crowd;
+mod idle_buffers;
 mod raw;
 mod resident;
 mod slow;

@@ -1,5 +1,5 @@
-//! Encodes replies as RESP2 or RESP3. Long strings are queued without copying; everything else is gathered in one
-//! buffer.
+//! Encodes replies as RESP2 or RESP3. Long strings are queued without copying; everything else is gathered in
+//! chunks, which are freed as they are written.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -12,7 +12,11 @@ use crate::types::{FlatElement, FlatReply, FlatShape, RespValue};
 /// A string of at least so many bytes is not copied.
 const SHARED_BYTES_MIN: usize = 2 * 1024;
 /// Buffer capacity that is kept once all output is written, bytes.
-const TAIL_BYTES_KEPT: usize = 64 * 1024;
+const TAIL_BYTES_KEPT: usize = 4 * 1024;
+/// Capacity of a chunk of long output, bytes.
+const CHUNK_BYTES: usize = 32 * 1024;
+/// A chunk with less than this has room for any copied string.
+const CHUNK_FULL_BYTES: usize = CHUNK_BYTES - SHARED_BYTES_MIN - 64;
 /// Most pieces of one vectored write.
 pub const SLICES_MAX: usize = 64;
 
@@ -44,6 +48,12 @@ pub struct Output {
     tail: BytesMut,
     /// Invariant: the bytes of `pieces` and `tail`.
     bytes: usize,
+    /// Written bytes of the first piece. They are freed with its last byte.
+    first_written: usize,
+    /// Bytes that have left the front of `tail`. Its allocation may still have them, and its capacity does not.
+    tail_spent: usize,
+    /// The capacity that `tail` starts with after it was freed, so that a busy connection allocates once a batch.
+    next_capacity: usize,
 }
 
 impl Output {
@@ -51,9 +61,14 @@ impl Output {
         self.bytes
     }
 
-    /// Bytes of memory held: pending output plus the spare capacity of the open buffer.
+    /// Written bytes that are not freed yet.
+    pub fn retained_bytes(&self) -> usize {
+        self.first_written
+    }
+
+    /// Bytes of memory held: pending and retained output, and the spare capacity of the open buffer.
     pub fn held_bytes(&self) -> usize {
-        self.bytes + self.tail.capacity() - self.tail.len()
+        self.bytes + self.first_written + self.tail.capacity() - self.tail.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -62,6 +77,9 @@ impl Output {
 
     /// Appends a reply.
     pub fn put(&mut self, value: RespValue, protocol: Protocol) {
+        if self.next_capacity > 0 {
+            self.tail.reserve(std::mem::take(&mut self.next_capacity));
+        }
         let before = self.tail.len();
         let shared_before = self.bytes - before;
         let mut shared = 0;
@@ -73,6 +91,9 @@ impl Output {
 
     /// Appends a push that is already encoded, except for its type byte.
     pub fn put_push(&mut self, body: Bytes, protocol: Protocol) {
+        if self.tail.len() >= CHUNK_FULL_BYTES {
+            self.start_chunk();
+        }
         self.tail.put_u8(if protocol == Protocol::Resp3 { b'>' } else { b'*' });
         self.bytes += 1 + body.len();
         if body.len() < SHARED_BYTES_MIN {
@@ -87,7 +108,7 @@ impl Output {
     pub fn append(&mut self, mut other: Output) {
         self.cut();
         self.pieces.append(&mut other.pieces);
-        self.tail = other.tail;
+        (self.tail, self.tail_spent) = (other.tail, other.tail_spent);
         self.bytes += other.bytes;
     }
 
@@ -114,25 +135,40 @@ impl Output {
         while let Some(first) = self.pieces.front_mut() {
             if written < first.len() {
                 first.advance(written);
+                self.first_written += written;
                 return;
             }
             written -= first.len();
             self.pieces.pop_front();
+            self.first_written = 0;
         }
-        self.tail.advance(written.min(self.tail.len()));
-        if self.tail.is_empty() {
-            // One large reply must not pin its buffer for the life of the connection.
-            if self.tail.capacity() > TAIL_BYTES_KEPT {
-                self.tail = BytesMut::new();
-            }
+        if written < self.tail.len() {
+            self.tail.advance(written);
+            self.tail_spent += written;
+        } else if self.tail_spent + self.tail.capacity() > TAIL_BYTES_KEPT
+            || self.pieces.capacity() > SLICES_MAX
+        {
+            // An idle connection must not keep the memory of its largest reply (INV-8).
+            let next_capacity = (self.tail_spent + self.tail.len()).min(CHUNK_BYTES);
+            *self = Output { next_capacity, ..Output::default() };
+        } else {
             self.tail.clear();
         }
+    }
+
+    /// As `cut`, and gives the tail an allocation of its own.
+    #[cold]
+    fn start_chunk(&mut self) -> usize {
+        let bytes = self.cut();
+        (self.tail, self.tail_spent) = (BytesMut::with_capacity(CHUNK_BYTES), 0);
+        bytes
     }
 
     /// Moves the tail to `pieces`; returns its length.
     fn cut(&mut self) -> usize {
         let piece = self.tail.split().freeze();
         let bytes = piece.len();
+        self.tail_spent += bytes;
         if bytes > 0 {
             self.pieces.push_back(piece);
         }
@@ -141,6 +177,9 @@ impl Output {
 
     /// `shared` grows by the bytes that leave the tail or bypass it.
     fn encode(&mut self, value: RespValue, resp3: bool, shared: &mut usize) {
+        if self.tail.len() >= CHUNK_FULL_BYTES {
+            *shared += self.start_chunk();
+        }
         match value {
             RespValue::Simple("OK") => self.tail.extend_from_slice(b"+OK\r\n"),
             RespValue::Simple(text) => self.line(b'+', text.as_bytes()),
@@ -206,12 +245,16 @@ impl Output {
             FlatShape::Pairs => self.count(b'*', flat.count() / 2),
         }
         for (index, element) in flat.iter().enumerate() {
+            if self.tail.len() >= CHUNK_FULL_BYTES {
+                *shared += self.start_chunk();
+            }
             if shape == FlatShape::Pairs && index.is_multiple_of(2) {
                 self.count(b'*', 2);
             }
             match element {
                 FlatElement::Bulk(data) if data.len() < SHARED_BYTES_MIN => self.copy_bulk(data),
-                FlatElement::Bulk(data) => self.bulk(flat.share(data), shared),
+                // A slice would keep all elements until the last one is written.
+                FlatElement::Bulk(data) => self.bulk(Bytes::copy_from_slice(data), shared),
                 FlatElement::Double(number) => self.double(number, resp3),
                 FlatElement::Null => self.encode(RespValue::Null, resp3, shared),
             }
@@ -429,6 +472,25 @@ mod tests {
             let three = encoded(value, Protocol::Resp3);
             let (_, used) = decode3(&three).unwrap().unwrap();
             prop_assert_eq!(used, three.len());
+        }
+    }
+
+    /// INV-8.
+    #[test]
+    fn memory_is_counted_until_it_is_freed() {
+        for (count, bytes) in [(10_000, 100), (300, 100), (500, SHARED_BYTES_MIN), (1, 1 << 20)] {
+            let mut flat = FlatBuilder::new(FlatShape::Array);
+            (0..count).for_each(|_| flat.bulk(&vec![b'x'; bytes]));
+            let (value, mut output) = (flat.finish(), Output::default());
+            let element = format!("${bytes}\r\n{}\r\n", "x".repeat(bytes));
+            assert!(both(value.clone()).0 == format!("*{count}\r\n{}", element.repeat(count)));
+            output.put(value, Protocol::Resp2);
+            output.advance(output.len() - 10);
+            assert!(output.held_bytes() <= bytes + 2 * CHUNK_BYTES);
+            assert!(bytes < SHARED_BYTES_MIN || output.held_bytes() >= bytes);
+            output.advance(10);
+            assert!(!output.tail.try_reclaim(TAIL_BYTES_KEPT + 1), "{count} of {bytes}");
+            assert!(output.pieces.capacity() <= SLICES_MAX);
         }
     }
 }

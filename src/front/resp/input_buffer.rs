@@ -1,0 +1,121 @@
+//! The bytes that a connection has read and not yet parsed. A connection that waits keeps only a small buffer (INV-8).
+
+use std::collections::VecDeque;
+
+use bytes::{Bytes, BytesMut};
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::command_table;
+
+/// Smallest read, and the largest buffer that an idle connection keeps.
+const READ_BYTES_MIN: usize = 4 * 1024;
+/// Most room that is made for a read, unless a longer argument is arriving.
+pub(super) const READ_BYTES_MAX: usize = 64 * 1024;
+
+pub(super) struct InputBuffer {
+    /// Only `make_room` may grow it.
+    pub(super) bytes: BytesMut,
+    /// The size of its allocation. Its capacity leaves out what was parsed.
+    allocated: usize,
+    /// Follows what was read, never what a client announces.
+    read_bytes: usize,
+}
+
+impl InputBuffer {
+    pub(super) fn new() -> Self {
+        InputBuffer { bytes: BytesMut::new(), allocated: 0, read_bytes: READ_BYTES_MIN }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.bytes.is_empty()
+    }
+
+    pub(super) fn allocated_bytes(&self) -> usize {
+        self.allocated
+    }
+
+    /// Prepares a read, and returns the bytes that it can take.
+    pub(super) fn make_room(&mut self) -> usize {
+        let len = self.len();
+        if self.bytes.capacity() - len < self.read_bytes / 2
+            && !self.bytes.try_reclaim(self.read_bytes)
+        {
+            self.reallocate(len + len.max(self.read_bytes));
+        }
+        self.bytes.capacity() - len
+    }
+
+    /// A read has taken `read` of `room` bytes.
+    pub(super) fn on_read(&mut self, read: usize, room: usize) {
+        if read == room {
+            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
+        } else if read < self.read_bytes / 4 {
+            self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
+        }
+    }
+
+    /// Frees a large buffer that is mostly unused. Call it before a wait.
+    pub(super) fn shrink(&mut self) {
+        if self.allocated > READ_BYTES_MIN.max(4 * self.len()) {
+            self.reallocate(self.len());
+        }
+    }
+
+    fn reallocate(&mut self, capacity: usize) {
+        let mut bytes = BytesMut::with_capacity(capacity);
+        bytes.extend_from_slice(&self.bytes);
+        (self.bytes, self.allocated) = (bytes, capacity);
+    }
+
+    /// Arguments keep the buffer that they were parsed from. If it is large, copies those of the first blocking command and
+    /// of all behind it. Returns the number of these commands.
+    pub(super) fn detach_blocking(&self, requests: &mut VecDeque<Parsed>) -> usize {
+        if self.allocated <= READ_BYTES_MIN {
+            return 0;
+        }
+        let blocks =
+            |request: &Parsed| matches!(request, Parsed::Arguments(args) if may_block(&args[0]));
+        let Some(first) = requests.iter().position(blocks) else { return 0 };
+        for request in requests.range_mut(first..) {
+            if let Parsed::Arguments(args) = request {
+                args.iter_mut().for_each(|arg| *arg = Bytes::copy_from_slice(arg));
+            }
+        }
+        requests.len() - first
+    }
+}
+
+/// The first letter spares most commands the look-up.
+fn may_block(name: &[u8]) -> bool {
+    matches!(name, [b'b' | b'B' | b'x' | b'X', ..])
+        && command_table::find(name).is_some_and(|row| row.blocks)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_blocking_command_is_recognised() {
+        for row in command_table::commands() {
+            assert_eq!(may_block(row.name.as_bytes()), row.blocks, "{}", row.name);
+        }
+    }
+
+    #[test]
+    fn the_start_of_a_command_does_not_keep_the_buffer_of_the_last() {
+        let mut input = InputBuffer::new();
+        while input.len() < 1 << 20 {
+            let room = input.make_room();
+            input.bytes.extend_from_slice(&vec![b'*'; room]);
+            input.on_read(room, room);
+        }
+        let parsed = input.bytes.split_to(input.len() - 1).freeze();
+        input.shrink();
+        assert!(parsed.is_unique());
+        assert_eq!((&input.bytes[..], input.allocated_bytes()), (&b"*"[..], 1));
+    }
+}
