@@ -89,6 +89,12 @@ impl ConnectionReplyBudget {
         self.check(0, self.load(), self.replies.used.load(Ordering::Relaxed), 1).is_ok()
     }
 
+    /// Whether the connection holds much while over half of the node's budget is used.
+    pub fn crowds_others(&self) -> bool {
+        self.load() > REPLIES_FREE_BYTES
+            && self.replies.used.load(Ordering::Relaxed) > self.replies.bytes_max / 2
+    }
+
     fn load(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }

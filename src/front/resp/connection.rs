@@ -429,7 +429,10 @@ impl<S: Execute> RespConnection<S> {
             match closing.run_until_cancelled(drained).await.transpose()? {
                 Some(_) => {}
                 // Send the finished replies before the node stops. `clients.stall_timeout` bounds the wait.
-                None if self.resp.cancel.is_cancelled() => self.wire.drain().await?,
+                None if self.resp.cancel.is_cancelled() => {
+                    self.activity.set_subscribed(false);
+                    self.wire.drain().await?;
+                }
                 None => return Ok(Some(Exit::Killed)),
             }
         }

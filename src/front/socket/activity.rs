@@ -280,7 +280,10 @@ impl Activity {
             if now_us >= due_us { Err(why) } else { Ok(()) }
         };
         if let Some(since_us) = blocked_us {
-            due(since_us, stall_us, CloseReason::Stalled)?;
+            // As in Redis, a subscriber is limited by the size of its backlog, not by its age.
+            let may_pause =
+                self.subscribed.load(Ordering::Relaxed) && !self.replies.crowds_others();
+            due(if may_pause { now_us } else { since_us }, stall_us, CloseReason::Stalled)?;
         }
         if self.requests.load(Ordering::Relaxed) == 0 {
             // Without a time-out for the handshake, the one for idleness counts from the start.

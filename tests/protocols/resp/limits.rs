@@ -236,6 +236,30 @@ async fn who_never_reads_is_closed() {
     nodes.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscriber_may_pause_for_longer_than_the_stall_timeout() {
+    let nodes =
+        Nodes::start(1, |config| config.clients.stall_timeout = Duration::from_secs(1)).await;
+    let mut subscribers = [nodes.client(0).await, nodes.client(0).await];
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE news").await;
+    }
+    let (mut publisher, message) = (nodes.client(0).await, "m".repeat(50_000));
+    for _ in 0..140 {
+        assert_eq!(publisher.call(&["PUBLISH", "news", &message]).await, Reply::Integer(2));
+    }
+    subscribers[1].send(b"PING\r\n").await;
+    // This connection stalls later than the subscribers, and is closed.
+    publisher.send(b"*1\r\n").await;
+    publisher.rest().await;
+    for subscriber in &mut subscribers {
+        for _ in 0..140 {
+            assert!(subscriber.reply().await.items()[2].text() == message);
+        }
+    }
+    nodes.stop().await;
+}
+
 /// Half commands of all connections together are bounded.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn half_commands_share_one_limit() {
