@@ -32,12 +32,12 @@ pub fn check(config: &Config) {
         tracing::warn!(
             now,
             wanted,
-            "clients.connections_max of the gRPC front end is more than the limit of open files allows"
+            "clients.connections_max is more than the limit of open files allows"
         );
     }
 }
 
-/// Most clients come through the gRPC front end; the HTTP front end has few.
+/// Enough for any one protocol at its limit. The sum of all three would exceed common limits that no client reaches.
 pub(super) fn wanted(config: &Config) -> u64 {
     config.clients.connections_max as u64 + OWN_FILES
 }
