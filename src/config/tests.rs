@@ -247,7 +247,7 @@ fn names_of_other_caches_with_unclear_values_are_refused() {
     let expected = [
         "CAPACITY is 1M; give entries such as 1000, or the size of a shard such as 64MiB",
         "cache.default_ttl is \"soon\", which is not a duration such as 150ms, 10s, 5m, 1h30m or 7d; 0ms to \
-         3650d is allowed (from environment TTL)",
+         9223372036854775807ms is allowed (from environment TTL)",
     ];
     let variables = [on, ("CAPACITY", "1M"), ("TTL", "soon")];
     assert_eq!(told("", &variables, vec![]), expected);
@@ -406,6 +406,8 @@ fn old_defaults_are_the_present_ones() {
         let value: toml::Value = match new {
             "clients.handshake_timeout" => auto(clients.handshake_timeout.duration()),
             "clients.idle_timeout" => auto(clients.idle_timeout.duration()),
+            // The default is higher, and allows all that the old one did.
+            "limits.ttl_max" => "3650d".into(),
             _ => now[new].clone(),
         };
         assert_eq!(loaded.config.values()[new], value, "{name}");

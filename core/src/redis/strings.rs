@@ -553,8 +553,6 @@ mod tests {
 
     #[test]
     fn limits_are_named() {
-        let ttl = "ERR ttl: is 315360001000 ms; at most 315360000000 are allowed";
-        assert_eq!(error(&["set", "k", "v", "ex", "315360001"]), ttl);
         assert_eq!(error(&["set", "", "v"]), "ERR key: is empty; 1 to 4096 bytes are allowed");
         let long = "ERR value: has 1048577 bytes; at most 1048576 are allowed";
         assert_eq!(error_of(&[b"set", b"k", &vec![0; (1 << 20) + 1]]), long);

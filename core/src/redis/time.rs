@@ -82,3 +82,24 @@ impl Unit {
 fn invalid(name: &str) -> RespValue {
     RespValue::error(format!("ERR invalid expire time in '{name}' command"))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::commands::fields::Limits;
+    use crate::types::units::time;
+    use crate::types::{Consistency, Database};
+
+    #[test]
+    fn a_ttl_ends_at_the_last_deadline_of_redis_or_at_the_setting() {
+        let parse = |limits: Limits, ttl_ms| {
+            let (consistency, database) = (Consistency::Linearizable, Database::ZERO);
+            let context = Context { limits: &limits, now_ms: 7, consistency, database };
+            Unit { seconds: false, relative: true }.of_number(ttl_ms, "set", &context)
+        };
+        assert_eq!(parse(Limits::default(), i64::MAX - 7), Ok(Expiry::AfterMs((1 << 63) - 8)));
+        assert_eq!(parse(Limits::default(), i64::MAX - 6), Err(invalid("set")));
+        let refused = RespValue::error("ERR ttl: is 11 ms; at most 10 are allowed");
+        assert_eq!(parse(Limits { ttl_max: time::ms(10), ..Limits::default() }, 11), Err(refused));
+    }
+}

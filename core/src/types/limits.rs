@@ -13,8 +13,8 @@ pub const KEY_BYTES_MAX: usize = 4 * 1024;
 pub const VERSION_EPOCH_BITS: u32 = 50;
 /// The last epoch of versions.
 pub const VERSION_EPOCH_MAX: u32 = (1 << (u64::BITS - VERSION_EPOCH_BITS)) - 1;
-/// Longest time to live: ten years, milliseconds.
-pub const TTL_MS_MAX: u64 = 10 * 365 * 24 * 3_600 * 1_000;
+/// Longest time to live: that of Redis, milliseconds. Added to log time, it stays below `NEVER`.
+pub const TTL_MS_MAX: u64 = i64::MAX.cast_unsigned();
 /// Default logical bytes a shard may hold.
 pub const SHARD_BYTES_MAX_DEFAULT: u64 = 160 * 1024 * 1024;
 /// Largest quota of a shard, as a multiple of its initial quota.

@@ -6,7 +6,7 @@ use raftcache_client::{self as client, CallReply, Client};
 use raftcache_core::types::Database;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::ids::SLOTS;
-use raftcache_core::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX, TTL_MS_MAX};
+use raftcache_core::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use raftcache_core::types::slot::slot_of;
 use redis_protocol::resp2::types::BytesFrame;
 
@@ -130,8 +130,6 @@ impl StagedCopy<'_> {
                 return Ok(None);
             }
         }
-        let ttl_ms = page.ttl_ms;
-        ensure!(ttl_ms <= TTL_MS_MAX as i64, "its TTL is {ttl_ms} ms, at most {TTL_MS_MAX}");
         if !self.write(&page.writes, Some((kind, &page))).await? {
             return Ok(Some(KeyResult::Present));
         }

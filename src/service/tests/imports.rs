@@ -65,7 +65,7 @@ async fn defaults_and_limits_of_the_node_do_not_apply() {
 
 #[tokio::test(start_paused = true)]
 async fn a_far_expiry_is_kept_with_and_without_the_time_of_day() {
-    let (pair, far_ms) = (Pair::new(), 8 * TTL_MS_MAX);
+    let (pair, far_ms) = (Pair::new(), TTL_MS_MAX / 2);
     let far = |key| vec![entry(key, 1, Some(NOW_MS + far_ms))];
     assert_eq!(import(&pair, far("relative")).await.written, 1);
     // The second attempt knows that the first one's pause has passed.

@@ -188,7 +188,7 @@ async fn times_to_live(node: &OneNode) {
         async || (http.get("/cache/brief").await.status == 404).then_some(()),
     )
     .await;
-    for ttl in [json!(0), json!(-1), json!("60"), json!(1e300), json!(true), json!(315_360_001)] {
+    for ttl in [json!(0), json!(-1), json!("60"), json!(1e300), json!(true), json!(1e16)] {
         http.put("/cache/brief", &json!({ "value": 1, "ttl": ttl })).await.names("ttl");
     }
     http.call("PUT", "/cache/brief?ttl=1", &[("cache-control", "max-age=1")], "x")

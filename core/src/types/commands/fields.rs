@@ -89,7 +89,7 @@ section! {
         /// Longest value. A shard also refuses a value above 1/64 of its own limit.
         #[serde(with = "size")]
         value_max: usize = VALUE_BYTES_MAX, 1..=VALUE_BYTES_MAX;
-        /// Longest time to live: ten years.
+        /// Longest time to live. The default allows all that Redis does.
         #[serde(with = "time")]
         ttl_max: Duration = time::ms(TTL_MS_MAX), time::ms(1)..=time::ms(TTL_MS_MAX);
         /// Operations in one transaction or multi-operation request.

@@ -18,6 +18,8 @@ pub const HASHES: Family = Family {
     rules: &[("pair", &["$member $member", "$member 0|-7|1.5|inf|007|9223372036854775807"])],
     cases: &[
         "HSET h z 1 a 2 m 3 z 4\nHDEL h a\nHSET h a 5 m 6\nHGETALL h\nHKEYS h\nHVALS h\nOBJECT ENCODING h",
+        "SET s v EX 2147483647\nTTL s\nSETEX s 315619200 v\nGETEX s EX 9000000000000000\nTTL s\nHSET h a 1\n\
+         PEXPIRE h 9000000000000000000\nTTL h\nPEXPIRE h 9223372036854775807",
         "HSET h a 1\nEXPIRE h 1000\nHSET h b 2\nTTL h\nHDEL h a b a\nEXISTS h\nHSET h a 1\nTTL h",
         "SET s v\nHSET s a 1 b\nHMSET s a 1 b\nHINCRBY s a x\nHINCRBYFLOAT s a x\nHINCRBYFLOAT s a inf\nHRANDFIELD s x",
         "HINCRBY h a -9223372036854775808\nHINCRBY h a -1\nHINCRBYFLOAT no a inf\nHDEL no a\nEXISTS no",
