@@ -5,6 +5,8 @@
 //! or another. A value that does not fit is not read into the reply. Reserved bytes also count against the connection
 //! and the node ([`NodeReplyBudget`]).
 
+pub mod delivery;
+
 use std::cmp::Ordering::{Equal, Greater, Less};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,6 +15,7 @@ use prometheus::IntCounter;
 use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::REPLIES_FREE_BYTES;
 
+use self::delivery::Recipient;
 use super::metrics::Metrics;
 
 /// Estimated size of a reply without its values: names, numbers and containers.
@@ -61,6 +64,8 @@ pub struct ReplyBudget {
     copies: usize,
     /// The caller retries when there is capacity, so a failure does not count as a refusal.
     waits: bool,
+    /// Set if the reply may hold popped elements.
+    recipient: Option<Arc<Recipient>>,
 }
 
 impl NodeReplyBudget {
@@ -102,7 +107,7 @@ impl ConnectionReplyBudget {
     /// Creates the budget for one reply of at most `bytes_max` on this connection.
     pub fn budget(self: &Arc<Self>, bytes_max: usize) -> ReplyBudget {
         let held = Some(Arc::new(self.hold(REPLY_OVERHEAD_BYTES)));
-        ReplyBudget { held, bytes_max, copies: 1, waits: false }
+        ReplyBudget { held, bytes_max, copies: 1, waits: false, recipient: None }
     }
 
     /// Counts bytes without checking the limits.
@@ -180,11 +185,16 @@ impl Drop for HeldReplyBytes {
 impl Default for ReplyBudget {
     /// An unlimited budget, for the node's own requests.
     fn default() -> Self {
-        ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, waits: false }
+        ReplyBudget { held: None, bytes_max: usize::MAX, copies: 1, waits: false, recipient: None }
     }
 }
 
 impl ReplyBudget {
+    #[inline]
+    pub fn recipient(&self) -> Option<&Recipient> {
+        self.recipient.as_deref()
+    }
+
     /// The same budget, for a caller that retries when there is capacity: failures do not count as refusals.
     pub fn waiting(self) -> ReplyBudget {
         ReplyBudget { waits: true, ..self }

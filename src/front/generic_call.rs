@@ -10,6 +10,7 @@ use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
+use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
@@ -19,11 +20,12 @@ use raftcache_core::types::{
 };
 
 use super::access::Authorization;
-use super::front_end::{Call, FrontEnd};
+use super::front_end::{Call, Checked, FrontEnd};
 use super::validate::invalid;
 use super::{acl_commands, publishing, script_commands};
 use crate::auth::User;
 use crate::reply_budget::ReplyBudget;
+use crate::reply_budget::delivery::Delivery;
 use crate::runtime::clock::{Clock as _, SystemClock, now};
 use crate::service::blocking::{WaitOptions, WaitStep, Waiter};
 use crate::service::{Execute, Multi, Operation, Response};
@@ -143,11 +145,27 @@ async fn block<S: Execute>(
         };
         let authorization = Authorization::Checked(user.as_deref());
         let call = Call { arrived, authorization, ..call };
-        let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
+        let result = deliver(front, checked, call, budget).await;
         if let Some(reply) = waiter.finish(result)? {
             return Ok(reply);
         }
     }
+}
+
+/// Runs an operation. A caller that leaves drops this future, which takes its pop back.
+async fn deliver<S: Execute>(
+    front: &FrontEnd<S>,
+    checked: Checked,
+    call: Call<'_>,
+    budget: &ReplyBudget,
+) -> Result<Response, Error> {
+    let (delivery, own) = delivers_elements(&checked.0).then(|| Delivery::new(budget)).unzip();
+    let budget = own.as_ref().unwrap_or(budget);
+    let result = Box::pin(front.run(checked.0.kind(), Ok(checked), call, budget)).await;
+    if let Some(delivery) = delivery {
+        delivery.confirm();
+    }
+    result
 }
 
 /// Runs a command that `user` may run.
@@ -179,8 +197,7 @@ async fn execute<S: Execute>(
         operation,
         Operation::Shard(ShardOp::Write(_)) | Operation::Multi(_) | Operation::Flush { .. }
     );
-    let (kind, checked) = (operation.kind(), (operation, request_id.filter(|_| has_id)));
-    let result = Box::pin(front.run(kind, Ok(checked), call, budget)).await;
+    let result = deliver(front, (operation, request_id.filter(|_| has_id)), call, budget).await;
     if let Some(error) = service_failure(&result, writes) {
         return Err(error);
     }

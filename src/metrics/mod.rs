@@ -72,6 +72,7 @@ pub struct Metrics {
     pub connections: IntGaugeVec,
     pub in_flight: IntGauge,
     pub blocked_clients: IntGauge,
+    pub abandoned_pops: IntCounterVec,
     /// Requests refused by a limit, by limit.
     pub refused: IntCounterVec,
     /// Limit and usage of each byte budget.
@@ -367,6 +368,7 @@ impl Metrics {
             ),
             connections: r.gauges("active_connections", "Open client connections", &["protocol"]),
             in_flight: r.gauge("requests_in_flight", "Requests in flight"),
+            abandoned_pops: r.counters("abandoned_pops_total", "Undelivered pops", &["result"]),
             blocked_clients: r.gauge("blocked_clients", "Clients that wait in a blocking command"),
             refused: r.counters(
                 "requests_refused_total",

@@ -16,9 +16,7 @@ use raftcache_core::types::commands::Acknowledge;
 use raftcache_core::types::limits::{
     ACKNOWLEDGED_IDS_MAX, POP_REPLIES_BYTES_MAX, POP_REPLY_HOLD_MS,
 };
-use raftcache_core::types::{
-    Command, Level, Origin, RequestId, ShardAnswer, ShardId, ShardOp, Slot,
-};
+use raftcache_core::types::{Command, Level, Origin, RequestId, ShardId, Slot};
 use tokio::task::JoinHandle;
 
 use super::execute::Inner;
@@ -68,18 +66,28 @@ impl<G: LocalGroup> Acknowledger<G> {
         service
     }
 
+    pub(super) fn service(&self) -> Weak<Inner<G>> {
+        self.service.get().cloned().unwrap_or_default()
+    }
+
+    /// Nobody needs the reply of this pop. Its size may be unknown, so it is freed at once.
+    pub(super) fn on_abandoned(&self, table: &RoutingTable, id: RequestId, slot: Slot) {
+        if let Some(shard) = table.owner(slot) {
+            self.add(Receipt { id: (Origin::Node, id), shard, slot: Some(slot) }, BATCH_BYTES);
+        }
+    }
+
     /// A write under one of this node's request ids was answered.
     pub(super) fn on_answer(
         &self,
         id: RequestId,
         shard: ShardId,
-        operation: &ShardOp,
-        answer: &ShardAnswer,
+        command: &Command,
+        reply_bytes: impl FnOnce() -> usize,
     ) {
-        let ShardOp::Write(write) = operation else { return };
-        let may_pop = is_pop(&write.command) || write.command.scripts().any(|one| !one.read_only);
-        if may_pop && let bytes @ 1.. = answer.payload_bytes() {
-            let slot = Slots::of(&write.command).as_slice().first().copied();
+        let may_pop = is_pop(command) || command.scripts().any(|one| !one.read_only);
+        if may_pop && let bytes @ 1.. = reply_bytes() {
+            let slot = Slots::of(command).as_slice().first().copied();
             self.add(Receipt { id: (Origin::Node, id), shard, slot }, bytes);
         }
     }

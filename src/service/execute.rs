@@ -29,6 +29,7 @@ use raftcache_core::types::{
     RoutingEpoch, ShardId, ShardOp, Slot, Write,
 };
 
+use super::abandoned_pops::AbandonedPops;
 use super::acknowledger::Acknowledger;
 use super::admin_api::Admin as _;
 use super::admission::{Admission, Permit};
@@ -152,6 +153,7 @@ impl<G: LocalGroup> Service<G> {
                 forwarder,
                 ids: RequestIds::new(parts.session_seed),
                 acknowledger: Acknowledger::new(),
+                abandoned: AbandonedPops::new(&metrics),
                 measures: Measures::new(&metrics),
                 mitigator: Mitigator::new(&metrics),
                 tracer,
@@ -239,6 +241,7 @@ impl<G: LocalGroup> Service<G> {
         self.inner.admission.stop();
         self.inner.waiters.shutdown().await;
         self.inner.feed.shutdown().await;
+        self.inner.shards.abandoned.shutdown().await;
         self.inner.shards.acknowledger.shutdown().await;
         self.inner.shards.forwarder.shutdown().await;
     }

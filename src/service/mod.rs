@@ -1,5 +1,6 @@
 //! L5: the entry point of all front ends (`execute`), admission, routing, retries and forwarding.
 
+mod abandoned_pops;
 mod acknowledger;
 mod admin_api;
 mod admission;

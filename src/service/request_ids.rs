@@ -12,6 +12,9 @@
 //! A number is released when its operation ends, whatever the outcome. A late copy of the write finds its remembered
 //! reply or `SessionExpired`; it is never applied twice.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use raftcache_core::types::limits::{SESSION_REPLIES_MAX, SESSIONS_MAX};
 use raftcache_core::types::{Error, RequestId};
@@ -25,13 +28,13 @@ const _: () = assert!(WINDOW as usize * 2 <= SESSION_REPLIES_MAX);
 const _: () = assert!(WINDOW <= u64::BITS as u64);
 const _: () = assert!(POOL_SESSIONS_MAX * 8 <= SESSIONS_MAX);
 
-/// The node's own request ids.
-#[derive(Debug)]
+/// The node's own request ids. Clones share them.
+#[derive(Clone, Debug)]
 pub(super) struct RequestIds {
     /// Random at each start of the node: no two starts share a session.
     seed: u128,
     // parking_lot: held for a few instructions, never across an await.
-    pool: Mutex<Pool>,
+    pool: Arc<Mutex<Pool>>,
 }
 
 #[derive(Debug, Default)]
@@ -54,18 +57,35 @@ struct SessionWindow {
 /// One request id, in use until dropped.
 #[derive(Debug)]
 pub(super) struct IssuedId<'a> {
-    ids: &'a RequestIds,
+    ids: Cow<'a, RequestIds>,
     window: usize,
     sequence: u64,
 }
 
 impl RequestIds {
     pub(super) fn new(seed: u128) -> Self {
-        RequestIds { seed, pool: Mutex::default() }
+        RequestIds { seed, pool: Arc::default() }
     }
 
     /// Issues an unused id.
     pub(super) fn take(&self) -> Result<IssuedId<'_>, Error> {
+        let (window, sequence) = self.issue()?;
+        Ok(IssuedId { ids: Cow::Borrowed(self), window, sequence })
+    }
+
+    /// As `take`, for an id that may outlive its request.
+    pub(super) fn take_owned(&self) -> Result<IssuedId<'static>, Error> {
+        let (window, sequence) = self.issue()?;
+        Ok(IssuedId { ids: Cow::Owned(self.clone()), window, sequence })
+    }
+
+    /// Whether background work must leave the remaining sessions to clients.
+    pub(super) fn are_scarce(&self) -> bool {
+        let pool = self.pool.lock();
+        pool.windows.len() - pool.available.len() > POOL_SESSIONS_MAX / 2
+    }
+
+    fn issue(&self) -> Result<(usize, u64), Error> {
         let mut pool = self.pool.lock();
         if pool.available.is_empty() {
             if pool.windows.len() == POOL_SESSIONS_MAX {
@@ -80,7 +100,7 @@ impl RequestIds {
         if !pool.windows[window].has_capacity() {
             pool.available.pop();
         }
-        Ok(IssuedId { ids: self, window, sequence })
+        Ok((window, sequence))
     }
 }
 

@@ -12,9 +12,10 @@ use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallerRequestId, Command, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId,
-    Origin, Query, Reason, Sent, ShardAnswer, ShardOp, Slot, Write,
+    Origin, Query, Reason, RequestId, Sent, ShardAnswer, ShardOp, Slot, Write,
 };
 
+use super::abandoned_pops::{AbandonedPops, OpenPop};
 use super::acknowledger::Acknowledger;
 use super::attempts::{Attempts, RetryDecision, waits_at_leader};
 use super::forward::Forwarder;
@@ -43,6 +44,7 @@ pub(super) struct Shards<G> {
     pub(super) forwarder: Forwarder,
     pub(super) ids: RequestIds,
     pub(super) acknowledger: Acknowledger<G>,
+    pub(super) abandoned: AbandonedPops,
     pub(super) measures: Measures,
     pub(super) mitigator: Mitigator,
     pub(super) tracer: Arc<Tracer>,
@@ -117,6 +119,8 @@ struct Run<'a> {
     unit: &'a Unit,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
+    /// In its place, the id of an `OpenPop`.
+    pop_id: Option<RequestId>,
     began: Instant,
     attempts: Attempts,
     /// The leader hint of the last reply.
@@ -146,11 +150,14 @@ impl<G: LocalGroup> Shards<G> {
         unit: &Unit,
         mut last: Option<&mut Target>,
     ) -> StepResult {
-        let (mut run, deadline) = (Run::new(unit), unit.caller.deadline);
+        let mut pop = OpenPop::of(self, unit)?;
+        let (mut run, deadline) =
+            (Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id)), unit.caller.deadline);
         let mut first_time = Some(run.began);
         loop {
             let at = self.router.locate(unit.route);
-            if first_time.take().unwrap_or_else(now) >= deadline {
+            let is_unwanted = pop.as_ref().is_some_and(|(pop, client)| pop.is_unwanted(client));
+            if is_unwanted || first_time.take().unwrap_or_else(now) >= deadline {
                 let error = run.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }
@@ -175,16 +182,26 @@ impl<G: LocalGroup> Shards<G> {
             if let Some(last) = &mut last {
                 **last = target;
             }
+            if let Some((pop, _)) = &mut pop {
+                pop.may_be_applied = true;
+            }
             let error = match self.attempt(&mut run, &at, target).await {
                 Some(Ok(answer)) => {
-                    if let Some(id) = run.issued.as_ref().map(IssuedId::id) {
-                        self.acknowledger.on_answer(id, at.shard, &unit.operation, &answer);
+                    let bytes = || answer.payload_bytes();
+                    if let Some((pop, client)) = pop {
+                        pop.on_answer(client, at.shard, bytes());
+                    } else if let (Some(id), ShardOp::Write(write)) = (&run.issued, &unit.operation)
+                    {
+                        self.acknowledger.on_answer(id.id(), at.shard, &write.command, bytes);
                     }
                     return Ok(answer);
                 }
                 Some(Err(error)) => error,
                 None => self.no_target_error(&at),
             };
+            if let Some((pop, client)) = &mut pop {
+                pop.on_failure(client, &error, &run.attempts);
+            }
             match self.after_failure(&mut run, &at, target, error) {
                 RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
                 RetryDecision::Follow(leader) => run.hint = Some(leader),
@@ -484,14 +501,17 @@ impl<G: LocalGroup> Shards<G> {
 }
 
 impl<'a> Run<'a> {
-    fn new(unit: &'a Unit) -> Self {
+    fn new(unit: &'a Unit, pop_id: Option<RequestId>) -> Self {
         let attempts = match &unit.operation {
-            ShardOp::Write(_) => Attempts::of_write(unit.caller.request_id.is_some()),
+            ShardOp::Write(_) => {
+                Attempts::of_write(unit.caller.request_id.is_some() || pop_id.is_some())
+            }
             ShardOp::Read { .. } | ShardOp::GetOrFill(_) => Attempts::of_read(),
         };
         Run {
             unit,
             issued: None,
+            pop_id,
             began: now(),
             attempts,
             hint: None,
@@ -532,13 +552,15 @@ impl<'a> Run<'a> {
         with_id: bool,
     ) -> Result<Option<IdempotencyKey>, Error> {
         let caller = &self.unit.caller;
-        if with_id && caller.request_id.is_none() && self.issued.is_none() {
+        if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop_id.is_none()
+        {
             self.issued = Some(ids.take()?);
             self.attempts.has_request_id();
         }
-        let (id, origin, sent) = match (caller.request_id, &self.issued) {
+        let own = self.issued.as_ref().map(IssuedId::id).or(self.pop_id);
+        let (id, origin, sent) = match (caller.request_id, own) {
             (Some(caller_id), _) => (caller_id.id, Origin::Caller, caller_id.sent),
-            (None, Some(issued)) => (issued.id(), Origin::Node, Sent::First),
+            (None, Some(id)) => (id, Origin::Node, Sent::First),
             (None, None) => return Ok(None),
         };
         let age_ms_max = self.sent(sent).age_ms_max();

@@ -8,22 +8,22 @@ use redis::{Connection, FromRedisValue, RedisResult};
 
 use crate::half_a_turn;
 
-fn connect(cluster: &ProcessCluster, at: usize) -> Connection {
+pub fn connect(cluster: &ProcessCluster, at: usize) -> Connection {
     let client = redis::Client::open(format!("redis://{}", cluster.members[at].resp)).unwrap();
     let connection = client.get_connection().unwrap();
     connection.set_read_timeout(Some(FORMS)).unwrap();
     connection
 }
 
-fn send(connection: &mut Connection, line: &str) {
+pub fn send(connection: &mut Connection, line: &str) {
     connection.send_packed_command(format!("{line}\r\n").as_bytes()).unwrap();
 }
 
-fn receive<T: FromRedisValue>(connection: &mut Connection) -> RedisResult<T> {
+pub fn receive<T: FromRedisValue>(connection: &mut Connection) -> RedisResult<T> {
     Ok(redis::from_redis_value(connection.recv_response()?.extract_error()?)?)
 }
 
-fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
+pub fn call<T: FromRedisValue>(connection: &mut Connection, line: &str) -> T {
     send(connection, line);
     receive(connection).expect(line)
 }
@@ -46,7 +46,7 @@ fn popped(connection: &mut Connection) -> String {
     receive::<(String, String)>(connection).unwrap().1
 }
 
-async fn leader(cluster: &ProcessCluster) -> usize {
+pub async fn leader(cluster: &ProcessCluster) -> usize {
     until("the shard has a leader", FORMS, async || {
         for at in cluster.up() {
             let replicas = cluster.status(at).await.status.replicas;

@@ -10,6 +10,7 @@ mod blocked;
 mod collection_transfers;
 mod compression;
 mod containers;
+mod departed;
 mod dev;
 mod diagnose;
 mod directories;

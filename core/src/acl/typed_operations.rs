@@ -81,6 +81,7 @@ impl Rights {
             | Command::SetEviction(_)
             | Command::RaiseVersions(_)
             | Command::Acknowledge(_)
+            | Command::PutBack(_)
             | Command::RecordFeed(_)
             | Command::SetRole(_)
             | Command::Replicate(_)

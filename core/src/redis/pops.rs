@@ -1,8 +1,19 @@
-//! Which writes are pops. The reply of a pop may hold the only copy of an element.
+//! Which writes are pops, and how one is taken back. The reply of a pop may hold the only copy of an element.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 
 use super::command_table;
+use super::parse::is;
 use super::row::{Row, Run};
-use crate::types::{Command, TransactionStep};
+use crate::types::commands::{PopSource, PopStep, PutBack};
+use crate::types::database::client_key;
+use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::request::Operation;
+use crate::types::{
+    Call, CallEffect, CallOrigin, Command, RequestId, RespValue, ShardOp, TransactionStep,
+};
 
 /// Whether the write has a call that removes elements. That includes `LTRIM` and `ZREM`: a transaction or a script may
 /// read the elements first. A script is judged by its result.
@@ -32,4 +43,129 @@ pub fn may_pop(row: &Row) -> bool {
 
 fn row_removes(row: &Row) -> bool {
     row.access.iter().any(|flags| flags.contains(&"delete"))
+}
+
+/// The call, if its purpose is to hand elements to its client.
+#[inline]
+fn as_pop(command: &Command) -> Option<&Call> {
+    let Command::Call(call) = command else { return None };
+    let is_smove = || command_table::row_of(call.id).is_some_and(|row| row.name == "smove");
+    (call.effect.returns_elements() && !is_smove()).then_some(&**call)
+}
+
+/// The command itself, or the writes of its transaction, with their indices.
+fn writes_of(command: &Command) -> impl Iterator<Item = (usize, &Command)> {
+    let (own, steps) = match command {
+        Command::Transaction(transaction) => (None, &transaction.steps[..]),
+        other => (Some((0, other)), &[][..]),
+    };
+    own.into_iter()
+        .chain(steps.iter().enumerate().filter_map(|(at, step)| Some((at, step.write()?))))
+}
+
+/// Whether the operation takes elements out of a collection for its client.
+#[inline]
+pub fn delivers_elements(operation: &Operation) -> bool {
+    match operation {
+        Operation::Shard(ShardOp::Write(write)) => as_pop(&write.command).is_some(),
+        Operation::Multi(multi) => {
+            multi.steps.iter().any(|step| step.write().and_then(as_pop).is_some())
+        }
+        _ => false,
+    }
+}
+
+/// Whether the command has no other writes than pops.
+pub fn only_pops(command: &Command) -> bool {
+    writes_of(command).all(|(_, write)| as_pop(write).is_some())
+}
+
+/// Whether the command has pops that can be taken back. That must not undo only a part of an atomic transaction.
+pub fn is_revocable(command: &Command) -> bool {
+    let pops = || writes_of(command).map(|(_, write)| as_pop(write));
+    pops().flatten().next().is_some_and(|first| {
+        first.origin == CallOrigin::Pipeline
+            || pops().all(|pop| pop.is_some_and(|pop| pop.effect == first.effect))
+    })
+}
+
+/// The commands that take back a revocable one. Each key has its own, because slots may have moved apart since.
+pub fn put_backs(command: &Command, id: RequestId, part: u16) -> Vec<PutBack> {
+    let mut by_key = BTreeMap::<&Bytes, Vec<PopStep>>::new();
+    for (index, call) in writes_of(command).filter_map(|(at, write)| Some((at, as_pop(write)?))) {
+        for key in &call.keys {
+            let pops = by_key.entry(key).or_default();
+            // A command may name a key twice.
+            if pops.last().is_none_or(|last| last.index != index) {
+                pops.extend(step_of(call, index));
+            }
+        }
+    }
+    // A slice would keep the request's buffer alive.
+    let of_key =
+        |(key, pops): (&Bytes, _)| PutBack { key: Bytes::copy_from_slice(key), id, part, pops };
+    by_key.into_iter().map(of_key).collect()
+}
+
+/// `None` for a move: its element is safe in the destination.
+fn step_of(call: &Call, index: usize) -> Option<PopStep> {
+    let (source, names_key) = match command_table::row_of(call.id)?.name {
+        "lpop" => (PopSource::ListHead, false),
+        "rpop" => (PopSource::ListTail, false),
+        "lmpop" | "blmpop" if call.args.iter().any(|arg| is(arg, "right")) => {
+            (PopSource::ListTail, true)
+        }
+        "blpop" | "lmpop" | "blmpop" => (PopSource::ListHead, true),
+        "brpop" => (PopSource::ListTail, true),
+        "spop" => (PopSource::Set, false),
+        "zpopmin" | "zpopmax" => (PopSource::SortedSet, false),
+        "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => (PopSource::SortedSet, true),
+        _ => return None,
+    };
+    Some(PopStep { index, source, names_key })
+}
+
+/// The call that adds the elements in a pop's reply to `key` again; `None` if the pop took none from that key.
+pub fn inverse_of(pop: PopStep, key: &Bytes, reply: RespValue) -> Option<Call> {
+    let mut args = Vec::new();
+    flatten(reply.expanded(), &mut args);
+    // The last element goes back first, and a score comes before its member.
+    args.reverse();
+    if (pop.names_key && args.pop()? != client_key(key)) || args.is_empty() {
+        return None;
+    }
+    let name = match pop.source {
+        PopSource::ListHead => "lpush",
+        PopSource::ListTail => "rpush",
+        PopSource::Set => "sadd",
+        PopSource::SortedSet => {
+            // A member that was added again keeps its newer score.
+            args.insert(0, Bytes::from_static(b"nx"));
+            "zadd"
+        }
+    };
+    let Run::Call(row) = &command_table::find(name.as_bytes())?.run else { return None };
+    Some(Call {
+        id: row.id,
+        level: row.level,
+        keys: vec![key.clone()],
+        args,
+        length_max: 0,
+        value_bytes_max: VALUE_BYTES_MAX,
+        new_ttl_ms: None,
+        effect: CallEffect::Adds,
+        // Apply refuses no call of this origin for its size.
+        origin: CallOrigin::Script { seed: 0 },
+    })
+}
+
+fn flatten(reply: RespValue, out: &mut Vec<Bytes>) {
+    match reply {
+        RespValue::Bulk(string) => out.push(string),
+        RespValue::Double(score) => out.push(format!("{score:e}").into()),
+        RespValue::Array(items) | RespValue::Set(items) => {
+            items.into_iter().for_each(|item| flatten(item, out));
+        }
+        _ => {}
+    }
 }

@@ -48,6 +48,7 @@ use super::follower::CopyState;
 use super::keyspace::{EntryId, EntryRef, Keyspace, NEVER, logical_bytes};
 use super::outgoing::OutgoingMigration;
 use super::ownership::Ownership;
+use super::popped_keys::PoppedKeys;
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::session::{RetryStatus, Slots};
@@ -144,6 +145,7 @@ pub struct Machine {
     order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
+    pub(super) popped: PoppedKeys,
     /// The role, and on a follower its position in the source's feed.
     copy: CopyState,
     /// Invariant: the wrapping sum of `of_entry` over all entries.
@@ -190,6 +192,7 @@ impl Machine {
             order: VictimOrder::at_tick(0),
             retries,
             removals: Removals::new(),
+            popped: PoppedKeys::default(),
             copy: CopyState::default(),
             content_digest: 0,
             order_digest: 0,
@@ -379,9 +382,14 @@ impl Machine {
         // has arrived, at its new owner, or once it fits.
         let later = Refusal::is_transient;
         if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
-            self.retries.remember(idempotency_key, slots, &reply, version);
-            if pops {
-                self.retries.pin(idempotency_key);
+            match pops {
+                true => {
+                    self.remember_pop(idempotency_key, slots, (&write.command, &reply), version)
+                }
+                false => self.retries.remember(idempotency_key, slots, &reply, version),
+            }
+            if let Command::PutBack(put_back) = &write.command {
+                self.fence_pop(put_back);
             }
         }
         reply

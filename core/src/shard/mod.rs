@@ -17,6 +17,7 @@ pub mod outgoing_trees;
 pub mod ownership;
 mod packed;
 pub mod pieces;
+pub mod popped_keys;
 pub mod recording;
 pub mod removals;
 pub mod restore;

@@ -6,7 +6,10 @@
 //! sometimes refuse each other's fills, which costs a fill and never gives a wrong value. In the same way, a
 //! transaction that watches an absent key is aborted if a key of its bucket was removed since (`Watch::since`).
 
+use bytes::Bytes;
+
 use super::digest::mix;
+use crate::types::wire::{Error, get_varint};
 
 /// Buckets, 8 bytes each. Only removals since the key was seen absent count against a fill or a watch: a few
 /// milliseconds for a fill on its way through the log, and the length of a transaction.
@@ -92,6 +95,23 @@ impl Default for Removals {
     fn default() -> Self {
         Self::new()
     }
+}
+
+/// Reads the record of a snapshot.
+pub(super) fn get_removals(input: &mut Bytes) -> Result<Removals, Error> {
+    let what = "removals";
+    let mut removals = Removals::new();
+    let count = get_varint(input, what)?;
+    if count > Removals::EXPORTED_MAX as u64 {
+        return Err(Error::Malformed { what });
+    }
+    for _ in 0..count {
+        let at = u32::try_from(get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
+        if !removals.import(at, get_varint(input, what)?) {
+            return Err(Error::Malformed { what });
+        }
+    }
+    Ok(removals)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use super::eviction::{VictimOrder, tick_of};
 use super::follower::CopyState;
 use super::keyspace::{Entry, EntryId, Keyspace};
 use super::machine::{Machine, MachineConfig, RestoredParts};
+use super::popped_keys::PoppedKeys;
 use super::recording::recording_lease::FeedLease;
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
@@ -40,6 +41,7 @@ struct PartialMachine {
     order: VictimOrder,
     retries: RetryMemory,
     removals: Removals,
+    popped: PoppedKeys,
     copy: CopyState,
     stagings: BTreeMap<MigrationId, Staging>,
     uploads: Uploads,
@@ -141,6 +143,7 @@ impl PartialMachine {
             keyspace: Keyspace::new(header.hash_seed),
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             removals: Removals::new(),
+            popped: PoppedKeys::default(),
             copy: CopyState::default(),
             stagings: BTreeMap::new(),
             uploads: Uploads::default(),
@@ -180,6 +183,10 @@ impl PartialMachine {
             }
             Record::FeedLease(lease) => {
                 self.feed_lease = lease;
+                Ok(())
+            }
+            Record::PoppedKey(popped) => {
+                self.popped.insert(popped);
                 Ok(())
             }
             Record::Follower(item) => self.copy.import(item),
@@ -283,6 +290,7 @@ impl PartialMachine {
             uploads: self.uploads,
         };
         let mut machine = Machine::assemble(config, time, parts)?;
+        machine.popped = self.popped;
         machine.restore_feed_lease(self.feed_lease);
         if machine.digest() != digest {
             return Err(Error::Malformed { what: "snapshot digest" });

@@ -10,6 +10,7 @@ use super::digest::fold;
 use super::session::{RetryStatus, Session, Slots};
 use super::session_record::{join_fragments, split_session};
 use super::sessions::{Sessions, WriteStamp};
+use super::stored_reply::StoredReply;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;
@@ -79,6 +80,23 @@ impl RetryMemory {
     ) {
         let now = WriteStamp { version, age_ms: self.age_ms };
         self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
+    }
+
+    /// As `remember`, for a pop that can be put back.
+    pub fn remember_pop(
+        &mut self,
+        idempotency_key: &IdempotencyKey,
+        slots: Slots,
+        reply: &Reply,
+        version: u64,
+    ) {
+        let now = WriteStamp { version, age_ms: self.age_ms };
+        let reply = (reply, StoredReply::of_pop(reply, version));
+        self.of_mut(idempotency_key.origin).remember_as(idempotency_key, slots, reply, now);
+    }
+
+    pub fn reply(&self, idempotency_key: &IdempotencyKey) -> Option<&StoredReply> {
+        self.of(idempotency_key.origin).reply(idempotency_key)
     }
 
     /// Pins the reply of a pop that was admitted and just remembered.

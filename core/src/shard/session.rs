@@ -116,9 +116,10 @@ impl RememberedReply {
         (self.sequence, self.part)
     }
 
-    /// Digest of its name and slots.
+    /// Digest of its name and slots, and of the version of a pop.
     pub fn digest(&self) -> u64 {
         fold(&[self.sequence, self.part.into(), self.slots.digest()])
+            .wrapping_add(self.reply.pop_version().unwrap_or(0))
     }
 }
 

@@ -16,6 +16,8 @@ const OF_CALLER: u8 = 1;
 const HAS_PINS: u8 = 4;
 /// Only the id and a fragment follow.
 const IS_FRAGMENT: u8 = 8;
+/// From level 3 on, in place of the tag of a reply: the version of a pop, then its reply.
+const POP_VERSION: u8 = 200;
 
 /// Cuts the record of a migrating session into fragments, if its pinned replies are too large for one part.
 pub fn split_session(origin: Origin, id: u128, session: Session) -> Vec<Session> {
@@ -72,6 +74,10 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
         let slots = remembered.slots.as_slice();
         put_varint(out, slots.len() as u64);
         slots.iter().for_each(|slot| out.put_u16_le(slot.0));
+        if let Some(version) = remembered.reply.pop_version() {
+            out.put_u8(POP_VERSION);
+            put_varint(out, version);
+        }
         put_remembered(out, &remembered.reply.to_reply());
         if let Some(retention) = session.retention(remembered.name()) {
             put_varint(out, retention.version);
@@ -114,7 +120,7 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
         let part = u16::try_from(get_varint(input, "session part")?);
         let part = part.map_err(|_| Error::Malformed { what })?;
         let slots = get_slots(input)?;
-        let reply = StoredReply::of(&get_remembered(input)?);
+        let reply = get_stored(input)?;
         let retention = match reply.weight() {
             0 => None,
             _ => Some(Retention {
@@ -162,6 +168,15 @@ fn put_remembered(out: &mut BytesMut, reply: &Reply) {
         }
         other => put_reply(out, other),
     }
+}
+
+fn get_stored(input: &mut Bytes) -> Result<StoredReply, Error> {
+    if input.first() != Some(&POP_VERSION) {
+        return Ok(StoredReply::of(&get_remembered(input)?));
+    }
+    input.advance(1);
+    let version = get_varint(input, "version of a pop")?;
+    Ok(StoredReply::of_pop(&get_remembered(input)?, version))
 }
 
 fn get_remembered(input: &mut Bytes) -> Result<Reply, Error> {

@@ -304,18 +304,31 @@ impl Sessions {
         reply: &Reply,
         now: WriteStamp,
     ) {
+        self.remember_as(idempotency_key, slots, (reply, StoredReply::of(reply)), now);
+    }
+
+    /// The remembered reply to a write, whatever its slots.
+    pub fn reply(&self, idempotency_key: &IdempotencyKey) -> Option<&StoredReply> {
+        let IdempotencyKey { id, part, .. } = *idempotency_key;
+        Some(&self.sessions.peek(&id.session)?.reply((id.sequence, part))?.reply)
+    }
+
+    /// As `remember`, with the stored form of the reply.
+    pub fn remember_as(
+        &mut self,
+        idempotency_key: &IdempotencyKey,
+        slots: Slots,
+        (reply, stored): (&Reply, StoredReply),
+        now: WriteStamp,
+    ) {
         let (id, sequence) = (idempotency_key.id.session, idempotency_key.id.sequence);
         let (session, totals) = self.begin_change(id);
         (session.used_version, session.used_age_ms) = (now.version, now.age_ms);
         while let Some((dropped, retention)) = session.evict_for(sequence) {
             totals.subtract(id, &dropped, retention);
         }
-        let remembered = RememberedReply {
-            sequence,
-            part: idempotency_key.part,
-            slots,
-            reply: StoredReply::of(reply),
-        };
+        let remembered =
+            RememberedReply { sequence, part: idempotency_key.part, slots, reply: stored };
         let name = remembered.name();
         if session.remember(remembered, now.version) {
             let remembered = session.reply(name).expect("it was just remembered");

@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
+use super::popped_keys::PoppedKey;
 use super::removals::Removals;
 use super::session::Session;
 use super::snapshot_record::{ChunkWriter, Header, TreeRecords, follower_record};
@@ -112,6 +113,10 @@ impl StagingWalk {
             Some(first) => first,
             None => {
                 out.staging(self.migration, &self.staging);
+                for popped in self.staging.popped.iter() {
+                    out.staged(self.migration);
+                    out.page(&popped.to_record());
+                }
                 if let Some(moved) = &self.staging.cursor {
                     out.staged(self.migration);
                     out.page(&follower_record(&moved.encode()));
@@ -173,6 +178,8 @@ pub struct SnapshotWalk {
     entries: EntryWriter,
     /// The unwritten items of `CopyState::export`.
     pub(super) follower: VecDeque<Bytes>,
+    /// The unwritten popped keys.
+    pub(super) popped: Vec<PoppedKey>,
     eviction: EvictionExport,
     /// The record of an active feed lease, until it is written.
     pub(super) feed_lease: Option<Bytes>,
@@ -214,6 +221,7 @@ impl SnapshotWalk {
             uploads: uploads.export(keyspace.seed()).collect(),
             entries: EntryWriter::default(),
             follower: VecDeque::new(),
+            popped: Vec::new(),
             eviction,
             feed_lease: None,
             finished: false,
@@ -292,6 +300,10 @@ impl SnapshotWalk {
             let Some(item) = self.follower.pop_front() else { break };
             out.page(&follower_record(&item));
         }
+        while out.records_bytes() < bytes_max {
+            let Some(popped) = self.popped.pop() else { break };
+            out.page(&popped.to_record());
+        }
         // Pre-images first, so that they free their memory soon.
         while out.records_bytes() < bytes_max {
             let Some((entry, mark)) = self.preimages.pop_front() else { break };
@@ -328,6 +340,7 @@ impl SnapshotWalk {
             && self.stagings.is_empty()
             && self.uploads.is_empty()
             && self.follower.is_empty()
+            && self.popped.is_empty()
             && self.entries.unfinished.is_none();
         self.flushed = flushed;
         Some(out.seal(self.finished))

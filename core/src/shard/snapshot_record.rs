@@ -14,8 +14,9 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::eviction::EvictionRecord;
 use super::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
+use super::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
 use super::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
-use super::removals::Removals;
+use super::removals::{Removals, get_removals};
 use super::retry_memory::Ages;
 use super::session::Session;
 use super::session_record::{get_session, put_session};
@@ -420,6 +421,7 @@ pub enum Record {
     /// A page of an unfinished upload.
     Upload(PageRecord),
     FeedLease(FeedLease),
+    PoppedKey(PoppedKey),
 }
 
 impl Record {
@@ -430,6 +432,7 @@ impl Record {
             Record::Entry(entry) => entry.kind.level(),
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
+            Record::PoppedKey(_) => Level::THREE,
             Record::Eviction(_)
             | Record::FeedLease(_)
             | Record::Ghosts(..)
@@ -522,6 +525,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
             tag => Err(Error::Tag { what: "upload", tag: u64::from(tag) }),
         },
         RECORD_FEED_LEASE => FeedLease::decode(input).map(Record::FeedLease),
+        RECORD_POPPED_KEY => PoppedKey::decode(input).map(Record::PoppedKey),
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
         RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {
             settings: SetEviction::read(input)?,
@@ -557,22 +561,6 @@ fn get_page(input: &mut Bytes) -> Result<PageRecord, Error> {
     let entry = get_entry(input, Shape::Tree)?;
     let bytes = get_varint(input, "collection size")?;
     Ok(PageRecord { entry, completed_bytes: (bytes > 0).then_some(bytes) })
-}
-
-fn get_removals(input: &mut Bytes) -> Result<Removals, Error> {
-    let what = "removals";
-    let mut removals = Removals::new();
-    let count = get_varint(input, what)?;
-    if count > Removals::EXPORTED_MAX as u64 {
-        return Err(Error::Malformed { what });
-    }
-    for _ in 0..count {
-        let at = u32::try_from(get_varint(input, what)?).map_err(|_| Error::Malformed { what })?;
-        if !removals.import(at, get_varint(input, what)?) {
-            return Err(Error::Malformed { what });
-        }
-    }
-    Ok(removals)
 }
 
 fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {

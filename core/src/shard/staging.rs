@@ -11,6 +11,7 @@ use super::digest::{fold, of_entry};
 use super::eviction::tick_of;
 use super::follower::MovedCursor;
 use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
+use super::popped_keys::{PoppedKey, PoppedKeys};
 use super::recording::recording_lease::FeedLease;
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
@@ -37,6 +38,7 @@ pub struct SealedStaging {
     /// Least recently used first.
     pub entries: Vec<StagedEntry>,
     pub sessions: Vec<StagedSession>,
+    pub popped: PoppedKeys,
 }
 
 /// Converts a deadline from the source's log time to the target's: the time left at the fence counts from the seal.
@@ -85,6 +87,7 @@ pub struct Staging {
     parts: u32,
     /// Only in a follower cluster.
     pub(super) cursor: Option<MovedCursor>,
+    pub(super) popped: PoppedKeys,
     entries: BTreeMap<u32, Vec<StagedEntry>>,
     /// The entries with large collections, by key. Until the seal, one may lack pages or patches.
     trees: BTreeMap<Bytes, StagedEntry>,
@@ -114,6 +117,7 @@ pub struct DecodedPart {
     /// Large collections after the part; `None` if removed. They are changed clones, so a refused part has no effect.
     trees: BTreeMap<Bytes, Option<StagedEntry>>,
     entries: Vec<(u32, StagedEntry)>,
+    popped: Vec<PoppedKey>,
     sessions: Vec<StagedSession>,
 }
 
@@ -146,6 +150,7 @@ impl DecodedPart {
                     decoded.trees.insert(key, Some(StagedEntry { entry, mark: page.entry.mark }));
                 }
                 Record::FeedLease(lease) => decoded.feed_lease = lease,
+                Record::PoppedKey(popped) => decoded.popped.push(popped),
                 Record::TreeRemoved(key) => drop(decoded.trees.insert(key, None)),
                 Record::Entry(record) => {
                     let entry = keyspace.make_from_record(&record);
@@ -215,6 +220,7 @@ impl Staging {
             garbage.extend(self.replace_tree(key, staged));
         }
         self.sessions.extend(decoded.sessions);
+        decoded.popped.into_iter().for_each(|popped| self.popped.insert(popped));
         self.stream = fold(&[self.stream, part.number.into(), xxh3_64(&part.records)]);
         self.cursor = decoded.cursor.or(self.cursor.take());
         self.parts += 1;
@@ -309,7 +315,7 @@ impl Staging {
         // Locks have no mark: their versions tell them apart.
         entries.sort_by_key(|staged| (tick_of(staged.mark), staged.entry.version));
         let (manifest, _) = self.sealed?;
-        Some(SealedStaging { manifest, entries, sessions: self.sessions })
+        Some(SealedStaging { manifest, entries, sessions: self.sessions, popped: self.popped })
     }
 
     pub fn digest(&self) -> u64 {
@@ -367,6 +373,10 @@ impl Staging {
     /// If it is neither.
     pub fn restore(&mut self, keyspace: &Keyspace, record: Record) -> Result<(), Error> {
         match record {
+            Record::PoppedKey(popped) => {
+                self.popped.insert(popped);
+                Ok(())
+            }
             Record::Follower(item) => {
                 MovedCursor::decode(item).map(|moved| self.cursor = Some(moved))
             }

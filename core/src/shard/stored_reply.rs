@@ -1,4 +1,4 @@
-//! A remembered reply as it lies in memory. Digests and snapshots hold the `Reply`, so this is no format.
+//! A remembered reply as it lies in memory. Digests and snapshots hold the `Reply` and the version of a pop.
 
 use std::borrow::Cow;
 
@@ -9,6 +9,8 @@ use crate::types::{Reply, Version};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StoredReply {
     Whole(Reply),
+    /// From level 3 on: the version and the reply of a pop that can be put back.
+    Popped(Box<(u64, Reply)>),
     /// A transaction of sets with consecutive versions, as from a pipeline: one byte a step instead of 32.
     Sets {
         first: u64,
@@ -26,6 +28,18 @@ impl StoredReply {
         })
     }
 
+    pub fn of_pop(reply: &Reply, version: u64) -> Self {
+        match Self::of(reply) {
+            StoredReply::Whole(reply) => StoredReply::Popped(Box::new((version, reply))),
+            other => other,
+        }
+    }
+
+    #[inline]
+    pub fn pop_version(&self) -> Option<u64> {
+        if let StoredReply::Popped(popped) = self { Some(popped.0) } else { None }
+    }
+
     fn of_sets(reply: &Reply) -> Option<Self> {
         let Reply::Transaction(steps) = reply else { return None };
         let &Reply::Set { version: Version(first), .. } = steps.first()? else { return None };
@@ -41,6 +55,7 @@ impl StoredReply {
     pub fn to_reply(&self) -> Cow<'_, Reply> {
         match self {
             StoredReply::Whole(reply) => Cow::Borrowed(reply),
+            StoredReply::Popped(popped) => Cow::Borrowed(&popped.1),
             StoredReply::Sets { first, created } => {
                 let step = |(&created, at): (&bool, u64)| Reply::Set {
                     version: Version(first + at),
@@ -55,6 +70,7 @@ impl StoredReply {
     pub fn weight(&self) -> usize {
         let bytes = match self {
             StoredReply::Whole(reply) => reply.payload_bytes(),
+            StoredReply::Popped(popped) => popped.1.payload_bytes(),
             StoredReply::Sets { created, .. } => created.len() * STEP_REPLY_BYTES,
         };
         if bytes == 0 { 0 } else { bytes + 64 }

@@ -84,6 +84,8 @@ pub enum Safeguard {
     ScriptsWait,
     /// The reply of a script that wrote nothing is logged and remembered too.
     ScriptReplyLogged,
+    /// The pop of a client that has left is not retried, and its elements are put back.
+    AbandonedPops,
     /// A read of a hot key never joins one that has begun.
     RoundCloses,
     /// Reads that one frame leaves unanswered continue in their order.

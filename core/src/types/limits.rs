@@ -176,6 +176,12 @@ pub const POP_REPLIES_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub const WHAT_POP_REPLIES: &str = "bytes of unacknowledged replies of pops";
 /// After this long, a pinned reply yields to a new pop that needs its space. Milliseconds of the group's age.
 pub const POP_REPLY_HOLD_MS: u64 = 2 * DEADLINE_MS_DEFAULT;
+/// Bytes of the keys that a group keeps in `PoppedKeys`.
+pub const POPPED_KEYS_BYTES_MAX: usize = 1024 * 1024;
+/// Abandoned pops that a node takes back at a time.
+pub const ABANDONED_POPS_MAX: usize = 16 * 1024;
+/// How long a node tries to take back an abandoned pop. Its retries must stay within `SESSION_IDLE_MS_MAX`.
+pub const PUT_BACK_MS_MAX: u64 = 4 * 60 * 1_000;
 /// Bytes of values in all replies that a group remembers per `Origin`, pinned or not.
 pub const REMEMBERED_BYTES_MAX: usize = 6656 * 1024;
 /// Request ids in one acknowledgement.

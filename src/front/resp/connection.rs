@@ -61,7 +61,7 @@ enum Exit {
     Refused(String),
     /// The node is stopping. A client that sent a command got an error.
     Stopped,
-    /// `CLIENT KILL`: no more replies are sent, unless a blocking pop's is among them.
+    /// `CLIENT KILL`: no more replies are sent, unless a pop's is among them.
     Killed,
 }
 

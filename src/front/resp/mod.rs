@@ -24,6 +24,7 @@ mod push_feed;
 mod rate;
 mod redirect;
 mod reply_sink;
+mod reset_probe;
 pub mod resp_options;
 pub mod resp_server;
 mod server;

@@ -8,6 +8,7 @@ mod block;
 mod channels;
 mod feed_commands;
 mod flush;
+mod pop_delivery;
 mod request;
 
 use std::collections::VecDeque;

@@ -5,6 +5,8 @@ use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 use tokio_util::sync::CancellationToken;
 
+use crate::reply_budget::delivery::Delivery;
+
 pub(super) trait ReplySink: Send {
     /// Bytes not yet written.
     fn len(&self) -> usize;
@@ -25,6 +27,9 @@ pub(super) trait ReplySink: Send {
 
     /// Returns once the client has closed its side, and writes buffered replies meanwhile.
     fn closed(&mut self) -> impl Future<Output = ()> + Send;
+
+    /// After `closed`: confirms the pops in the next replies once the client proves to be still reading.
+    fn confirm_unless_reset(&mut self, delivery: Delivery);
 
     /// Waits until at most `bytes_max` are unwritten. Returns false if the client is gone or `closing` is cancelled.
     fn drain_to(

@@ -45,7 +45,7 @@ pub(super) struct Session {
     pub(super) replies: ReplyMode,
     /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
     pub(super) close_after_reply: bool,
-    /// The output may hold the reply of a blocking pop, and so the only copy of an element.
+    /// The output may hold the reply of a pop, and so the only copy of an element.
     pub(super) has_unsent_pop: bool,
     /// Most value-returning commands in one request. It doubles while their replies fit the budget.
     pub(super) value_replies_max: usize,

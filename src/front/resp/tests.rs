@@ -158,6 +158,10 @@ impl ReplySink for Output {
         std::future::pending().await
     }
 
+    fn confirm_unless_reset(&mut self, delivery: crate::reply_budget::delivery::Delivery) {
+        delivery.confirm();
+    }
+
     async fn drain_to(&mut self, _: usize, _: &CancellationToken) -> bool {
         false
     }

@@ -17,8 +17,10 @@ use super::clients::Client;
 use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
 use super::push_feed::PushFeed;
 use super::reply_sink::ReplySink;
+use super::reset_probe::ResetProbe;
 use crate::front::socket::connection::Connection;
 use crate::reply_budget::HeldReplyBytes;
+use crate::reply_budget::delivery::Delivery;
 
 /// How much a connection is read on after the last answer.
 const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -38,6 +40,8 @@ pub(super) struct Wire {
     pushed_bytes: usize,
     /// A write failed while a command was executing: the client is gone.
     failed: Option<io::Error>,
+    /// Holds the output back while it has popped elements for a client that may be gone.
+    probe: Option<Box<ResetProbe>>,
     /// Something was written since the last flush.
     dirty: bool,
 }
@@ -65,6 +69,7 @@ impl Wire {
             pushes: None,
             pushed_bytes: 0,
             failed: None,
+            probe: None,
             dirty: false,
         }
     }
@@ -171,6 +176,17 @@ impl Wire {
     }
 
     fn poll_write_output(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        if let Some(probe) = &mut self.probe
+            && !self.output.is_empty()
+        {
+            let before = self.output.len();
+            let probed = probe.poll(cx, &mut self.socket, &mut self.output);
+            self.pushed_bytes = self.pushed_bytes.saturating_sub(before - self.output.len());
+            if probed?.is_pending() {
+                return Ok(Poll::Pending);
+            }
+            (self.probe, self.dirty) = (None, true);
+        }
         while !self.output.is_empty() {
             let socket = Pin::new(&mut self.socket);
             let written = if let Some(all) = self.output.contiguous() {
@@ -272,6 +288,10 @@ impl ReplySink for Wire {
             Poll::Pending
         })
         .await;
+    }
+
+    fn confirm_unless_reset(&mut self, delivery: Delivery) {
+        self.probe.get_or_insert_default().add(delivery);
     }
 
     async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {

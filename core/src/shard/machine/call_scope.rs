@@ -12,9 +12,10 @@ use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
+use crate::shard::popped_keys::PoppedKey;
 use crate::types::limits::{WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
 use crate::types::{
-    Call, CallOrigin, Cause, CollectionType, Condition, Refusal, RespValue, ValueKind,
+    Call, CallEffect, CallOrigin, Cause, CollectionType, Condition, Refusal, RespValue, ValueKind,
 };
 
 /// The elements of a reply share buffers of this size.
@@ -141,9 +142,19 @@ impl CallScope<'_, &mut Machine> {
 
     fn remove(&mut self, key: &[u8], found: Option<EntryId>) {
         let version = self.take_version();
+        let (popped, deadline_ms) = (self.machine.popped.remove(key), self.deadline_ms(found));
         self.machine.note_removal(key, version);
         if let Some(id) = found {
             self.machine.remove(id);
+        }
+        // A key that only loses its last element can still take a popped one back.
+        if let Some(popped) = popped
+            && matches!(
+                self.call.effect,
+                CallEffect::Pops | CallEffect::Moves | CallEffect::Removes
+            )
+        {
+            self.machine.popped.insert(PoppedKey { deadline_ms, ..popped });
         }
     }
 
@@ -278,6 +289,7 @@ impl Db for CallScope<'_, &mut Machine> {
         if value.view().is_storable() {
             self.check_size(key, value.view().logical_bytes())?;
         }
+        self.machine.popped.remove(key);
         self.put(key, found, value.view(), self.deadline_ms(None));
         Ok(())
     }

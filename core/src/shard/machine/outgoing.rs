@@ -10,6 +10,7 @@ use crate::shard::keyspace::{
 pub use crate::shard::outgoing::MigrationLag;
 use crate::shard::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
 use crate::shard::outgoing_trees::TreeDelta;
+use crate::shard::popped_keys::PoppedKey;
 use crate::shard::unfilled::Unfilled;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};
@@ -163,9 +164,10 @@ impl Machine {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         let (delta, trees) = outgoing.final_delta.take()?;
         // Later changes concern nobody.
-        outgoing.slots = SlotSet::empty();
+        let slots = std::mem::replace(&mut outgoing.slots, SlotSet::empty());
         let mut trees = trees.encode_within(FENCED_TREE_BYTES_MAX)?;
         trees.extend(self.cursor_to_send(migration));
+        trees.extend(self.popped.of_slots(&slots).map(PoppedKey::to_record));
         Some(FinalDelta { trees, ..delta })
     }
 

@@ -2,12 +2,13 @@
 //! if their pinned replies fit (docs/adr/0006-remembered-replies.md).
 
 use super::Machine;
-use crate::redis::pops::is_pop;
+use crate::redis::pops::{is_pop, is_revocable};
+use crate::shard::session::Slots;
 use crate::shard::session_record::join_fragments;
 use crate::shard::staging::StagedSession;
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLIES_BYTES_MAX, REMEMBERED_BYTES_MAX};
-use crate::types::{Command, MigrationId, Origin, Refusal, Reply};
+use crate::types::{Command, IdempotencyKey, Level, MigrationId, Origin, Refusal, Reply};
 
 impl Machine {
     /// Admits a pop while the largest reply still fits, so that nobody has to predict its size.
@@ -25,6 +26,21 @@ impl Machine {
     ) -> Result<(), Refusal> {
         self.check_writable(writes)?;
         origin.filter(|_| writes.iter().any(is_pop)).map_or(Ok(()), |origin| self.admit_pop(origin))
+    }
+
+    /// Remembers and pins the reply of an admitted pop.
+    pub(super) fn remember_pop(
+        &mut self,
+        id: &IdempotencyKey,
+        slots: Slots,
+        (command, reply): (&Command, &Reply),
+        version: u64,
+    ) {
+        match self.level >= Level::THREE && id.origin == Origin::Node && is_revocable(command) {
+            true => self.retries.remember_pop(id, slots, reply, version),
+            false => self.retries.remember(id, slots, reply, version),
+        }
+        self.retries.pin(id);
     }
 
     /// Whether a migration can be sealed: `Own` cannot refuse. The replies of other incoming migrations count too.

@@ -393,7 +393,7 @@ impl Machine {
             self.content_digest,
             self.order_digest,
             self.retries.digest(),
-            self.removals.digest(),
+            self.removals.digest().wrapping_add(self.popped.digest()),
             self.log_time_ms,
             u64::from(self.wall_offset_ms.is_some()),
             self.wall_offset_ms.unwrap_or(0).cast_unsigned(),

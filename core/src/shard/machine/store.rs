@@ -128,6 +128,9 @@ impl Machine {
             let mark = of_mark(version, self.order.remove(&mut self.keyspace, id));
             self.order_digest = self.order_digest.wrapping_sub(mark);
         }
+        if !self.popped.is_empty() {
+            self.popped.remove(self.keyspace.get(id).key());
+        }
         self.keyspace.remove(id);
         self.changed(hash);
         // A caller that read the key before this entry was written must not fill it.
@@ -244,6 +247,7 @@ impl Machine {
     /// Records that a command removed a key or found it already absent. Fills that began earlier are refused from
     /// now on.
     pub(super) fn note_removal(&mut self, key: &[u8], version: u64) {
+        self.popped.remove(key);
         let hash = self.keyspace.hash_of(key);
         self.changed(hash);
         self.removals.note(hash, version);

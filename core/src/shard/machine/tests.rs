@@ -14,6 +14,7 @@ mod level_change;
 pub(crate) mod model;
 mod pinned_replies;
 pub(crate) mod policies;
+mod put_backs;
 pub(crate) mod recency;
 pub(crate) mod retries;
 mod script_rules;

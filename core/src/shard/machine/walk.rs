@@ -41,6 +41,7 @@ impl Machine {
             self.order.export(),
         ));
         walk.feed_lease = self.feed.lease.to_record();
+        walk.popped = self.popped.iter().cloned().collect();
         walk.follower = self.copy.export().collect();
     }
 

@@ -19,6 +19,8 @@ mod group;
 mod keys;
 mod locks;
 mod migration;
+mod operation_kind;
+mod put_back;
 mod restore_piece;
 mod scan;
 mod scripts;
@@ -40,6 +42,8 @@ pub use group::{Flush, FlushTarget, RaiseVersions, SetEviction, SetLevel, SetLim
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
+pub use operation_kind::OperationKind;
+pub use put_back::{PopSource, PopStep, PutBack};
 pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
@@ -266,6 +270,8 @@ commands! {
         SetRole(Box<ShardRole>) = 42, Outcome;
         /// A part of an update from that cluster.
         Replicate(Replicate) = 43, Outcome;
+        /// Take back a pop whose reply reached nobody.
+        PutBack(Box<PutBack>) = 50, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -342,6 +348,7 @@ impl Command {
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
+            Command::PutBack(_) => Level::THREE,
             Command::Flush(flush) => flush.target.level(),
             Command::Migrate(_)
             | Command::SetLimit(_)
@@ -371,6 +378,8 @@ impl Command {
             | Command::SetEviction(_)
             | Command::SetRole(_)
             | Command::Flush(_) => false,
+            // It returns what a pop has freed, and no limit may refuse that.
+            Command::PutBack(_) => false,
             Command::Script(script) => !script.read_only,
             Command::Call(call) => call.effect.may_increase_size(),
             Command::Migrate(migrate) => {
@@ -510,88 +519,3 @@ macro_rules! extended_by_ttl {
 }
 
 extended_by_ttl!(Increment, IncrementFloat, Append, SetRange);
-
-macro_rules! kinds {
-    ($($kind:ident = $name:literal,)+) => {
-        /// The kind of an operation, as metrics and spans name it.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum OperationKind { $(#[doc = concat!("`", $name, "`.")] $kind),+ }
-
-        impl OperationKind {
-            /// All kinds, in the order of `as usize`.
-            pub const ALL: &[OperationKind] = &[$(OperationKind::$kind),+];
-
-            pub fn name(self) -> &'static str {
-                match self {
-                    $(OperationKind::$kind => $name,)+
-                }
-            }
-        }
-    };
-}
-
-kinds! {
-    Get = "get",
-    Set = "set",
-    Delete = "delete",
-    Inspect = "inspect",
-    GetRange = "get_range",
-    GetSet = "get_set",
-    GetDelete = "get_delete",
-    Expire = "expire",
-    GetExpire = "get_expire",
-    Increment = "increment",
-    IncrementFloat = "increment_float",
-    Append = "append",
-    SetRange = "set_range",
-    Multi = "multi",
-    Transaction = "transaction",
-    Scan = "scan",
-    Size = "size",
-    Flush = "flush",
-    Copy = "copy",
-    Rename = "rename",
-    Lock = "lock",
-    Renew = "renew",
-    Unlock = "unlock",
-    GetOrFill = "get_or_fill",
-    Fill = "fill",
-    Tick = "tick",
-    SetLimit = "set_limit",
-    Migrate = "migrate",
-    RaiseVersions = "raise_versions",
-    SetLevel = "set_level",
-    Call = "call",
-    Script = "script",
-    ScriptResult = "script_result",
-    KillScript = "kill_script",
-    SetEviction = "set_eviction",
-    RestorePiece = "restore_piece",
-    Acknowledge = "acknowledge",
-    RecordFeed = "record_feed",
-    SetRole = "set_role",
-    Replicate = "replicate",
-}
-
-impl OperationKind {
-    /// Whether a client can request the operation; only nodes propose the others.
-    pub fn is_client_operation(self) -> bool {
-        use OperationKind::{
-            Acknowledge, Migrate, RaiseVersions, RecordFeed, Replicate, ScriptResult, SetEviction,
-            SetLevel, SetLimit, SetRole, Tick,
-        };
-        !matches!(
-            self,
-            Tick | SetLimit
-                | Migrate
-                | RaiseVersions
-                | SetLevel
-                | SetEviction
-                | ScriptResult
-                | Acknowledge
-                | RecordFeed
-                | SetRole
-                | Replicate
-        )
-    }
-}

@@ -1,4 +1,4 @@
-//! A blocking command on a Redis connection. Only its wait can be interrupted: a pop that has begun is always answered.
+//! A blocking command on a Redis connection. A pop that has begun is answered, unless its client leaves.
 
 use std::time::Duration;
 
@@ -50,7 +50,6 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
                 tracking.on_command(row, args, self.resp.front.limits.commands.key_max);
             }
             if let Some(result) = self.take_turn(&mut waiter, *operation).await.transpose() {
-                self.session.has_unsent_pop |= row.writes;
                 return result.unwrap_or_else(|error| error_reply(&error));
             }
         }
@@ -126,9 +125,13 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
             reply = blocked.unblocked() => return Err(reply),
             done = wait => return Ok(done),
         }
-        // The client has left or was killed. It gets no reply, and its later commands are dropped.
-        (self.session.replies, self.session.close_after_reply) = (ReplyMode::None, true);
+        self.drop_client();
         Err(RespValue::NullArray)
+    }
+
+    /// The client has left or was killed. It gets no reply, and its later commands are dropped.
+    pub(super) fn drop_client(&mut self) {
+        (self.session.replies, self.session.close_after_reply) = (ReplyMode::None, true);
     }
 
     async fn take_turn(
@@ -136,7 +139,7 @@ impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
         waiter: &mut Waiter,
         operation: Operation,
     ) -> Result<Option<RespValue>, Error> {
-        // The longest deadline, because an undecided pop may cost its client an element.
+        // The longest deadline, because the client has asked to wait.
         let mut deadline = Some(now() + self.resp.front.limits.clients.deadline_max);
         let (budget, has_output) = (self.reply_budget(usize::MAX), self.sink.len() > 0);
         match Box::pin(self.execute_until(operation, &mut deadline, &budget)).await {

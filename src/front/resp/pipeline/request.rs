@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use raftcache_core::types::Error;
+use raftcache_core::redis::pops::delivers_elements;
+use raftcache_core::types::{Error, Reason};
 
 use super::Pipeline;
+use super::pop_delivery::{deliver, is_blocking};
 use crate::front::access::Authorization;
 use crate::front::front_end::Call;
 use crate::front::resp::reply_sink::ReplySink;
+use crate::reply_budget::delivery::Delivery;
 use crate::reply_budget::{ReplyBudget, is_over_budget};
 use crate::runtime::clock::{Instant, now};
 use crate::service::{Execute, Operation, Response};
@@ -69,12 +72,31 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         let client = Some(&*self.session.registration.client as _);
         let mut call = Call { authorization, client, continues, ..self.call() };
         call.deadline = *deadline.get_or_insert(call.deadline);
-        // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
-        let run = std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
-        let result = self.sink.write_during(run).await;
+        // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
+        let pops = delivers_elements(&operation) && !self.has_silent_reply();
+        let is_blocking = pops && self.queue.is_empty() && is_blocking(&operation);
+        let (delivery, own) = pops.then(|| Delivery::new(budget)).unzip();
+        let result = {
+            let budget = own.as_ref().unwrap_or(budget);
+            // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
+            let run =
+                std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+            match delivery {
+                Some(delivery) => deliver(self.sink, run, delivery, is_blocking).await,
+                None => Some(self.sink.write_during(run).await),
+            }
+        };
+        self.session.has_unsent_pop |= pops;
         // Later commands have waited for this one, not for the node.
         self.waited = Duration::ZERO;
-        result
+        result.unwrap_or_else(|| {
+            self.drop_client();
+            Err(Reason::Lost { detail: "the client has left".to_owned() }.into())
+        })
+    }
+
+    fn has_silent_reply(&self) -> bool {
+        self.session.is_silent() || self.queue.iter().any(|queued| queued.silent)
     }
 
     /// The queue holds the commands of a batch. It is empty while a command runs alone.

@@ -82,6 +82,7 @@ impl Machine {
         meter: &CallMeter,
         version: u64,
     ) -> (FunctionResult, bool) {
+        self.note_pop(call, version);
         self.feed_call(call);
         self.evicting_others_after(call.target().map(|key| &key[..]), |machine| {
             let mut scope = CallScope::new(machine, call, meter, version);

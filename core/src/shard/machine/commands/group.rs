@@ -63,6 +63,8 @@ impl Machine {
         }
         self.record_flush(flush);
         self.removals.note_all(version);
+        let only = if let FlushTarget::Database(one) = flush.target { Some(one) } else { None };
+        self.popped.remove_slots(&flush.slots, only);
         if let Some(watcher) = &self.watcher {
             watcher.all_changed();
         }

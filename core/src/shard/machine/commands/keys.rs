@@ -113,6 +113,7 @@ impl Machine {
             self.remove_for(from, Some(leaves));
             self.note_removal(&copy.key, version);
         }
+        self.popped.remove(&copy.to);
         self.put(to, &entry.view());
         Reply::Set { version: Version(version), created: to.is_none() }
     }

@@ -6,6 +6,7 @@ use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::ownership::SlotState;
+use crate::shard::popped_keys::PoppedKey;
 use crate::shard::recording::recorder::Unrecorded;
 use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
 use crate::testing::probe::{Probe, reached};
@@ -136,13 +137,21 @@ impl Machine {
             self.adopt_cursor(moved);
         }
         let clock = staging.as_ref().and_then(|staged| staged.arrival_clock(self.wall_offset_ms));
-        let (clock, SealedStaging { manifest, entries, sessions }) =
+        let (clock, SealedStaging { manifest, entries, sessions, popped }) =
             clock.zip(staging.and_then(Staging::into_sealed)).expect("what is sealed is staged");
         self.version = self.version.max(manifest.version);
         let owned = self.ownership.own(migration, slots, self.version);
         assert!(owned, "sealed slots are owned next");
         reached(Probe::SlotsCame);
         self.if_recording(|recorder| recorder.owned(migration));
+        // The slots may have been here before.
+        self.popped.remove_slots(slots, None);
+        for key in popped.iter() {
+            self.popped.insert(PoppedKey {
+                deadline_ms: clock.deadline_ms(key.deadline_ms),
+                ..key.clone()
+            });
+        }
         for StagedEntry { entry, mark } in entries {
             let deadline_ms = clock.deadline_ms(entry.deadline_ms);
             let entry = match clock.soft_ms(&entry.view()) {
@@ -151,6 +160,7 @@ impl Machine {
             };
             if self.ends_on_arrival(&entry.view(), deadline_ms) {
                 self.expirations += 1;
+                self.popped.remove(entry.view().key());
                 self.record_expired_arrival(&entry.view());
                 self.garbage.trees.extend(entry.into_tree());
                 continue;

@@ -10,6 +10,7 @@ mod group;
 mod keys;
 mod locks;
 mod migration;
+mod put_back;
 mod restore_piece;
 mod roles;
 mod source_updates;
@@ -63,6 +64,7 @@ impl Machine {
                 Reply::Refused(Refusal::RunAgain { growth: 0 })
             }
             Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
+            Command::PutBack(put_back) => self.put_back(put_back),
             Command::RecordFeed(record) => self.record_feed(*record),
             Command::SetRole(role) => self.set_role(role, version),
             Command::Replicate(replicate) => self.replicate(replicate),
@@ -110,6 +112,7 @@ impl Machine {
             | Command::SetLimit(_)
             | Command::RaiseVersions(_)
             | Command::Acknowledge(_)
+            | Command::PutBack(_)
             | Command::RecordFeed(_)
             | Command::SetRole(_)
             | Command::Replicate(_)

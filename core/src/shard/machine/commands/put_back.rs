@@ -1,0 +1,76 @@
+//! `PutBack`: returns the elements in the remembered reply of a pop to their key (docs/adr/0029-blocking.md).
+
+use crate::redis::pops::inverse_of;
+use crate::shard::keyspace::NEVER;
+use crate::shard::machine::Machine;
+use crate::shard::session::Slots;
+use crate::shard::stored_reply::StoredReply;
+use crate::types::commands::PutBack;
+use crate::types::slot::slot_of;
+use crate::types::{Call, CallEffect, Level, Refusal, Reply, RespValue};
+
+impl Machine {
+    /// Called before a call writes. A pop takes from the first of its keys that exists.
+    #[inline]
+    pub(in crate::shard::machine) fn note_pop(&mut self, call: &Call, version: u64) {
+        if call.effect == CallEffect::Pops
+            && self.level >= Level::THREE
+            && let Some(key) = call.keys.iter().find(|key| self.live_entry(key).is_some())
+        {
+            self.popped.on_pop(key, version);
+        }
+    }
+
+    pub(super) fn put_back(&mut self, put_back: &PutBack) -> Reply {
+        if let Some(refusal) = self.check_key(&put_back.key) {
+            return Reply::Refused(refusal);
+        }
+        let (version, reply) = match self.retries.reply(&put_back.pop_id()) {
+            Some(StoredReply::Popped(popped)) => (popped.0, popped.1.clone()),
+            Some(StoredReply::Whole(Reply::Refused(Refusal::SessionExpired))) => {
+                return Reply::Refused(Refusal::SessionExpired);
+            }
+            _ => return Reply::NotFound,
+        };
+        let replies = match &reply {
+            Reply::Transaction(replies) => &replies[..],
+            one => std::slice::from_ref(one),
+        };
+        let mut outcome = Reply::NotFound;
+        // The last pop first, so that a list regains its order.
+        for pop in put_back.pops.iter().rev() {
+            let Some(Reply::Resp(packed)) = replies.get(pop.index) else { continue };
+            let Some(inverse) = inverse_of(*pop, &put_back.key, packed.unpack()) else { continue };
+            if !self.undo_pop(inverse, version.saturating_add(pop.index as u64)) {
+                return Reply::ConditionFailed { current: None };
+            }
+            outcome = Reply::Done;
+        }
+        outcome
+    }
+
+    /// Runs the inverse of the pop with this version, unless its key was deleted since or would have expired (INV-4).
+    fn undo_pop(&mut self, mut inverse: Call, pop_version: u64) -> bool {
+        let exists = self.find_alive(&inverse.keys[0]).is_some();
+        let Some(popped) = self.popped.get(&inverse.keys[0]) else { return false };
+        let ttl_ms = popped.deadline_ms.saturating_sub(self.log_time_ms);
+        if popped.first_version > pop_version || (!exists && ttl_ms == 0) || self.is_follower() {
+            return false;
+        }
+        inverse.new_ttl_ms = (popped.deadline_ms != NEVER).then_some(ttl_ms);
+        let version = self.extra_version();
+        // An error means that the key has another type.
+        matches!(self.call(&inverse, version), Reply::Resp(reply) if matches!(reply.unpack(), RespValue::Integer(_)))
+    }
+
+    /// Remembers a reply for a pop that has none, so that a late copy does not run. Called after the reply of the
+    /// `PutBack` is remembered: sessions must be used in the order of their versions.
+    #[cold]
+    pub(in crate::shard::machine) fn fence_pop(&mut self, put_back: &PutBack) {
+        let (id, slots) = (put_back.pop_id(), Slots::One(slot_of(&put_back.key)));
+        if self.retries.is_new(&id, &slots) {
+            let version = self.extra_version();
+            self.retries.remember(&id, slots, &Reply::NotFound, version);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The kinds of operations.
+
+macro_rules! kinds {
+    ($($kind:ident = $name:literal,)+) => {
+        /// The kind of an operation, as metrics and spans name it.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+        pub enum OperationKind { $(#[doc = concat!("`", $name, "`.")] $kind),+ }
+
+        impl OperationKind {
+            /// All kinds, in the order of `as usize`.
+            pub const ALL: &[OperationKind] = &[$(OperationKind::$kind),+];
+
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(OperationKind::$kind => $name,)+
+                }
+            }
+        }
+    };
+}
+
+kinds! {
+    Get = "get",
+    Set = "set",
+    Delete = "delete",
+    Inspect = "inspect",
+    GetRange = "get_range",
+    GetSet = "get_set",
+    GetDelete = "get_delete",
+    Expire = "expire",
+    GetExpire = "get_expire",
+    Increment = "increment",
+    IncrementFloat = "increment_float",
+    Append = "append",
+    SetRange = "set_range",
+    Multi = "multi",
+    Transaction = "transaction",
+    Scan = "scan",
+    Size = "size",
+    Flush = "flush",
+    Copy = "copy",
+    Rename = "rename",
+    Lock = "lock",
+    Renew = "renew",
+    Unlock = "unlock",
+    GetOrFill = "get_or_fill",
+    Fill = "fill",
+    Tick = "tick",
+    SetLimit = "set_limit",
+    Migrate = "migrate",
+    RaiseVersions = "raise_versions",
+    SetLevel = "set_level",
+    Call = "call",
+    Script = "script",
+    ScriptResult = "script_result",
+    KillScript = "kill_script",
+    SetEviction = "set_eviction",
+    RestorePiece = "restore_piece",
+    Acknowledge = "acknowledge",
+    RecordFeed = "record_feed",
+    SetRole = "set_role",
+    Replicate = "replicate",
+    PutBack = "put_back",
+}
+
+impl OperationKind {
+    /// Whether a client can request the operation; only nodes propose the others.
+    pub fn is_client_operation(self) -> bool {
+        use OperationKind::{
+            Acknowledge, Migrate, PutBack, RaiseVersions, RecordFeed, Replicate, ScriptResult,
+            SetEviction, SetLevel, SetLimit, SetRole, Tick,
+        };
+        !matches!(
+            self,
+            Tick | SetLimit
+                | Migrate
+                | RaiseVersions
+                | SetLevel
+                | SetEviction
+                | ScriptResult
+                | Acknowledge
+                | PutBack
+                | RecordFeed
+                | SetRole
+                | Replicate
+        )
+    }
+}

@@ -1,0 +1,54 @@
+//! Watches the socket while a request with pops runs (docs/adr/0029-blocking.md).
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use raftcache_core::redis::command_table::row_of;
+use raftcache_core::types::{Command, ShardOp, Write};
+
+use crate::front::resp::reply_sink::ReplySink;
+use crate::reply_budget::delivery::Delivery;
+use crate::runtime::clock::now;
+use crate::service::Operation;
+
+/// A request may start attempts for this long although its client's input has ended. A client that half-closes does so
+/// at once, and its pop may need a second attempt to find the leader.
+const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
+
+pub(super) fn is_blocking(operation: &Operation) -> bool {
+    let Operation::Shard(ShardOp::Write(Write { command: Command::Call(call), .. })) = operation
+    else {
+        return false;
+    };
+    row_of(call.id).is_some_and(|row| row.blocks)
+}
+
+/// Awaits `request`. `None` if the client of a blocking command has left: as in Redis, a half-close counts as that.
+pub(super) async fn deliver<F: Future<Output: Send> + Send>(
+    sink: &mut impl ReplySink,
+    mut request: Pin<&mut F>,
+    delivery: Delivery,
+    is_blocking: bool,
+) -> Option<F::Output> {
+    let grace_ends = now() + HALF_CLOSE_GRACE;
+    tokio::select! {
+        biased;
+        () = sink.closed() => {}
+        result = request.as_mut() => {
+            delivery.confirm();
+            return Some(result);
+        }
+    }
+    if is_blocking {
+        return None;
+    }
+    let finish = std::future::poll_fn(|cx| {
+        if now() >= grace_ends {
+            delivery.stop_attempts();
+        }
+        request.as_mut().poll(cx)
+    });
+    let result = sink.write_during(finish).await;
+    sink.confirm_unless_reset(delivery);
+    Some(result)
+}

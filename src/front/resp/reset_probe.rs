@@ -1,0 +1,65 @@
+//! Tells a client that has closed its socket from one that has only ended its input, as `nc` does.
+//!
+//! Both look the same until the node writes: a closed socket answers with a reset. So the node writes one byte, which is
+//! no whole reply, and waits. If the next write fails, the client cannot have received an element.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use raftcache_core::codec::resp::encode::{Output, SLICES_MAX};
+use tokio::io::AsyncWrite;
+use tokio::time::Sleep;
+
+use crate::reply_budget::delivery::Delivery;
+
+/// Above a round trip within a region.
+const RESET_WAIT: Duration = Duration::from_millis(100);
+
+/// Dropping it puts the elements of its pops back.
+#[derive(Default)]
+pub(super) struct ResetProbe {
+    deliveries: Vec<Delivery>,
+    /// Starts with the first byte.
+    wait: Option<Pin<Box<Sleep>>>,
+}
+
+impl ResetProbe {
+    pub(super) fn add(&mut self, delivery: Delivery) {
+        self.deliveries.push(delivery);
+    }
+
+    /// Writes up to two bytes of `output`, which is not empty. Confirms the pops unless it fails.
+    pub(super) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: &mut (impl AsyncWrite + Unpin),
+        output: &mut Output,
+    ) -> Poll<io::Result<()>> {
+        if self.wait.is_none() {
+            write_byte(cx, socket, output)?;
+        }
+        let wait = self.wait.get_or_insert_with(|| Box::pin(tokio::time::sleep(RESET_WAIT)));
+        ready!(wait.as_mut().poll(cx));
+        write_byte(cx, socket, output)?;
+        self.deliveries.drain(..).for_each(Delivery::confirm);
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Writes nothing to a full socket: the bytes in it cause the reset as well.
+fn write_byte(
+    cx: &mut Context<'_>,
+    socket: &mut (impl AsyncWrite + Unpin),
+    output: &mut Output,
+) -> io::Result<()> {
+    let mut slices = [io::IoSlice::new(&[]); SLICES_MAX];
+    output.slices(&mut slices);
+    if let Some(byte) = slices.iter().find_map(|slice| slice.first().copied())
+        && let Poll::Ready(written) = Pin::new(socket).poll_write(cx, &[byte])?
+    {
+        output.advance(written);
+    }
+    Ok(())
+}
