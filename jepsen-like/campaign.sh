@@ -23,6 +23,7 @@ entry no-retries "$short" --nemesis kill,partition,pause,lossy --no-retries
 entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry foreign "$short" --nemesis all --redis-py --grpcio
 entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
+entry workers "$short" --nemesis shards,partition --workload workers --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
 entry capacity "$short" --nemesis shards --workload capacity

@@ -24,6 +24,7 @@ mod history;
 mod intent;
 mod interleavings;
 mod job_queues;
+mod leaving_workers;
 mod life_files;
 mod lifetimes;
 mod lists;

@@ -112,7 +112,9 @@ pub fn numbers(reply: RespValue) -> Vec<i64> {
     match reply.expanded() {
         RespValue::Array(items) => items.into_iter().flat_map(numbers).collect(),
         RespValue::Bulk(text) => Vec::from_iter(String::from_utf8_lossy(&text).parse().ok()),
-        RespValue::Null | RespValue::NullArray | RespValue::Integer(_) => Vec::new(),
+        RespValue::Null | RespValue::NullArray | RespValue::Integer(_) | RespValue::Double(_) => {
+            Vec::new()
+        }
         other => panic!("no reply of a list: {other:?}"),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every element is pushed once, so no search is needed. An element must be gone when a later one is taken, or the queue is
 //! found empty. If no reply holds it, it needs a take without a reply of its own. A moved element must be in the destination
-//! even then.
+//! even then. An element that was passed over needs a pop of its own that may have been put back.
 
 use std::collections::BTreeMap;
 
@@ -20,6 +20,8 @@ pub enum QueueStep {
     Empty,
     /// A pop or a move with an unknown outcome.
     MayHaveTaken,
+    /// As `MayHaveTaken`, for a pop whose element its node may return to the queue.
+    MayHavePutBack,
     /// Read the destination of the moves.
     Moved(Vec<i64>),
 }
@@ -74,7 +76,7 @@ fn elements(all: &[QueueEvent]) -> Result<Jobs<'_>, Finding> {
             QueueStep::Took(value) => (std::slice::from_ref(value), i64::MIN),
             QueueStep::Moved(values) => (&values[..], i64::MIN),
             QueueStep::Empty => (&[][..], event.call),
-            QueueStep::Push(_) | QueueStep::MayHaveTaken => continue,
+            QueueStep::Push(_) | QueueStep::MayHaveTaken | QueueStep::MayHavePutBack => continue,
         };
         for value in seen {
             let Some(element) = elements.get_mut(value).filter(|one| !event.before(one.push))
@@ -98,9 +100,14 @@ fn elements(all: &[QueueEvent]) -> Result<Jobs<'_>, Finding> {
 /// Every element that is gone was taken in time.
 fn check_takes(all: &[QueueEvent], elements: &Jobs<'_>) -> Result<(), Finding> {
     let mut missing = Vec::new();
+    let put_backs = Vec::from_iter(all.iter().filter(|one| one.step == QueueStep::MayHavePutBack));
     for (value, &Job { push, take, gone_by }) in elements {
         match (take, gone_by) {
             (Some(take), Some(proof)) if proof.before(take) => {
+                if put_backs.iter().any(|pop| !proof.before(pop)) {
+                    missing.push((value, push, proof));
+                    continue;
+                }
                 return Err(Finding::wrong(
                     format!("{value} was passed over"),
                     [push, proof, take],
@@ -112,6 +119,7 @@ fn check_takes(all: &[QueueEvent], elements: &Jobs<'_>) -> Result<(), Finding> {
     }
     // An unknown take may act at any time after its call, so the earliest one explains the most urgent element.
     let mut unknown = Vec::from_iter(all.iter().filter(|one| one.step == QueueStep::MayHaveTaken));
+    unknown.extend(put_backs);
     unknown.sort_by_key(|take| take.call);
     missing.sort_by_key(|(.., proof)| proof.returned);
     for (at, (value, push, proof)) in missing.into_iter().enumerate() {
@@ -151,14 +159,15 @@ mod tests {
 
     use raftcache_client::shared::random::Random;
 
-    use super::QueueStep::{Empty, MayHaveTaken, Moved, Push, Took};
+    use super::QueueStep::{Empty, MayHavePutBack, MayHaveTaken, Moved, Push, Took};
     use super::*;
 
     /// One operation after the other.
     fn timed(steps: Vec<QueueStep>) -> Vec<QueueEvent> {
         let event = |(at, step): (usize, QueueStep)| {
             let call = 10 * at as i64;
-            let returned = if step == MayHaveTaken { i64::MAX } else { call + 1 };
+            let returned =
+                if matches!(step, MayHaveTaken | MayHavePutBack) { i64::MAX } else { call + 1 };
             Timed { step, call, returned, process: 1, at }
         };
         steps.into_iter().enumerate().map(event).collect()
@@ -172,6 +181,9 @@ mod tests {
             (vec![Took(1), Took(1), Took(2)], "1 was taken twice"),
             (vec![Took(2), Took(1)], "1 was passed over"),
             (vec![Took(1), Empty, Took(2)], "2 was passed over"),
+            (vec![MayHaveTaken, Took(2), Took(1)], "1 was passed over"),
+            (vec![Took(2), MayHavePutBack, Took(1)], "1 was passed over"),
+            (vec![MayHavePutBack, Empty, Took(1), Took(2)], "2 is lost,"),
             (vec![Took(1), Empty], "2 is lost,"),
             (vec![MayHaveTaken, Empty], "2 is lost,"),
             (vec![Took(2), MayHaveTaken, Empty], "1 is lost,"),
@@ -184,6 +196,7 @@ mod tests {
             let is_named = matches!(&finding, Finding::Wrong(why, _) if why.starts_with(problem));
             assert!(is_named, "{problem}: {finding:?}");
         }
+        assert_eq!(check(&timed(vec![Push(1), MayHavePutBack, Empty, Took(1)])), Finding::Fine);
         assert!(matches!(check(&timed(vec![Empty, Push(1)])), Finding::GaveUp(_)));
     }
 

@@ -3,13 +3,16 @@
 use std::time::Duration;
 
 use raftcache_client::Security;
-use raftcache_client::shared::clock::now;
+use raftcache_client::shared::clock::{Instant, now};
 use raftcache_client::shared::stream::Stream;
 use redis::{Cmd, RedisError, Value, cmd, parse_redis_value_async};
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout_at;
 
 use super::{Answered, Command, Failure, Reply, Script, ScriptMode, beginning};
+
+/// The longest that a reply may be under way after its node has last seen the connection open.
+const CROSSING: Duration = Duration::from_millis(500);
 
 /// One connection, opened when it is needed.
 #[derive(Debug)]
@@ -152,18 +155,49 @@ impl Resp {
         &self.address
     }
 
+    async fn take_connection(&mut self, ends: Instant) -> Answered<Open> {
+        if let Some(open) = self.connection.take() {
+            return Ok(open);
+        }
+        let connect = Box::pin(Open::new(&self.address, &self.security, self.deadline));
+        timeout_at(ends, connect).await.map_err(|_| Failure::rejected("connect: timeout"))?
+    }
+
+    /// Runs a blocking command, and closes the connection if the reply takes longer than `patience`. No server can save a
+    /// reply that crosses the close. So the client closes its own side first, and still takes a reply for `CROSSING`.
+    pub async fn call_or_leave(
+        &mut self,
+        args: &[&str],
+        patience: Duration,
+    ) -> Answered<Vec<String>> {
+        let lost = |_| Failure::unknown("lost");
+        let mut open = self.take_connection(now() + self.deadline).await?;
+        let packed = Cmd::new().arg(args).get_packed_command();
+        open.0.write_all(&packed).await.map_err(lost)?;
+        open.0.flush().await.map_err(lost)?;
+        let (reply, has_left) = {
+            let ((mut input, mut output), mut decoder) =
+                (tokio::io::split(&mut open.0), Default::default());
+            let mut read = Box::pin(parse_redis_value_async(&mut decoder, &mut input));
+            match timeout_at(now() + patience, &mut read).await {
+                Ok(reply) => (reply, false),
+                Err(_) => {
+                    output.shutdown().await.map_err(lost)?;
+                    let crossed =
+                        timeout_at(now() + CROSSING, read).await.ok().filter(Result::is_ok);
+                    (crossed.ok_or_else(|| Failure::unknown("left"))?, true)
+                }
+            }
+        };
+        let reply = reply.and_then(Value::extract_error).map_err(|error| failure(&error))?;
+        self.connection = (!has_left).then_some(open);
+        Ok(strings(reply))
+    }
+
     /// One answer for each command.
     async fn exchange(&mut self, commands: Vec<Cmd>) -> Answered<Vec<Answered<Value>>> {
         let ends = now() + self.deadline;
-        let mut open = match self.connection.take() {
-            Some(open) => open,
-            None => {
-                let connect = Box::pin(Open::new(&self.address, &self.security, self.deadline));
-                timeout_at(ends, connect)
-                    .await
-                    .map_err(|_| Failure::rejected("connect: timeout"))??
-            }
-        };
+        let mut open = self.take_connection(ends).await?;
         let answers = timeout_at(ends, open.exchange(&commands)).await;
         let answers = answers.map_err(|_| Failure::unknown("timeout"))??;
         // A node that stops closes the connection behind its refusal.

@@ -28,7 +28,8 @@ pub enum Op {
 fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<QueueStep>> {
     Ok(Some(match (op, answer) {
         (Op::Push(value), _) => QueueStep::Push(value),
-        (Op::Pop | Op::Move, None) => QueueStep::MayHaveTaken,
+        (Op::Pop, None) => QueueStep::MayHavePutBack,
+        (Op::Move, None) => QueueStep::MayHaveTaken,
         (Op::Pop | Op::Move, Some(answer)) => {
             Option::deserialize(answer)?.map_or(QueueStep::Empty, QueueStep::Took)
         }

@@ -18,6 +18,7 @@ pub mod scan;
 pub mod set;
 pub mod ttl;
 pub mod watchers;
+pub mod workers;
 
 use std::fmt;
 use std::future::Future;
@@ -69,6 +70,8 @@ pub enum Kind {
     List,
     /// Job queues with blocking consumers.
     Queue,
+    /// Job queues whose workers time out and leave. Needs level 3.
+    Workers,
     /// Watchers of transactions: every change in order, or a resync.
     Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
@@ -93,6 +96,7 @@ impl fmt::Display for Kind {
             Kind::Bounded => "bounded",
             Kind::List => "list",
             Kind::Queue => "queue",
+            Kind::Workers => "workers",
             Kind::Watch => "watch",
             Kind::Capacity => "capacity",
         })
@@ -101,7 +105,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 17] = [
+    pub const ALL: [Kind; 18] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -117,18 +121,19 @@ impl Kind {
         Kind::Bounded,
         Kind::List,
         Kind::Queue,
+        Kind::Workers,
         Kind::Watch,
         Kind::Capacity,
     ];
 
-    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own.
+    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, and `workers` needs level 3.
     pub fn is_usual(self) -> bool {
-        self != Kind::Capacity
+        !matches!(self, Kind::Capacity | Kind::Workers)
     }
 
     /// Whether it needs a cluster at level 2.
     pub fn needs_level_two(self) -> bool {
-        matches!(self, Kind::List | Kind::Queue | Kind::Watch)
+        matches!(self, Kind::List | Kind::Queue | Kind::Workers | Kind::Watch)
     }
 
     /// Whether its Redis clients send some operations as Lua scripts.
@@ -146,6 +151,7 @@ impl Kind {
             Kind::Set => set::check(history),
             Kind::Append | Kind::List => append::check(history, self),
             Kind::Queue => job_queue::check(history),
+            Kind::Workers => workers::check(history),
             Kind::Watch => watchers::check(history),
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
@@ -180,6 +186,7 @@ impl Kind {
                 drive(append::Clients::new(&name, self), callers, healed).await
             }
             Kind::Queue => drive(job_queue::Clients::new(&name), callers, healed).await,
+            Kind::Workers => drive(workers::Clients::new(&name), callers, healed).await,
             Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,

@@ -34,7 +34,7 @@ impl Object {
             Kind::Ids => Some(Object::Claimed(false)),
             Kind::Bank => Some(Object::Bank([0; 4])),
             Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded | Kind::Queue => None,
-            Kind::Watch | Kind::Pipeline => None,
+            Kind::Watch | Kind::Pipeline | Kind::Workers => None,
             // Its search is that of `register`.
             Kind::Capacity => None,
         }
