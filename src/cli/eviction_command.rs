@@ -1,16 +1,21 @@
 //! `raftcache eviction show|set`: the eviction policy and the limits of a running cluster.
 
-use std::io::stdout;
+use std::io::{IsTerminal as _, stdin, stdout};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::types::units::size;
 
+use super::confirmation::confirm;
+use super::status::cluster_status;
 use super::target::{Target, TargetArgs, json, refused};
 use super::{block_on, render};
-use crate::front::eviction_page::SHARD_MEMORY_METADATA;
+use crate::front::eviction_page::{EvictionOrder, SHARD_MEMORY_METADATA};
+use crate::front::http::gather::ClusterStatus;
 use crate::front::http::page::StatusPage;
 use crate::pb;
+use crate::service::{PlannedLimits, ShardUsage};
 
 const OLD_BUILD: &str =
     "has a build of level 1; upgrade all nodes, then run raftcache upgrade finish";
@@ -19,7 +24,9 @@ const OLD_BUILD: &str =
 pub(super) enum Command {
     /// Show the policy, the limits, and the shards that have not applied them yet.
     Show(TargetArgs),
-    /// Change the policy or the limits, and wait until every shard has applied them. Lower limits evict keys.
+    /// Change the policy or the limits, and wait until every shard has applied them.
+    ///
+    /// If the keys do not fit the new limits, the command prints how many go. At a terminal, it asks first.
     Set(EvictionArgs),
 }
 
@@ -40,32 +47,49 @@ pub(super) struct EvictionArgs {
     /// Most data of a shard that cannot spill to the disk tier; 0 for no limit
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     shard_memory: Option<u64>,
+    /// Do not ask, even if keys are evicted
+    #[arg(long)]
+    yes: bool,
     #[command(flatten)]
     target: TargetArgs,
 }
 
 pub(super) fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let (target, change, shard_memory) = match command {
-        Command::Show(target) => (target, None, None),
-        Command::Set(EvictionArgs { policy, entries, size, shard_size, shard_memory, target }) => (
+    let (target, change, shard_memory, yes) = match command {
+        Command::Show(target) => (target, None, None, false),
+        Command::Set(EvictionArgs {
+            policy,
+            entries,
+            size,
+            shard_size,
+            shard_memory,
+            yes,
+            target,
+        }) => (
             target,
             Some(pb::EvictionSetRequest { policy, entries_max: entries, size, shard_size }),
             shard_memory,
+            yes,
         ),
     };
-    block_on(show_or_set(&target.try_into()?, change, shard_memory))
+    block_on(show_or_set(&target.try_into()?, change, shard_memory, yes))
 }
 
 async fn show_or_set(
     target: &Target,
     change: Option<pb::EvictionSetRequest>,
     shard_memory: Option<u64>,
+    yes: bool,
 ) -> anyhow::Result<ExitCode> {
     let fits = |page: &StatusPage| match &page.table.eviction {
         None => Err(OLD_BUILD),
         Some(_) if page.table.shards.is_empty() => Err("has not joined a cluster yet"),
         Some(_) => Ok(()),
     };
+    // Before the connection is made: the user may take longer than its idle timeout.
+    if let Some(change) = &change {
+        confirm_loss(target, change.clone(), shard_memory, yes).await?;
+    }
     let (mut admin, status) = target.diagnose(target.first_node(fits)).await?;
     let page = match change {
         None => status.table.eviction.context(OLD_BUILD)?,
@@ -84,4 +108,49 @@ async fn show_or_set(
     );
     target.show(&page, render::eviction, &mut stdout())?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Warns if the keys do not fit the new limits, and asks a user at a terminal.
+async fn confirm_loss(
+    target: &Target,
+    pb::EvictionSetRequest { policy, entries_max, size, shard_size }: pb::EvictionSetRequest,
+    shard_memory: Option<u64>,
+    yes: bool,
+) -> anyhow::Result<()> {
+    let status = cluster_status(target).await?;
+    let shards = staying_shards(&status);
+    let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory: None };
+    // The node reports an invalid order.
+    let Ok(change) = order.change(shards) else { return Ok(()) };
+    match loss_warning(&status, EvictionChange { shard_memory, ..change }, shards) {
+        Some(warning) => confirm(yes || !stdin().is_terminal(), &warning, "Change the limits?"),
+        None => Ok(()),
+    }
+}
+
+/// Shards that are not being removed.
+pub(super) fn staying_shards(status: &ClusterStatus) -> u64 {
+    let page = status.table.eviction.as_ref();
+    page.and_then(|page| page.bytes_max.checked_div(page.shard_bytes_max)).unwrap_or(0)
+}
+
+/// How many keys go if the cache has `shards` shards and this change; `None` if all fit.
+pub(super) fn loss_warning(
+    status: &ClusterStatus,
+    change: EvictionChange,
+    shards: u64,
+) -> Option<String> {
+    let page = status.table.eviction.as_ref()?;
+    let limits = PlannedLimits {
+        policy: change.policy.or_else(|| page.policy.parse().ok()).unwrap_or_default(),
+        bytes: change.shard_bytes.unwrap_or(page.shard_bytes_max).saturating_mul(shards),
+        entries: change.entries_max.unwrap_or(page.entries_max),
+        unspillable_bytes: change
+            .shard_memory
+            .unwrap_or(page.shard_memory_max)
+            .saturating_mul(shards),
+    };
+    let nodes = status.nodes.iter().filter_map(|node| node.status.as_ref());
+    let usage = ShardUsage::new(nodes.flat_map(|node| &node.replicas).cloned().collect());
+    limits.warning(&usage, status.table.shards.len())
 }

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use tonic::Request;
 
 use super::admin_session::AdminSession;
+use super::eviction_command::{loss_warning, staying_shards};
 use super::progress::Progress;
 use super::status::cluster_status;
 use super::target::{Admin, Target, TargetArgs, json, refused};
@@ -58,7 +59,7 @@ pub(super) struct RecoverArgs {
     /// Restart a waiting shard empty (see `cluster.on_majority_loss`)
     #[arg(long)]
     empty: bool,
-    /// Recover even if the keys do not fit; the cluster then evicts keys
+    /// Recover even if the cluster must evict keys to make room
     #[arg(long, conflicts_with = "empty")]
     allow_eviction: bool,
     #[command(flatten)]
@@ -86,7 +87,7 @@ pub(super) struct ChangeArgs {
 pub(super) struct RemoveArgs {
     #[command(flatten)]
     change: ChangeArgs,
-    /// Remove the shard even if its keys do not fit into the other shards; these then evict keys
+    /// Remove the shard even if the cluster must evict keys to make room
     #[arg(long)]
     allow_eviction: bool,
 }
@@ -176,6 +177,13 @@ pub async fn run_slots(
 ) -> anyhow::Result<ExitCode> {
     let send =
         |mut admin: Admin, order| async move { admin.slots_change(target.request(order)).await };
+    if order.allow_eviction && matches!(order.change, Some(Change::RemoveShard(_))) {
+        let status = cluster_status(target).await?;
+        let left = staying_shards(&status).saturating_sub(1);
+        if let Some(warning) = loss_warning(&status, Default::default(), left) {
+            writeln!(stderr(), "warning: {warning}")?;
+        }
+    }
     let mut session = AdminSession::open(target).await?;
     let mut answer = session.submit(|admin| send(admin, order)).await?;
     let mut page: SlotsPage = json(&answer.json)?;

@@ -1,6 +1,7 @@
 //! Gives each group on this node its quota, and reports the demand of the groups that this node leads
 //! (docs/adr/0016-quotas.md).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +10,13 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::quota_policy::{
-    Demand, QuotaPool, Supply, excess_bytes, may_grow, report_due,
+    CacheLimit, Demand, QuotaPool, Supply, excess, may_grow, report_due,
 };
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Command, Error, SetEviction, SetLimit, ShardId, Write};
+use raftcache_core::types::{
+    Command, Error, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -166,7 +169,9 @@ impl Quotas {
             state.eviction = table.eviction_of(shard);
         }
         // First, so that nothing is evicted by an outdated policy or size.
-        if !self.controller.apply_eviction(table, shard, state.eviction, group).await? {
+        let overdraft = self.overdraft_at_change(table, shard, state.eviction, group).await;
+        let wanted = SetEviction { overdraft, ..state.eviction };
+        if !self.controller.apply_eviction(table, shard, wanted, group).await? {
             return Ok(());
         }
         let quota = table.shards[&shard].quota.bytes_max;
@@ -194,7 +199,7 @@ impl Quotas {
                 .await?;
         }
         state.reported_quota = quota;
-        if stats.bytes <= quota {
+        if stats.bytes <= quota && !is_overdrawn(group) {
             state.usage = ShardUsage::default();
         } else if now() >= state.trim_at && staged_bytes == 0 {
             self.trim(shard, group, state).await?;
@@ -202,24 +207,61 @@ impl Quotas {
         Ok(())
     }
 
-    /// Evicts the bytes above the shard's quota, if the memory is needed.
+    /// The overdraft that a change of the shard's settings leaves. Only an operator's change evicts at once.
+    async fn overdraft_at_change(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        wanted: SetEviction,
+        group: &ShardGroup,
+    ) -> Overdraft {
+        let (level, applied) =
+            group.replica().with_machine(|machine| (machine.level(), machine.eviction()));
+        if level < Level::THREE || (wanted.entries_max == 0 && wanted.shard_memory == 0) {
+            return Overdraft::NONE;
+        }
+        if applied.epoch >= table.eviction.epoch || !table.target.is_empty() {
+            return Overdraft::ANY;
+        }
+        match self.usage_at_rest().await {
+            Some((_, usage)) => overdraft_allowed(table, (shard, wanted), &usage, &BTreeSet::new()),
+            None => Overdraft::ANY,
+        }
+    }
+
+    /// The newest table and the usage of all shards; `None` if migrated keys may be counted twice.
+    async fn usage_at_rest(&self) -> Option<(Arc<RoutingTable>, ShardUsage)> {
+        let before = Arc::clone(&self.controller.table().borrow());
+        let usage = self.service.usage().await;
+        let table = Arc::clone(&self.controller.table().borrow());
+        (!holds_keys_twice(&before) && table.slots == before.slots).then_some((table, usage))
+    }
+
+    /// Evicts what the shard holds above its part of each limit, if the room is needed.
     async fn trim(
         &self,
         shard: ShardId,
         group: &ShardGroup,
         state: &mut LeaderState,
     ) -> Result<(), Error> {
-        let before = Arc::clone(&self.controller.table().borrow());
-        let usage = self.service.usage().await;
+        let polled = self.usage_at_rest().await;
         state.trim_at = now() + TRIM_EVERY;
-        let table = Arc::clone(&self.controller.table().borrow());
-        let is_reconfigured = table.eviction.epoch > state.eviction.epoch;
-        if holds_keys_twice(&before) || table.slots != before.slots || is_reconfigured {
-            return Ok(());
-        }
-        let (held, evicted) = (usage.bytes(), usage.evicted_since(&state.usage));
+        let polled = polled.filter(|(table, _)| table.eviction.epoch <= state.eviction.epoch);
+        let Some((table, usage)) = polled else { return Ok(()) };
+        let evicting = usage.evicted_since(&state.usage).into_keys().collect();
         state.usage = usage;
-        let excess = excess_bytes(&table, shard, &held, &evicted.into_keys().collect());
+        if is_overdrawn(group) && table.shards.contains_key(&shard) {
+            let overdraft =
+                overdraft_allowed(&table, (shard, state.eviction), &state.usage, &evicting);
+            let wanted = SetEviction { overdraft, ..state.eviction };
+            self.controller.apply_eviction(&table, shard, wanted, group).await?;
+            if group.replica().with_machine(Machine::has_unused_overdraft) {
+                let repay = Write::from(Command::SetEviction(wanted));
+                group.write(vec![repay], now() + REPORT_TIMEOUT).await?;
+            }
+        }
+        let held = state.usage.held(CacheLimit::Size);
+        let excess = excess(&table, CacheLimit::Size, shard, &held, &evicting);
         let Some(bytes) = held.get(&shard).copied().filter(|_| excess > 0) else { return Ok(()) };
         let least = group.replica().with_machine(Machine::bytes_max_least);
         let wanted = (bytes - excess).max(least.next_multiple_of(table.quota_step()));
@@ -232,6 +274,30 @@ impl Quotas {
         // No write asked for these evictions.
         state.evictions = group.replica().with_machine(Machine::removed).0;
         Ok(())
+    }
+}
+
+fn is_overdrawn(group: &ShardGroup) -> bool {
+    group.replica().with_machine(Machine::eviction).overdraft != Overdraft::NONE
+}
+
+/// The most that a shard may keep above the limits of `wanted`.
+fn overdraft_allowed(
+    table: &RoutingTable,
+    (shard, wanted): (ShardId, SetEviction),
+    usage: &ShardUsage,
+    evicting: &BTreeSet<ShardId>,
+) -> Overdraft {
+    let allowed = |limit, part: u64| {
+        let held = usage.held(limit);
+        match excess(table, limit, shard, &held, evicting) {
+            0 => u64::MAX,
+            excess => held[&shard].saturating_sub(excess + part),
+        }
+    };
+    Overdraft {
+        entries: allowed(CacheLimit::Entries, wanted.entries_max),
+        memory: allowed(CacheLimit::ShardMemory, wanted.shard_memory),
     }
 }
 

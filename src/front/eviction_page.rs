@@ -27,6 +27,9 @@ pub struct EvictionPage {
     pub shard_memory_max: u64,
     /// Shards that have not applied these settings yet.
     pub pending_shards: Vec<ShardId>,
+    /// In the answer to a change that the keys do not fit: how many go.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub warning: Option<String>,
 }
 
 /// Body of `POST /admin/eviction`. An absent field keeps its setting.
@@ -54,6 +57,7 @@ impl EvictionPage {
             shard_bytes_max: table.formed.bytes_max,
             shard_memory_max: table.eviction.shard_memory,
             pending_shards: table.shards_before_eviction(table.eviction.epoch).collect(),
+            warning: None,
         }
     }
 }
@@ -64,18 +68,22 @@ impl EvictionOrder {
         service: &impl Execute,
         deadline: Instant,
     ) -> Result<EvictionPage, Error> {
-        let change = self.change(&service.table())?;
-        let table = service.change_eviction(change, deadline).await?;
-        Ok(EvictionPage::new(&table))
+        let change = self.change(staying_shards(&service.table()))?;
+        let changed = service.change_eviction(change, deadline).await?;
+        Ok(EvictionPage { warning: changed.warning, ..EvictionPage::new(&changed.table) })
     }
 
-    fn change(self, table: &RoutingTable) -> Result<EvictionChange, Error> {
+    /// The change for a cache of so many shards.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a field that cannot be parsed.
+    pub fn change(self, shards: u64) -> Result<EvictionChange, Error> {
         let bytes = |field, text: String| size::parse(&text).map_err(|why| invalid(field, why));
         let shard_bytes = match (self.size, self.shard_size) {
             (Some(_), Some(_)) => return Err(invalid("size", "cannot be given with shard_size")),
-            (Some(all), None) => Some(
-                bytes("size", all)?.checked_div(staying_shards(table)).ok_or(Reason::NotReady)?,
-            ),
+            (Some(all), None) => {
+                Some(bytes("size", all)?.checked_div(shards).ok_or(Reason::NotReady)?)
+            }
             (None, Some(each)) => Some(bytes("shard_size", each)?),
             (None, None) => None,
         };

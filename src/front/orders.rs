@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftcache_core::cluster::machine::preview::{SlotsPlan, plan_slots};
+use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots};
 use raftcache_core::cluster::machine::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
 };
@@ -167,6 +167,22 @@ fn node_id(field: &'static str, node: u64) -> Result<NodeId, Error> {
     }
 }
 
+/// Refuses a drain whose replicas the other nodes cannot hold.
+async fn check_drain(service: &impl Admin, node: NodeId, order: Order) -> Result<(), Error> {
+    let table = service.table();
+    // The controller refuses an invalid order, by a newer table.
+    let moves = plan(&table, Some(order)).map_or_else(|_| Vec::new(), |plan| plan.moves);
+    if moves.is_empty() || table.draining.contains(&node) {
+        return Ok(());
+    }
+    service.usage().await.replica_shortage(&table, &moves).map_or(Ok(()), |shortage| {
+        Err(invalid(
+            "node",
+            format!("cannot be drained: {shortage}; add a node, or shrink the cache"),
+        ))
+    })
+}
+
 impl NodeOrder {
     /// Submits the order to the controller's leader.
     ///
@@ -190,6 +206,9 @@ impl NodeOrder {
             Change::Replace => NodeChange::Replace { store_id: NO_STORE, accept_data_loss },
         };
         let order = Order::ChangeNode(ChangeNode { node, change });
+        if self.change == Change::Drain {
+            Box::pin(check_drain(service, node, order)).await?;
+        }
         if self.dry_run {
             return Ok(NodeAnswer::Planned(MovesPage::planned(service, Some(order))?));
         }

@@ -90,6 +90,7 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         databases: Vec::new(),
         bytes: 0,
         unspillable_bytes: 0,
+        locks: 0,
         saved_bytes: 0,
         bytes_max: 0,
         evictions: 0,
@@ -184,10 +185,12 @@ impl StatusSource for Host {
         let controller = self.controller_replica();
         let mut all: Vec<_> = controller.iter().map(replica_status).collect();
         for (_, group) in self.registry.all() {
-            let stats = group.replica().with_machine(Machine::stats);
+            let (stats, values) =
+                group.replica().with_machine(|machine| (machine.stats(), machine.keys()));
             let status = replica_status(group.replica());
             all.push(ReplicaStatus {
                 keys: stats.keys,
+                locks: stats.keys.saturating_sub(values),
                 keys_with_ttl: stats.keys_with_deadline,
                 ttl_average_ms: stats.ttl_average_ms,
                 databases: group.replica().with_machine(Machine::database_stats),

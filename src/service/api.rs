@@ -169,7 +169,7 @@ pub trait Execute: Send + Sync + 'static {
         &self,
         change: EvictionChange,
         deadline: Instant,
-    ) -> impl Future<Output = Result<std::sync::Arc<RoutingTable>, Error>> + Send {
+    ) -> impl Future<Output = Result<super::EvictionChanged, Error>> + Send {
         let _ = (change, deadline);
         std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
     }
@@ -346,6 +346,9 @@ pub struct ReplicaStatus {
     pub applied_index: u64,
     /// Cache entries held.
     pub keys: u64,
+    /// The locks among them.
+    #[serde(default)]
+    pub locks: u64,
     /// Cache entries with an expiry.
     #[serde(default)]
     pub keys_with_ttl: u64,

@@ -358,10 +358,13 @@ impl<G: LocalGroup> Execute for Service<G> {
         &self,
         change: EvictionChange,
         deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, Error> {
+    ) -> Result<super::EvictionChanged, Error> {
         self.inner.wait_for_level(Level::TWO, deadline).await?;
-        self.inner.check_tiers(change, deadline).await?;
-        self.order(Order::SetEviction(change), deadline).await
+        let (checked, usage) =
+            tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
+        checked?;
+        let table = self.order(Order::SetEviction(change), deadline).await?;
+        Ok(super::EvictionChanged::logged(table, &usage))
     }
 
     async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {

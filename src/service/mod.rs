@@ -12,6 +12,7 @@ pub mod breakers;
 mod check;
 mod cluster_breaker;
 mod cluster_control;
+mod eviction_forecast;
 mod execute;
 mod fan_out;
 pub mod feed;
@@ -21,6 +22,7 @@ mod forwarded;
 pub mod hot_keys;
 mod hot_reads;
 mod import;
+mod import_needs;
 mod local_group;
 mod measure;
 mod mitigator;
@@ -53,8 +55,10 @@ pub use api::{
     ScanRequest, ShutdownPhase, Verified,
 };
 pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
+pub use eviction_forecast::{EvictionChanged, PlannedLimits};
 pub use execute::{Service, ServiceParts};
 pub use import::{Import, Imported};
+pub use import_needs::ImportNeeds;
 pub use local_group::LocalGroup;
 pub use raftcache_core::types::commands::fields::Limits;
 pub use registry::Registry;

@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::cluster::machine::Order;
-use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::time::millis;
-use raftcache_core::types::{Error, Generation, Reason, ReplicaId, SLOTS, ShardId, SlotSet};
+use raftcache_core::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::execute::Inner;
 use super::import::{Import, Imported};
+use super::import_needs::ImportNeeds;
 use super::local_group::LocalGroup;
 use super::survivor_cache::SurvivorPermit;
-use super::usage::capacity_error;
+use super::usage::{ImportCheck, ShardUsage, capacity_error};
 use crate::runtime::clock::{Instant, now};
 use crate::tier;
 
@@ -133,10 +133,10 @@ impl<G: LocalGroup> Inner<G> {
         };
         let Some(state) = &survivor.state else { return Ok(recovery) };
         let read_at = now();
-        if next == 0 && !allow_eviction {
-            self.check_capacity_for(state, &lost, deadline).await?;
-        }
-        let before = self.usage().await;
+        let before = match next == 0 && !allow_eviction {
+            true => self.check_capacity_for(state, &lost, deadline).await?,
+            false => self.usage().await,
+        };
         // The last portion needs time to wait for a shard that refuses writes for a while.
         let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
         let (machine, taken_ms) = (&state.machine, survivor.set_aside_unix_ms);
@@ -196,50 +196,28 @@ impl<G: LocalGroup> Inner<G> {
         }
     }
 
-    /// Refuses a recovery that would evict.
+    /// Refuses a recovery that would evict. Returns the usage that it saw.
     async fn check_capacity_for(
         &self,
         survivor: &SurvivorState,
         lost: &SlotSet,
         deadline: Instant,
-    ) -> Result<(), Error> {
-        let is_restored = |entry: &EntryRef<'_>| {
-            !entry.is_lock()
-                && entry.is_alive(survivor.log_time_ms)
-                && lost.contains(slot_of(entry.key()))
-        };
-        let restored = survivor.machine.entries().filter(is_restored);
-        let entries: Vec<(&[u8], [u64; 2])> = restored
-            .map(|entry| (entry.key(), [entry.bytes(), entry.unspillable_bytes()]))
-            .collect();
-        let mut slot_bytes = vec![0; usize::from(SLOTS)];
-        let mut slot_keys = slot_bytes.clone();
-        let mut slot_unspillable = slot_bytes.clone();
-        for (key, [bytes, unspillable]) in &entries {
-            slot_bytes[usize::from(slot_of(key).0)] += *bytes;
-            slot_keys[usize::from(slot_of(key).0)] += 1;
-            slot_unspillable[usize::from(slot_of(key).0)] += unspillable;
+    ) -> Result<ShardUsage, Error> {
+        let SurvivorState { machine, log_time_ms } = survivor;
+        let mut needs = ImportNeeds::default();
+        needs.add_all(machine, lost, *log_time_ms);
+        let mut check = self.check_needs(&needs).await;
+        if check.shortage.is_some() {
+            // Keys written since the loss need no further capacity.
+            let exist = |keys: Vec<Bytes>| async move { self.exist(&keys, deadline).await };
+            needs = ImportNeeds::default();
+            needs.add_absent(machine, lost, *log_time_ms, exist).await?;
+            check = self.check_needs(&needs).await;
         }
-        let check = self.check_import(&slot_bytes, &slot_keys).await;
-        if check.with_unspillable(&slot_unspillable).shortage.is_none() {
-            return Ok(());
-        }
-        // Keys written since the loss need no further capacity.
-        for entries in entries.chunks(PORTION.writes_max) {
-            let keys: Vec<Bytes> =
-                entries.iter().map(|(key, _)| Bytes::copy_from_slice(key)).collect();
-            for ((key, [bytes, unspillable]), exists) in
-                entries.iter().zip(self.exist(&keys, deadline).await?)
-            {
-                slot_bytes[usize::from(slot_of(key).0)] -= u64::from(exists) * *bytes;
-                slot_keys[usize::from(slot_of(key).0)] -= u64::from(exists);
-                slot_unspillable[usize::from(slot_of(key).0)] -= u64::from(exists) * unspillable;
-            }
-        }
-        self.check_import(&slot_bytes, &slot_keys)
-            .await
-            .with_unspillable(&slot_unspillable)
-            .shortage
-            .map_or(Ok(()), |shortage| Err(capacity_error(&shortage)))
+        check.shortage.map_or(Ok(check.usage), |shortage| Err(capacity_error(&shortage)))
+    }
+
+    async fn check_needs(&self, needs: &ImportNeeds) -> ImportCheck {
+        self.check_import(&needs.bytes, &needs.keys).await.with_unspillable(&needs.unspillable)
     }
 }

@@ -7,14 +7,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_core::cluster::capacity::{
-    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, tier_shortage,
+    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, replica_shortage,
+    tier_shortage,
 };
 use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::machine::preview::Move;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
+use raftcache_core::cluster::quota_policy::CacheLimit;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::collection_share_of;
 use raftcache_core::types::{
-    Answer, Error, Inspect, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
+    Answer, Error, Inspect, NodeId, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
 };
 use serde::{Deserialize, Serialize};
 
@@ -31,7 +34,7 @@ struct ReplicaUsage {
     replica: ReplicaId,
     /// Logical bytes.
     bytes: u64,
-    /// Older builds do not send it.
+    /// Without locks. Older builds do not send it.
     #[serde(default)]
     keys: u64,
     #[serde(default)]
@@ -45,21 +48,20 @@ struct ReplicaUsage {
 pub struct ShardUsage {
     /// The most advanced replica of each shard comes first.
     shards: BTreeMap<ShardId, Vec<ReplicaUsage>>,
+    /// `NodeStatus::tier_bytes_max` of the nodes that replied.
+    #[serde(skip)]
+    tiers: BTreeMap<NodeId, Option<u64>>,
 }
 
 impl ShardUsage {
-    /// Keeps only the replicas that `table` names.
-    fn new(table: &RoutingTable, mut replicas: Vec<ReplicaStatus>) -> Self {
-        replicas.retain(|of| {
-            table.group(of.group).is_some_and(|group| group.find(of.replica).is_some())
-        });
+    pub fn new(mut replicas: Vec<ReplicaStatus>) -> Self {
         replicas.sort_by_key(|of| std::cmp::Reverse((of.applied_index, of.role == "leader")));
         let mut shards: BTreeMap<ShardId, Vec<ReplicaUsage>> = BTreeMap::new();
         for of in replicas {
             let usage = ReplicaUsage {
                 replica: of.replica,
                 bytes: of.bytes,
-                keys: of.keys,
+                keys: of.keys.saturating_sub(of.locks),
                 unspillable_bytes: of.unspillable_bytes,
                 evictions: of.evictions,
             };
@@ -67,24 +69,34 @@ impl ShardUsage {
                 shards.entry(shard).or_default().push(usage);
             }
         }
-        ShardUsage { shards }
+        ShardUsage { shards, tiers: BTreeMap::new() }
     }
 
     /// Logical bytes of each shard of which a replica answered.
     pub fn bytes(&self) -> BTreeMap<ShardId, u64> {
-        self.shards.iter().filter_map(|(shard, of)| Some((*shard, of.first()?.bytes))).collect()
+        self.held(CacheLimit::Size)
     }
 
-    fn keys(&self) -> BTreeMap<ShardId, u64> {
-        self.shards.iter().filter_map(|(shard, of)| Some((*shard, of.first()?.keys))).collect()
+    /// The same in the unit of any limit.
+    pub fn held(&self, limit: CacheLimit) -> BTreeMap<ShardId, u64> {
+        let amount = |of: &ReplicaUsage| match limit {
+            CacheLimit::Size => of.bytes,
+            CacheLimit::Entries => of.keys,
+            CacheLimit::ShardMemory => of.unspillable_bytes,
+        };
+        self.shards.iter().filter_map(|(shard, of)| Some((*shard, amount(of.first()?)))).collect()
     }
 
     fn memory(&self, table: &RoutingTable) -> Option<ShardMemoryUse> {
-        let held = self
-            .shards
+        ShardMemoryUse::new(table, self.held(CacheLimit::ShardMemory))
+    }
+
+    /// The figures, if a node cannot hold the replicas that move to it.
+    pub fn replica_shortage(&self, table: &RoutingTable, moves: &[Move]) -> Option<String> {
+        let held = [&self.bytes(), &self.held(CacheLimit::ShardMemory)];
+        self.tiers
             .iter()
-            .filter_map(|(shard, of)| Some((*shard, of.first()?.unspillable_bytes)));
-        ShardMemoryUse::new(table, held.collect())
+            .find_map(|(node, tier)| replica_shortage(table, moves, (*node, *tier), held))
     }
 
     /// The figures, if the other shards cannot hold the keys of `shard`.
@@ -132,7 +144,7 @@ impl ImportCheck {
 /// The refusal of a command that would evict.
 pub fn capacity_error(shortage: &str) -> Error {
     let problem = format!(
-        "is needed, as keys would be evicted: {shortage}. Add shards, or pass --allow-eviction"
+        "is needed, as keys would be evicted: {shortage}. Raise the limit with raftcache eviction set, or pass --allow-eviction"
     );
     Reason::InvalidArgument { field: "allow_eviction", problem }.into()
 }
@@ -148,8 +160,14 @@ impl<G: LocalGroup> Inner<G> {
             .filter(|node| **node != self.shards.node && router.is_connected(**node));
         // A node that is down says nothing; the other replicas of its shards do.
         let others = join_all(others.map(|node| router.peer_status(*node, &[], until))).await;
+        let tiers = others.iter().flatten().map(|of| (of.node, of.tier_bytes_max));
+        let tiers =
+            tiers.chain([(self.shards.node, self.shards.status.tier_bytes_max())]).collect();
         let replicas = others.into_iter().flatten().flat_map(|node| node.replicas);
-        ShardUsage::new(&table, replicas.chain(self.shards.status.replicas()).collect())
+        let placed = replicas.chain(self.shards.status.replicas()).filter(|of| {
+            table.group(of.group).is_some_and(|group| group.find(of.replica).is_some())
+        });
+        ShardUsage { tiers, ..ShardUsage::new(placed.collect()) }
     }
 
     /// See `Admin::check_import`.
@@ -157,7 +175,7 @@ impl<G: LocalGroup> Inner<G> {
         let usage = self.usage().await;
         let table = self.shards.router.table();
         let shortage = import_shortage(&table, &usage.bytes(), slot_bytes)
-            .or_else(|| entries_shortage(&table, &usage.keys(), slot_keys));
+            .or_else(|| entries_shortage(&table, &usage.held(CacheLimit::Entries), slot_keys));
         let share = collection_share_of(table.eviction.memory_bytes_of(table.formed.bytes_max));
         ImportCheck {
             shortage,
@@ -272,6 +290,7 @@ mod tests {
         };
         ShardUsage {
             shards: BTreeMap::from([(ShardId(0), evictions.iter().map(replica).collect())]),
+            tiers: BTreeMap::new(),
         }
     }
 

@@ -3,6 +3,7 @@
 
 mod dataset;
 mod operator;
+mod overdrafts;
 mod policies;
 
 use std::sync::Arc;

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::machine::preview::Move;
 use super::table::RoutingTable;
 use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::units::size::print_rounded;
-use crate::types::{NodeId, ShardId};
+use crate::types::{Level, NodeId, ShardId};
 
 /// A node needs at least this many times its data as memory, for the logs and indexes. The manual advises more.
 const MEMORY_FACTOR_MIN: u64 = 2;
@@ -81,7 +82,13 @@ pub fn entries_shortage(
         let sum = added.entry(*owner).or_default();
         *sum = sum.saturating_add(*keys);
     }
-    added.into_iter().find_map(|(shard, added)| {
+    // An overdrawn shard would evict for keys that fit their own shards.
+    let all =
+        held.values().chain(added.values()).fold(0, |sum: u64, keys| sum.saturating_add(*keys));
+    let most = table.eviction.entries_max;
+    let of_cache = (most > 0 && all > most && !added.is_empty())
+        .then(|| format!("the cache would have {all} keys, and the limit in entries is {most}"));
+    let of_shard = added.into_iter().find_map(|(shard, added)| {
         let most = table.eviction_of(shard).entries_max;
         let keys = held.get(&shard).unwrap_or(&most).saturating_add(added);
         (most > 0 && keys > most).then(|| {
@@ -90,7 +97,8 @@ pub fn entries_shortage(
             );
             with_silent(table, held, figures)
         })
-    })
+    });
+    of_shard.or(of_cache)
 }
 
 fn quota_shortage(
@@ -130,10 +138,42 @@ fn quota_shortage(
     growing.iter().flat_map(|shard| table.shards[shard].nodes()).find_map(on_node)
 }
 
+fn memory_of(table: &RoutingTable, node: NodeId) -> Option<u64> {
+    // A weight is the memory limit in MiB, or 1 if that is unknown.
+    Some(u64::from(table.nodes.get(&node).filter(|info| info.weight > 1)?.weight) << 20)
+}
+
+/// Whether `node` can hold its replicas after `moves`. `held` has the logical bytes of each shard, and the part that
+/// cannot spill. No reserve is asked for, because an operator cannot override this check.
+pub fn replica_shortage(
+    table: &RoutingTable,
+    moves: &[Move],
+    (node, tier_bytes): (NodeId, Option<u64>),
+    held: [&BTreeMap<ShardId, u64>; 2],
+) -> Option<String> {
+    moves.iter().find(|moved| moved.to == node && moved.group.shard().is_some())?;
+    let is_here = |shard: &ShardId| {
+        let mut own = moves.iter().filter(|moved| moved.group.shard() == Some(*shard));
+        match own.rfind(|moved| moved.to == node || moved.from == node) {
+            Some(last) => last.to == node,
+            None => table.shards.get(shard).is_some_and(|of| of.nodes().contains(&node)),
+        }
+    };
+    let [bytes, unspillable] = held.map(|held| {
+        held.iter().filter(|(shard, _)| is_here(shard)).map(|(_, bytes)| bytes).sum::<u64>()
+    });
+    let exceeds = |what: &str, data: u64, has: Option<u64>| {
+        let [data, has] = [data, has.filter(|has| data > *has)?].map(print_rounded);
+        Some(format!("{node} would hold {data}, but has about {has} of {what}"))
+    };
+    let in_memory = if tier_bytes.is_some() { unspillable } else { bytes };
+    exceeds("memory", in_memory, memory_of(table, node))
+        .or_else(|| exceeds("disk tier", bytes, tier_bytes))
+}
+
 /// Whether a node can keep `shard_bytes` of each of its replicas in memory.
 pub fn memory_shortage(table: &RoutingTable, node: NodeId, shard_bytes: u64) -> Option<String> {
-    // A weight is the memory limit in MiB, or 1 if that is unknown.
-    let memory = u64::from(table.nodes.get(&node).filter(|info| info.weight > 1)?.weight) << 20;
+    let memory = memory_of(table, node)?;
     let data = shard_bytes.saturating_mul(table.held_by(node) as u64);
     let needs = data.saturating_mul(MEMORY_FACTOR_MIN);
     (needs > memory).then(|| {
@@ -200,15 +240,31 @@ impl ShardMemoryUse {
         for (owner, bytes) in self.slots.iter().zip(slot_bytes) {
             *added.entry(*owner).or_default() += bytes;
         }
-        added.into_iter().find_map(|(shard, added)| self.shortage(shard, added))
+        let more = Some(added.values().sum::<u64>()).filter(|bytes| *bytes > 0)?;
+        let all = more + added.keys().map(|shard| self.held_by(*shard)).sum::<u64>();
+        let of_shard = added.iter().find_map(|(shard, added)| self.shortage(*shard, *added));
+        of_shard.or_else(|| self.cache_shortage(all, added.len()))
     }
 
-    /// Whether each shard that stays can take all keys of those that leave: one slot may hold them all.
+    fn cache_shortage(&self, bytes: u64, shards: usize) -> Option<String> {
+        let most = self.bytes_max.saturating_mul(shards as u64);
+        (bytes > most && shards > 0).then(|| {
+            let [bytes, most] = [bytes, most].map(print_rounded);
+            format!("{bytes} cannot spill, and the shards would have {most} of shard memory")
+        })
+    }
+
+    /// Whether the shards that stay can take the keys of those that leave.
     pub fn removal_shortage(&self, table: &RoutingTable, shard: ShardId) -> Option<String> {
         let (leave, stay): (Vec<_>, Vec<_>) =
             table.shards.iter().partition(|(id, of)| of.leaves || **id == shard);
         let moved = leave.into_iter().map(|(id, _)| self.held_by(*id)).sum();
-        let shortage = stay.into_iter().find_map(|(id, _)| self.shortage(*id, moved));
+        let shortage = if table.level >= Level::THREE {
+            self.cache_shortage(table.shards.keys().map(|id| self.held_by(*id)).sum(), stay.len())
+        } else {
+            // Without an overdraft, each must fit them all: one slot may hold them.
+            stay.into_iter().find_map(|(id, _)| self.shortage(*id, moved))
+        };
         shortage.map(|figures| with_silent(table, &self.held, figures))
     }
 }

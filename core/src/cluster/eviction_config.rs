@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{RoutingTable, ShardPlacement};
 use crate::types::{
-    EvictionPolicy, Level, NodeId, ReplicaId, RoutingEpoch, SLOTS, SetEviction, ShardId,
+    EvictionPolicy, Level, NodeId, Overdraft, ReplicaId, RoutingEpoch, SLOTS, SetEviction, ShardId,
 };
 
 /// Largest limit in entries.
@@ -89,12 +89,19 @@ impl EvictionConfig {
 
 impl From<EvictionConfig> for SetEviction {
     fn from(EvictionConfig { policy, entries_max, shard_memory, epoch }: EvictionConfig) -> Self {
-        SetEviction { policy, entries_max, shard_memory, epoch, shard_bytes: 0 }
+        SetEviction {
+            policy,
+            entries_max,
+            shard_memory,
+            epoch,
+            shard_bytes: 0,
+            overdraft: Overdraft::NONE,
+        }
     }
 }
 
 impl RoutingTable {
-    /// The settings that `shard` shall have. Slots that move count for both of their shards, so a move evicts nothing.
+    /// The settings that `shard` shall have. Slots that move count for both of their shards.
     pub fn eviction_of(&self, shard: ShardId) -> SetEviction {
         let slots = if self.eviction.entries_max == 0 { 0 } else { self.slots_involving(shard) };
         let share = SetEviction::from(self.eviction.share(slots));
@@ -127,17 +134,23 @@ impl RoutingTable {
         let is_done = applied.epoch >= self.eviction.epoch
             && (applied.policy, applied.entries_max) == (wanted.policy, wanted.entries_max)
             && applied.shard_memory == wanted.shard_memory
+            && applied.overdraft.entries <= wanted.overdraft.entries
+            && applied.overdraft.memory <= wanted.overdraft.memory
             && [0, wanted.shard_bytes].contains(&applied.shard_bytes);
         if is_done || applied.epoch > wanted.epoch {
             return None;
         }
         // From the limit too: protected keys stay above it.
-        let from = if applied.entries_max == 0 { keys } else { keys.min(applied.entries_max) };
-        let entries_max = match wanted.entries_max {
-            0 => 0,
-            limit => limit.max(from.saturating_sub(EVICTED_MAX)),
+        let limit_of = |settings: SetEviction| match settings.entries_max {
+            0 => u64::MAX,
+            part => part.saturating_add(settings.overdraft.entries),
         };
-        Some(SetEviction { entries_max, ..wanted })
+        let least = keys.min(limit_of(applied)).saturating_sub(EVICTED_MAX);
+        if least <= limit_of(wanted) {
+            return Some(wanted);
+        }
+        let overdraft = Overdraft { entries: 0, ..wanted.overdraft };
+        Some(SetEviction { entries_max: least, overdraft, ..wanted })
     }
 
     /// The change that a shard has `applied`, if a forced controller began with a table from before it. A shard knows

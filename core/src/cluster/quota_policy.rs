@@ -137,7 +137,7 @@ pub fn report_due(
         // Half a step more, so that a shard at the border of a step does not report with every write.
         _ => demand.is_steady || unused >= (shown + 1) * step + step / 2,
     };
-    // A smaller quota is confirmed at once: the limit follows as far as it can without evicting, and see `excess_bytes`.
+    // A smaller quota is confirmed at once: the limit follows as far as it can without evicting, and see `excess`.
     (wants != quota.wants || !quota.is_in_force() || offers).then_some(ReportQuota {
         shard,
         generation: placement.generation,
@@ -147,35 +147,82 @@ pub fn report_due(
     })
 }
 
-/// Logical bytes that `shard` has to evict of what it holds above its quota. `held` has the bytes of every shard that
+/// A limit of the cache, of which each shard has a part.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CacheLimit {
+    /// Logical bytes. A shard's part is its quota.
+    Size,
+    Entries,
+    /// Logical bytes that cannot spill to the disk tier.
+    ShardMemory,
+}
+
+impl CacheLimit {
+    /// The limit of a cache of so many shards; 0 for none.
+    pub fn of_cache(self, table: &RoutingTable, shards: usize) -> u64 {
+        match self {
+            CacheLimit::Size => table.formed.bytes_max.saturating_mul(shards as u64),
+            CacheLimit::Entries => table.eviction.entries_max,
+            CacheLimit::ShardMemory => table.eviction.shard_memory.saturating_mul(shards as u64),
+        }
+    }
+
+    fn parts(self, table: &RoutingTable) -> BTreeMap<ShardId, u64> {
+        let mut slots: BTreeMap<ShardId, usize> = BTreeMap::new();
+        for run in table.slots.chunk_by(|owner, next| owner == next) {
+            *slots.entry(run[0]).or_default() += run.len();
+        }
+        let part = |shard: &ShardId| match self {
+            CacheLimit::Size => table.shards[shard].quota.bytes_max,
+            CacheLimit::Entries => {
+                table.eviction.share(slots.get(shard).copied().unwrap_or(0)).entries_max
+            }
+            CacheLimit::ShardMemory => table.eviction.shard_memory,
+        };
+        table.shards.keys().map(|shard| (*shard, part(shard))).collect()
+    }
+}
+
+/// How much `shard` has to evict of what it holds above its part of `limit`. `held` has the amount of every shard that
 /// answered, `evicting` the shards that evict.
 ///
-/// Moves leave a shard above its quota. It stays there as long as the cluster has room for all keys and no other shard
+/// Moves leave a shard above its part. It stays there as long as the cluster has room for all keys and no other shard
 /// needs the memory.
-pub fn excess_bytes(
+pub fn excess(
     table: &RoutingTable,
+    limit: CacheLimit,
     shard: ShardId,
     held: &BTreeMap<ShardId, u64>,
     evicting: &BTreeSet<ShardId>,
 ) -> u64 {
-    let Some(placement) = table.shards.get(&shard) else { return 0 };
-    let bytes = |shard: &ShardId| held.get(shard).copied().unwrap_or(0);
-    let above = |shard: &ShardId| bytes(shard).saturating_sub(table.shards[shard].quota.bytes_max);
-    // Each of these shards that is above its quota gives up the same share of that.
-    let share = |shards: &[ShardId], slack: u64| {
-        let budget = shards.len() as u64 * table.formed.bytes_max;
-        let excess = (shards.iter().map(bytes).sum::<u64>() + slack).saturating_sub(budget);
+    let all: Vec<ShardId> = table.shards.keys().copied().collect();
+    let (most, parts) = (limit.of_cache(table, all.len()), limit.parts(table));
+    let Some(placement) = table.shards.get(&shard).filter(|_| most > 0) else { return 0 };
+    let amount = |shard: &ShardId| held.get(shard).copied().unwrap_or(0);
+    let above = |shard: &ShardId| amount(shard).saturating_sub(parts[shard]);
+    // Each of these shards that is above its part gives up the same share of that.
+    let share = |shards: &[ShardId], budget: u64| {
+        let excess = shards.iter().map(amount).sum::<u64>().saturating_sub(budget);
         let all_above = shards.iter().map(above).sum::<u64>().max(1);
         let share = u128::from(above(&shard)) * u128::from(excess.min(all_above));
         share.div_ceil(all_above.into()) as u64
     };
+    if limit == CacheLimit::Entries {
+        // The parts are rounded down, and no node has a limit in entries.
+        let fits = all.iter().map(amount).sum::<u64>() <= most;
+        return if fits { 0 } else { share(&all, parts.values().sum()) };
+    }
     let on_node = |node: NodeId| {
         let here = table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == node));
         let here: Vec<ShardId> = here.map(|(shard, _)| *shard).collect();
         let is_needed = here.iter().any(|other| *other != shard && evicting.contains(other));
-        // Shards that evict stay a little below their limits.
-        if is_needed { share(&here, table.quota_step()) } else { 0 }
+        // Shards that evict stay a little below their quotas.
+        let slack = if limit == CacheLimit::Size { table.quota_step() } else { 0 };
+        if is_needed {
+            share(&here, limit.of_cache(table, here.len()).saturating_sub(slack))
+        } else {
+            0
+        }
     };
-    let all: Vec<ShardId> = table.shards.keys().copied().collect();
-    placement.nodes().into_iter().map(on_node).fold(share(&all, 0), u64::max)
+    placement.nodes().into_iter().map(on_node).fold(share(&all, most), u64::max)
 }

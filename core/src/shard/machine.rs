@@ -12,6 +12,7 @@ mod feed_hooks;
 mod feed_reads;
 mod late_answer;
 mod outgoing;
+mod overdraft;
 mod overlay;
 mod pop_replies;
 mod prefetch;

@@ -433,8 +433,8 @@ impl Record {
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
             Record::PoppedKey(_) => Level::THREE,
-            Record::Eviction(_)
-            | Record::FeedLease(_)
+            Record::Eviction(record) => record.settings.level(),
+            Record::FeedLease(_)
             | Record::Ghosts(..)
             | Record::Page(_)
             | Record::Follower(_)

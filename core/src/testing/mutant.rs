@@ -72,6 +72,8 @@ pub enum Safeguard {
     LoggedTouches,
     /// A change of members asks for a majority of all new voters.
     NewMajority,
+    /// A shard may exceed its part of the entries and its shard memory with keys that a move left there.
+    MovedKeysKept,
     /// An append is acknowledged after its flush.
     FlushFirst,
     /// The results of scripts are applied only in the entry that follows the state which they ran on.

@@ -37,9 +37,9 @@ pub use commands::{
     Append, Call, CallEffect, CallOrigin, Command, Condition, CopyKey, Delete, Expire,
     ExpireCondition, Expiry, FeedMode, Fill, FillAnswer, Flush, FlushTarget, FollowedSource, Get,
     GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
-    MigrationStep, OperationKind, Part, Query, RaiseVersions, RecordFeed, Renew, Replicate,
-    RestorePiece, Scan, Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit, SetRange,
-    ShardRole, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
+    MigrationStep, OperationKind, Overdraft, Part, Query, RaiseVersions, RecordFeed, Renew,
+    Replicate, RestorePiece, Scan, Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit,
+    SetRange, ShardRole, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
 };
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;

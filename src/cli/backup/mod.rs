@@ -39,7 +39,7 @@ pub(super) enum Command {
     Restore {
         #[command(flatten)]
         args: Args,
-        /// Restore even if the keys do not fit; the cluster then evicts keys
+        /// Restore even if the cluster must evict keys to make room
         #[arg(long)]
         allow_eviction: bool,
     },

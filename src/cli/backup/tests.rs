@@ -107,7 +107,7 @@ async fn each_key_is_counted_once_in_its_slot() {
     for n in 1..KEYS {
         slot_bytes[usize::from(slot_of(format!("key {n}").as_bytes()).0)] += KEY_BYTES;
     }
-    assert!(inventory.slot_bytes == slot_bytes, "without the lock and the expired key");
+    assert!(inventory.needs.bytes == slot_bytes, "without the lock and the expired key");
 }
 
 #[tokio::test]

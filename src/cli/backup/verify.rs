@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::{anyhow, ensure};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::units::size;
-use raftcache_core::types::{Database, Level, SLOTS, SlotSet, Version};
+use raftcache_core::types::{Database, Level, SlotSet, Version};
 
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart, is_newer};
@@ -16,18 +16,15 @@ use crate::cli::exit::{Error, after_output};
 use crate::cli::progress::Progress;
 use crate::cli::render::{aligned, utc};
 use crate::runtime::clock::{Clock as _, SystemClock};
+use crate::service::ImportNeeds;
 
 /// The contents of a verified backup.
 #[derive(Clone, Debug)]
 pub struct Inventory {
     /// Of all parts together.
     pub counts: KeyCounts,
-    /// By slot, the logical bytes that a restore would write now, without locks and expired keys.
-    pub slot_bytes: Vec<u64>,
-    /// By slot, the number of these keys.
-    pub slot_keys: Vec<u64>,
-    /// By slot, their bytes that cannot spill to a disk tier.
-    pub slot_unspillable: Vec<u64>,
+    /// Of the keys that a restore would write now.
+    pub needs: ImportNeeds,
     /// The highest version that any shard had assigned.
     pub version: Version,
     /// The highest database that a restore would write to.
@@ -42,12 +39,9 @@ pub struct Inventory {
 
 impl Inventory {
     fn empty() -> Self {
-        let slot_bytes = vec![0; usize::from(SLOTS)];
         Inventory {
             counts: KeyCounts::default(),
-            slot_keys: slot_bytes.clone(),
-            slot_unspillable: slot_bytes.clone(),
-            slot_bytes,
+            needs: ImportNeeds::default(),
             version: Version(0),
             database_max: Database::ZERO,
             collections: 0,
@@ -125,9 +119,6 @@ impl Inventory {
             counts.add(entry.shape(), entry.bytes());
             self.counts.add(entry.shape(), entry.bytes());
             if !entry.is_lock() && entry.is_alive(now_ms) {
-                self.slot_bytes[usize::from(slot.0)] += entry.bytes();
-                self.slot_keys[usize::from(slot.0)] += 1;
-                self.slot_unspillable[usize::from(slot.0)] += entry.unspillable_bytes();
                 self.database_max = self.database_max.max(entry.database());
                 self.compressed += u64::from(entry.kind.is_compressed());
                 if entry.is_collection() {
@@ -137,6 +128,7 @@ impl Inventory {
                 }
             }
         }
+        self.needs.add_all(&machine, &part.slots, now_ms);
         self.version = self.version.max(machine.version());
         Ok(counts)
     }

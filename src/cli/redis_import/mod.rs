@@ -41,7 +41,7 @@ pub(super) struct Args {
     /// Overwrite keys that exist in the cluster
     #[arg(long)]
     replace: bool,
-    /// Go on, and succeed, although the cluster evicts keys
+    /// Import even if the cluster must evict keys to make room
     #[arg(long)]
     allow_eviction: bool,
     #[command(flatten)]

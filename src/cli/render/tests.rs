@@ -31,6 +31,7 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         snapshot_index: 0,
         follower_lag: None,
         unspillable_bytes: 0,
+        locks: 0,
         saved_bytes: 0,
     }
 }

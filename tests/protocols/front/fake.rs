@@ -216,6 +216,7 @@ impl Execute for Fake {
             snapshot_index: 0,
             follower_lag: None,
             unspillable_bytes: 0,
+            locks: 0,
             saved_bytes: 0,
         };
         NodeStatus {

@@ -47,6 +47,7 @@ pub struct Load {
 
 /// Clients that set one key at a time.
 pub const FAST_WRITERS: Load = Load { writers: 16, request_bytes: 0 };
+pub const SMALL_BATCHES: Load = Load { writers: 4, request_bytes: 16 * 1024 };
 /// The batches of `raftcache backup restore`.
 pub const RESTORE: Load = Load { writers: 16, request_bytes: 256 * 1024 };
 
@@ -108,6 +109,15 @@ impl Dataset {
             // The tags come last, and take their room from shards that are in use.
             keys.rotate_left(tagged);
         }
+        Dataset::of_keys(cluster, book, (tags, keys), value_bytes)
+    }
+
+    pub fn of_keys(
+        cluster: &Arc<Cluster>,
+        book: &Arc<Book>,
+        (tags, keys): (Vec<String>, Vec<Bytes>),
+        value_bytes: u64,
+    ) -> Self {
         let writes = Mutex::new(vec![Writes::default(); keys.len()]);
         let (cluster, book) = (Arc::clone(cluster), Arc::clone(book));
         Dataset {

@@ -32,7 +32,7 @@ fn draw<T: Copy>(random: &mut Random, among: &[T]) -> T {
 }
 
 /// Repeats the change at one node after the other until it succeeds.
-async fn set(cluster: &Cluster, change: EvictionChange) -> Result<(), String> {
+pub(super) async fn set(cluster: &Cluster, change: EvictionChange) -> Result<(), String> {
     let until = now() + TIMEOUT;
     for id in cluster.ids().into_iter().cycle().take_while(|_| now() < until) {
         sleep(Duration::from_millis(100)).await;

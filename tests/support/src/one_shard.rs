@@ -50,6 +50,7 @@ impl StatusSource for ShardStatus {
             snapshot_index: 0,
             follower_lag: None,
             unspillable_bytes: 0,
+            locks: 0,
             saved_bytes: 0,
         }]
     }

@@ -119,6 +119,7 @@ impl Machine {
             if settings.shard_bytes > 0 {
                 self.first_bytes_max = settings.shard_bytes;
             }
+            let settings = SetEviction { overdraft: self.overdraft_under(settings), ..settings };
             self.garbage.histories.extend(self.order.configure(settings));
             self.evict_excess();
         }
@@ -136,11 +137,11 @@ impl Machine {
 
     #[inline]
     pub(super) fn footprint_max(&self) -> Footprint {
-        let keys = self.order.settings().entries_max;
+        let SetEviction { entries_max: keys, overdraft, .. } = self.order.settings();
         Footprint {
             bytes: self.bytes_max,
-            keys: if keys == 0 { u64::MAX } else { keys },
-            unspillable: self.unspillable_max(),
+            keys: if keys == 0 { u64::MAX } else { keys.saturating_add(overdraft.entries) },
+            unspillable: self.unspillable_max().saturating_add(overdraft.memory),
         }
     }
 

@@ -106,8 +106,11 @@ impl Machine {
     /// Logical bytes beside which a write must fit, to cause no eviction and no refusal. Where keys are protected,
     /// staged ones count: `Own` can neither refuse nor evict them.
     pub fn charged_bytes(&self) -> u64 {
-        let is_protected = self.eviction().policy.protects_keys() || self.is_follower();
-        self.bytes() + if is_protected { self.staged_bytes() } else { 0 }
+        self.bytes() + if self.charges_staged() { self.staged_bytes() } else { 0 }
+    }
+
+    pub(super) fn charges_staged(&self) -> bool {
+        self.eviction().policy.protects_keys() || self.is_follower()
     }
 
     pub(super) fn protected_budget(&self) -> ProtectedBudget {

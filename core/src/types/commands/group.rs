@@ -27,12 +27,35 @@ pub struct SetEviction {
     /// The routing table that asks for it. Apply ignores an older one: a leader with a stale table must not undo
     /// `noeviction`.
     pub epoch: RoutingEpoch,
+    /// In a command, the most that the shard may keep. In a machine, the overdraft in force.
+    pub overdraft: Overdraft,
+}
+
+/// How far a shard may exceed its part of the limits, so that a move evicts nothing (docs/adr/0016-quotas.md).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Overdraft {
+    /// Above `SetEviction::entries_max`.
+    pub entries: u64,
+    /// Above `SetEviction::shard_memory`, logical bytes.
+    pub memory: u64,
+}
+
+impl Overdraft {
+    pub const NONE: Self = Overdraft { entries: 0, memory: 0 };
+    /// As much as the shard's keys need.
+    pub const ANY: Self = Overdraft { entries: u64::MAX, memory: u64::MAX };
 }
 
 /// Set in the policy's tag if `SetEviction::shard_memory` follows the other fields.
 const HAS_SHARD_MEMORY: u64 = 0x40;
+/// Likewise for `SetEviction::overdraft`, which comes last.
+const HAS_OVERDRAFT: u64 = 0x80;
 
 impl SetEviction {
+    pub fn level(&self) -> Level {
+        if self.overdraft == Overdraft::NONE { Level::TWO } else { Level::THREE }
+    }
+
     /// The fields, as logs, snapshots and digests hold them.
     pub fn numbers(&self) -> Vec<u64> {
         let mut numbers =
@@ -40,6 +63,10 @@ impl SetEviction {
         if self.shard_memory > 0 {
             numbers[0] |= HAS_SHARD_MEMORY;
             numbers.push(self.shard_memory);
+        }
+        if self.overdraft != Overdraft::NONE {
+            numbers[0] |= HAS_OVERDRAFT;
+            numbers.extend([self.overdraft.entries, self.overdraft.memory]);
         }
         numbers
     }
@@ -51,7 +78,9 @@ impl SetEviction {
     pub fn read(input: &mut Bytes) -> Result<Self, wire::Error> {
         let what = "eviction policy";
         let tag = get_varint(input, what)?;
-        let policy = u8::try_from(tag & !HAS_SHARD_MEMORY).ok().and_then(EvictionPolicy::from_tag);
+        let policy = u8::try_from(tag & !(HAS_SHARD_MEMORY | HAS_OVERDRAFT))
+            .ok()
+            .and_then(EvictionPolicy::from_tag);
         Ok(SetEviction {
             policy: policy.ok_or(wire::Error::Tag { what, tag })?,
             entries_max: get_varint(input, what)?,
@@ -62,6 +91,15 @@ impl SetEviction {
                 _ => Some(get_varint(input, what)?)
                     .filter(|bytes| *bytes > 0)
                     .ok_or(wire::Error::Malformed { what })?,
+            },
+            overdraft: match tag & HAS_OVERDRAFT {
+                0 => Overdraft::NONE,
+                _ => Some(Overdraft {
+                    entries: get_varint(input, what)?,
+                    memory: get_varint(input, what)?,
+                })
+                .filter(|overdraft| *overdraft != Overdraft::NONE)
+                .ok_or(wire::Error::Malformed { what })?,
             },
         })
     }

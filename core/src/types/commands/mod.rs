@@ -38,7 +38,7 @@ pub use feed_lease::{FeedMode, RecordFeed};
 pub use fields::{Condition, Expiry, Value, ValueKind};
 pub use fills::{Fill, FillAnswer, GetOrFill};
 pub use following::{FollowedSource, Replicate, ShardRole};
-pub use group::{Flush, FlushTarget, RaiseVersions, SetEviction, SetLevel, SetLimit};
+pub use group::{Flush, FlushTarget, Overdraft, RaiseVersions, SetEviction, SetLevel, SetLimit};
 pub use keys::{CopyKey, Delete, Inspect};
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
@@ -337,8 +337,8 @@ impl Command {
             | Command::Acknowledge(_)
             | Command::RecordFeed(_)
             | Command::SetRole(_)
-            | Command::Replicate(_)
-            | Command::SetEviction(_) => Level::TWO,
+            | Command::Replicate(_) => Level::TWO,
+            Command::SetEviction(settings) => settings.level(),
             Command::Expire(Expire { key, .. })
             | Command::GetExpire(Expire { key, .. })
             | Command::Increment(Increment { key, .. })

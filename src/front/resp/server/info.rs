@@ -256,6 +256,7 @@ mod tests {
             snapshot_index: 0,
             follower_lag: None,
             unspillable_bytes: 0,
+            locks: 0,
             saved_bytes: 0,
         }
     }

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::capacity::{
-    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, tier_shortage,
+    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, replica_shortage,
+    tier_shortage,
 };
+use crate::cluster::machine::preview::Move;
 use crate::cluster::machine::tests::Cluster;
 use crate::cluster::machine::{ChangeShards, ClusterCommand};
 use crate::cluster::table::RoutingTable;
-use crate::types::{NodeId, SLOTS, ShardId};
+use crate::types::{GroupId, Level, NodeId, SLOTS, ShardId};
 
 const MIB: u64 = 1 << 20;
 
@@ -78,9 +80,9 @@ fn imported_keys_must_fit_the_limit_in_entries() {
 fn imports_and_removals_must_fit_the_shard_memory() {
     let mut table = RoutingTable::clone(&Cluster::formed(3, 3).machine.table());
     assert_eq!(ShardMemoryUse::new(&table, held(&[])), None);
-    table.eviction.shard_memory = 10;
+    (table.eviction.shard_memory, table.level) = (10, Level::TWO);
     let used = |bytes: &[u64]| ShardMemoryUse::new(&table, held(bytes)).unwrap();
-    assert_eq!(used(&[4, 11]).import_shortage(&slot_bytes(&table, &[6])), None);
+    assert_eq!(used(&[4, 11, 0]).import_shortage(&slot_bytes(&table, &[6])), None);
     assert!(used(&[4]).import_shortage(&slot_bytes(&table, &[7])).is_some());
     assert_eq!(used(&[4, 6, 0]).removal_shortage(&table, ShardId(0)), None);
     assert!(used(&[4, 7, 0]).removal_shortage(&table, ShardId(0)).is_some());
@@ -95,4 +97,34 @@ fn a_node_needs_a_tier_or_the_memory_for_its_shards() {
     assert_eq!((shortage(4, None), shortage(100, Some(400 * MIB))), (None, None));
     assert!(shortage(5, None).unwrap().ends_with("set its tier.dir"));
     assert!(shortage(101, Some(400 * MIB)).unwrap().ends_with("tier.size_max is 400MiB"));
+}
+
+#[test]
+fn overdrafts_count_against_the_whole_cache() {
+    let mut table = RoutingTable::clone(&Cluster::formed(3, 3).machine.table());
+    (table.eviction.shard_memory, table.eviction.entries_max, table.level) = (10, 30, Level::THREE);
+    let used = |bytes: &[u64]| ShardMemoryUse::new(&table, held(bytes)).unwrap();
+    assert_eq!(used(&[10, 10, 0]).removal_shortage(&table, ShardId(0)), None);
+    assert!(used(&[10, 10, 1]).removal_shortage(&table, ShardId(0)).is_some());
+    for (added, fits) in [(5, true), (6, false)] {
+        let added = slot_bytes(&table, &[added]);
+        assert_eq!(used(&[0, 25, 0]).import_shortage(&added).is_none(), fits);
+        assert_eq!(entries_shortage(&table, &held(&[0, 25, 0]), &added).is_none(), fits);
+    }
+}
+
+#[test]
+fn a_node_must_hold_the_replicas_that_move_to_it() {
+    let mut table = RoutingTable::clone(&Cluster::formed(4, 1).machine.table());
+    table.nodes.values_mut().for_each(|node| node.weight = 16);
+    let placed = table.shards[&ShardId(0)].nodes();
+    let to = *table.nodes.keys().find(|node| !placed.contains(node)).unwrap();
+    let moves = [Move { group: GroupId::of_shard(ShardId(0)), from: *placed.first().unwrap(), to }];
+    let shortage = |node, mib: u64, tier| {
+        replica_shortage(&table, &moves, (node, tier), [&held(&[mib * MIB]), &held(&[MIB])])
+    };
+    assert_eq!((shortage(to, 16, None), shortage(to, 40, Some(40 * MIB))), (None, None));
+    assert!(shortage(to, 17, None).unwrap().ends_with("17MiB, but has about 16MiB of memory"));
+    assert!(shortage(to, 41, Some(40 * MIB)).unwrap().ends_with("40MiB of disk tier"));
+    assert_eq!(shortage(*placed.last().unwrap(), 99, None), None, "it gets nothing");
 }

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use crate::cluster::machine::ClusterCommand;
 use crate::cluster::machine::tests::Cluster;
-use crate::cluster::quota_policy::{Demand, QuotaPool, Supply, excess_bytes, report_due};
+use crate::cluster::quota_policy::{self, CacheLimit, Demand, QuotaPool, Supply, report_due};
 use crate::types::ShardId;
 
 fn quotas(cluster: &Cluster) -> Vec<u64> {
@@ -90,7 +90,13 @@ fn a_shard_above_its_quota_evicts_only_what_the_cluster_or_a_write_has_no_room_f
     let (first, step, large) = (table.formed.bytes_max, table.quota_step(), ShardId(0));
     let excess = |bytes: u64, others: u64, evicting: &[ShardId]| {
         let held = table.shards.keys().map(|of| (*of, if *of == large { bytes } else { others }));
-        excess_bytes(&table, large, &held.collect(), &evicting.iter().copied().collect())
+        quota_policy::excess(
+            &table,
+            CacheLimit::Size,
+            large,
+            &held.collect(),
+            &evicting.iter().copied().collect(),
+        )
     };
     assert_eq!(excess(3 * first, first / 2, &[]), 0, "the cluster has room");
     let nodes = table.shards[&large].nodes().into_iter();
@@ -135,5 +141,21 @@ proptest! {
         let third = cluster.machine.table().quota_step() / 3;
         let demand = |(thirds, evicts): &(u64, bool)| Demand { evicts: *evicts, ..holding(thirds * third) };
         settle(&mut cluster, &shards.iter().map(demand).collect::<Vec<_>>());
+    }
+}
+
+#[test]
+fn an_overdrawn_shard_evicts_only_what_the_cache_cannot_hold() {
+    let mut table = (*Cluster::formed(3, 4).machine.table()).clone();
+    let excess = |table: &_, limit, held: [u64; 4]| {
+        let held = (0..).map(ShardId).zip(held).collect();
+        quota_policy::excess(table, limit, ShardId(0), &held, &Default::default())
+    };
+    assert_eq!(excess(&table, CacheLimit::Entries, [9; 4]), 0, "no limit");
+    (table.eviction.entries_max, table.eviction.shard_memory) = (16_384, 4_096);
+    for limit in [CacheLimit::Entries, CacheLimit::ShardMemory] {
+        assert_eq!(excess(&table, limit, [16_000, 384, 0, 0]), 0);
+        assert_eq!(excess(&table, limit, [16_000, 384, 70, 0]), 70);
+        assert_eq!(excess(&table, limit, [70, 384, 16_000, 0]), 0);
     }
 }

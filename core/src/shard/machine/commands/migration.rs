@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
+use crate::shard::machine::evict::Footprint;
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::ownership::SlotState;
 use crate::shard::popped_keys::PoppedKey;
@@ -111,7 +112,9 @@ impl Machine {
     /// Locks are never evicted, so the incoming ones must fit beside the local ones.
     fn exceeds_lock_budget(&self, more: u64) -> bool {
         let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
-        self.keyspace.locks().1 + staged + more > self.bytes_max / 2
+        let held = self.keyspace.locks().1 + staged + more;
+        let counts_memory = self.level >= Level::THREE && staged + more > 0;
+        held > if counts_memory { self.memory_bytes_max() } else { self.bytes_max } / 2
     }
 
     fn seal(&mut self, migration: MigrationId, manifest: &Manifest) -> bool {
@@ -152,6 +155,8 @@ impl Machine {
                 ..key.clone()
             });
         }
+        let arriving = entries.iter().map(|staged| Footprint::of(&staged.entry.view()));
+        self.overdraw_for(arriving.fold(Footprint::default(), Footprint::plus));
         for StagedEntry { entry, mark } in entries {
             let deadline_ms = clock.deadline_ms(entry.deadline_ms);
             let entry = match clock.soft_ms(&entry.view()) {

@@ -96,7 +96,7 @@ impl Machine {
 
     /// The bytes of the key's upload that `charged_bytes` counts.
     fn charged_upload_bytes(&self, key: &[u8]) -> u64 {
-        let upload = self.uploads.get(key).filter(|_| self.eviction().policy.protects_keys());
+        let upload = self.uploads.get(key).filter(|_| self.charges_staged());
         upload.map_or(0, |upload| upload.tree.logical_bytes())
     }
 

@@ -229,7 +229,7 @@ fn object_freq_rises_slowly_and_falls() {
 }
 
 /// INV-3: takes a snapshot at `point` while the log goes on, and applies the rest to the restored replica.
-pub(super) fn check_restored(mut machine: Machine, log: &[Batch], point: usize) {
+pub(in crate::shard::machine) fn check_restored(mut machine: Machine, log: &[Batch], point: usize) {
     log[..point].iter().for_each(|batch| _ = apply(&mut machine, batch));
     machine.snapshot_begin();
     let (mut restorer, mut results) = (MachineRestorer::new(), Vec::new());

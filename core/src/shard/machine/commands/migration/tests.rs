@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::shard::machine::tests::model::random::{any_write, key};
-use crate::shard::machine::tests::policies::change;
+use crate::shard::machine::tests::policies::{change, check_restored};
 use crate::shard::machine::tests::{SEED, apply, at, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
 use crate::shard::restore::MachineRestorer;
@@ -12,8 +12,8 @@ use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Condition, Database, EvictionPolicy, Expiry, Flush,
-    IdempotencyKey, Lock, Query, Refusal, RequestId, RoutingEpoch, SetLevel, SetLimit, Size,
-    Version, Write,
+    IdempotencyKey, Lock, Overdraft, Query, Refusal, RequestId, RoutingEpoch, SetEviction,
+    SetLevel, SetLimit, Size, Version, Write,
 };
 
 const MIGRATION: MigrationId = MigrationId(7);
@@ -425,10 +425,7 @@ fn a_value_from_before_the_cache_shrank_still_migrates() {
     let (mut pair, large) = (Pair::new(&["k"]), put("k", &"v".repeat(50_000)));
     let shrink = [
         Command::SetLevel(SetLevel { level: Level::TWO }),
-        Command::SetEviction(crate::types::SetEviction {
-            shard_bytes: 20_000,
-            ..Default::default()
-        }),
+        Command::SetEviction(SetEviction { shard_bytes: 20_000, ..Default::default() }),
         Command::SetLimit(SetLimit { bytes_max: 20_000 }),
     ]
     .map(write);
@@ -443,4 +440,65 @@ fn a_value_from_before_the_cache_shrank_still_migrates() {
     assert_eq!(pair.finish(), Reply::Done);
     pair.commit();
     assert_eq!(pair.target.keys(), 1);
+}
+
+/// The source holds `writes` in the slot that leaves, and the target has `limits`.
+fn limited_pair(level: Level, limits: SetEviction, writes: Vec<Write>) -> Pair {
+    let mut pair = Pair::new(&["t"]);
+    for machine in [&mut pair.source, &mut pair.target] {
+        apply(machine, &at(1, vec![write(Command::SetLevel(SetLevel { level }))]));
+    }
+    apply(&mut pair.target, &at(1, vec![write(Command::SetEviction(limits))]));
+    apply(&mut pair.source, &at(1_000, writes));
+    pair.begin();
+    pair
+}
+
+#[test]
+fn moved_keys_overdraw_the_limits_from_level_3_on() {
+    let keys = |count| Vec::from_iter((0..count).map(|n| put(&format!("{{t}}{n}"), "v")));
+    let none = SetEviction::default();
+    for limits in
+        [SetEviction { entries_max: 10, ..none }, SetEviction { shard_memory: 800, ..none }]
+    {
+        let [old, mut new, copy] = [Level::TWO, Level::THREE, Level::THREE].map(|level| {
+            let mut pair = limited_pair(level, limits, keys(16));
+            assert_eq!(pair.finish(), Reply::Done);
+            pair.commit();
+            pair.target
+        });
+        assert_eq!((old.keys(), old.eviction(), new.keys()), (10, limits, 16));
+        check_restored(copy, &[at(1_000, keys(30))], 0);
+        let mut keys_after = |writes| {
+            apply(&mut new, &at(1_000, writes));
+            new.keys()
+        };
+        let allow =
+            |overdraft| vec![write(Command::SetEviction(SetEviction { overdraft, ..limits }))];
+        assert_eq!(keys_after(keys(30)), 20, "a quarter more");
+        assert_eq!((keys_after(allow(Overdraft::ANY)), keys_after(keys(30))), (20, 20));
+        assert_eq!(keys_after(allow(Overdraft { entries: 2, memory: 160 })), 12);
+        assert_eq!(keys_after(allow(Overdraft::NONE)), 10);
+    }
+}
+
+#[test]
+fn moved_locks_must_fit_the_shard_memory_from_level_3_on() {
+    for (level, fits) in [(Level::TWO, true), (Level::THREE, false)] {
+        let lock = Lock { key: "t".into(), owner: "o".into(), ttl_ms: 100, locks_max: 9 };
+        let limits = SetEviction { shard_memory: 100, ..SetEviction::default() };
+        let mut pair = limited_pair(level, limits, vec![write(Command::Lock(lock))]);
+        let part = pair.source.next_parts(MIGRATION, 0).unwrap().remove(0);
+        assert_eq!(pair.ask_target(MigrationStep::Stage(part)) == Reply::Done, fits);
+    }
+}
+
+#[test]
+fn golden_bytes_of_an_overdraft() {
+    let settings =
+        SetEviction { overdraft: Overdraft { entries: 5, memory: 6 }, ..SetEviction::default() };
+    let (command, mut bytes) = (Command::SetEviction(settings), bytes::BytesMut::new());
+    command.encode(&mut bytes);
+    assert_eq!((&bytes[..], command.level()), (&[38, 0x80, 1, 0, 0, 0, 5, 6][..], Level::THREE));
+    assert_eq!(SetEviction::read(&mut bytes.freeze().slice(1..)), Ok(settings));
 }
