@@ -58,8 +58,9 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
             .await
             .map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?,
     };
-    let page = AlarmsPage { alarms: page.table.alarms, move_stalled: page.status.move_stalled };
-    let none = page.alarms.is_empty() && page.move_stalled.is_none();
+    let page = AlarmsPage::new(page.table.alarms, page.status);
+    let none =
+        page.alarms.is_empty() && page.move_stalled.is_none() && page.writes_refused.is_empty();
     show(target, &page, out)?;
     Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
@@ -86,15 +87,23 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
     let alarms: Option<Vec<Alarm>> = answer.alarms.into_iter().map(alarm).collect();
     let newer = || exit::Error::Unavailable("the node sent an unknown kind of alarm".into());
     let move_stalled = Some(answer.move_stalled).filter(|text| !text.is_empty());
-    show(target, &AlarmsPage { alarms: alarms.ok_or_else(newer)?, move_stalled }, out)?;
+    show(
+        target,
+        &AlarmsPage { alarms: alarms.ok_or_else(newer)?, move_stalled, writes_refused: Vec::new() },
+        out,
+    )?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Result<()> {
-    let text = |page: &AlarmsPage| match &page.move_stalled {
-        None => render::alarms(&page.alarms, ALARMS_MAX),
-        Some(why) if page.alarms.is_empty() => format!("move_stalled: {why}\n"),
-        Some(why) => format!("{}move_stalled: {why}\n", render::alarms(&page.alarms, ALARMS_MAX)),
+    let text = |page: &AlarmsPage| {
+        let stalled = page.move_stalled.iter().map(|why| format!("move_stalled: {why}\n"));
+        let refused = page.writes_refused.iter().map(|why| format!("writes_refused: {why}\n"));
+        let of_node: String = stalled.chain(refused).collect();
+        match page.alarms.is_empty() && !of_node.is_empty() {
+            true => of_node,
+            false => render::alarms(&page.alarms, ALARMS_MAX) + &of_node,
+        }
     };
     target.show(page, text, out)
 }

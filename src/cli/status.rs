@@ -47,7 +47,7 @@ pub(super) fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
     block_on(run_health(&target, &mut stdout()))
 }
 
-/// Writes the status of the cluster. Exit code 1 if a node is missing or not ready, or an alarm is
+/// Writes the status of the cluster. Exit code 1 if a node is missing, not ready or refuses writes, or an alarm is
 /// active.
 ///
 /// # Errors

@@ -20,8 +20,8 @@ use super::memory_shares::MemoryShares;
 use super::node_control::NodeControl;
 use super::shard_tasks::balance_shards;
 use super::{
-    above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, memory_check,
-    memory_guard, page_cache, quorum_guard, storage_guard,
+    above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, low_disk,
+    memory_check, memory_guard, page_cache, quorum_guard, storage_guard,
 };
 use crate::auth::KnownUsers;
 use crate::config::Config;
@@ -110,6 +110,10 @@ impl StatusSource for NodeStatusSource {
             warnings.push(format!("all nodes are upgraded, and the cluster is still at {}: run raftcache upgrade finish", levels.level));
         }
         warnings
+    }
+
+    fn refuses_writes(&self) -> Vec<String> {
+        self.host.refuses_writes()
     }
 
     fn feeders(&self) -> Vec<FeederStatus> {
@@ -374,6 +378,7 @@ fn spawn_guards(
     let check = memory_check::run(host(), controller.clone(), config.memory.verify_every, cancel());
     let mut guards = vec![
         task::spawn("storage guard", storage_guard::run(host(), cancel())),
+        task::spawn("low disk", low_disk::run(host(), cancel())),
         task::spawn("lost replicas", host_lost::run(host(), cancel())),
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),

@@ -1,6 +1,6 @@
 //! The host's status: replicas, readiness and warnings.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -287,6 +287,19 @@ impl StatusSource for Host {
         warnings.extend(self.tier.as_ref().and_then(|tier| tier.write_problem()));
         warnings.extend(self.controller_warning());
         warnings
+    }
+
+    fn refuses_writes(&self) -> Vec<String> {
+        let mut by_limit: BTreeMap<&str, BTreeSet<GroupId>> = BTreeMap::new();
+        for (id, group) in self.registry.all() {
+            if let Some(limit) = group.exhausted_limit() {
+                by_limit.entry(limit).or_default().insert(id);
+            }
+        }
+        let reason = |(limit, groups)| {
+            format!("writes to {} are refused, at the limit of {limit}", names(&groups))
+        };
+        by_limit.into_iter().map(reason).collect()
     }
 
     fn durability(&self) -> &'static str {

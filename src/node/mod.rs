@@ -20,6 +20,7 @@ mod last_majority;
 mod leader_log;
 mod leftovers;
 mod local_users;
+mod low_disk;
 mod memory_check;
 pub mod memory_guard;
 mod memory_shares;

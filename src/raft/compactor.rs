@@ -28,6 +28,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a snapshot that could not be written: the disk must change first.
 const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(2);
 
+/// Bytes of log that `compact_all` leaves for followers that are a little behind.
+const KEPT_ON_FULL_DISK: u64 = 64 * 1024;
 /// See `kept`.
 const PURGE_STEP_BYTES: u64 = 256 * 1024;
 /// A trim frees so many entries at a time, and then lets the group work. After an outage it frees a whole budget.
@@ -128,6 +130,42 @@ async fn trim<M: StateMachine>(
     raft.trigger().purge_log(index).await
 }
 
+/// The index to purge up to without another snapshot, if that frees half as much. The last snapshot never covers the
+/// whole log: entries were appended while it was written.
+fn covered_by_last_snapshot<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    log: &LogStore,
+    kept: u64,
+    threshold: u64,
+) -> Option<u64> {
+    let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index)?;
+    log.purge_candidate(kept.midpoint(threshold)).filter(|index| *index <= last)?;
+    Some(log.purge_candidate(kept)?.min(last))
+}
+
+/// Builds a snapshot, and purges nearly all of the log.
+async fn compact_all<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    context: &NetworkContext,
+    machine: &SharedMachine<M>,
+    builds: &BuildStatus,
+) -> Result<(), Fatal<TypeConfig>> {
+    let live = machine.read().machine.live_bytes();
+    let applied = machine.read().applied.map(|id| id.index);
+    let mut covered = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
+    if covered < applied {
+        raft.trigger().snapshot().await?;
+        covered = snapshot_past(raft, applied, builds, build_allowance(live)).await;
+    }
+    builds.compaction_ended.notify_one();
+    let Some(index) = covered.min(context.log.purge_candidate(KEPT_ON_FULL_DISK)) else {
+        return Ok(());
+    };
+    // One entry stays, as in `trim_points`.
+    let index = index.min(context.log.last_index().saturating_sub(1));
+    raft.trigger().purge_log(index.min(context.purge_limit().unwrap_or(index))).await
+}
+
 /// Runs until dropped.
 pub async fn run<M: StateMachine>(
     raft: Raft<TypeConfig, StateStore<M>>,
@@ -148,6 +186,12 @@ pub async fn run<M: StateMachine>(
         // Polls too: a full log grows no more, and its entries may be applied only later.
         let trim_point = tokio::select! {
             biased;
+            () = builds.compaction_wanted.notified() => {
+                if compact_all(&raft, &context, &machine, &builds).await.is_err() {
+                    return;
+                }
+                continue;
+            }
             () = log.grown_over(due.max(next_check)) => None,
             Some(point) = trim_points.next() => point,
             // A member that does not answer must not delay the check.
@@ -176,14 +220,8 @@ pub async fn run<M: StateMachine>(
             continue;
         }
         let kept = kept(threshold, log.is_durable());
-        // Purges up to the last snapshot without building another, if that frees half as much. It never covers the
-        // whole log: entries were appended while it was written.
-        let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index);
-        if let Some(last) = last
-            && log.purge_candidate(kept.midpoint(threshold)).is_some_and(|index| index <= last)
-            && let Some(candidate) = log.purge_candidate(kept)
-        {
-            if purge(candidate.min(last)).await.is_err() {
+        if let Some(index) = covered_by_last_snapshot(&raft, &log, kept, threshold) {
+            if purge(index).await.is_err() {
                 return;
             }
             continue;

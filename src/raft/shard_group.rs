@@ -207,7 +207,7 @@ impl ShardGroup {
             None => None,
         };
         let term = self.check_leader()?;
-        self.inner.replica.check_disk_pressure()?;
+        self.inner.replica.check_disk_pressure(&writes)?;
         self.check_level(&writes)?;
         self.validate_fills(&mut writes, term);
         let count = writes.len();
@@ -218,6 +218,22 @@ impl ShardGroup {
         };
         assert_eq!(replies.len(), count, "one reply for each write");
         Ok(replies)
+    }
+
+    /// The limit for which this replica, as the leader, refuses writes that add data.
+    pub fn exhausted_limit(&self) -> Option<&'static str> {
+        let replica = &self.inner.replica;
+        replica.leader_term()?;
+        if let Err(Error { reason: Reason::ResourceExhausted { what, .. }, .. }) =
+            replica.check_disk_growth()
+        {
+            return Some(what);
+        }
+        if replica.tier().residency().is_some_and(|residency| residency.is_full()) {
+            return Some(raftcache_core::types::limits::WHAT_TIER);
+        }
+        let may_grow = self.inner.quota.may_grow();
+        replica.with_machine(|machine| machine.exhausted_limit(may_grow))
     }
 
     /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be

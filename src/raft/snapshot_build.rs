@@ -18,7 +18,7 @@ use super::snapshot_data::{SnapshotData, SnapshotOf, current_snapshot};
 use super::snapshot_meta::encode_meta;
 use super::state_machine::StateMachine;
 use super::types::{SnapshotMeta, TypeConfig};
-use crate::storage::health::Reporter;
+use crate::storage::health::{LowSpace, Reporter};
 use crate::storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 
 /// The slowest build that is waited for. All replicas of a node may read their cold values at once.
@@ -100,7 +100,12 @@ impl<M: StateMachine> SnapshotBuilder<M> {
     async fn walk(&self) -> Result<(), io::Error> {
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let mut writer = self.files.offload(move || files.begin(key, life, "built")).await?;
+        let mut left_bytes = self.shared.read().machine.live_bytes();
         loop {
+            if !self.builds.has_space_for(left_bytes) {
+                // The log would meet the full disk too, and stop the node.
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "it would fill the disk"));
+            }
             let chunk = {
                 let mut state = self.shared.write();
                 if state.installs != self.installs {
@@ -115,6 +120,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
                 return Err(io::Error::new(io::ErrorKind::Interrupted, "the replica has stopped"));
             }
             let chunk = fill(&self.tier, chunk).await?;
+            left_bytes = left_bytes.saturating_sub(chunk.len() as u64);
             writer =
                 self.files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
             // The group goes on between two chunks.
@@ -134,9 +140,22 @@ impl<M: StateMachine> SnapshotBuilder<M> {
 pub struct BuildStatus {
     failing: AtomicBool,
     failed: tokio::sync::Notify,
+    /// Held briefly. Set while the disk is nearly full.
+    pub(super) low_space: parking_lot::Mutex<Option<LowSpace>>,
+    /// Asks the compactor to replace the whole log by a snapshot.
+    pub(super) compaction_wanted: tokio::sync::Notify,
+    /// The compactor has done that, or failed.
+    pub(super) compaction_ended: tokio::sync::Notify,
 }
 
 impl BuildStatus {
+    /// Whether the disk can take so many more bytes of a snapshot. A small one is always tried.
+    pub(super) fn has_space_for(&self, bytes: u64) -> bool {
+        self.low_space
+            .lock()
+            .is_none_or(|low| bytes <= low.usable_bytes().max(SNAPSHOT_CHUNK_BYTES as u64))
+    }
+
     /// True if the last build failed.
     pub fn failing(&self) -> bool {
         self.failing.load(Ordering::Acquire)

@@ -151,6 +151,10 @@ impl Admission {
         self.memory_max.store(limit.unwrap_or(0), Ordering::Relaxed);
     }
 
+    pub fn is_memory_exceeded(&self) -> bool {
+        self.memory_max.load(Ordering::Relaxed) > 0
+    }
+
     /// Admits a write that may increase memory use.
     ///
     /// # Errors

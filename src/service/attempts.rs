@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use raftcache_core::types::limits::WHAT_POP_REPLIES;
+use raftcache_core::types::limits::{
+    WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_TIER,
+};
 use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ShardId};
 
 use crate::runtime::backoff::Backoff;
@@ -32,6 +34,17 @@ pub(super) fn waits_at_leader(reason: &Reason) -> bool {
         Reason::NotOwner { .. }
             | Reason::ScriptNotRun
             | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
+    )
+}
+
+/// Whether a leader refused writes for lack of space. It may still accept those among them that add no data.
+pub(super) fn lacks_space(reason: &Reason) -> bool {
+    matches!(
+        reason,
+        Reason::ResourceExhausted {
+            what: WHAT_TIER | WHAT_DISK_SPACE | WHAT_LOG_WITHOUT_SNAPSHOT | WHAT_MEMORY,
+            ..
+        }
     )
 }
 

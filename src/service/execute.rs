@@ -258,6 +258,11 @@ impl<G: LocalGroup> Execute for Service<G> {
         let shards = &self.inner.shards;
         let mut status =
             status::assemble(shards.node, self.inner.not_ready_because(), shards.status.as_ref());
+        if self.inner.admission.is_memory_exceeded() {
+            let why = "writes are refused: the process takes more than memory.process_max";
+            status.refuses_writes.push(why.to_owned());
+        }
+        status.warnings.extend_from_slice(&status.refuses_writes);
         if shards.options.cache.compression != Codec::Off
             && status.ready
             && self.level() == Level::ONE

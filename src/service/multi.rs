@@ -12,6 +12,7 @@ use raftcache_core::types::{
 };
 
 use super::api::{Multi, Response};
+use super::attempts::lacks_space;
 use super::hot_keys::HotSet;
 use super::hot_reads::HotRead;
 use super::local_group::LocalGroup;
@@ -323,7 +324,7 @@ fn concerns(error: &Error, step: &TransactionStep) -> bool {
     match error.reason {
         Reason::OutOfMemory => step.may_increase_size(),
         Reason::ReadOnly { .. } => step.write().is_some(),
-        _ => false,
+        _ => lacks_space(&error.reason) && step.may_increase_size(),
     }
 }
 

@@ -34,6 +34,11 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See `NodeStatus::refuses_writes`.
+    fn refuses_writes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     fn feeders(&self) -> Vec<FeederStatus> {
         Vec::new()
     }
@@ -145,6 +150,7 @@ pub(super) fn assemble(
         stops: source.stops(),
         not_ready_because,
         warnings,
+        refuses_writes: source.refuses_writes(),
         feeders,
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),

@@ -264,6 +264,12 @@ impl<E: Engine> Wal for EngineWal<E> {
         Ok(())
     }
 
+    fn shrink(&self, usable_bytes: u64) {
+        if let Some(open) = self.running.lock().as_ref() {
+            Reclaimer::shrink(open.engine.as_ref(), &self.shared, usable_bytes);
+        }
+    }
+
     fn keys(&self) -> Result<Vec<LogKey>, Error> {
         let engine = self.engine()?;
         let mut found = guarded::<E, _>(&self.path, || engine.logs())?;

@@ -29,6 +29,23 @@ pub struct LowSpace {
     pub reserve_bytes: u64,
 }
 
+/// See `LowSpace::usable_bytes`. A log file grows by 2 MiB at a time, and a node has two logs.
+const FLOOR_BYTES_MAX: u64 = 4 << 20;
+/// Free space with which a stalled node starts again, if its reserve is larger. It must run to accept deletes.
+const RESTART_BYTES_MAX: u64 = 3 * FLOOR_BYTES_MAX;
+
+impl LowSpace {
+    /// Half of the reserve is used up: writes cannot wait for another leader.
+    pub fn is_critical(self) -> bool {
+        self.free_bytes < self.reserve_bytes / 2
+    }
+
+    /// The free space that deletes and snapshots may take. The rest is kept for a flush.
+    pub fn usable_bytes(self) -> u64 {
+        self.free_bytes.saturating_sub(FLOOR_BYTES_MAX.min(self.reserve_bytes / 4))
+    }
+}
+
 impl Display for LowSpace {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let LowSpace { free_bytes, reserve_bytes } = self;
@@ -278,7 +295,7 @@ impl NodeStorage {
     /// Reopens the logs in the next epoch, if the disk is writable.
     ///
     /// # Errors
-    /// The reason as text: the disk is read-only, has less space than the reserve or holds another store, or a log
+    /// The reason as text: the disk is read-only, has too little space or holds another store, or a log
     /// cannot be opened.
     pub fn try_heal(&self) -> Result<(), String> {
         if self.health.stall().is_some_and(|stall| stall.lost) {
@@ -289,7 +306,8 @@ impl NodeStorage {
         }
         disk::probe(self.disk.as_ref(), &self.data_dir).map_err(|error| error.to_string())?;
         let free = self.free_bytes().map_err(|error| error.to_string())?;
-        if let Some(low) = check_space(false, free, self.reserve_bytes) {
+        let low = check_space(false, free, self.reserve_bytes);
+        if let Some(low) = low.filter(|low| low.free_bytes < RESTART_BYTES_MAX) {
             return Err(low.to_string());
         }
         // The page cache may hold pages that never reached the device.

@@ -262,8 +262,9 @@ impl Engine for RaftEngine {
             // No checksum covers the compression flag (see `raft_engine_files`).
             batch_compression_threshold: ReadableSize(0),
             target_file_size: ReadableSize(sizes.file_bytes),
-            purge_threshold: ReadableSize(sizes.purge_bytes),
-            purge_rewrite_threshold: Some(ReadableSize(sizes.purge_bytes / 2)),
+            // The reclaimer decides when files are worth a pass.
+            purge_threshold: ReadableSize(sizes.file_bytes),
+            purge_rewrite_threshold: Some(ReadableSize(sizes.file_bytes)),
             // Frees space, and keeps stale batches out of new files.
             enable_log_recycle: false,
             ..Config::default()

@@ -16,6 +16,8 @@ use crate::runtime::task;
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;
+/// Bytes that `shrink` may always rewrite: the logs of flushed shards.
+const SHRINK_REWRITES_MIN: u64 = 1 << 20;
 
 /// Decides when a pass runs.
 #[derive(Debug)]
@@ -126,6 +128,17 @@ impl<E: Engine> Reclaimer<E> {
             self.shared.passes.update(|state| state.requested = true);
         }
         self.over_bound = used_bytes > self.policy.used_bytes_max();
+    }
+
+    /// See `Wal::shrink`. The newest file always stays.
+    pub(super) fn shrink(engine: &E, shared: &FlusherShared, usable_bytes: u64) {
+        let Some(sizes) = engine.reclaim_sizes() else { return };
+        let live_bytes = shared.live_bytes();
+        if live_bytes <= usable_bytes.max(SHRINK_REWRITES_MIN)
+            && engine.used_bytes() > sizes.step_bytes + 2 * live_bytes
+        {
+            shared.passes.update(|state| state.requested = true);
+        }
     }
 
     /// Blocks while the files are above their bound: the disk is slower than the writers.

@@ -182,6 +182,12 @@ pub trait Wal: Send + Sync + Debug + 'static {
     /// Forgets a log whose replica was removed.
     fn remove(&self, key: LogKey) -> Result<(), Error>;
 
+    /// Starts to give the space of purged records back, although the files are small. It may rewrite `usable_bytes`.
+    /// Call it repeatedly while the disk is nearly full.
+    fn shrink(&self, usable_bytes: u64) {
+        let _ = usable_bytes;
+    }
+
     /// All logs present.
     fn keys(&self) -> Result<Vec<LogKey>, Error>;
 

@@ -116,10 +116,11 @@ fn health(status: &NodeStatus) -> Vec<Finding> {
     );
     let warnings = status.warnings.iter().chain(&status.move_stalled);
     let action = "Look up this node's log messages in the runbook.";
-    [ready, peers]
-        .into_iter()
-        .chain(warnings.map(|it| Finding::warning("node", it, action)))
-        .collect()
+    let finding = |text: &String| match status.refuses_writes.contains(text) {
+        true => Finding::error("node", text, "Delete keys, or raise the limit."),
+        false => Finding::warning("node", text, action),
+    };
+    [ready, peers].into_iter().chain(warnings.map(finding)).collect()
 }
 
 fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {

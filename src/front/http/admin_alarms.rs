@@ -11,8 +11,7 @@ use crate::service::{Admin, Execute};
 
 pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
-    let move_stalled = http.front.service.status().move_stalled;
-    axum::Json(AlarmsPage { alarms, move_stalled }).into_response()
+    axum::Json(AlarmsPage::new(alarms, http.front.service.status())).into_response()
 }
 
 pub(super) async fn ack<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
@@ -26,7 +25,6 @@ impl<S: Admin> Http<S> {
         let which = ack.checked().map_err(refused)?;
         let acknowledged = self.front.service.acknowledge(which, deadline).await;
         let alarms = acknowledged.map_err(refused)?;
-        let move_stalled = self.front.service.status().move_stalled;
-        Ok(axum::Json(AlarmsPage { alarms, move_stalled }).into_response())
+        Ok(axum::Json(AlarmsPage::new(alarms, self.front.service.status())).into_response())
     }
 }

@@ -50,6 +50,7 @@ struct Node {
     ready: bool,
     not_ready_because: Vec<String>,
     warnings: Vec<String>,
+    refuses_writes: Vec<String>,
     version: Option<String>,
     error: Option<String>,
     /// Replicas it runs, the controller's included, and how many of them lead.
@@ -175,6 +176,7 @@ impl Node {
             ready: status.is_some_and(|status| status.ready),
             not_ready_because: status.map(|s| s.not_ready_because.clone()).unwrap_or_default(),
             warnings: status.map(|status| status.warnings.clone()).unwrap_or_default(),
+            refuses_writes: status.map(|s| s.refuses_writes.clone()).unwrap_or_default(),
             version: status.map(|status| status.version.clone()),
             error: report.and_then(|report| report.error.clone()),
             replicas: replicas.len(),

@@ -28,11 +28,13 @@ pub struct NodeReport {
 }
 
 impl ClusterStatus {
-    /// Every node answered and is ready, and no alarm is active.
+    /// Every node answered, is ready and accepts writes, and no alarm is active.
     pub fn healthy(&self) -> bool {
         self.table.alarms.is_empty()
             && self.nodes.iter().all(|report| {
-                report.status.as_ref().is_some_and(|s| s.ready && s.move_stalled.is_none())
+                report.status.as_ref().is_some_and(|s| {
+                    s.ready && s.move_stalled.is_none() && s.refuses_writes.is_empty()
+                })
             })
     }
 }

@@ -64,6 +64,16 @@ pub struct AlarmsPage {
     /// See `NodeStatus::move_stalled`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_stalled: Option<String>,
+    /// See `NodeStatus::refuses_writes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub writes_refused: Vec<String>,
+}
+
+impl AlarmsPage {
+    /// The cluster's alarms, with those that one node raises by itself.
+    pub fn new(alarms: Vec<Alarm>, node: NodeStatus) -> Self {
+        AlarmsPage { alarms, move_stalled: node.move_stalled, writes_refused: node.refuses_writes }
+    }
 }
 
 /// A node of the table.

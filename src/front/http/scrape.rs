@@ -89,6 +89,8 @@ impl Scrape {
         metrics.table.refresh(table, status.node, &status.durability);
         let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
+        let refused = metrics.alarms_active.with_label_values(&["writes_refused"]);
+        refused.set(i64::from(!status.refuses_writes.is_empty()));
         let mut families = metrics.gather();
         if self.options.legacy_names {
             legacy::add_names(&mut families);

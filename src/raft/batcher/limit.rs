@@ -53,6 +53,11 @@ impl QuotaLink {
         self.plan.send_if_modified(|known| known.replace(plan) != Some(plan));
     }
 
+    /// See `LimitPlan::may_grow`.
+    pub fn may_grow(&self) -> bool {
+        self.plan.borrow().is_some_and(|plan| plan.may_grow)
+    }
+
     /// Logical bytes that the shard will hold after the write that waits for quota; 0 if none waits.
     pub fn demand(&self) -> u64 {
         self.demand.load(Ordering::Relaxed)

@@ -2,7 +2,7 @@
 //!
 //! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
 //! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
-//! under disk pressure it then refuses writes with the name of the limit.
+//! under disk pressure it then refuses writes that add data.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,13 +11,14 @@ use bytes::Bytes;
 use openraft::raft::TransferLeaderRequest;
 use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
 use raftcache_core::types::units::time::millis;
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Command, Error, Reason, Write};
 
 use super::{Replica, StateMachine};
 use crate::raft::compactor;
 use crate::raft::frame_codec::decode;
 use crate::raft::types::{LogId, TypeConfig};
 use crate::runtime::clock::Instant;
+use crate::storage::health::LowSpace;
 use crate::transport::PeerRefusal;
 
 /// Election time-outs without a leader after which even a reluctant replica campaigns: a leader that
@@ -25,6 +26,29 @@ use crate::transport::PeerRefusal;
 const LEADERLESS_TIMEOUTS: u64 = 3;
 /// When a refused writer should try again: space is looked at once a second.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// A compaction that takes longer goes on unawaited.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Classes of writes. As the disk fills up, the last class is refused first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum SpaceNeed {
+    /// A flush, or the node's own commands that add no data.
+    Least,
+    /// Deletes, and other writes that only the log needs space for.
+    Log,
+    Data,
+}
+
+impl SpaceNeed {
+    fn of(Write { command, .. }: &Write) -> Self {
+        match command {
+            Command::Flush(_) => SpaceNeed::Least,
+            _ if command.may_increase_size() => SpaceNeed::Data,
+            _ if command.kind().is_client_operation() => SpaceNeed::Log,
+            _ => SpaceNeed::Least,
+        }
+    }
+}
 
 /// The reasons for a replica not to lead, and the inputs of its decision to campaign.
 #[derive(Debug, Default)]
@@ -39,6 +63,8 @@ pub(super) struct DiskPressure {
     leaves: AtomicBool,
     /// The replica leads under disk pressure and has no successor, so it refuses writes.
     refuses: AtomicBool,
+    /// Invariant: whether `BuildStatus::low_space` is set. So writes to a disk with space take no lock.
+    is_low: AtomicBool,
     /// Since the last contact with a leader, a candidate with an older log asked for a vote.
     needed: AtomicBool,
     /// Held for a moment while it is decided whether to campaign: an older decision must not overwrite a newer one.
@@ -179,19 +205,70 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    /// Whether a write may be proposed here as far as the disk is concerned.
-    pub(in crate::raft) fn check_disk_pressure(&self) -> Result<(), Error> {
-        let pressure = &self.inner.pressure;
-        if pressure.refuses.load(Ordering::Acquire) {
-            let limit = pressure.reserve_bytes.load(Ordering::Acquire);
-            return Err(exhausted(WHAT_DISK_SPACE, limit));
+    /// Tells the replica how much space a nearly full disk has left.
+    pub fn set_low_space(&self, low: Option<LowSpace>) {
+        *self.inner.builds.low_space.lock() = low;
+        self.inner.pressure.is_low.store(low.is_some(), Ordering::Release);
+    }
+
+    /// Replaces the log and the last snapshot by a new snapshot. False if that does not fit, or fails. For one caller.
+    pub async fn compact_all(&self) -> bool {
+        let builds = &self.inner.builds;
+        if !builds.has_space_for(self.with_machine(M::live_bytes)) {
+            return false;
         }
-        if self.inner.builds.failing() && !self.log_has_capacity() {
-            let base = self.inner.settings.snapshot_log_size;
-            let limit = compactor::leader_max(base, self.budgeted_bytes());
-            return Err(exhausted(WHAT_LOG_WITHOUT_SNAPSHOT, limit));
+        let applied = self.progress().applied_index;
+        builds.compaction_wanted.notify_one();
+        let ended = tokio::time::timeout(COMPACTION_WAIT_MAX, builds.compaction_ended.notified());
+        self.inner.cancel.run_until_cancelled(ended).await;
+        self.progress().snapshot_index >= applied
+    }
+
+    /// Whether these writes may be proposed here as far as the disk is concerned.
+    pub(in crate::raft) fn check_disk_pressure(&self, writes: &[Write]) -> Result<(), Error> {
+        self.check_disk_growth().or_else(|_| {
+            self.check_space(writes.iter().map(SpaceNeed::of).max().unwrap_or(SpaceNeed::Least))
+        })
+    }
+
+    /// The same for any write that adds data.
+    pub(in crate::raft) fn check_disk_growth(&self) -> Result<(), Error> {
+        self.check_space(SpaceNeed::Data)
+    }
+
+    fn check_space(&self, need: SpaceNeed) -> Result<(), Error> {
+        let (pressure, builds) = (&self.inner.pressure, &self.inner.builds);
+        if need == SpaceNeed::Data && pressure.refuses.load(Ordering::Acquire) {
+            return Err(exhausted(WHAT_DISK_SPACE, pressure.reserve_bytes.load(Ordering::Acquire)));
+        }
+        let low = pressure.is_low.load(Ordering::Acquire).then(|| *builds.low_space.lock());
+        let is_too_low = |low: &LowSpace| match need {
+            SpaceNeed::Data => low.is_critical(),
+            SpaceNeed::Log => low.usable_bytes() == 0,
+            SpaceNeed::Least => false,
+        };
+        if let Some(low) = low.flatten().filter(is_too_low) {
+            return Err(exhausted(WHAT_DISK_SPACE, low.reserve_bytes));
+        }
+        if builds.failing() {
+            let limit = self.log_bytes_max(need);
+            if self.inner.log.bytes() >= limit || !self.log_has_capacity() {
+                return Err(exhausted(WHAT_LOG_WITHOUT_SNAPSHOT, limit));
+            }
         }
         Ok(())
+    }
+
+    /// The leader's bound of the log. While snapshots fail, only deletes can make them fit, so those may exceed it.
+    /// Invariant: below `compactor::follower_max`.
+    pub(super) fn log_bytes_max(&self, need: SpaceNeed) -> u64 {
+        let bytes =
+            compactor::leader_max(self.inner.settings.snapshot_log_size, self.budgeted_bytes());
+        match need {
+            SpaceNeed::Least if self.inner.builds.failing() => bytes + bytes / 8 * 3,
+            SpaceNeed::Log if self.inner.builds.failing() => bytes + bytes / 4,
+            SpaceNeed::Least | SpaceNeed::Log | SpaceNeed::Data => bytes,
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use openraft::async_runtime::WatchReceiver;
 use raftcache_core::time::clock_rate::{EVEN_PPM, age_bound_ms};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 
+use super::disk_pressure::SpaceNeed;
 use super::{Replica, StateMachine};
 use crate::raft::applied_machine::OnPanic;
 use crate::raft::compactor;
@@ -135,8 +136,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// True while this replica may propose: its log is within the leader's bound (INV-8).
     pub fn log_has_capacity(&self) -> bool {
-        self.inner.log.bytes()
-            < compactor::leader_max(self.inner.settings.snapshot_log_size, self.budgeted_bytes())
+        self.inner.log.bytes() < self.log_bytes_max(SpaceNeed::Least)
             && !self.inner.log.exceeds_memory(compactor::LEADER_BUDGETS)
     }
 

@@ -17,7 +17,7 @@ use prometheus::{Histogram, IntCounter};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
 use raftcache_core::codec::forward_timing::ServedTimes;
-use raftcache_core::types::limits::{BATCH_WRITES_MAX, WHAT_TIER};
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
     Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, RoutingEpoch, ShardAnswer,
     ShardId,
@@ -31,6 +31,7 @@ use crate::raft::delay::DelayWatch;
 use crate::raft::settings::RaftSettings;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::watch;
+use crate::service::attempts::lacks_space;
 use crate::service::breakers::PeerBreakers;
 use crate::service::service_options::ForwardLimits;
 use crate::service::values::Reservation;
@@ -296,11 +297,10 @@ impl Lanes {
     }
 }
 
-/// Fails the operations of a frame. A full tier refuses a frame before it is proposed, so the writes that add no data
+/// Fails the operations of a frame. A full leader refuses a frame before it is proposed, so the writes that add no data
 /// are resent.
 fn fail_frame(lane: &mut Lane, sent: Vec<Outgoing>, error: &Error, times: FrameTimes) {
-    let refuses_growth = matches!(error.reason, Reason::ResourceExhausted { what: WHAT_TIER, .. })
-        && sent.iter().any(Outgoing::may_increase_size);
+    let refuses_growth = lacks_space(&error.reason) && sent.iter().any(Outgoing::may_increase_size);
     let mut resent = Vec::new();
     for outgoing in sent {
         if refuses_growth && !outgoing.may_increase_size() {

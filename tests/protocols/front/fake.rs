@@ -230,6 +230,7 @@ impl Execute for Fake {
             durability: "memory".to_owned(),
             peers: 2,
             move_stalled: None,
+            refuses_writes: Vec::new(),
             peers_connected: 1,
             snapshot_rate_max: 0,
             tier_bytes_max: None,

@@ -9,7 +9,9 @@ use super::Machine;
 use super::evict::Footprint;
 use super::overlay::Overlay;
 use crate::collection::CollectionRef;
-use crate::shard::keyspace::{EntryRef, NEVER};
+use crate::shard::keyspace::{EntryRef, NEVER, logical_bytes};
+use crate::shard::tiered::SPILLED_BYTES_MIN;
+use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
@@ -116,6 +118,24 @@ impl Machine {
     pub(super) fn protected_budget(&self) -> ProtectedBudget {
         let used = self.protected().plus(self.staged_footprint());
         ProtectedBudget { policy: self.eviction().policy, used, limit: self.footprint_max() }
+    }
+
+    /// The limit that protected keys have filled, so that the shard refuses some valid `SET`.
+    pub fn exhausted_limit(&self, quota_may_grow: bool) -> Option<&'static str> {
+        if !self.eviction().policy.protects_keys() || self.is_follower() {
+            return None;
+        }
+        let ProtectedBudget { used, limit, .. } = self.protected_budget();
+        let room = limit.saturating_sub(used);
+        if room.keys == 0 {
+            Some("entries (the policy evicts no more keys)")
+        } else if room.unspillable < logical_bytes(KEY_BYTES_MAX + SPILLED_BYTES_MIN) {
+            Some("shard memory (the policy evicts no more keys)")
+        } else if room.bytes < self.largest_entry() && !quota_may_grow {
+            Some("cache size (the policy evicts no more keys)")
+        } else {
+            None
+        }
     }
 
     /// As `execute`, under a policy that protects keys, or on a follower.

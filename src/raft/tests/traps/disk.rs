@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
-use raftcache_core::types::{Consistency, NodeId, Outcome, Reason};
+use raftcache_core::types::{Command, Consistency, Flush, NodeId, Outcome, Reason, Reply, SlotSet};
 
 use crate::raft::settings::RaftSettings;
 use crate::raft::tests::kit::{Cluster, Options, get, put, soon};
@@ -45,6 +45,8 @@ async fn a_snapshot_that_cannot_be_written_is_given_up_and_tried_again() {
     };
     let Reason::ResourceExhausted { what, limit } = refused.reason else { panic!("{refused}") };
     assert_eq!((what, limit), (WHAT_LOG_WITHOUT_SNAPSHOT, 400_000));
+    let flush = Command::Flush(Flush::of(SlotSet::empty()));
+    assert_eq!(group.write(vec![flush.into()], soon()).await, Ok(vec![Reply::Done]));
     get(&group, "key-1", Consistency::Linearizable).await.unwrap();
 
     files.set_failing(None);
