@@ -47,6 +47,7 @@ use crate::storage::shortened_replicas::ShortenedReplicas;
 use crate::storage::snapshot_files::SnapshotFiles;
 use crate::tier::ValueLog;
 use crate::transport::cluster_clock::ClusterClock;
+use crate::transport::relay::RelayTransport;
 use crate::transport::{Handler, SharedTransport};
 
 /// Heartbeats after which every leader has received the status of this node's replicas.
@@ -196,7 +197,7 @@ impl Node {
             node: NodeId(config.node.id),
             options: service_options(config),
             registry: registry.clone(),
-            transport: Arc::clone(&environment.transport),
+            transport: host.relay.clone(),
             table: controller.table(),
             epoch_seen: Arc::clone(&epoch_seen),
             metrics: Arc::clone(&metrics),
@@ -345,7 +346,7 @@ fn open_controller(
 ) -> anyhow::Result<Controller> {
     let controller = Controller::open(
         controller_settings(config, environment, host, users),
-        Arc::clone(&environment.transport),
+        host.relay.clone(),
         Arc::new(ControlHost(Arc::clone(host))),
         Arc::clone(&environment.founders),
         cancel.clone(),
@@ -381,6 +382,7 @@ fn spawn_guards(
         task::spawn("low disk", low_disk::run(host(), cancel())),
         task::spawn("lost replicas", host_lost::run(host(), cancel())),
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
+        task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
         task::spawn("memory check", check),
     ];
@@ -475,6 +477,7 @@ async fn make_host(
     Ok(Host {
         node,
         transport: Arc::clone(&environment.transport),
+        relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
         heartbeats,
         send_rate: SendRate::new(config.raft.snapshot_rate_max),
         settings: config.raft.clone(),

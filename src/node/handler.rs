@@ -53,6 +53,7 @@ impl Handler for PeerHandler {
                 let controller = self.controller.clone();
                 Box::pin(async move { controller.handle(from, kind, payload).await })
             }
+            FrameKind::Relay => self.host.relay.serve(self, from, group, payload),
             FrameKind::Clock => {
                 let answer = self.host.cluster_clock.answer();
                 Box::pin(async move { Ok(answer) })

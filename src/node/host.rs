@@ -33,11 +33,14 @@ use crate::storage::wal_slot::WalSlot;
 use crate::tier::ValueLog;
 use crate::transport::SharedTransport;
 use crate::transport::cluster_clock::ClusterClock;
+use crate::transport::relay::RelayTransport;
 
 /// Replicas of one node.
 pub struct Host {
     pub(super) node: NodeId,
     pub(super) transport: SharedTransport,
+    /// The transport of the service and the controller.
+    pub(super) relay: Arc<RelayTransport>,
     pub(super) heartbeats: Heartbeats,
     pub(super) send_rate: SendRate,
     pub(super) settings: RaftSettings,

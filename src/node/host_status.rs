@@ -285,6 +285,7 @@ impl StatusSource for Host {
             warnings.push(format!("clock of {}: {}", self.node, describe(deviation)));
         }
         warnings.extend(self.tier.as_ref().and_then(|tier| tier.write_problem()));
+        warnings.extend(self.relay.warnings());
         warnings.extend(self.controller_warning());
         warnings
     }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache_core::types::GroupId;
 use raftcache_core::types::ids::names;
+use raftcache_core::types::{GroupId, Level};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -14,6 +14,7 @@ use super::host::Host;
 use super::leader_log::LeaderLog;
 use crate::raft::quorum::{Quorum, QuorumState};
 use crate::runtime::clock::{Instant, now};
+use crate::transport::Transport as _;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Groups lose their quorum a heartbeat or two apart. An incomplete line is followed by another, but no sooner than
@@ -31,6 +32,16 @@ pub(super) async fn run(host: Arc<Host>, cancel: CancellationToken) {
         leaders.observe(&host.leaders());
         host.track_remote_shards();
     }
+}
+
+/// Finds routes around broken links until cancelled.
+pub(super) async fn find_routes(host: Arc<Host>, cancel: CancellationToken) {
+    let nodes = || {
+        let table = host.table.get().map(|table| Arc::clone(&table.borrow()));
+        let table = table.filter(|table| table.level >= Level::THREE);
+        table.map_or_else(Vec::new, |table| table.nodes.keys().copied().collect())
+    };
+    cancel.run_until_cancelled(host.relay.find_routes(nodes)).await;
 }
 
 /// The quorum losses logged so far.
@@ -109,7 +120,7 @@ impl Host {
         unreachable_since.retain(|shard, _| table.shards.contains_key(shard));
         for (shard, placement) in &table.shards {
             let nodes = || placement.replicas.iter().map(|replica| replica.node);
-            let connected = nodes().filter(|node| self.transport.is_connected(*node)).count();
+            let connected = nodes().filter(|node| self.relay.is_connected(*node)).count();
             let here = nodes().any(|node| node == self.node);
             if here || connected > placement.replicas.len() / 2 {
                 unreachable_since.remove(shard);

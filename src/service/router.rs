@@ -37,7 +37,7 @@ pub(super) struct Router<G> {
     table: watch::Receiver<Arc<RoutingTable>>,
     /// Highest epoch seen in any reply; the task that fetches the table watches it.
     epoch_seen: Arc<watch::Sender<RoutingEpoch>>,
-    /// Leaders of groups without a replica here, learned from answers.
+    /// Leaders that no local replica knows, learned from answers.
     // parking_lot: a look-up in a map, never across an await.
     leaders: RwLock<BTreeMap<GroupId, NodeId>>,
     pub(super) breakers: Arc<PeerBreakers>,
@@ -139,10 +139,16 @@ impl<G: LocalGroup> Router<G> {
     /// The group's leader according to the local replica, else as learned from replies.
     pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
         match self.registry.get(group) {
-            Some(local) => local.leader(),
+            Some(local) => local.leader().or_else(|| self.relayed_leader(group)),
             // The cache may still name this node, from the time when it had a replica.
             None => self.leaders.read().get(&group).copied().filter(|node| *node != self.node),
         }
+    }
+
+    /// A leader that the local replica cannot hear, because only a third node connects the two.
+    fn relayed_leader(&self, group: GroupId) -> Option<NodeId> {
+        let known = self.leaders.read().get(&group).copied();
+        known.filter(|node| self.transport.is_relayed(*node))
     }
 
     /// Chooses the target of a leader-only operation. `avoid` is a node that just failed without a hint; `turn`
@@ -156,7 +162,7 @@ impl<G: LocalGroup> Router<G> {
         doubt_local: bool,
     ) -> Target {
         let believed = match &at.local {
-            Some(local) => local.leader(),
+            Some(local) => local.leader().or_else(|| self.relayed_leader(at.group)),
             // No local replica will learn of the next leader, so skip a cached leader that is disconnected.
             None => {
                 let known = self.leaders.read().get(&at.group).copied();

@@ -248,7 +248,8 @@ impl<G: LocalGroup> Shards<G> {
             (_, Some(local)) => self.serve_here(local, operation, caller).await,
             (_, None) => return None,
         };
-        if let (Ok(_), Target::Remote(node), None) = (&answer, target, &at.local)
+        if let (Ok(_), Target::Remote(node)) = (&answer, target)
+            && at.local.as_ref().and_then(LocalGroup::leader).is_none()
             && !run.any_replica()
         {
             self.router.learn_leader(at.group, node);

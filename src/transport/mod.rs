@@ -13,6 +13,7 @@ pub mod frame_socket;
 pub mod link;
 pub mod peer_connection;
 pub mod peer_security;
+pub mod relay;
 pub mod server;
 #[cfg(feature = "testing")]
 pub mod sim;
@@ -81,6 +82,8 @@ pub enum FrameKind {
     FollowSecret = 22,
     /// Read a replica's change feed. Sent from level 2 on.
     Feed = 23,
+    /// Another frame, on its way around a broken link. Sent from level 3 on.
+    Relay = 30,
 }
 
 impl FrameKind {
@@ -110,6 +113,7 @@ impl FrameKind {
             21 => FrameKind::Census,
             22 => FrameKind::FollowSecret,
             23 => FrameKind::Feed,
+            30 => FrameKind::Relay,
             _ => return None,
         })
     }
@@ -236,6 +240,12 @@ pub trait Transport: Send + Sync + Debug + 'static {
     /// True while the connection to a peer is up. A peer that is silent for the keepalive interval plus its timeout
     /// (1.5 s by default) is not connected.
     fn is_connected(&self, peer: NodeId) -> bool;
+
+    /// True while a peer is connected only through a third node.
+    fn is_relayed(&self, peer: NodeId) -> bool {
+        let _ = peer;
+        false
+    }
 
     /// Learns or changes a peer's address.
     fn set_address(&self, peer: NodeId, address: &str);

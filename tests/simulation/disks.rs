@@ -27,7 +27,7 @@ const DEADLINE: Duration = Duration::from_secs(5);
 const AT_ONCE: Duration = Duration::from_millis(500);
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn simulate<F: Future<Output = ()>>(durable: bool, test: impl FnOnce(Arc<Cluster>) -> F) {
+pub fn simulate<F: Future<Output = ()>>(durable: bool, test: impl FnOnce(Arc<Cluster>) -> F) {
     seed_thread(5);
     let plan = Plan {
         nodes: 3,

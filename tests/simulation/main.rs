@@ -16,6 +16,7 @@ mod client;
 mod cluster;
 mod control;
 mod counters;
+mod cut_links;
 mod disks;
 mod feed_model;
 mod fills;
