@@ -150,7 +150,7 @@ pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
         nodes: 3,
         spares: SPARES,
         shards: 6,
-        shard_bytes: None,
+        limits: None,
         durability,
         own_clocks: false,
         tls: false,

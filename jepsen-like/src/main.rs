@@ -408,7 +408,9 @@ impl ClusterArgs {
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
             shards: self.shards,
-            shard_bytes: workloads.contains(&Kind::Capacity).then_some(capacity::SHARD_BYTES),
+            limits: workloads
+                .contains(&Kind::Capacity)
+                .then(|| capacity::settings(self.old_binary.is_some())),
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
             tls: self.security.tls,

@@ -17,6 +17,7 @@ mod directories;
 mod disk;
 mod following;
 mod formation;
+mod full_cluster;
 mod health;
 mod kill;
 mod level1;

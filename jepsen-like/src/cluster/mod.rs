@@ -289,12 +289,6 @@ impl Table {
         u32::from(slot_of(key.as_bytes()).0)
     }
 
-    /// The slots of a shard, in order.
-    pub fn slots_of(&self, shard: u32) -> Vec<u32> {
-        let ranges = self.0.slots.iter().filter(|range| range.shard_id == shard);
-        ranges.flat_map(|range| range.first..=range.last).collect()
-    }
-
     /// The shard of a key.
     pub fn shard_of(&self, key: &str) -> Option<u32> {
         let slot = Table::slot_of(key);

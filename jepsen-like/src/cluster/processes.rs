@@ -31,8 +31,8 @@ pub struct Shape {
     pub spares: usize,
     /// Shards.
     pub shards: u16,
-    /// `cluster.shard_size_max`, if it is not the server's default.
-    pub shard_bytes: Option<usize>,
+    /// Lines of the section `cluster` that replace the default limits.
+    pub limits: Option<String>,
     /// `memory`, `wal` or `wal-async`.
     pub durability: String,
     /// Each node has a wall clock of its own, which can be set: needs libfaketime.
@@ -212,8 +212,7 @@ impl Processes {
             let seeds: Vec<String> = seeds.map(ToString::to_string).collect();
             let data = dir.path().join(format!("data{id}"));
             let advertised = proxy.addresses[at].to_string();
-            let limit = shape.shard_bytes.map(|bytes| format!("shard_size_max = \"{bytes}B\"\n"));
-            let limit = limit.unwrap_or_default();
+            let limit = shape.limits.as_deref().unwrap_or_default();
             let tier = if shape.tier { spilling::settings(at, &data) } else { String::new() };
             let text = format!(
                 "durability = {:?}\n[node]\nid = {id}\nzone = \"zone{id}\"\ndata_dir = {data:?}\n\

@@ -4,7 +4,6 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use anyhow::Context as _;
 use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -18,7 +17,7 @@ use crate::history::{Error, History, Timed};
 /// Shards of the cluster that the keys are sized for. Every node has a replica of each.
 pub const SHARDS: u16 = 6;
 /// Its `cluster.shard_size_max`.
-pub const SHARD_BYTES: usize = 4 * 1024 * 1024;
+const SHARD_BYTES: usize = 4 * 1024 * 1024;
 /// With its key and the overhead of a cache entry, a value takes about 8 KiB of the limit.
 const VALUE_BYTES: usize = 8_080;
 const KEYS_OF_QUOTA: usize = SHARD_BYTES / (8 * 1024);
@@ -87,20 +86,31 @@ fn unpadded(text: &str) -> i64 {
     if text.len() == VALUE_BYTES { number(text.trim_end_matches('x')) } else { FOREIGN }
 }
 
-/// One hash tag of the first shard and one of the second. They are in the last eighth of their shard's slots, so the
-/// nemesis `shards` moves the first tag at its split, if not before.
+/// The limits of the cluster, as lines of its section `cluster`. One tag fits a shard's part of the entries and its shard
+/// memory, and two tags do not. A run that upgrades has only the size: released levels evict by the others in a move.
+pub fn settings(upgrades: bool) -> String {
+    let entries = KEYS_OF_TAG * 3 / 2 * usize::from(SHARDS);
+    let size = format!("shard_size_max = \"{SHARD_BYTES}B\"\n");
+    if upgrades {
+        size
+    } else {
+        format!("{size}entries_max = {entries}\nshard_memory_max = \"256KiB\"\n")
+    }
+}
+
+/// One hash tag of the first shard and one of the second. The ring gives both to the ninth shard, which the nemesis
+/// `shards` adds first.
 ///
 /// # Errors
-/// If the cluster has no such shards.
+/// If the cluster has another ring.
 pub fn tags(table: &Table) -> anyhow::Result<[String; 2]> {
-    let tag = |shard| {
-        let slots = table.slots_of(shard);
-        let last = &slots[slots.len() * 7 / 8..];
-        let mut tags = (0..u16::MAX).map(|number| format!("{{tag{number}}}"));
-        let tag = tags.find(|tag| last.contains(&Table::slot_of(tag)));
-        tag.with_context(|| format!("shard {shard} has no slots"))
-    };
-    Ok([tag(0)?, tag(1)?])
+    let tags = ["{tag7}", "{tag40}"];
+    let shards = tags.map(|tag| table.shard_of(tag));
+    anyhow::ensure!(
+        shards == [Some(0), Some(1)],
+        "the hash tags {tags:?} are in shards {shards:?}"
+    );
+    Ok(tags.map(str::to_owned))
 }
 
 #[derive(Debug)]
