@@ -73,8 +73,8 @@ pub(super) fn may_be_applied(write: &Write) -> bool {
     write.request_id.is_some_and(|idempotency_key| idempotency_key.age_ms_max.is_some())
 }
 
-/// The error for a transaction whose replies would exceed the limit. One with a caller's request id cannot be split,
-/// so it is proposed anyway, and its steps are refused one by one at apply.
+/// The error for a transaction whose keys hold more than it may return. This saves a log entry; apply decides on the real
+/// replies. One with a caller's request id may be a retry, so it is always proposed.
 pub(super) fn too_long(write: &Write, bytes: usize) -> Option<Error> {
     let Command::Transaction(transaction) = &write.command else { return None };
     let has_caller_id =

@@ -24,7 +24,9 @@ mod scan;
 mod script_batch;
 mod script_host;
 mod script_results;
+mod step_runner;
 mod store;
+mod trial;
 mod value_pins;
 mod walk;
 mod work;
@@ -42,6 +44,7 @@ pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, 
 
 use self::call_budget::CallBudget;
 use self::feed_hooks::MachineFeed;
+use self::trial::Fit;
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
@@ -376,7 +379,9 @@ impl Machine {
         let reply = match &write.command {
             _ if may_refuse => self.execute_if_fits(write, version),
             Command::Set(set) if is_owned => self.set_owned(set, version),
-            Command::Transaction(steps) if is_owned => self.transaction_owned(steps, version),
+            Command::Transaction(steps) if is_owned => {
+                self.transaction_owned(steps, version, Fit::Certain)
+            }
             command => self.execute(command, version),
         };
         // A refusal that may pass later is not remembered. Nothing was applied, so a retry must run: after the slot

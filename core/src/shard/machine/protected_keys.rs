@@ -1,18 +1,17 @@
 //! Refuses a write that does not fit beside the keys that the policy protects (docs/adr/0025).
 //!
-//! A request is refused as a whole, and only if it makes its keys larger or more. Near the limit it first runs on a
-//! copy of its keys, so no command needs a second implementation that predicts its size.
+//! A request is refused as a whole, and only if it makes its keys larger or more. Near the limit a `trial` decides.
 
 use bytes::Bytes;
 
 use super::Machine;
 use super::evict::Footprint;
-use super::overlay::Overlay;
+use super::trial::Fit;
 use crate::collection::CollectionRef;
 use crate::shard::keyspace::{EntryRef, NEVER, logical_bytes};
 use crate::shard::tiered::SPILLED_BYTES_MIN;
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
+use crate::types::{CallEffect, Command, EvictionPolicy, Level, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
 const REAP_BEFORE_REFUSAL: usize = 64;
@@ -150,13 +149,19 @@ impl Machine {
             return self.execute(command, version);
         }
         self.reap(REAP_BEFORE_REFUSAL);
-        let mut trial = Overlay::for_trial(self, keys_of(command));
-        trial.machine.execute(command, version);
-        if let Err(refusal) = self.protected_budget().charge(trial.changes()) {
-            self.budget.entry_work = trial.machine.budget.entry_work;
+        if let Command::Transaction(transaction) = command
+            && self.level >= Level::THREE
+        {
+            return self.transaction_owned(transaction, version, Fit::Uncertain);
+        }
+        // At level 2 a transaction's own trial nests in this one, and both count as work of the entry.
+        let tried = self.trial(keys_of(command), Fit::Uncertain, |copy| {
+            copy.execute(command, version);
+            None
+        });
+        if let Err(refusal) = tried {
             return Reply::Refused(refusal);
         }
-        drop(trial);
         match command {
             // An eviction between the steps could make them do more than in the trial.
             Command::Transaction(_) => {

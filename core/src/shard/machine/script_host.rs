@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::overlay::Overlay;
 use super::script_batch::ScriptShell;
+use super::step_runner::{AtLimit, run_steps};
 use super::work::ApplyWork;
 use crate::acl::{Access, Rights};
 use crate::redis::error_reply::error_reply;
@@ -63,11 +64,11 @@ fn stopped(cause: StopCause, limit: usize) -> Refusal {
     Refusal::ScriptStopped { cause, limit: limit as u64 }
 }
 
-/// Ends the script if a call met a limit that Redis does not have. No script expects that error, and half of a job's move
+/// Ends the script if a step met a limit that Redis does not have. No script expects that error, and half of a job's move
 /// would stay.
 fn within_limits(step: &TransactionStep, reply: Reply) -> Result<Reply, Refusal> {
     match reply {
-        Reply::Refused(refusal) if step.call().is_some() => Err(match refusal {
+        Reply::Refused(refusal) if AtLimit::Refuse.stops_at(step, &refusal) => Err(match refusal {
             Refusal::TooMuchWork { .. } => stopped(StopCause::Work, TRANSACTION_WORK_BYTES_MAX),
             Refusal::ReplyTooLarge { .. } => {
                 stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)
@@ -152,23 +153,23 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         if let Some(reply) = self.overlay.machine.check_transaction(transaction) {
             return Ok(reply);
         }
-        let (mut replies, mut reply_bytes) = (Vec::with_capacity(transaction.steps.len()), 0);
-        for step in &transaction.steps {
-            replies.push(match step {
-                TransactionStep::Write(Command::Script(script)) => {
-                    let bytes_max = TRANSACTION_REPLY_BYTES_MAX.saturating_sub(reply_bytes);
-                    let reply = self.script(script, interpreter, bytes_max)?;
-                    reply_bytes += reply.payload_bytes();
-                    reply
-                }
-                step => self.step(step.clone(), &mut reply_bytes)?,
-            });
+        let run = run_steps(&transaction.steps, AtLimit::Refuse, |step, reply_bytes| match step {
+            TransactionStep::Write(Command::Script(script)) => {
+                let bytes_max = TRANSACTION_REPLY_BYTES_MAX.saturating_sub(*reply_bytes);
+                let reply = self.script(script, interpreter, bytes_max)?;
+                *reply_bytes += reply.payload_bytes();
+                Ok(reply)
+            }
+            step => self.step(step.clone(), reply_bytes),
+        });
+        match run.stopped {
+            Some(refusal) => Err(refusal),
+            // A write does not charge the numbers in its reply.
+            None if run.reply_bytes > TRANSACTION_REPLY_BYTES_MAX => {
+                Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX))
+            }
+            None => Ok(Reply::Transaction(run.replies)),
         }
-        // A write does not charge the numbers in its reply.
-        if reply_bytes > TRANSACTION_REPLY_BYTES_MAX {
-            return Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX));
-        }
-        Ok(Reply::Transaction(replies))
     }
 
     fn script(

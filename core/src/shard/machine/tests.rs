@@ -22,6 +22,7 @@ mod shard_memory;
 pub(crate) mod snapshots;
 mod sorted_commands;
 mod spilled_values;
+mod step_limits;
 mod transfers;
 
 use std::collections::BTreeSet;

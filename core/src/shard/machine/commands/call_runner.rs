@@ -37,7 +37,7 @@ impl Machine {
     }
 
     /// Runs a call whose slots are owned, after steps whose replies have `reply_bytes`.
-    pub(super) fn call_step(
+    pub(in crate::shard::machine) fn call_step(
         &mut self,
         call: &Call,
         may_write: bool,

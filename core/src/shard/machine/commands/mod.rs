@@ -2,7 +2,6 @@
 //! precondition here, at apply, and changes the machine only through `store`.
 
 mod call_runner;
-mod call_steps;
 mod counters;
 mod expiry;
 mod fills;

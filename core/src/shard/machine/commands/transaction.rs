@@ -1,21 +1,24 @@
 //! `Transaction`: several operations on one shard, applied atomically.
 
-use crate::shard::machine::{Due, Machine, condition_holds};
+use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
+use crate::shard::machine::trial::Fit;
+use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX};
+use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Command, Condition, Query, Refusal, Reply, Transaction, TransactionStep, Version, Watch,
+    CallOrigin, Command, Condition, Level, Refusal, Reply, Transaction, TransactionStep, Version,
+    Watch,
 };
 
 impl Machine {
     /// Step `i` gets version `version + i`. Refused as a whole, before anything is changed, if a slot is not owned
-    /// here, a value is too large to be set, or the steps would block the shard for too long. Aborted if a watched
-    /// key has changed.
+    /// here, a value is too large to be set, the steps would block the shard for too long, or one meets a limit
+    /// (`AtLimit`). Aborted if a watched key has changed.
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
         match transaction.keys().find_map(|key| self.not_owned(key)) {
             Some(refusal) => Reply::Refused(refusal),
-            None => self.transaction_owned(transaction, version),
+            None => self.transaction_owned(transaction, version, Fit::Certain),
         }
     }
 
@@ -24,20 +27,75 @@ impl Machine {
         &mut self,
         transaction: &Transaction,
         version: u64,
+        fit: Fit,
     ) -> Reply {
         if let Some(reply) = self.check_owned_transaction(transaction) {
             return reply;
         }
-        if transaction.steps.iter().any(|step| step.call().is_some()) {
-            return self.transaction_with_calls(transaction, version);
+        let steps = &transaction.steps[..];
+        let mut calls = steps.iter().filter_map(TransactionStep::call).peekable();
+        let has_calls = calls.peek().is_some();
+        let at_limit = match has_calls {
+            true if self.budget.is_entry_full() => return Reply::Refused(Refusal::EntryFull),
+            true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
+            false if self.level < Level::THREE => AtLimit::Continue,
+            _ => AtLimit::Refuse,
+        };
+        let run = |machine: &mut Machine| machine.apply_steps(steps, version, at_limit);
+        let is_safe = || match has_calls {
+            true => self.is_far_from_limits(steps),
+            false => self.replies_surely_fit(steps),
+        };
+        let is_atomic = at_limit == AtLimit::Refuse;
+        let needs_trial = fit == Fit::Uncertain || (is_atomic && steps.len() > 1 && !is_safe());
+        let mut trial_work = 0;
+        if needs_trial {
+            match self
+                .trial(transaction.keys(), fit, |copy| run(copy).stopped.filter(|_| is_atomic))
+            {
+                Ok(work) => trial_work = work,
+                Err(refusal) => return Reply::Refused(refusal),
+            }
         }
-        let mut bytes = 0;
-        let replies = transaction.steps.iter().zip(version..).map(|(step, version)| match step {
-            // Its reply carries no value.
-            TransactionStep::Write(Command::Set(set)) => self.set_owned(set, version),
-            step => self.step(step, version, &mut bytes),
-        });
-        Reply::Transaction(replies.collect())
+        // An eviction between the steps could make them do more than in the trial.
+        let StepsRun { mut replies, stopped, .. } =
+            if has_calls || needs_trial { self.evicting_after(run) } else { run(self) };
+        // Only now, so that a pipeline pauses where its trial did.
+        self.budget.entry_work += trial_work;
+        match stopped {
+            None => {}
+            Some(_) if !is_atomic => {
+                replies.resize(steps.len(), Reply::Refused(Refusal::EntryFull))
+            }
+            Some(refusal) if replies.is_empty() => return Reply::Refused(refusal),
+            Some(refusal) => replies.resize(steps.len(), Reply::Refused(refusal)),
+        }
+        Reply::Transaction(replies)
+    }
+
+    fn apply_steps(
+        &mut self,
+        steps: &[TransactionStep],
+        first_version: u64,
+        at_limit: AtLimit,
+    ) -> StepsRun {
+        self.budget.request_work = 0;
+        let mut next_version = first_version;
+        run_steps(steps, at_limit, |step, reply_bytes| {
+            let version = next_version;
+            next_version += 1;
+            match step {
+                // Its reply carries no value.
+                TransactionStep::Write(Command::Set(set)) => Ok(self.set_owned(set, version)),
+                _ if at_limit == AtLimit::Pause
+                    && step.call().is_some()
+                    && self.budget.is_entry_full() =>
+                {
+                    Err(Refusal::EntryFull)
+                }
+                _ => Ok(self.step(step, version, reply_bytes)),
+            }
+        })
     }
 
     /// The reply of a transaction that is refused or aborted as a whole.
@@ -91,46 +149,6 @@ impl Machine {
         let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
         watch.since.is_some_and(|since| last > since.0)
     }
-
-    /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
-    pub(in crate::shard::machine) fn step(
-        &mut self,
-        step: &TransactionStep,
-        version: u64,
-        bytes: &mut usize,
-    ) -> Reply {
-        if let Some(call) = step.call() {
-            return self.call_step(call, step.write().is_some(), version, bytes);
-        }
-        let value_bytes = self.reply_value_bytes(step);
-        if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
-            return Reply::Refused(Refusal::ReplyTooLarge {
-                bytes: (*bytes + value_bytes) as u64,
-                bytes_max: TRANSACTION_REPLY_BYTES_MAX as u64,
-            });
-        }
-        let mut reply = match step {
-            TransactionStep::Write(command) => self.execute(command, version),
-            TransactionStep::Read(query) => match self.read(query, 0) {
-                Ok(answer) => Reply::Read(Box::new(answer)),
-                Err(Due(_)) => unreachable!("nothing is due before log time 0"),
-            },
-        };
-        if matches!(step, TransactionStep::Read(Query::GetRange(_))) {
-            // A slice would keep the whole value alive for as long as the reply is remembered.
-            reply.detach(usize::MAX);
-        }
-        *bytes += reply.payload_bytes();
-        reply
-    }
-
-    /// Upper bound of the value bytes in a step's reply.
-    fn reply_value_bytes(&self, step: &TransactionStep) -> usize {
-        let found =
-            step.returned_key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
-        let entry = found.map(|id| self.keyspace.get(id)).filter(|entry| !entry.is_collection());
-        entry.map_or(0, |entry| entry.value_len())
-    }
 }
 
 #[cfg(test)]
@@ -139,8 +157,8 @@ mod tests {
     use crate::shard::machine::MachineConfig;
     use crate::shard::machine::commands::tests::*;
     use crate::shard::machine::tests::config;
-    use crate::types::limits::VALUE_BYTES_MAX;
-    use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment};
+    use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+    use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Query};
 
     fn read(key: &'static str) -> TransactionStep {
         TransactionStep::Read(Query::Get(Get { key: key.into() }))

@@ -25,7 +25,7 @@ pub(super) fn command(line: &str) -> Write {
     write(step(line).write().unwrap().clone())
 }
 
-fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin) -> Reply {
+pub(super) fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin) -> Reply {
     let mut steps: Vec<_> = lines.iter().map(|line| step(line)).collect();
     steps.iter_mut().filter_map(TransactionStep::call_mut).for_each(|call| call.origin = origin);
     let batch =

@@ -1,0 +1,102 @@
+//! The loop over the steps of a transaction: at apply, in a trial, and on the overlay of scripts.
+//!
+//! No step may run behind one that met a limit: `DEL` would remove what a refused `GET` did not return.
+
+use super::{Due, Machine};
+use crate::types::limits::TRANSACTION_REPLY_BYTES_MAX;
+use crate::types::{Query, Refusal, Reply, TransactionStep};
+
+/// What happens to a transaction when a step meets a limit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum AtLimit {
+    /// It has no effect.
+    Refuse,
+    /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
+    Pause,
+    /// The step fails alone. The rule of levels 1 and 2 for transactions without calls.
+    Continue,
+}
+
+/// The replies of the steps that ran.
+pub(super) struct StepsRun {
+    pub(super) replies: Vec<Reply>,
+    /// Why the next step did not run.
+    pub(super) stopped: Option<Refusal>,
+    /// Bytes of values in `replies`.
+    pub(super) reply_bytes: usize,
+}
+
+impl AtLimit {
+    /// Whether this refusal of a step ends its transaction. A call gives Redis's errors as replies, so any refusal of
+    /// it is a limit.
+    pub(super) fn stops_at(self, step: &TransactionStep, refusal: &Refusal) -> bool {
+        let is_shared_limit =
+            matches!(refusal, Refusal::ReplyTooLarge { .. } | Refusal::TooMuchWork { .. });
+        match self {
+            AtLimit::Refuse => is_shared_limit || step.call().is_some(),
+            AtLimit::Pause => is_shared_limit,
+            AtLimit::Continue => false,
+        }
+    }
+}
+
+/// Passes each step to `run` with the bytes of the replies so far, until one meets a limit or `run` fails.
+#[inline]
+pub(super) fn run_steps(
+    steps: &[TransactionStep],
+    at_limit: AtLimit,
+    mut run: impl FnMut(&TransactionStep, &mut usize) -> Result<Reply, Refusal>,
+) -> StepsRun {
+    let (mut replies, mut reply_bytes) = (Vec::with_capacity(steps.len()), 0);
+    for step in steps {
+        let refusal = match run(step, &mut reply_bytes) {
+            Ok(Reply::Refused(refusal)) if at_limit.stops_at(step, &refusal) => refusal,
+            Err(refusal) => refusal,
+            Ok(reply) => {
+                replies.push(reply);
+                continue;
+            }
+        };
+        return StepsRun { replies, stopped: Some(refusal), reply_bytes };
+    }
+    StepsRun { replies, stopped: None, reply_bytes }
+}
+
+impl Machine {
+    /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
+    pub(super) fn step(
+        &mut self,
+        step: &TransactionStep,
+        version: u64,
+        bytes: &mut usize,
+    ) -> Reply {
+        if let Some(call) = step.call() {
+            return self.call_step(call, step.write().is_some(), version, bytes);
+        }
+        let value_bytes = step.returned_key().map_or(0, |key| self.string_bytes(key));
+        if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
+            return Reply::Refused(Refusal::ReplyTooLarge {
+                bytes: (*bytes + value_bytes) as u64,
+                bytes_max: TRANSACTION_REPLY_BYTES_MAX as u64,
+            });
+        }
+        let mut reply = match step {
+            TransactionStep::Write(command) => self.execute(command, version),
+            TransactionStep::Read(query) => match self.read(query, 0) {
+                Ok(answer) => Reply::Read(Box::new(answer)),
+                Err(Due(_)) => unreachable!("nothing is due before log time 0"),
+            },
+        };
+        if matches!(step, TransactionStep::Read(Query::GetRange(_))) {
+            // A slice would keep the whole value alive for as long as the reply is remembered.
+            reply.detach(usize::MAX);
+        }
+        *bytes += reply.payload_bytes();
+        reply
+    }
+
+    /// Upper bound of the bytes that a step returns of this key's value.
+    pub(super) fn string_bytes(&self, key: &[u8]) -> usize {
+        self.entry(key).filter(|entry| !entry.is_collection()).map_or(0, |entry| entry.value_len())
+    }
+}

@@ -1,0 +1,101 @@
+//! No step runs behind one whose reply was refused.
+
+use super::call_rows::{level_two, redis};
+use super::collection_limits::{step, together};
+use super::policies::change;
+use super::script_rules::{eval, script};
+use super::*;
+use crate::types::RespValue::Integer;
+use crate::types::commands::StopCause;
+use crate::types::{CallOrigin, EvictionPolicy};
+
+const READ_THEN_DELETE: [&str; 4] = ["get a", "get b", "get x", "del x"];
+
+/// `a`, `b` and `c` have 1,000,000 bytes.
+fn with_large_values(level: Level, policy: EvictionPolicy) -> Machine {
+    let mut machine = level_two(128 << 20);
+    apply(&mut machine, &at(0, vec![change(policy, 4)]));
+    for key in ["a", "b", "c"] {
+        redis(&mut machine, &format!("setrange {key} 999999 v"));
+    }
+    Machine { level, ..machine }
+}
+
+fn is_too_large(reply: &Reply) -> bool {
+    matches!(reply, Reply::Refused(Refusal::ReplyTooLarge { .. }))
+}
+
+#[test]
+fn a_transaction_whose_own_writes_make_its_reply_too_large_has_no_effect() {
+    let half = "v".repeat(50_000);
+    let (set, append) = (format!("set x {half}{half}"), format!("append x {half}"));
+    for policy in [EvictionPolicy::default(), EvictionPolicy::NoEviction] {
+        let mut machine = with_large_values(Level::THREE, policy);
+        let before = machine.content_digest;
+        for writes in [
+            &["rename c x"][..],
+            &["rename c y", "copy y x"],
+            &["setrange x 99999 v"],
+            &["setbit x 800000 1"],
+            &[set.as_str()],
+            &[append.as_str(); 2],
+        ] {
+            let lines = [writes, &READ_THEN_DELETE[..]].concat();
+            let reply = together(&mut machine, &lines, CallOrigin::Request);
+            assert!(is_too_large(&reply), "{:.20}", writes[0]);
+            assert_eq!(machine.content_digest, before);
+        }
+        let fitting = ["rename c x", "get a", "get none", "get x", "del x"];
+        assert!(together(&mut machine, &fitting, CallOrigin::Request).payload_bytes() > 2_000_000);
+        assert_eq!(redis(&mut machine, "exists a b c x"), Integer(2));
+    }
+}
+
+#[test]
+fn many_small_values_meet_the_limit_too() {
+    let mut machine = Machine { level: Level::THREE, ..level_two(128 << 20) };
+    redis(&mut machine, "setrange k 9999 v");
+    let lines = [&["set new v"][..], &["get k"; 210], &["del k"]].concat();
+    assert!(is_too_large(&together(&mut machine, &lines, CallOrigin::Request)));
+    assert_eq!(redis(&mut machine, "exists k new"), Integer(1));
+}
+
+#[test]
+fn released_levels_continue_behind_the_refused_step() {
+    for level in [Level::ONE, Level::TWO] {
+        let mut machine = with_large_values(level, EvictionPolicy::default());
+        let lines = [&["rename c x"][..], &READ_THEN_DELETE].concat();
+        let Reply::Transaction(replies) = together(&mut machine, &lines, CallOrigin::Request)
+        else {
+            panic!("refused at {level}")
+        };
+        assert!(is_too_large(&replies[3]) && matches!(replies[4], Reply::Deleted { .. }));
+    }
+}
+
+#[test]
+fn a_transaction_with_a_script_stops_at_a_refused_get() {
+    let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
+    let mut steps = vec![TransactionStep::Write(script(1, "RENAME c x").command)];
+    steps.extend(READ_THEN_DELETE.map(step));
+    let transaction = Command::Transaction(Transaction { watches: Vec::new(), steps });
+    assert!(matches!(
+        eval(&mut machine, vec![write(transaction)])[..],
+        [Reply::Refused(Refusal::ScriptStopped { cause: StopCause::ReplySize, .. })]
+    ));
+    assert_eq!(redis(&mut machine, "exists c"), Integer(1));
+}
+
+#[test]
+fn one_trial_decides_on_memory_and_replies() {
+    let work_of_refused = |level| {
+        let mut machine = with_large_values(level, EvictionPolicy::NoEviction);
+        let lines = ["rpush x v", "lrange x 0 -1", "rpush y v"];
+        let reply = together(&mut machine, &lines, CallOrigin::Request);
+        assert_eq!((reply, machine.keys()), (Reply::Refused(Refusal::OutOfMemory), 3));
+        machine.budget.entry_work
+    };
+    let once = work_of_refused(Level::THREE);
+    assert!(once > 0);
+    assert_eq!(work_of_refused(Level::TWO), 2 * once);
+}
