@@ -63,6 +63,18 @@ const TYPICAL: &[(&str, &[&str])] = &[
          return {count, cmsgpack.unpack(packed), redis.call('get', KEYS[1])}",
         &["1 log a b", "1 log c"],
     ),
+    // A flush of one prefix, over old keys and the script's own.
+    (
+        "for n = 1, 40 do redis.call('set', ARGV[1] .. n, n) end
+         local cursor, deleted = 0, 0
+         repeat
+           local page = redis.call('scan', cursor, 'match', ARGV[2], 'count', 3, 'type', 'string')
+           for _, key in ipairs(page[2]) do deleted = deleted + redis.call('del', key) end
+           cursor = tonumber(page[1])
+         until cursor == 0
+         return {deleted, redis.call('dbsize'), #redis.call('keys', '*'), type(redis.call('randomkey'))}",
+        &["0 a: none", "0 b: a:1*", "0 a: ?:2*", "0 c: *"],
+    ),
     // Probes of the environment.
     (
         "redis.replicate_commands()

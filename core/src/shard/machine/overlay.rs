@@ -16,7 +16,9 @@ use crate::shard::ownership::SlotState;
 use crate::shard::tiered::PinnedValue;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::slot::slot_of;
-use crate::types::{Batch, MigrationId, Refusal, SetEviction, Slot, SlotSet, Watch};
+use crate::types::{
+    Batch, Database, MigrationId, Refusal, Scan, SetEviction, Slot, SlotSet, Watch,
+};
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
 const VERSIONS_FROM: u64 = VERSION_IMPORTED_MAX + (1 << 48);
@@ -124,6 +126,47 @@ impl Overlay {
             pin.fill(shell.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
         }
         Ok(needed.pins)
+    }
+
+    /// One page of the keys as the scripts see them, and where the next page begins. It loads none of them.
+    pub(super) fn scan(&self, shell: &impl ScriptShell, scan: &Scan) -> (Vec<Bytes>, Option<u32>) {
+        let page_of = |machine: &Machine, scan: &Scan| {
+            let page = machine.scan(scan, 0).expect("nothing is due before log time 0");
+            (Vec::from_iter(page.positions.into_iter().zip(page.keys)), page.next)
+        };
+        let (mut found, shard_next) = shell.with_machine(|shard| {
+            let (mut found, next) = page_of(shard, scan);
+            found.retain(|(_, key)| {
+                let key = scan.database.stored_key(key.clone());
+                !self.loaded.contains(&key) && self.is_alive_in(shard, &key)
+            });
+            (found, next)
+        });
+        let last = shard_next.map_or(scan.last, |next| next - 1);
+        let (own, own_next) = page_of(&self.machine, &Scan { last, ..scan.clone() });
+        found.retain(|(position, _)| own_next.is_none_or(|next| *position < next));
+        found.extend(own);
+        (found.into_iter().map(|(_, key)| key).collect(), own_next.or(shard_next))
+    }
+
+    /// The live keys of a database as the scripts see them. The shard must own all slots.
+    pub(super) fn size(&self, shell: &impl ScriptShell, database: Database) -> u64 {
+        let alive = |machine: &Machine| {
+            let due = machine.deadlines.due(self.machine.log_time_ms);
+            let due = due.filter(|id| machine.keyspace.get(*id).database() == database);
+            machine.keyspace.totals(database).keys - due.count()
+        };
+        let copied = self.loaded.iter().filter(|key| {
+            Database::of(key) == database
+                && shell.with_machine(|shard| self.is_alive_in(shard, key))
+        });
+        // Saturating: the shard may change under the scripts of a deposed leader.
+        (shell.with_machine(alive).saturating_sub(copied.count()) + alive(&self.machine)) as u64
+    }
+
+    /// By the overlay's log time, which is ahead of the shard's.
+    fn is_alive_in(&self, shard: &Machine, key: &[u8]) -> bool {
+        shard.entry(key).is_some_and(|entry| entry.is_alive(self.machine.log_time_ms))
     }
 
     /// Whether a key that was watched as absent may have existed in the shard since.

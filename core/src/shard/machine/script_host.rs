@@ -1,12 +1,14 @@
 //! Runs one script, or one transaction with scripts, on the overlay, and collects its writes.
 
+mod key_listing;
+
 use bytes::Bytes;
 
 use super::overlay::Overlay;
 use super::script_batch::ScriptShell;
 use super::step_runner::{AtLimit, run_steps};
 use super::work::ApplyWork;
-use crate::acl::{Access, Rights};
+use crate::acl::Rights;
 use crate::redis::error_reply::error_reply;
 use crate::redis::plan::{Context, Plan, Procedure};
 use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
@@ -14,18 +16,16 @@ use crate::redis::row::{Row, Run};
 use crate::redis::server::ServerCommand;
 use crate::redis::{command_table, parse};
 use crate::shard::digest::fold;
-use crate::shard::keyspace::{slot_position, slot_position_last};
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::limits::{
-    SCAN_KEYS_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
+    TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
 };
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost};
-use crate::types::slot::{hash_tag, slot_of};
 use crate::types::units::time::millis;
 use crate::types::{
     CallOrigin, Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply,
-    RespValue, Scan, Script, ShardAnswer, SlotSet, Transaction, TransactionStep, Version,
+    RespValue, Script, ShardAnswer, Transaction, TransactionStep, Version,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -376,51 +376,15 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 render(self.atomic(multi)?)
             }
             Ok(Plan::Procedure(Procedure::Keys { pattern, .. })) => self.keys(row, pattern)?,
-            Ok(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_)) => {
-                not_of_one_shard(row)
+            Ok(Plan::Procedure(Procedure::RandomKey { .. })) => self.random_key(row)?,
+            Ok(Plan::Operation { operation: Operation::Scan(request), render }) => {
+                self.scan(row, request, render)?
             }
+            Ok(Plan::Operation { operation: Operation::Size { .. }, render }) => {
+                self.size(row, render)?
+            }
+            Ok(Plan::Operation { .. } | Plan::Script(_)) => not_of_one_shard(row),
         })
-    }
-
-    /// `KEYS`, if no other shard can hold a match. dramatiq needs it to forget a dead worker.
-    fn keys(&mut self, row: &Row, pattern: Option<Bytes>) -> Result<RespValue, Refusal> {
-        let (database, slots) = (self.database, SlotSet::all());
-        let (first, last) = if let Some(prefix) = pattern.as_ref().and_then(tagged_prefix) {
-            let key = database.stored_key(prefix);
-            self.load(&key)?;
-            (slot_position(slot_of(&key)), slot_position_last(slot_of(&key)))
-        } else if self.shell.with_machine(|shard| shard.ownership.owned().contains_all(&slots)) {
-            (0, u32::MAX)
-        } else {
-            return Ok(not_of_one_shard(row));
-        };
-        let mut scan =
-            Scan { database, first, last, slots, keys_max: SCAN_KEYS_MAX, pattern, key_type: None };
-        let mut found = Vec::new();
-        // The overlay answers, once it has the shard's matches: it knows what the scripts have changed.
-        for is_loading in [true, false] {
-            let mut next = Some(first);
-            while let Some(position) = next {
-                self.check_time()?;
-                scan.first = position;
-                let page = match is_loading {
-                    true => self.shell.with_machine(|shard| shard.scan(&scan, 0)),
-                    false => self.overlay.machine.scan(&scan, 0),
-                };
-                let mut page = page.expect("nothing is due before log time 0");
-                if let Some((_, rights)) = &self.user {
-                    page.keys.retain(|key| rights.has_key(key, Access::READ));
-                }
-                next = page.next;
-                for key in page.keys {
-                    match is_loading {
-                        true => self.load(&database.stored_key(key))?,
-                        false => found.push(RespValue::Bulk(key)),
-                    }
-                }
-            }
-        }
-        Ok(RespValue::Array(found))
     }
 
     /// The message leaves after the commit, so it has no receivers yet.
@@ -526,13 +490,6 @@ fn resolve(args: &[Bytes], read_only: bool) -> Result<&'static Row, &'static str
     } else {
         Ok(row)
     }
-}
-
-/// The start of a glob pattern up to the end of its hash tag, if every match starts with it.
-fn tagged_prefix(pattern: &Bytes) -> Option<Bytes> {
-    let literal = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
-    let open = literal.iter().position(|byte| *byte == b'{')?;
-    hash_tag(literal).map(|tag| pattern.slice(..open + tag.len() + 2))
 }
 
 fn not_of_one_shard(row: &Row) -> RespValue {

@@ -431,10 +431,14 @@ fn keys_works_in_a_script_if_no_other_shard_can_match() {
     let replies = eval(&mut machine, vec![script(2, "KEYS {a}:*"), script(3, "KEYS {b}*")]);
     let foreign = Reply::Refused(Refusal::ForeignKey { slot: slot.0 });
     assert_eq!(replies, [replied(&[only("{a}:2")]), foreign]);
-    for (id, pattern) in (4..).zip(["*", "*{a}", "{a*}", "{}{a}*"]) {
-        let replies = eval(&mut machine, vec![script(id, &format!("KEYS {pattern}"))]);
+    let page = RespValue::Array(vec![RespValue::text("0"), only("{a}:2")]);
+    assert_eq!(eval(&mut machine, vec![script(4, "SCAN 0 MATCH {a}:*")]), [replied(&[page])]);
+    let lines =
+        ["KEYS *", "KEYS *{a}", "KEYS {a*}", "KEYS {}{a}*", "SCAN 0", "DBSIZE", "RANDOMKEY"];
+    for (id, line) in (5..).zip(lines) {
+        let replies = eval(&mut machine, vec![script(id, line)]);
         let Reply::Resp(packed) = &replies[0] else { panic!("{replies:?}") };
-        assert!(format!("{:?}", packed.unpack()).contains("cannot be called"), "{pattern}");
+        assert!(format!("{:?}", packed.unpack()).contains("several shards"), "{line}");
     }
 }
 
@@ -468,4 +472,20 @@ fn keys_in_a_script_returns_only_what_its_user_may_read() {
     script.user = Some(ScriptUser { name: "app".into(), rules: "+@all ~a".into() });
     let own = RespValue::Array(vec![RespValue::text("a")]);
     assert_eq!(eval(&mut machine, vec![write]), [replied(&[own])]);
+}
+
+#[test]
+fn a_script_lists_its_own_writes_and_no_key_that_expires_with_its_entry() {
+    let mut machine = shard();
+    redis(&mut machine, "SET a v");
+    for key in ["read", "unread"] {
+        run(&mut machine, Command::Set(set(key, "x", Expiry::AfterMs(500), Condition::Always)));
+    }
+    let change = script(1, "GET read; RENAME a b; SELECT 1; SET other v");
+    let list = script(2, "DBSIZE; RANDOMKEY; SCAN 0; SELECT 2; DBSIZE; RANDOMKEY");
+    let batch = entry_at(&machine, 1_500, vec![change, list]);
+    let (key, count) = (RespValue::text("b"), RespValue::Integer);
+    let page = RespValue::Array(vec![RespValue::text("0"), RespValue::Array(vec![key.clone()])]);
+    let expected = replied(&[count(1), key, page, RespValue::OK, count(0), RespValue::Null]);
+    assert_eq!(apply(&mut machine, INDEX + 1, &batch)[1], expected);
 }
