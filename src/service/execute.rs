@@ -47,6 +47,7 @@ use super::mitigator::Mitigator;
 use super::registry::Registry;
 use super::request_ids::RequestIds;
 use super::router::Router;
+use super::script_routing::prepare_scripts;
 use super::script_store::ScriptStore;
 use super::service_options::Options;
 use super::shards::{Caller, Shards, Unit};
@@ -439,6 +440,7 @@ impl<G: LocalGroup> Inner<G> {
         (limits, cache): (&Limits, &CacheSettings),
         hot: Option<Arc<HotSet>>,
     ) -> Result<Response, Error> {
+        prepare_scripts(|| self.shards.router.table().level, &mut request.operation);
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let shards = &self.shards;

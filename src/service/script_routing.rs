@@ -1,15 +1,42 @@
-//! Routes the scripts that declare no key, and `SCRIPT KILL`.
+//! Prepares scripts for their way to the leader. Routes those that declare no key, and `SCRIPT KILL`.
+
+use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Error, Reason, Reply, Script, ShardAnswer, TransactionStep, Watch,
+    Command, Error, Level, Reason, Reply, Script, ShardAnswer, TransactionStep, Watch,
 };
 
-use super::api::Response;
+use super::api::{Operation, Response};
 use super::local_group::LocalGroup;
 use super::shards::{Caller, Shards, Unit};
+
+/// Fits the scripts of an operation to the cluster's level, before its size is checked.
+#[inline]
+pub(super) fn prepare_scripts(level: impl Fn() -> Level, operation: &mut Operation) {
+    match operation {
+        Operation::Multi(multi) if multi.atomic => leave_out_repeats(level(), &mut multi.steps),
+        _ => {}
+    }
+}
+
+/// A job queue adds hundreds of jobs in one transaction, each with the same long script and the same keys. The text and
+/// the slots travel and count once. An older build needs the text in each step.
+fn leave_out_repeats(level: Level, steps: &mut [TransactionStep]) {
+    let (mut texts, mut slots) = (BTreeSet::new(), BTreeSet::new());
+    for step in steps {
+        let TransactionStep::Write(Command::Script(script)) = step else { continue };
+        if level >= Level::THREE && !texts.insert(script.source.sha) {
+            script.source.text.clear();
+        }
+        if !script.is_keyless {
+            let mut is_first = true;
+            script.keys.retain(|key| slots.insert(slot_of(key)) | std::mem::take(&mut is_first));
+        }
+    }
+}
 
 /// Gives the keyless scripts of a transaction a slot of the transaction, so that they do not make it span shards.
 pub(super) fn route_keyless(steps: &mut [TransactionStep], watches: &[Watch]) {
@@ -55,5 +82,44 @@ impl<G: LocalGroup> Shards<G> {
             return Ok(Reply::Done.into());
         }
         results.into_iter().find_map(Result::err).map_or(Ok(Reply::NotFound.into()), Err)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raftcache_core::types::Database;
+    use raftcache_core::types::script::ScriptSource;
+
+    use super::*;
+
+    fn step((text, keys): (&'static str, &'static str)) -> TransactionStep {
+        TransactionStep::Write(Command::Script(Box::new(Script {
+            source: ScriptSource::new(text.into()),
+            keys: keys.split(' ').map(Bytes::from).collect(),
+            is_keyless: false,
+            args: Vec::new(),
+            key_count: 0,
+            database: Database::ZERO,
+            read_only: false,
+            settings: Default::default(),
+            user: None,
+            growth: 0,
+        })))
+    }
+
+    #[test]
+    fn a_transaction_keeps_every_slot_and_below_level_3_every_text() {
+        for (level, repeated) in [(Level::TWO, "one"), (Level::THREE, "")] {
+            let mut steps = [("one", "a b {a}1"), ("two", "b a c"), ("one", "a b c")].map(step);
+            leave_out_repeats(level, &mut steps);
+            for (step, (text, keys)) in
+                steps.iter().zip([("one", "ab"), ("two", "bc"), (repeated, "a")])
+            {
+                let Some(Command::Script(script)) = step.write() else { panic!("{step:?}") };
+                assert_eq!(script.source.text, text);
+                assert_eq!(script.keys.concat(), keys.as_bytes());
+            }
+        }
     }
 }

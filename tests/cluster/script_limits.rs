@@ -1,4 +1,5 @@
 //! Scripts that never end, on real threads: each ends with an error and leaves nothing, and other shards go on.
+//! Transactions near their limits.
 
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -88,4 +89,49 @@ async fn a_busy_script_blocks_no_read_and_is_killed_from_any_node() {
         assert!(ended.unwrap_err().contains("killed by user"));
         assert_eq!(call(&other, &["EXISTS", "a"]).await, Ok(0));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_transactions_at_every_node_apply_whole_or_not_at_all() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "limits.script_time_max=60s", "--set", "clients.deadline_default=60s"];
+    let cluster = ProcessCluster::start(Shape { shards: 6, flags, ..Shape::new("memory") }).await;
+    for at in 0..3 {
+        let mut client = connect(&cluster, at).await;
+        a_long_script_counts_once(&mut client).await;
+        a_value_that_is_not_returned_is_not_deleted(&mut client).await;
+    }
+}
+
+async fn a_long_script_counts_once(client: &mut MultiplexedConnection) {
+    let text = format!("return redis.call('RPUSH', KEYS[9], ARGV[1]) --{}", "x".repeat(23_000));
+    let sha: String = call(client, &["SCRIPT", "LOAD", &text]).await.unwrap();
+    let (keys, mut bulk) = (Vec::from_iter((1..=9).map(|n| format!("{{q}}{n}"))), redis::pipe());
+    for job in 0..1_000 {
+        bulk.cmd("EVALSHA").arg(&sha).arg(9).arg(&keys).arg(job);
+    }
+    let lengths: Vec<u32> = bulk.atomic().query_async(client).await.unwrap();
+    assert_eq!(lengths, Vec::from_iter(1..=1_000));
+    assert_eq!(call(client, &["DEL", "{q}9"]).await, Ok(1));
+}
+
+async fn a_value_that_is_not_returned_is_not_deleted(client: &mut MultiplexedConnection) {
+    for key in ["{t}a", "{t}b", "{t}c"] {
+        assert_eq!(call(client, &["SETRANGE", key, "999999", "v"]).await, Ok(1_000_000));
+    }
+    let mut pipeline = redis::pipe();
+    pipeline
+        .rename("{t}c", "{t}x")
+        .ignore()
+        .get("{t}a")
+        .get("{t}b")
+        .get("{t}x")
+        .del("{t}x")
+        .ignore();
+    let error = pipeline.clone().atomic().exec_async(client).await.unwrap_err();
+    assert!(error.to_string().contains("at most 2097152"), "{error}");
+    assert_eq!(call(client, &["STRLEN", "{t}c"]).await, Ok(1_000_000));
+    // Without `MULTI`, the node splits the commands.
+    let values: Vec<String> = pipeline.query_async(client).await.unwrap();
+    assert_eq!(Vec::from_iter(values.iter().map(String::len)), [1_000_000; 3]);
 }

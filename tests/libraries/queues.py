@@ -22,9 +22,10 @@ import socketio
 import werkzeug.serving
 from checks import HERE, PAUSE_S, Skip, equal
 from cluster import PATIENCE_S
-from job_apps import APPS
+from job_apps import APPS, BullMq
 
 JOBS_A_ROUND = 3
+BULK_JOBS = 250
 # Process groups of the running workers.
 WORKERS = set()
 
@@ -69,6 +70,16 @@ def jobs(library, target, keys):
             enqueued.update(tokens)
             time.sleep(PAUSE_S)
         equal(runs(), enqueued)
+
+
+def bulk(target, keys):
+    """One MULTI holds a script of 23 KB and nine keys for each job."""
+    app = BullMq(target.url(), f"{{bulk{uuid.uuid4().hex}}}")
+    added = app.run(app.queue.addBulk([{"name": "job", "data": {"number": number}} for number in range(BULK_JOBS)]))
+    equal(len({job.id for job in added}), BULK_JOBS)
+    for _ in keys:
+        equal(app.run(app.queue.getJobCountByTypes("waiting")), BULK_JOBS)
+        time.sleep(PAUSE_S)
 
 
 def many_jobs(library, target, cluster, count):
@@ -118,4 +129,7 @@ def socket_io(target, keys):
     server.logger.disabled = True
 
 
-CHECKS = {f"{library}: jobs and results": partial(jobs, library) for library in APPS} | {"python-socketio: RedisManager": socket_io}
+CHECKS = {f"{library}: jobs and results": partial(jobs, library) for library in APPS} | {
+    "bullmq: addBulk": bulk,
+    "python-socketio: RedisManager": socket_io,
+}

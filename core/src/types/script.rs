@@ -45,7 +45,7 @@ impl fmt::Debug for ScriptSha {
 /// A script as its client sent it, with its shebang line if it has one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScriptSource {
-    /// Invariant: the SHA-1 of `text`.
+    /// Invariant: the SHA-1 of `text`, unless that is left out because an earlier step of the transaction has it.
     pub sha: ScriptSha,
     pub text: Bytes,
 }

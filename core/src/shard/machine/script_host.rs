@@ -2,6 +2,8 @@
 
 mod key_listing;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
 use super::overlay::Overlay;
@@ -21,7 +23,7 @@ use crate::types::limits::{
     TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
 };
 use crate::types::request::{Multi, Operation, Response};
-use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost};
+use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost, ScriptSource};
 use crate::types::units::time::millis;
 use crate::types::{
     CallOrigin, Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply,
@@ -118,7 +120,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             Command::Transaction(transaction) => self.transaction(transaction, interpreter),
             Command::Script(script) => {
                 self.load_declared(&script.keys)?;
-                self.script(script, interpreter, TRANSACTION_REPLY_BYTES_MAX)
+                self.script(script, &script.source, interpreter, TRANSACTION_REPLY_BYTES_MAX)
             }
             _ => Err(stopped(StopCause::Fault, 0)),
         }
@@ -153,10 +155,14 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         if let Some(reply) = self.overlay.machine.check_transaction(transaction) {
             return Ok(reply);
         }
+        // Only the first step with a digest needs to have the text.
+        let mut sources = BTreeMap::new();
         let run = run_steps(&transaction.steps, AtLimit::Refuse, |step, reply_bytes| match step {
             TransactionStep::Write(Command::Script(script)) => {
                 let bytes_max = TRANSACTION_REPLY_BYTES_MAX.saturating_sub(*reply_bytes);
-                let reply = self.script(script, interpreter, bytes_max)?;
+                let source =
+                    sources.entry(script.source.sha).or_insert_with(|| script.source.clone());
+                let reply = self.script(script, source, interpreter, bytes_max)?;
                 *reply_bytes += reply.payload_bytes();
                 Ok(reply)
             }
@@ -175,6 +181,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
     fn script(
         &mut self,
         script: &Script,
+        source: &ScriptSource,
         interpreter: &mut dyn Interpreter,
         reply_bytes_max: usize,
     ) -> Result<Reply, Refusal> {
@@ -189,7 +196,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         })?;
         let (keys, args) = script.args.split_at(script.key_count);
         let memory_bytes_max = self.settings.limits.script_memory_max;
-        let (source, read_only) = (&script.source, script.read_only);
+        let read_only = script.read_only;
         let invocation =
             Invocation { source, keys, args, read_only, memory_bytes_max, reply_bytes_max };
         let result = interpreter.run(invocation, self);

@@ -31,7 +31,7 @@ pub(super) const RESULT_TAG: u8 = 35;
 pub struct Script {
     pub source: ScriptSource,
     /// The stored keys that route the script and name its remembered reply: those that it declares, else any one key.
-    /// Invariant: 1 to `CALL_KEYS_MAX`.
+    /// A transaction leaves out those whose slots it names already. Invariant: 1 to `CALL_KEYS_MAX`.
     pub keys: Vec<Bytes>,
     /// It declares no valid key, so any shard may run it.
     pub is_keyless: bool,
