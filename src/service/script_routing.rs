@@ -6,7 +6,8 @@ use futures_util::future::join_all;
 use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Error, Level, Reason, Reply, Script, ShardAnswer, TransactionStep, Watch,
+    Command, Error, Level, Reason, Reply, Script, ShardAnswer, ShardOp, TransactionStep, Watch,
+    Write,
 };
 
 use super::api::{Operation, Response};
@@ -17,17 +18,23 @@ use super::shards::{Caller, Shards, Unit};
 #[inline]
 pub(super) fn prepare_scripts(level: impl Fn() -> Level, operation: &mut Operation) {
     match operation {
-        Operation::Multi(multi) if multi.atomic => leave_out_repeats(level(), &mut multi.steps),
+        Operation::Multi(multi) if multi.atomic => prepare_steps(level(), &mut multi.steps),
+        Operation::Shard(ShardOp::Write(Write { command: Command::Script(script), .. }))
+            if script.reports_reads =>
+        {
+            script.reports_reads = level() >= Level::THREE;
+        }
         _ => {}
     }
 }
 
 /// A job queue adds hundreds of jobs in one transaction, each with the same long script and the same keys. The text and
 /// the slots travel and count once. An older build needs the text in each step.
-fn leave_out_repeats(level: Level, steps: &mut [TransactionStep]) {
+fn prepare_steps(level: Level, steps: &mut [TransactionStep]) {
     let (mut texts, mut slots) = (BTreeSet::new(), BTreeSet::new());
     for step in steps {
         let TransactionStep::Write(Command::Script(script)) = step else { continue };
+        script.reports_reads &= level >= Level::THREE;
         if level >= Level::THREE && !texts.insert(script.source.sha) {
             script.source.text.clear();
         }
@@ -102,6 +109,7 @@ mod tests {
             key_count: 0,
             database: Database::ZERO,
             read_only: false,
+            reports_reads: true,
             settings: Default::default(),
             user: None,
             growth: 0,
@@ -112,12 +120,13 @@ mod tests {
     fn a_transaction_keeps_every_slot_and_below_level_3_every_text() {
         for (level, repeated) in [(Level::TWO, "one"), (Level::THREE, "")] {
             let mut steps = [("one", "a b {a}1"), ("two", "b a c"), ("one", "a b c")].map(step);
-            leave_out_repeats(level, &mut steps);
+            prepare_steps(level, &mut steps);
             for (step, (text, keys)) in
                 steps.iter().zip([("one", "ab"), ("two", "bc"), (repeated, "a")])
             {
                 let Some(Command::Script(script)) = step.write() else { panic!("{step:?}") };
                 assert_eq!(script.source.text, text);
+                assert_eq!(script.reports_reads, level == Level::THREE);
                 assert_eq!(script.keys.concat(), keys.as_bytes());
             }
         }

@@ -234,6 +234,22 @@ async fn changes_of_unreadable_keys_stay_hidden(cluster: &ProcessCluster) {
     caching.rest();
 }
 
+/// At every node, so also where the script is forwarded.
+fn undeclared_reads_of_a_script_are_tracked(cluster: &ProcessCluster) {
+    for (node, is_queued) in (0..3).flat_map(|node| [(node, false), (node, true)]) {
+        let is_named = (0..30).any(|attempt| {
+            let (mut caching, key) = (at(cluster, node), format!("read{node}{is_queued}{attempt}"));
+            let script = format!("EVAL return(redis.call('strlen',ARGV[1])) 1 {{{key}}} {key}");
+            caching.send("HELLO 3\nCLIENT TRACKING on");
+            caching.send(&if is_queued { format!("MULTI\n{script}\nEXEC") } else { script });
+            while caching.read() != "0" {}
+            at(cluster, 0).ask(&format!("SET {key} v"));
+            is_invalidated_by_name(&mut caching, &key, &mut Vec::new())
+        });
+        assert!(is_named, "node {node} invalidates everything");
+    }
+}
+
 fn a_closed_redirect_is_reported(cluster: &ProcessCluster) {
     let (mut caching, mut target) = (at(cluster, 0), at(cluster, 0));
     let id = target.ask("CLIENT ID");
@@ -248,6 +264,7 @@ async fn key_changes_reach_other_nodes_and_a_gap_is_reported() {
     let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::start(Shape { shards: 3, ..Shape::new("memory") }).await;
     changes_of_unreadable_keys_stay_hidden(&cluster).await;
+    undeclared_reads_of_a_script_are_tracked(&cluster);
     a_closed_redirect_is_reported(&cluster);
 
     let mut notified = subscriber(&cluster, 0, "__keyevent@0__:expired");

@@ -25,6 +25,7 @@ pub mod pubsub;
 mod render;
 pub mod row;
 mod scan;
+pub mod script_reads;
 pub mod scripts;
 pub mod server;
 mod sets;

@@ -125,6 +125,7 @@ fn script(
         key_count,
         database: context.database,
         read_only: row.has_flag("readonly"),
+        reports_reads: false,
         settings: ScriptSettings::default(),
         user: None,
         growth: 0,

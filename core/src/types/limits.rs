@@ -96,6 +96,8 @@ pub const CALL_KEYS_MAX: usize = 1024;
 pub const SCRIPT_BYTES_MAX: usize = 512 * 1024;
 /// Ceiling of the writes of one script. Their bytes are limited by `TRANSACTION_BYTES_MAX`.
 pub const SCRIPT_WRITES_MAX: usize = 32 * 1024;
+/// Names of the keys that the scripts of one request report for client-side caching, bytes.
+pub const SCRIPT_READS_BYTES_MAX: usize = 128 * 1024;
 /// A script that has run this long is busy, and `SCRIPT KILL` ends it. No further script joins its entry. Milliseconds.
 pub const SCRIPT_BUSY_MS: u64 = 50;
 

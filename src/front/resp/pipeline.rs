@@ -308,7 +308,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
-        let finish = pin!(exec.finish(self.resp.front.service.broker(), answered, self.session));
+        let finish = pin!(exec.finish(&*self.resp.front.service, answered, self.session));
         self.sink.write_during(finish).await
     }
 
@@ -349,9 +349,12 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
     }
 
     /// A script runs alone: its limits must not fail other commands, and its retry must not pass them.
-    async fn script(&mut self, script: ScriptPlan) -> RespValue {
+    async fn script(&mut self, mut script: ScriptPlan) -> RespValue {
         if let Some(refused) = self.wait_for_earlier().await {
             return refused;
+        }
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.on_script(&mut script, self.resp.front.service.level());
         }
         let (context, deadline) =
             (dispatch::context(self.resp, self.session, true), self.call().deadline);
@@ -364,6 +367,9 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             Ok(Plan::Step { step, render }) => {
                 let operation = self.join_steps(vec![step]);
                 let reply = render(self.execute(operation).await.and_then(Response::into_shard));
+                if let Some(tracking) = &self.session.tracking {
+                    tracking.on_script_reply(&reply, service.auth());
+                }
                 self.sink.write_during(publishing::finish_script(service.broker(), reply)).await
             }
             Ok(Plan::Reply(reply)) => reply,

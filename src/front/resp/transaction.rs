@@ -5,8 +5,6 @@
 //! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
 //! the versions of later removals. All keys belong to one shard.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
 use raftcache_core::types::RespValue;
@@ -22,7 +20,6 @@ use super::session::{Session, detach};
 use super::shared::Resp;
 use crate::front::publishing::count_reply;
 use crate::front::script_commands;
-use crate::pubsub::Broker;
 use crate::runtime::clock::Instant;
 use crate::service::{Execute, Multi, Operation, Response};
 use raftcache_core::redis::error_reply::error_reply;
@@ -135,7 +132,10 @@ impl Exec {
         let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         for (row, args) in queue.requests {
             let action = match dispatch::call(resp, session, row, &args) {
-                Action::Plan(Plan::Script(script), consistency) => {
+                Action::Plan(Plan::Script(mut script), consistency) => {
+                    if let Some(tracking) = &mut session.tracking {
+                        tracking.on_script(&mut script, resp.front.service.level());
+                    }
                     let context = dispatch::context(resp, session, true);
                     // If the store does not answer, the transaction must not run without its script.
                     let (service, user) = (&*resp.front.service, session.login.user());
@@ -174,7 +174,7 @@ impl Exec {
     /// is known to have committed. `answered` is `None` if no request was needed.
     pub(super) async fn finish(
         self,
-        broker: Option<&Arc<Broker>>,
+        service: &impl Execute,
         answered: Option<Result<Response, Error>>,
         session: &mut Session,
     ) -> RespValue {
@@ -197,14 +197,18 @@ impl Exec {
                 places.push((place, messages.len()));
                 messages.push(message);
             }
-            let value = detach_messages(command.render(&mut results), &mut messages);
+            let value = command.render(&mut results);
+            if let Some(tracking) = session.tracking.as_ref().filter(|_| name.starts_with("eval")) {
+                tracking.on_script_reply(&value, service.auth());
+            }
+            let value = detach_messages(value, &mut messages);
             if let Some(tracking) = session.tracking.as_mut().filter(|_| !has_switched) {
                 tracking.on_reply(name, &value);
             }
             session.usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
             values.push(value);
         }
-        if let Some(broker) = broker.filter(|_| !messages.is_empty()) {
+        if let Some(broker) = service.broker().filter(|_| !messages.is_empty()) {
             let counts = broker.publish(&messages).await;
             for (place, message) in places {
                 values[place] = count_reply(counts[message]);

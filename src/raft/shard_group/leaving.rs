@@ -200,6 +200,7 @@ mod tests {
             source: ScriptSource::new("return 1".into()),
             keys: vec![key.into()],
             is_keyless: false,
+            reports_reads: false,
             args: vec![key.into()],
             key_count: 1,
             database: Database::ZERO,

@@ -79,8 +79,8 @@ pub struct ScriptsRun {
     pub published: ScriptMessages,
 }
 
-/// The replies that carry published messages. Only the leader that ran the scripts has them, so neither a replay nor a
-/// retry publishes.
+/// The replies that carry published messages or the keys that were read. Only the leader that ran the scripts has them,
+/// so neither a replay nor a retry publishes.
 #[derive(Debug)]
 pub struct ScriptMessages {
     after_index: u64,
@@ -158,11 +158,11 @@ impl ScriptBatch {
                     protected: &mut protected,
                     free_bytes,
                     began_us: now_us,
-                    has_published: false,
+                    has_attached: false,
                     origin: request_id.map(|key| key.origin),
                 };
                 let outcome = attempt.run(&command, shell, interpreter, &mut result);
-                if attempt.has_published {
+                if attempt.has_attached {
                     let logged = without_messages(&result.reply);
                     let reply = std::mem::replace(&mut result.reply, logged);
                     published.replies.push((writes.len(), reply));
@@ -195,8 +195,8 @@ struct Attempt<'a> {
     /// Logical bytes that the shard can add without eviction.
     free_bytes: u64,
     began_us: u64,
-    /// The reply carries messages.
-    has_published: bool,
+    /// The reply carries more than the log gets.
+    has_attached: bool,
     /// Of its request id.
     origin: Option<Origin>,
 }
@@ -212,13 +212,13 @@ impl Attempt<'_> {
         let settings = command.scripts().next().map(|script| script.settings).unwrap_or_default();
         let mut run = ScriptRun::new(self.overlay, shell, settings, self.began_us);
         let reply = run.command(command, interpreter);
-        let ScriptRun { writes, bytes, work, failed, message_bytes, .. } = run;
+        let ScriptRun { writes, bytes, work, failed, has_attached, .. } = run;
         let admit = || shell.with_machine(|shard| shard.admit_script(self.origin, &writes));
         let reply = reply.and_then(|reply| admit().map(|()| reply));
         match reply.and_then(|reply| self.check_growth(command).map(|()| reply)) {
             Ok(reply) => {
                 self.overlay.commit();
-                self.has_published = message_bytes > 0;
+                self.has_attached = has_attached;
                 self.spent.writes += writes.len();
                 self.spent.bytes += bytes + reply.payload_bytes();
                 self.spent.work += work;

@@ -15,6 +15,7 @@ use crate::redis::error_reply::error_reply;
 use crate::redis::plan::{Context, Plan, Procedure};
 use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
 use crate::redis::row::{Row, Run};
+use crate::redis::script_reads::ScriptReads;
 use crate::redis::server::ServerCommand;
 use crate::redis::{command_table, parse};
 use crate::shard::digest::fold;
@@ -59,7 +60,10 @@ pub(super) struct ScriptRun<'a, S> {
     /// Published by the current script. Its reply carries them.
     messages: Vec<ChannelMessage>,
     /// Bytes of the messages of all scripts of the request.
-    pub(super) message_bytes: usize,
+    message_bytes: usize,
+    reads: ScriptReads,
+    /// A reply carries messages or the keys that were read.
+    pub(super) has_attached: bool,
 }
 
 fn stopped(cause: StopCause, limit: usize) -> Refusal {
@@ -104,6 +108,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             failed: false,
             messages: Vec::new(),
             message_bytes: 0,
+            reads: ScriptReads::default(),
+            has_attached: false,
         }
     }
 
@@ -186,6 +192,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         reply_bytes_max: usize,
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
+        self.reads.begin_script(script.reports_reads);
         let user = script
             .user
             .as_ref()
@@ -208,6 +215,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             Ok(reply) => {
                 self.failed |= matches!(reply, RespValue::Error(_));
                 let reply = attach_messages(reply, std::mem::take(&mut self.messages));
+                let reply = self.reads.attach(reply);
+                self.has_attached |= matches!(reply, RespValue::Push(_));
                 let packed = PackedResp::new(&reply);
                 match packed.heap_bytes() > reply_bytes_max {
                     true => Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)),
@@ -364,6 +373,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         match row.run {
             Run::Server(ServerCommand::Publish(kind)) => return self.publish(kind, args),
             Run::Server(command) => return Ok(self.server_command(command, row, args)),
+            _ if !row.writes => self.reads.add(row.keys_of(args)),
             _ => {}
         }
         let (limits, now_ms) = (&self.settings.limits, self.wall_ms().unwrap_or(0));

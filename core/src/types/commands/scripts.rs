@@ -42,6 +42,8 @@ pub struct Script {
     /// The database that its commands use at first.
     pub database: Database,
     pub read_only: bool,
+    /// Its reply names the keys that it has read. Level 3.
+    pub reports_reads: bool,
     pub settings: ScriptSettings,
     /// `None` if the script may call everything.
     pub user: Option<ScriptUser>,
@@ -158,7 +160,7 @@ impl CommandBody for Script {
         out.put_u8(self.is_keyless.into());
         put_varint(out, self.key_count as u64);
         out.put_u8(self.database.number());
-        out.put_u8(self.read_only.into());
+        out.put_u8(u8::from(self.read_only) | u8::from(self.reports_reads) << 1);
         self.settings.encode(out);
         out.put_u8(self.user.is_some().into());
         if let Some(user) = &self.user {
@@ -173,14 +175,19 @@ impl CommandBody for Script {
         let sha = wire::get_bytes(input, WHAT)?[..].try_into().map_err(|_| malformed())?;
         let text = get_bounded(input, WHAT, SCRIPT_BYTES_MAX)?;
         let (keys, args) = get_arguments(input)?;
+        let is_keyless = get_bool(input, WHAT)?;
+        let key_count = get_count(input, WHAT, args.len())?;
+        let database = Database::new(get_u8(input, WHAT)?).ok_or_else(malformed)?;
+        let flags @ 0..4 = get_u8(input, WHAT)? else { return Err(malformed()) };
         Ok(Script {
             source: ScriptSource { sha: ScriptSha(sha), text },
             keys,
-            is_keyless: get_bool(input, WHAT)?,
-            key_count: get_count(input, WHAT, args.len())?,
+            is_keyless,
+            key_count,
             args,
-            database: Database::new(get_u8(input, WHAT)?).ok_or_else(malformed)?,
-            read_only: get_bool(input, WHAT)?,
+            database,
+            read_only: flags & 1 != 0,
+            reports_reads: flags & 2 != 0,
             settings: ScriptSettings::decode(input)?,
             user: match get_bool(input, WHAT)? {
                 true => Some(ScriptUser {

@@ -3,6 +3,7 @@
 //! A connection's [`Tracking`] enters each key into the node's [`TrackingTable`] before the key is read. The change feed
 //! ([`super::change_relay`]) looks changed keys up there, and queues [`super::invalidations`].
 
+mod recent_changes;
 mod tracked_commands;
 mod tracking_options;
 mod tracking_table;

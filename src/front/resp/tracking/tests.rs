@@ -52,6 +52,17 @@ impl CachingClient {
                 "nil" => tracking.on_reply("set", &RespValue::Null),
                 "gap" => self.relay.tracked.lock().reset_all(),
                 "tick" => self.relay.tracked.lock().release_overdue(),
+                "script" => {
+                    self.relay.tracked.lock().begin_script(self.session.registration.client.id)
+                }
+                "retried" => tracking.on_script_reply(&RespValue::OK, auth),
+                _ if step.starts_with("read ") => {
+                    let keys = words(step).into_iter().skip(1).map(RespValue::Bulk).collect();
+                    tracking.on_script_reply(
+                        &RespValue::Push(vec![RespValue::Set(keys), RespValue::OK]),
+                        auth,
+                    );
+                }
                 _ if step.starts_with('=') => {
                     assert_eq!(self.messages(), step[1..], "step {at} of {steps}")
                 }
@@ -93,6 +104,19 @@ async fn an_invalidation_follows_the_reply_of_its_key_and_waits_for_no_other() {
         ] {
             CachingClient::new(options).play(steps);
         }
+    }
+}
+
+#[tokio::test]
+async fn no_change_of_a_key_that_a_script_read_is_missed() {
+    for (options, steps) in [
+        ("on", "change b, read a, settle, =, change a, =a"),
+        ("on", "change a, read a b, =, settle, =a, change b, =b"),
+        ("on bcast", "change a, =a, read a b, settle, =a"),
+        ("on", "gap, =*, read a, settle, =*"),
+        ("on", "retried, =*, settle, =*"),
+    ] {
+        CachingClient::new(options).play(&format!("EVAL text 0, script, {steps}"));
     }
 }
 

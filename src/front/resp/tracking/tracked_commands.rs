@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_core::redis::parse::is;
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Error, RespValue};
+use raftcache_core::redis::script_reads::attached_reads;
+use raftcache_core::redis::scripts::ScriptPlan;
+use raftcache_core::types::{Error, Level, RespValue};
 
 use super::{TrackingMode, TrackingOptions};
 use crate::auth::Authenticator;
@@ -87,6 +89,37 @@ impl Tracking {
         Ok(())
     }
 
+    fn tracks_reads(&self) -> bool {
+        match self.options.mode {
+            TrackingMode::AllReads | TrackingMode::Broadcast => true,
+            TrackingMode::OptIn => self.is_caching_set,
+            TrackingMode::OptOut => !self.is_caching_set,
+        }
+    }
+
+    /// Makes a script report the keys that it reads. Call this before it starts.
+    pub fn on_script(&mut self, plan: &mut ScriptPlan, level: Level) {
+        if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) = plan
+            && level >= Level::THREE
+            && self.tracks_reads()
+        {
+            script.reports_reads = true;
+            self.has_commands_in_flight = true;
+            self.demand.relay.tracked.lock().begin_script(self.client.id);
+        }
+    }
+
+    /// Call this before the reply's messages are detached.
+    pub fn on_script_reply(&self, reply: &RespValue, auth: &Authenticator) {
+        if !matches!(reply, RespValue::Error(_)) {
+            self.demand.relay.tracked.lock().end_script(
+                self.client.id,
+                attached_reads(reply),
+                auth,
+            );
+        }
+    }
+
     /// Call this before a data command starts. A script counts as a read of its declared keys.
     #[inline(never)]
     pub fn on_command(&mut self, row: &Row, args: &[Bytes], key_bytes_max: usize) {
@@ -94,12 +127,7 @@ impl Tracking {
         let (tracked, id) = (&self.demand.relay.tracked, self.client.id);
         self.has_commands_in_flight = true;
         if !row.writes {
-            let is_tracked = match self.options.mode {
-                TrackingMode::AllReads | TrackingMode::Broadcast => true,
-                TrackingMode::OptIn => self.is_caching_set,
-                TrackingMode::OptOut => !self.is_caching_set,
-            };
-            if is_tracked {
+            if self.tracks_reads() {
                 let mut table = tracked.lock();
                 keys.for_each(|key| table.begin_read(id, key));
             }

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use raftcache_core::types::Error;
 
+use super::recent_changes::RecentChanges;
 use super::{TrackingMode, TrackingOptions};
 use crate::auth::{Authenticator, User};
 use crate::front::resp::clients::Client;
@@ -31,6 +32,7 @@ pub(in crate::front::resp) struct TrackingTable {
     prefixes: BTreeMap<usize, BTreeMap<Bytes, BTreeSet<u64>>>,
     prefix_bytes: usize,
     own_writes: BTreeMap<Bytes, OwnWrites>,
+    recent: RecentChanges,
     /// Of keys and prefixes.
     used: Arc<AtomicUsize>,
     bytes_max: usize,
@@ -50,6 +52,8 @@ struct Tracker {
 struct CommandsInFlight {
     /// For each key that they read, whether its invalidation is held.
     reads: BTreeMap<Bytes, bool>,
+    /// The mark of `RecentChanges` before the first script, which may read any key.
+    scripts_since: Option<u64>,
     /// Everything was invalidated meanwhile, and must be again after the replies.
     was_reset: bool,
     holds_any: bool,
@@ -114,6 +118,7 @@ impl TrackingTable {
             prefixes: BTreeMap::new(),
             prefix_bytes: 0,
             own_writes: BTreeMap::new(),
+            recent: RecentChanges::default(),
             used: metrics.budgets.used("tracking", bytes_max),
             bytes_max,
             budget: InvalidationBudget { used: waiting, bytes_max: waiting_max },
@@ -188,6 +193,31 @@ impl TrackingTable {
         self.evict();
     }
 
+    /// Call this before a script starts.
+    pub(super) fn begin_script(&mut self, id: u64) {
+        let Some(tracker) = self.trackers.get_mut(&id) else { return };
+        tracker.in_flight.scripts_since.get_or_insert(self.recent.mark());
+    }
+
+    /// Tracks the keys that a script has read, as if `begin_read` had preceded it. With `None`, everything is
+    /// invalidated after the reply.
+    pub(super) fn end_script<'a>(
+        &mut self,
+        id: u64,
+        keys: Option<impl Iterator<Item = &'a Bytes>>,
+        auth: &Authenticator,
+    ) {
+        let Some(Tracker { in_flight, .. }) = self.trackers.get(&id) else { return };
+        let Some(mark) = in_flight.scripts_since else { return };
+        let Some(keys) = keys else { return self.reset(id) };
+        for key in Vec::from_iter(keys.filter(|key| !in_flight.reads.contains_key(*key))) {
+            self.begin_read(id, key);
+            if self.recent.has_changed(key, mark) {
+                self.invalidate(key, auth, |other| other == id);
+            }
+        }
+    }
+
     fn evict(&mut self) {
         while self.used.load(Ordering::Relaxed) > self.bytes_max
             && let Some(oldest) = self.readers.peek_lru().map(|(key, _)| key.clone())
@@ -246,6 +276,7 @@ impl TrackingTable {
 
     /// The feed has reported a change of this key.
     pub(in crate::front::resp) fn on_change(&mut self, key: &[u8], auth: &Authenticator) {
+        self.recent.record(key);
         let mut skipped = None;
         if let Some(own) = self.own_writes.get_mut(key) {
             own.balance -= 1;
@@ -309,7 +340,8 @@ impl TrackingTable {
         let was_writing = self.forget_keys(id);
         let Some(tracker) = self.trackers.get_mut(&id) else { return };
         let in_flight = &mut tracker.in_flight;
-        in_flight.was_reset |= was_writing || !in_flight.reads.is_empty();
+        in_flight.was_reset |=
+            was_writing || !in_flight.reads.is_empty() || in_flight.scripts_since.is_some();
         // A pipeline may send some replies long before it settles.
         in_flight.holds_any = in_flight.was_reset;
         in_flight.is_overdue = false;
