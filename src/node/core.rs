@@ -213,6 +213,9 @@ impl Node {
             control,
             session_seed: environment.session_seed,
         });
+        if let Some(broker) = service.broker() {
+            host.broker.get_or_init(|| Arc::clone(broker));
+        }
         let handler = Arc::new(PeerHandler {
             registry,
             service: service.clone(),
@@ -502,6 +505,7 @@ async fn make_host(
         unreachable_since: parking_lot::Mutex::default(),
         table: std::sync::OnceLock::new(),
         join_state: std::sync::OnceLock::new(),
+        broker: std::sync::OnceLock::new(),
         log_tier: tier.clone().map(|values| {
             LogTier::new(values, MemoryShares::of(config).logs, config.tier.size_max)
         }),

@@ -12,6 +12,7 @@ use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
 
 use crate::controller::{HostError, JoinState};
 use crate::metrics::Metrics;
+use crate::pubsub::Broker;
 use crate::raft::cluster_machine::ClusterStateMachine;
 use crate::raft::heartbeat::Heartbeats;
 use crate::raft::log_spill::LogTier;
@@ -89,6 +90,8 @@ pub struct Host {
     /// Set once, when the controller exists.
     pub(super) table: OnceLock<watch::Receiver<Arc<RoutingTable>>>,
     pub(super) join_state: OnceLock<watch::Receiver<JoinState>>,
+    /// Set once, before the first shard starts.
+    pub(super) broker: OnceLock<Arc<Broker>>,
 }
 
 impl Host {
@@ -217,6 +220,9 @@ impl Host {
                 group.shutdown().await;
                 return Err(error.into());
             }
+        }
+        if let Some(broker) = self.broker.get() {
+            group.set_broker(broker);
         }
         self.registry.insert(key.group, group);
         Ok(())

@@ -2,27 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::redis::pubsub::ChannelMessage;
+use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::types::limits::{CENSUS_BYTES_MAX, PUBLISH_FRAME_BYTES};
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Error, GroupId, NodeId, Reason};
+use raftcache_core::types::{Error, GroupId, Level, NodeId, Reason};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::census::{Census, add_answer};
+use super::census::{Census, ChannelFilter, add_answer};
 use super::message_frame::{FrameNumber, decode_frame, encode_counts, encode_messages};
-use super::outbox::{Outbox, OutboxLink};
+use super::outbox::{ANSWER_WAIT, LATE, Outbox, OutboxLink};
 use super::subscription_table::{Subscriber, SubscriptionTable};
 use crate::metrics::Metrics;
-use crate::runtime::clock::Instant;
-use crate::runtime::watch;
+use crate::runtime::clock::{Instant, now};
+use crate::runtime::{task, watch};
 use crate::transport::{FrameKind, PeerRefusal, SharedTransport};
 
 /// Each running census may hold `CENSUS_BYTES_MAX` for every node (INV-8).
@@ -181,6 +181,52 @@ impl Broker {
                 .map_err(|error| Reason::Internal { detail: error.to_string() })?;
         }
         Ok(sums)
+    }
+
+    /// The receivers of each channel that has any, on the nodes that answer in time. An older build cannot count the
+    /// subscribers of patterns.
+    pub async fn count_receivers(
+        &self,
+        kind: ChannelKind,
+        channels: &[Bytes],
+    ) -> BTreeMap<Bytes, u64> {
+        let names = channels.iter().cloned().collect();
+        let filter = match self.routing.borrow().level >= Level::THREE {
+            true => ChannelFilter::Receiving(names),
+            false => ChannelFilter::Named(names),
+        };
+        let census = Census { kind, filter };
+        let (question, outboxes) = (census.encode(), self.outboxes());
+        let remote = join_all(outboxes.iter().map(|outbox| self.ask_count(outbox, &question)));
+        let local = tokio::time::timeout(LATE, census.answer(&self.subscriptions));
+        let (remote, local) = futures_util::future::join(remote, local).await;
+        let mut sums = BTreeMap::new();
+        for answer in remote.into_iter().flatten().chain(local.ok()) {
+            if let Err(error) = add_answer(&mut sums, answer) {
+                tracing::debug!(%error, "a peer's count of receivers is malformed");
+            }
+        }
+        sums
+    }
+
+    /// A shard's writes wait for this, so a late peer is not asked again until it has answered.
+    async fn ask_count(&self, outbox: &Arc<Outbox>, question: &Bytes) -> Option<Bytes> {
+        let (transport, peer) = (&self.link.transport, outbox.peer);
+        if !transport.is_connected(peer) || outbox.is_count_late.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (group, deadline) = (GroupId::CONTROLLER, now() + ANSWER_WAIT);
+        let mut call = transport.call(peer, group, FrameKind::Census, question.clone(), deadline);
+        if let Ok(answer) = tokio::time::timeout(LATE, &mut call).await {
+            return answer.ok();
+        }
+        let outbox = Arc::clone(outbox);
+        outbox.is_count_late.store(true, Ordering::Relaxed);
+        drop(task::spawn("late count", async move {
+            drop(call.await);
+            outbox.is_count_late.store(false, Ordering::Relaxed);
+        }));
+        None
     }
 
     /// Serves a peer's `FrameKind::Publish` or `FrameKind::Census`.

@@ -1,7 +1,7 @@
 //! The question of `PUBSUB` to a node (`FrameKind::Census`), and its answer.
 //!
 //! ```text
-//! question  kind u8 | 0 | pattern      or      kind u8 | 1 | name ...
+//! question  kind u8 | 0 | pattern      or      kind u8 | 1 or 2 | name ...
 //! answer    for each name with subscribers: name | subscribers varint
 //! ```
 
@@ -28,16 +28,19 @@ pub enum ChannelFilter {
     /// A glob pattern.
     Matching(Bytes),
     Named(BTreeSet<Bytes>),
+    /// As `Named`, with the subscribers of matching patterns. Level 3.
+    Receiving(BTreeSet<Bytes>),
 }
 
 impl Census {
     pub(super) fn encode(&self) -> Bytes {
-        let mut out =
-            vec![self.kind as u8, u8::from(matches!(self.filter, ChannelFilter::Named(_)))];
-        match &self.filter {
-            ChannelFilter::Matching(pattern) => put_bytes(&mut out, pattern),
-            ChannelFilter::Named(names) => names.iter().for_each(|name| put_bytes(&mut out, name)),
-        }
+        let (tag, names) = match &self.filter {
+            ChannelFilter::Matching(pattern) => (0, vec![pattern]),
+            ChannelFilter::Named(names) => (1, names.iter().collect()),
+            ChannelFilter::Receiving(names) => (2, names.iter().collect()),
+        };
+        let mut out = vec![self.kind as u8, tag];
+        names.into_iter().for_each(|name| put_bytes(&mut out, name));
         out.into()
     }
 
@@ -46,10 +49,11 @@ impl Census {
         let kind = *kind.ok_or(wire::Error::Malformed { what: WHAT })?;
         let filter = match get_u8(&mut input, WHAT)? {
             0 => ChannelFilter::Matching(get_bytes(&mut input, WHAT)?),
-            1 => {
+            tag @ (1 | 2) => {
                 let names =
                     std::iter::from_fn(|| (!input.is_empty()).then(|| get_bytes(&mut input, WHAT)));
-                ChannelFilter::Named(names.collect::<Result<_, _>>()?)
+                let names = names.collect::<Result<_, _>>()?;
+                if tag == 1 { ChannelFilter::Named(names) } else { ChannelFilter::Receiving(names) }
             }
             _ => return Err(wire::Error::Malformed { what: WHAT }),
         };
@@ -68,6 +72,12 @@ impl Census {
         match &self.filter {
             ChannelFilter::Named(names) => {
                 names.iter().for_each(|name| put(name, table.subscribers_of(self.kind, name)))
+            }
+            ChannelFilter::Receiving(names) => {
+                let mut steps = 0;
+                for name in names {
+                    put(name, table.receivers_of(self.kind, name, &mut steps).await);
+                }
             }
             ChannelFilter::Matching(pattern) => {
                 let mut after = None;

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,7 +26,7 @@ pub(super) const LATE: Duration = Duration::from_millis(500);
 /// How long messages wait for a connection. It covers the back-off towards a peer that has just started.
 pub(super) const CONNECT_WAIT: Duration = Duration::from_secs(2);
 const CONNECT_POLL: Duration = Duration::from_millis(25);
-const ANSWER_WAIT: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_WAIT: Duration = Duration::from_secs(10);
 
 /// What all outboxes of a node share.
 #[derive(Debug)]
@@ -48,6 +48,8 @@ pub(super) struct Outbox {
     state: Mutex<OutboxState>,
     /// The outbox has shrunk, or its peer is late.
     changed: Notify,
+    /// The peer owes a count of receivers for which scripts have stopped waiting.
+    pub(super) is_count_late: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -75,7 +77,13 @@ impl MessageBatch {
 
 impl Outbox {
     pub(super) fn new(peer: NodeId, link: Arc<OutboxLink>) -> Arc<Self> {
-        Arc::new(Outbox { peer, link, state: Mutex::default(), changed: Notify::new() })
+        Arc::new(Outbox {
+            peer,
+            link,
+            state: Mutex::default(),
+            changed: Notify::new(),
+            is_count_late: false.into(),
+        })
     }
 
     /// Queues encoded messages. A full outbox makes the publisher wait, unless the peer is late: then the messages are

@@ -185,6 +185,32 @@ impl SubscriptionTable {
         self.state.lock().names[kind as usize].get(name).map_or(0, |to| to.len() as u64)
     }
 
+    /// The receivers that a message on this channel would have. `steps` is the work of the current turn.
+    pub(super) async fn receivers_of(
+        &self,
+        kind: ChannelKind,
+        channel: &[u8],
+        steps: &mut usize,
+    ) -> u64 {
+        let (mut count, mut from) = (self.subscribers_of(kind, channel), Bound::Unbounded);
+        loop {
+            *steps += PUSH_STEPS;
+            if *steps >= TURN_STEPS {
+                *steps = 0;
+                tokio::task::yield_now().await;
+            }
+            let state = self.state.lock();
+            let patterns = &state.names[ChannelKind::Pattern as usize];
+            let rest = patterns.range::<Bytes, _>((from, Bound::<Bytes>::Unbounded));
+            let paused = rest.take_while(|_| kind == ChannelKind::Plain).find(|(pattern, to)| {
+                count += if is_match(pattern, channel, steps) { to.len() as u64 } else { 0 };
+                *steps >= TURN_STEPS
+            });
+            let Some((pattern, _)) = paused else { return count };
+            from = Bound::Excluded(pattern.clone());
+        }
+    }
+
     /// Visits the names after `after` that match, for one turn. Returns where to continue; `None` at the end.
     pub(super) fn scan(
         &self,

@@ -38,6 +38,7 @@ pub mod replica;
 pub mod replica_tier;
 pub mod residency;
 pub mod runtime;
+mod script_receivers;
 mod script_runner;
 pub mod send_rate;
 pub mod settings;

@@ -6,25 +6,32 @@
 use std::cell::RefCell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, Weak, mpsc};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter, IntCounterVec};
 use raftcache_core::acl::Denial;
+use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     Machine, ScriptBatch, ScriptOutcome, ScriptShell, ScriptsRun,
 };
 use raftcache_core::shard::tiered::TieredValue;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Write};
 use raftcache_script::{LuaVm, STACK_BYTES};
 use tokio::sync::oneshot;
 
 use super::replica::Replica;
+use super::script_receivers::ScriptReceivers;
 use crate::metrics::Metrics;
 use crate::metrics::denials::{DenialLog, Requester};
+use crate::pubsub::Broker;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
+
+/// An entry's scripts run again at most this often: with other counts of receivers, they may publish on other channels.
+const RERUNS_MAX: usize = 2;
 
 const NOT_BUSY: u8 = 0;
 const BUSY: u8 = 1;
@@ -42,7 +49,16 @@ impl KillSwitch {
     }
 }
 
-type Job = (ScriptBatch, oneshot::Sender<ScriptsRun>);
+/// What a group shares with its scripts.
+#[derive(Debug, Default)]
+pub(super) struct ScriptControl {
+    pub(super) kill_switch: KillSwitch,
+    /// Without it, no message has receivers.
+    pub(super) broker: OnceLock<Weak<Broker>>,
+}
+
+/// Scripts, and the results of their earlier run.
+type Job = (Arc<ScriptBatch>, Vec<Write>, oneshot::Sender<ScriptsRun>);
 
 pub(super) struct ScriptRunner {
     shell: Arc<Shell>,
@@ -52,28 +68,37 @@ pub(super) struct ScriptRunner {
 
 struct Shell {
     replica: Replica<Machine>,
-    kill_switch: Arc<KillSwitch>,
+    control: Arc<ScriptControl>,
     began: Instant,
     outcomes: IntCounterVec,
     /// The usual outcome, resolved once.
     replied: IntCounter,
     seconds: Histogram,
     denials: Arc<DenialLog>,
+    /// parking_lot: the batcher and the scripts take turns.
+    receivers: Mutex<ScriptReceivers>,
 }
 
 impl ScriptRunner {
-    pub(super) fn new(
-        replica: Replica<Machine>,
-        kill_switch: Arc<KillSwitch>,
-        is_simulated: bool,
-        metrics: &Metrics,
-    ) -> Self {
+    pub(super) fn new(replica: Replica<Machine>, is_simulated: bool, metrics: &Metrics) -> Self {
         let (outcomes, seconds) = (metrics.scripts.clone(), metrics.script_seconds.clone());
         let replied = outcomes.with_label_values(&["replied"]);
         let denials = Arc::clone(&metrics.denials);
-        let shell =
-            Shell { replica, kill_switch, began: now(), outcomes, replied, seconds, denials };
+        let shell = Shell {
+            replica,
+            control: Arc::default(),
+            began: now(),
+            outcomes,
+            replied,
+            seconds,
+            denials,
+            receivers: Mutex::default(),
+        };
         ScriptRunner { shell: Arc::new(shell), is_simulated, jobs: None }
+    }
+
+    pub(super) fn control(&self) -> Arc<ScriptControl> {
+        Arc::clone(&self.shell.control)
     }
 
     /// Runs the scripts of one entry.
@@ -81,10 +106,33 @@ impl ScriptRunner {
     /// # Errors
     /// The thread cannot start, or has panicked. Nothing has changed.
     pub(super) async fn run(&mut self, scripts: ScriptBatch) -> Result<ScriptsRun, Error> {
+        let (scripts, broker) =
+            (Arc::new(scripts), self.shell.control.broker.get().and_then(Weak::upgrade));
+        let mut result = self.run_once(&scripts, Vec::new()).await;
+        for _ in 0..RERUNS_MAX {
+            let (Ok(run), Some(broker)) = (&mut result, &broker) else { break };
+            let mut receivers = std::mem::take(&mut *self.shell.receivers.lock());
+            let is_right = receivers.confirm(broker).await;
+            *self.shell.receivers.lock() = receivers;
+            if is_right {
+                break;
+            }
+            let earlier = std::mem::take(&mut run.writes);
+            result = self.run_once(&scripts, earlier).await;
+        }
+        self.shell.receivers.lock().end_entry();
+        result
+    }
+
+    async fn run_once(
+        &mut self,
+        scripts: &Arc<ScriptBatch>,
+        earlier: Vec<Write>,
+    ) -> Result<ScriptsRun, Error> {
         let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
         let panicked = || failed("the interpreter failed; the leader's log says why".to_owned());
         if self.is_simulated {
-            return self.shell.run(scripts).ok_or_else(panicked);
+            return self.shell.run(scripts, &earlier).ok_or_else(panicked);
         }
         let jobs = match self.jobs.take() {
             Some(jobs) => jobs,
@@ -94,7 +142,7 @@ impl ScriptRunner {
         };
         let (sender, result) = oneshot::channel();
         // There is one job at a time. If this future is dropped, so is `jobs`, and the thread ends.
-        jobs.try_send((scripts, sender)).map_err(|_| panicked())?;
+        jobs.try_send((Arc::clone(scripts), earlier, sender)).map_err(|_| panicked())?;
         let run = result.await.map_err(|_| panicked())?;
         self.jobs = Some(jobs);
         Ok(run)
@@ -103,8 +151,8 @@ impl ScriptRunner {
     fn spawn(&self) -> std::io::Result<mpsc::SyncSender<Job>> {
         let ((sender, jobs), shell) = (mpsc::sync_channel::<Job>(1), Arc::clone(&self.shell));
         let serve = move || {
-            for (scripts, result) in jobs {
-                let Some(run) = shell.run(scripts) else { return };
+            for (scripts, earlier, result) in jobs {
+                let Some(run) = shell.run(&scripts, &earlier) else { return };
                 // The batcher may have stopped.
                 drop(result.send(run));
             }
@@ -116,11 +164,11 @@ impl ScriptRunner {
 
 impl Shell {
     /// `None` after a panic, which the panic hook has logged.
-    fn run(&self, scripts: ScriptBatch) -> Option<ScriptsRun> {
+    fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<ScriptsRun> {
         thread_local!(static VM: RefCell<Option<LuaVm>> = const { RefCell::new(None) });
         let mut vm = VM.take().unwrap_or_default();
-        let run = catch_unwind(AssertUnwindSafe(|| scripts.run(self, &mut vm)));
-        self.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
+        let run = catch_unwind(AssertUnwindSafe(|| scripts.run_after(earlier, self, &mut vm)));
+        self.control.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
         VM.set(run.is_ok().then_some(vm));
         run.ok()
     }
@@ -135,19 +183,23 @@ impl ScriptShell for Shell {
         self.replica.tier().load_blocking(value)
     }
 
+    fn receivers(&self, message: &ChannelMessage) -> u64 {
+        self.receivers.lock().last_known(message)
+    }
+
     fn now_us(&self) -> u64 {
         u64::try_from(now().saturating_duration_since(self.began).as_micros()).unwrap_or(u64::MAX)
     }
 
     fn is_killed(&self, ran_ms: u64) -> bool {
-        let state = &self.kill_switch.0;
+        let state = &self.control.kill_switch.0;
         ran_ms >= SCRIPT_BUSY_MS
             && state.compare_exchange(NOT_BUSY, BUSY, Ordering::Relaxed, Ordering::Relaxed)
                 == Err(KILLED)
     }
 
     fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64) {
-        self.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
+        self.control.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
         self.seconds.observe(ran_us as f64 / 1e6);
         let name = match outcome {
             ScriptOutcome::Replied => return self.replied.inc(),

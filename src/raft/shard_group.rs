@@ -33,7 +33,7 @@ use super::fill_tokens::FillTokens;
 use super::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
 use super::late_answers::LateAnswers;
 use super::replica::{Chunks, Replica, ReplicaDeps, StartError};
-use super::script_runner::{KillSwitch, ScriptRunner};
+use super::script_runner::{ScriptControl, ScriptRunner};
 use super::touches::{ReadReports, Touches};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
@@ -65,9 +65,9 @@ struct Inner {
     queue: BatchQueue,
     quota: Arc<QuotaLink>,
     throttle: Throttle,
-    kill_switch: Arc<KillSwitch>,
     /// Spares writes the machine's lock. Invariant: at most the group's level; 0 before the first write.
     seen_level: AtomicU8,
+    script_control: Arc<ScriptControl>,
     barrier: Arc<Barrier>,
     touches: Arc<Touches>,
     read_reports: Arc<ReadReports>,
@@ -109,10 +109,11 @@ impl ShardGroup {
         let replica = start.await?;
         let touches = Arc::new(Touches::default());
         let quota = Arc::new(QuotaLink::default());
-        let kill_switch = Arc::new(KillSwitch::default());
+        let scripts = ScriptRunner::new(replica.clone(), is_simulated, &metrics);
+        let script_control = scripts.control();
         let (queue, batcher) = Batcher::new(
             replica.clone(),
-            ScriptRunner::new(replica.clone(), Arc::clone(&kill_switch), is_simulated, &metrics),
+            scripts,
             Arc::clone(&touches),
             Arc::clone(&quota),
             Arc::clone(&metrics),
@@ -141,8 +142,8 @@ impl ShardGroup {
             queue,
             quota,
             throttle: Throttle::default(),
-            kill_switch,
             seen_level: AtomicU8::new(0),
+            script_control,
             barrier,
             touches,
             read_reports,

@@ -428,7 +428,8 @@ impl<G: LocalGroup> Inner<G> {
         self.shards.status.possible_level().unwrap_or(Level::ONE).max(level())
     }
 
-    fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
+    fn execute(&self, mut request: Request) -> impl Future<Output = Result<Response, Error>> {
+        prepare_scripts(|| self.shards.router.table().level, &mut request.operation);
         let Options { limits, cache, .. } = &self.shards.options;
         self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
     }
@@ -440,7 +441,6 @@ impl<G: LocalGroup> Inner<G> {
         (limits, cache): (&Limits, &CacheSettings),
         hot: Option<Arc<HotSet>>,
     ) -> Result<Response, Error> {
-        prepare_scripts(|| self.shards.router.table().level, &mut request.operation);
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let shards = &self.shards;

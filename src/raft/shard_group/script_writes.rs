@@ -1,8 +1,11 @@
 //! Writes of level 2 that the leader must handle itself: scripts, and `SCRIPT KILL`.
 
+use std::sync::Arc;
+
 use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
 
 use super::ShardGroup;
+use crate::pubsub::Broker;
 use crate::runtime::clock::Instant;
 
 /// Whether the write needs `write_with_scripts`.
@@ -29,6 +32,11 @@ fn expect_growth(command: &mut Command, growth: u64) {
 }
 
 impl ShardGroup {
+    /// Lets scripts count the receivers of their messages.
+    pub fn set_broker(&self, broker: &Arc<Broker>) {
+        self.inner.script_control.broker.get_or_init(|| Arc::downgrade(broker));
+    }
+
     /// As `write`, after its checks.
     pub(super) async fn write_with_scripts(
         &self,
@@ -39,7 +47,7 @@ impl ShardGroup {
         let is_kill = |write: &Write| write.command == Command::KillScript;
         let kills = writes.iter().enumerate().filter(|(_, write)| is_kill(write));
         let kills: Vec<(usize, bool)> =
-            kills.map(|(at, _)| (at, self.inner.kill_switch.kill())).collect();
+            kills.map(|(at, _)| (at, self.inner.script_control.kill_switch.kill())).collect();
         writes.retain(|write| !is_kill(write));
         let is_script = |(_, write): &(usize, &Write)| write.command.has_script();
         let scripts = writes.iter().enumerate().filter(is_script);

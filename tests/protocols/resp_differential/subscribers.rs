@@ -13,7 +13,7 @@ const STEPS: &[&str] = &[
     "p PUBSUB CHANNELS a*", "p PUBSUB CHANNELS z", "p PUBSUB CHANNELS a b", "p PUBSUB NUMSUB", "p PUBSUB NUMSUB b z b",
     "p PUBSUB NUMPAT", "p PUBSUB NUMPAT x", "p PUBSUB SHARDCHANNELS", "p PUBSUB SHARDNUMSUB a b", "p PUBSUB", "p PUBSUB x",
     "p CLIENT LIST TYPE pubsub", "p SELECT 1",
-    "p MULTI", "p SETEX k 100 v", "p PUBLISH a 6", "p EVAL redis.call('publish','a',7) 1 k", "p INCR k", "p SPUBLISH a 8",
+    "p MULTI", "p SETEX k 100 v", "p PUBLISH a 6", "p EVAL return{redis.call('incr','n'),redis.call('publish','a',7)} 1 k", "p INCR k", "p SPUBLISH a 8",
     "p EXEC", "p MULTI", "p PUBLISH a 9", "p EXEC", "p MULTI", "p PUBLISH a discarded", "p DISCARD",
     "p MULTI", "p PUBLISH a dirty", "p GET", "p EXEC", "p WATCH k", "p DEL k", "p MULTI", "p PUBLISH a watched", "p EXEC",
     "p EVAL redis.call('spublish','a',10)return{err='NO'..string.char(32)..'way'} 0", "p EVAL_RO return(redis.pcall('publish','a',11)) 0",

@@ -10,7 +10,7 @@ use super::overlay::Overlay;
 use super::protected_keys::ProtectedBudget;
 use super::script_host::ScriptRun;
 use crate::acl::Denial;
-use crate::redis::pubsub::without_messages;
+use crate::redis::pubsub::{ChannelMessage, without_messages};
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::session::Slots;
 use crate::shard::tiered::TieredValue;
@@ -29,6 +29,12 @@ pub trait ScriptShell {
     /// Reads the stored bytes of a cold value, outside the machine's lock. With `None`, the script is run again later.
     fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
         Some(value.read_record())
+    }
+
+    /// The number of subscribers that would receive a message.
+    fn receivers(&self, message: &ChannelMessage) -> u64 {
+        let _ = message;
+        0
     }
 
     /// A monotonic clock, microseconds.
@@ -123,15 +129,29 @@ fn not_run(after_index: u64, slots: &Slots) -> ScriptResult {
     ScriptResult { after_index, slots: slots.as_slice().to_vec(), writes: Vec::new(), reply }
 }
 
+/// The reply of a script that was killed or ran out of time.
+fn interruption(write: &Write) -> Option<&Reply> {
+    let Command::ScriptResult(result) = &write.command else { return None };
+    let Reply::Refused(Refusal::ScriptStopped { cause, .. }) = &result.reply else { return None };
+    matches!(cause, StopCause::Time | StopCause::Killed).then_some(&result.reply)
+}
+
 impl ScriptBatch {
     /// Runs the scripts until the entry is full or has taken `SCRIPT_BUSY_MS`. The others, and those that may have been
     /// applied before, get `RunAgain`.
-    pub fn run(
-        mut self,
+    pub fn run(&self, shell: &impl ScriptShell, interpreter: &mut dyn Interpreter) -> ScriptsRun {
+        self.run_after(&[], shell, interpreter)
+    }
+
+    /// As `run`, in place of a run that gave the results `earlier`. A script that was killed there, or ran out of time,
+    /// stays stopped.
+    pub fn run_after(
+        &self,
+        earlier: &[Write],
         shell: &impl ScriptShell,
         interpreter: &mut dyn Interpreter,
     ) -> ScriptsRun {
-        let scripts = std::mem::take(&mut self.batch.writes);
+        let scripts = &self.batch.writes;
         let (mut overlay, free_bytes, mut protected) = shell.with_machine(|shard| {
             (
                 Overlay::new(shard, &self.batch),
@@ -145,13 +165,15 @@ impl ScriptBatch {
         let (mut writes, mut now_us) = (Vec::with_capacity(scripts.len()), began_us);
         let mut published = ScriptMessages { after_index: self.after_index, replies: Vec::new() };
         for Write { request_id, command } in scripts {
-            let slots = Slots::of(&command);
+            let (request_id, slots) = (*request_id, Slots::of(command));
             let is_new = request_id.as_ref().is_none_or(|key| {
                 ids.insert((key.origin, key.id.session, key.id.sequence))
                     && shell.with_machine(|shard| shard.retries.is_new(key, &slots))
             });
             let mut result = not_run(self.after_index, &slots);
-            if is_new && !is_full {
+            if let Some(reply) = earlier.get(writes.len()).and_then(interruption) {
+                result.reply = reply.clone();
+            } else if is_new && !is_full {
                 let mut attempt = Attempt {
                     overlay: &mut overlay,
                     spent: &mut spent,
@@ -161,7 +183,7 @@ impl ScriptBatch {
                     has_attached: false,
                     origin: request_id.map(|key| key.origin),
                 };
-                let outcome = attempt.run(&command, shell, interpreter, &mut result);
+                let outcome = attempt.run(command, shell, interpreter, &mut result);
                 if attempt.has_attached {
                     let logged = without_messages(&result.reply);
                     let reply = std::mem::replace(&mut result.reply, logged);

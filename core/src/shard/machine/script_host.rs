@@ -404,7 +404,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         })
     }
 
-    /// The message leaves after the commit, so it has no receivers yet.
+    /// The message leaves after the commit.
     fn publish(&mut self, kind: ChannelKind, args: &[Bytes]) -> Result<RespValue, Refusal> {
         let message = match ChannelMessage::parse(kind, args, &self.settings.limits) {
             Ok(message) => message,
@@ -414,8 +414,9 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         if self.message_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX));
         }
+        let receivers = i64::try_from(self.shell.receivers(&message)).unwrap_or(i64::MAX);
         self.messages.push(message);
-        Ok(RespValue::Integer(0))
+        Ok(RespValue::Integer(receivers))
     }
 
     fn server_command(&mut self, command: ServerCommand, row: &Row, args: &[Bytes]) -> RespValue {

@@ -178,7 +178,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
             [RespValue::Bulk(name.clone()), count_reply(found.get(name).copied().unwrap_or(0))]
         };
         Ok(match census.filter {
-            ChannelFilter::Named(_) => {
+            ChannelFilter::Named(_) | ChannelFilter::Receiving(_) => {
                 RespValue::Array(names.iter().flat_map(with_count).collect())
             }
             ChannelFilter::Matching(_) if kind == ChannelKind::Pattern => {

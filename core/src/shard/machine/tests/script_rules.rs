@@ -489,3 +489,15 @@ fn a_script_lists_its_own_writes_and_no_key_that_expires_with_its_entry() {
     let expected = replied(&[count(1), key, page, RespValue::OK, count(0), RespValue::Null]);
     assert_eq!(apply(&mut machine, INDEX + 1, &batch)[1], expected);
 }
+
+#[test]
+fn a_second_run_of_an_entry_skips_the_script_that_ran_out_of_time() {
+    let machine = shard();
+    let batch = Batch { writes: vec![script(1, "INCR a"), script(2, "LOOP")], ..Batch::default() };
+    let scripts = ScriptBatch { after_index: INDEX, batch };
+    let shell = TestShell(&machine, Cell::new(0));
+    let first = scripts.run(&shell, &mut Commands).writes;
+    assert!(shell.1.take() >= 1_000_000);
+    assert_eq!(scripts.run_after(&first, &shell, &mut Commands).writes, first);
+    assert!(shell.1.get() < 1_000);
+}
