@@ -5,6 +5,7 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::script::ScriptSource;
 
 use crate::convert::error_line;
+use crate::dialect::to_luau;
 
 /// Longest script. [`STACK_BYTES`] depends on it.
 pub const SOURCE_BYTES_MAX: usize = 1 << 20;
@@ -57,7 +58,7 @@ pub(crate) fn compile(text: &[u8]) -> Result<Compiled, RespValue> {
     // Level 0 folds no constants, which can take gigabytes for strings. It also calls each builtin through its
     // global, so no call bypasses our replacement or the interrupt.
     let compiler = Compiler::new().set_optimization_level(0).set_debug_level(1);
-    match compiler.compile([FIRST_TOKENS, body].concat()) {
+    match compiler.compile([FIRST_TOKENS, &to_luau(body)[..]].concat()) {
         Ok(bytecode) => Ok(Compiled { bytecode, writes }),
         Err(error) => {
             let message = match error {

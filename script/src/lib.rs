@@ -9,6 +9,7 @@
 //! interrupt     polls the host, and ends a script for good
 //! relay         lends the host to a run
 //! compile       the shebang line and the compiler
+//! dialect       the syntax of Lua 5.1 that Luau reads differently
 //! ```
 //!
 //! Internal to raftcache: any version may change any item.
@@ -16,6 +17,7 @@
 
 mod compile;
 mod convert;
+mod dialect;
 mod environment;
 mod failure;
 mod interrupt;

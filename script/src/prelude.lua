@@ -3,7 +3,8 @@
 
 local native = ...
 local normalize, number_text, OUT_OF_MEMORY = native.normalize, native.number_text, native.OUT_OF_MEMORY
-local find, format, gmatch = string.find, string.format, string.gmatch
+local find, format, gmatch, gsub = string.find, string.format, string.gmatch, string.gsub
+local NULL = cjson.null
 
 -- Lua 5.1's stack for a C function: the arguments and results of `unpack` together.
 local UNPACK_MAX = 8000
@@ -23,9 +24,9 @@ end
 local env = pick(_G, [[assert error gcinfo getmetatable ipairs next pairs rawequal rawget rawset select
   setmetatable tonumber type bit cjson cmsgpack struct]])
 env._G, env._VERSION = env, "Lua 5.1"
-env.string = pick(string, "byte char len lower rep reverse sub upper")
+env.string = pick(string, "char")
 env.table = pick(table, "getn insert maxn remove")
-env.math = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log log10
+env.math = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log10
   max min modf pi pow rad sin sinh sqrt tan tanh]])
 
 local function bad_argument(position, name, reason)
@@ -77,9 +78,9 @@ local function after_xpcall(handler, ok, ...)
   return false, if handled then result else caught(result)
 end
 
-function env.xpcall(body, handler, ...)
+function env.xpcall(body, handler)
   expect(handler, "function", 2, "xpcall")
-  return after_xpcall(handler, xpcall(body, normalize, ...))
+  return after_xpcall(handler, xpcall(body, normalize))
 end
 
 -- Numbers as text. Lua 5.1 writes 14 digits, Luau as many as the number needs.
@@ -88,8 +89,39 @@ local function prints_differently(value)
   return type(value) == "number" and not (value % 1 == 0 and value < 1e14 and value > -1e14)
 end
 
+-- The argument of a builtin that takes a string.
+local function as_text(value)
+  return if type(value) == "number" and prints_differently(value) then number_text(value) else value
+end
+
+for _, name in { "len", "lower", "rep", "reverse", "upper" } do
+  local builtin = string[name]
+  env.string[name] = function(text, count)
+    return builtin(as_text(text), count)
+  end
+end
+
+-- Luau wraps a position that does not fit in 32 bits, Lua 5.1 one that does not fit in 64.
+local function as_position(value)
+  return if type(value) == "number" and value > 2 ^ 30 and value < 2 ^ 63 then 2 ^ 30 else value
+end
+
+for _, name in { "byte", "sub" } do
+  local builtin = string[name]
+  env.string[name] = function(text, first, last)
+    -- Loops over the bytes of a text take this path, without further calls.
+    if type(text) == "string" and type(first) == "number" and first < 2 ^ 30 and (last == nil or last == first) then
+      return builtin(text, first, last)
+    end
+    return builtin(as_text(text), as_position(first), as_position(last))
+  end
+end
+
 function env.tostring(...)
   local value = ...
+  if value == NULL then
+    return "userdata: (nil)"
+  end
   return if prints_differently(value) then number_text(value) else tostring(...)
 end
 
@@ -136,7 +168,7 @@ function env.table.concat(list, separator, first, last)
       texts[index] = number_text(value)
     end
   end
-  return table.concat(texts, separator, first, last)
+  return table.concat(texts, as_text(separator), first, last)
 end
 
 -- Builtins that could work for long without an interrupt.
@@ -150,16 +182,54 @@ local function check_pattern(text, pattern)
   end
 end
 
-for _, name in { "gmatch", "gsub", "match" } do
+-- Lua 5.1 moves a start behind the text back to its end.
+local function search_arguments(text, pattern, start)
+  if type(text) ~= "string" or type(pattern) ~= "string" then
+    text, pattern = as_text(text), as_text(pattern)
+  end
+  if type(start) == "number" and type(text) == "string" and start > #text + 1 then
+    start = #text + 1
+  end
+  return text, pattern, start
+end
+
+for _, name in { "gmatch", "match" } do
   local builtin = string[name]
-  env.string[name] = function(text, pattern, ...)
+  env.string[name] = function(text, pattern, start)
     check_pattern(text, pattern)
-    return builtin(text, pattern, ...)
+    return builtin(search_arguments(text, pattern, start))
   end
 end
 env.string.gfind = env.string.gmatch
 
+-- In a replacement of Lua 5.1, `%` may stand before any character. At the end it gives the string's terminator.
+local function unescape(character)
+  return if character == "" then "\0" elseif find(character, "[%d%%]") then nil else character
+end
+
+local function as_replacement(with)
+  if type(with) == "string" then
+    return if find(with, "%", 1, true) then gsub(with, "%%(.?)", unescape) else with
+  elseif type(with) == "function" then
+    return function(...)
+      return as_text((with(...)))
+    end
+  elseif type(with) == "table" then
+    return function(capture)
+      return as_text(with[capture])
+    end
+  end
+  return as_text(with)
+end
+
+function env.string.gsub(text, pattern, with, count)
+  check_pattern(text, pattern)
+  text, pattern = search_arguments(text, pattern)
+  return gsub(text, pattern, as_replacement(with), count)
+end
+
 function env.string.find(text, pattern, start, plain)
+  text, pattern, start = search_arguments(text, pattern, start)
   if type(pattern) ~= "string" or #pattern <= SHORT_PATTERN or type(text) ~= "string" then
     return find(text, pattern, start, plain)
   elseif not plain and find(pattern, "[$*+?.([%%^-]") then
@@ -246,6 +316,11 @@ function env.collectgarbage(option)
 end
 
 env.math.mod = math.fmod
+
+-- It takes no base.
+function env.math.log(number)
+  return math.log(number)
+end
 
 function env.math.random(...)
   local fraction, count = native.random(), select("#", ...)

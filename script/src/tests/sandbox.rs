@@ -83,6 +83,19 @@ fn lua_5_1_functions_answer_as_in_redis() {
 }
 
 #[test]
+fn a_rewritten_text_keeps_its_lines_and_its_syntax_errors() {
+    expect(
+        "
+        local function f(...) -- it's¶error(arg[1]..'\\z',0) end¶f('a') => -ERR az @2
+        return #'a\0b\\\0' => 4
+        ",
+    );
+    for text in ["return 'a\\", "return [==[a]]", "--[[", "function(... end) arg end end"] {
+        assert!(crate::check(&source(text)).is_err(), "{text}");
+    }
+}
+
+#[test]
 fn random_numbers_are_those_of_redis_and_go_on_between_runs() {
     expect(
         "

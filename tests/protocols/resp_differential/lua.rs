@@ -149,6 +149,10 @@ async fn typical_scripts_are_answered_as_redis_does() {
     for (script, calls) in TYPICAL {
         differ.extend(differences(port, redis.port, &commands_of(script, calls)).await);
     }
+    // One script a line: where Luau and Lua 5.1 could differ.
+    let eval = |script: &str| -> Words { vec!["EVAL".into(), script.into(), "0".into()] };
+    let dialect = Vec::from_iter(include_str!("lua_dialect.txt").lines().map(eval));
+    differ.extend(differences(port, redis.port, &dialect).await);
     assert!(differ.is_empty(), "{}", differ.join("\n"));
 }
 
