@@ -22,8 +22,6 @@ use crate::runtime::watch;
 
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(250);
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// A shorter interval makes the tails confirm their positions more often.
-const PROGRESS_FREQUENT_BELOW: Duration = Duration::from_secs(3);
 /// Attempts in each interval while progress is overdue.
 const PROGRESS_ATTEMPTS: u32 = 5;
 
@@ -94,15 +92,12 @@ impl FeedWatch {
                 Reader::resume(table.cluster_id, slots.clone(), cursor, reader_options.clone())
             }
         };
-        let wants_frequent_progress = options.progress_interval < PROGRESS_FREQUENT_BELOW;
-        let interest =
-            WatchInterest { filter, slots, wants_frequent_progress, wake: Notify::new() };
         hub.metrics.watchers.inc();
         Ok(FeedWatch {
             hub: Arc::clone(hub),
             reader,
             reader_options,
-            interest: Arc::new(interest),
+            interest: Arc::new(WatchInterest { filter, slots, wake: Notify::new() }),
             tables: hub.table.clone(),
             table,
             shards: BTreeMap::new(),

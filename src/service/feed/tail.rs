@@ -16,15 +16,13 @@ use tokio::time::{sleep, sleep_until, timeout};
 
 use super::shard_feeds::{POLL_TIMEOUT, ShardFeeds};
 use super::tail_state::{ConfirmedPoint, TailState};
-use crate::runtime::clock::{Instant, now};
+use crate::runtime::clock::now;
 
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
-/// The interval while no watch wants frequent progress. It also bounds the delay of an expiry in an idle shard.
-const CONFIRM_INTERVAL_MAX: Duration = Duration::from_millis(600);
 /// Pauses after a failed read.
 pub(super) const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(5), CONFIRM_INTERVAL);
 /// Pauses between the reads of a busy shard. They grow while no record is watched.
-const READ_PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(25));
+const READ_PAUSES: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(10));
 const READ_BYTES_MAX: u32 = 256 << 10;
 /// Reads of single watches that are in flight to one shard.
 const CATCH_UP_READS_MAX: usize = 16;
@@ -57,23 +55,11 @@ impl ShardTail {
         let mut last = self.confirm().await;
         let confirmations = async {
             loop {
-                self.wait_until_confirmation_is_due(last.as_of).await;
+                sleep_until(last.as_of + CONFIRM_INTERVAL).await;
                 last = self.confirm().await;
             }
         };
         futures_util::future::join(confirmations, self.follow()).await;
-    }
-
-    /// Waits in steps, because a watch that wants frequent progress may subscribe meanwhile.
-    async fn wait_until_confirmation_is_due(&self, last: Instant) {
-        let mut waited = Duration::ZERO;
-        while waited < CONFIRM_INTERVAL_MAX {
-            waited += CONFIRM_INTERVAL;
-            sleep_until(last + waited).await;
-            if self.state.lock().wants_frequent_progress() {
-                break;
-            }
-        }
     }
 
     /// Asks for the leader's position until it answers.

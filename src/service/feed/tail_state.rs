@@ -25,7 +25,6 @@ const QUEUE_BYTES_MAX: usize = 1 << 20;
 pub(super) struct WatchInterest {
     pub(super) filter: Filter,
     pub(super) slots: SlotSet,
-    pub(super) wants_frequent_progress: bool,
     pub(super) wake: Notify,
 }
 
@@ -62,8 +61,6 @@ pub(super) struct TailState {
     index: FilterIndex,
     /// The number of watches, by `Detail`.
     details: [usize; 3],
-    /// The number of watches that want frequent progress.
-    frequent: usize,
     last_id: u64,
 }
 
@@ -84,7 +81,6 @@ impl TailState {
         self.last_id += 1;
         self.index.insert(&interest.filter.keys, self.last_id);
         self.details[interest.filter.detail as usize] += 1;
-        self.frequent += usize::from(interest.wants_frequent_progress);
         let (since, records) = (self.next.unwrap_or_default(), VecDeque::new());
         let queue =
             WatchQueue { interest, since, records, budget, unmatched: None, has_new_head: false };
@@ -97,7 +93,6 @@ impl TailState {
         if let Some(WatchQueue { interest, .. }) = self.queues.remove(&id) {
             self.index.remove(&interest.filter.keys, id);
             self.details[interest.filter.detail as usize] -= 1;
-            self.frequent -= usize::from(interest.wants_frequent_progress);
         }
         self.queues.is_empty()
     }
@@ -105,10 +100,6 @@ impl TailState {
     /// `detail` if a watch asks for exactly that, else `Keys`.
     pub(super) fn detail_if_wanted(&self, detail: Detail) -> Detail {
         if self.details[detail as usize] > 0 { detail } else { Detail::Keys }
-    }
-
-    pub(super) fn wants_frequent_progress(&self) -> bool {
-        self.frequent > 0
     }
 
     pub(super) fn is_watched(&self, stored_key: &[u8]) -> bool {

@@ -155,20 +155,3 @@ async fn a_cursor_of_an_idle_shard_resumes_at_any_node_after_a_failover() {
         assert_eq!(drain(&mut watch).await, ["set k"]);
     }
 }
-
-#[tokio::test(start_paused = true)]
-async fn confirmations_are_frequent_only_while_a_watch_wants_frequent_progress() {
-    let (cluster, services) = start().await;
-    let service = &services[&cluster.leader(&[]).await.0];
-    let barriers_in_6_s = async || {
-        let before = cluster.metrics.barrier_reads.get_sample_count();
-        tokio::time::sleep(Duration::from_secs(6)).await;
-        cluster.metrics.barrier_reads.get_sample_count() - before
-    };
-    let options = WatchOptions::new(Filter::default(), WatchStart::Now);
-    let _rare = service.watch(options, now(), soon()).await.unwrap();
-    let frequent = open(service, Filter::default(), WatchStart::Now).await;
-    assert!(barriers_in_6_s().await >= 28);
-    drop(frequent);
-    assert!((9..=11).contains(&barriers_in_6_s().await));
-}
