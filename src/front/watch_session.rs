@@ -299,8 +299,8 @@ impl<S: Execute> WatchSession<S> {
         } else {
             return Ok(());
         };
-        let (options, at) = (self.parameters.options(&self.filter, None), now());
-        self.feed = Box::pin(self.service.watch(options, at, at + self.restart_timeout)).await?;
+        let options = self.parameters.options(&self.filter, None);
+        Box::pin(self.feed.restart(options, now() + self.restart_timeout)).await?;
         (self.cursor, self.rights_suffix) = (self.feed.cursor(), suffix);
         self.push(WatchMessage::Resync { reason, slots: self.filter.slots() });
         Ok(())

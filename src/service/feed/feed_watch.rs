@@ -57,7 +57,7 @@ pub struct FeedWatch {
     is_progress_due: bool,
     /// The last reported progress. Invariant: only grows.
     as_of: Option<Instant>,
-    _permit: OwnedSemaphorePermit,
+    permit: Arc<OwnedSemaphorePermit>,
 }
 
 impl FeedWatch {
@@ -67,7 +67,25 @@ impl FeedWatch {
         options: WatchOptions,
         deadline: Instant,
     ) -> Result<Self, Error> {
-        let mut watch = FeedWatch::new(hub, &options)?;
+        Self::start(hub, Arc::new(hub.admit()?), options, deadline).await
+    }
+
+    /// Starts again with other options. The watch keeps its place among `feed.watchers_max`.
+    ///
+    /// # Errors
+    /// A shard did not answer by the deadline.
+    pub async fn restart(&mut self, options: WatchOptions, deadline: Instant) -> Result<(), Error> {
+        *self = Self::start(&self.hub, Arc::clone(&self.permit), options, deadline).await?;
+        Ok(())
+    }
+
+    async fn start(
+        hub: &Arc<FeedHub>,
+        permit: Arc<OwnedSemaphorePermit>,
+        options: WatchOptions,
+        deadline: Instant,
+    ) -> Result<Self, Error> {
+        let mut watch = FeedWatch::new(hub, permit, &options);
         let is_from_now = matches!(options.start, WatchStart::Now) && !options.list;
         while is_from_now && !watch.reader.is_started() {
             // Updates of the shards that started first precede the watch, and are dropped.
@@ -80,8 +98,8 @@ impl FeedWatch {
         Ok(watch)
     }
 
-    fn new(hub: &Arc<FeedHub>, options: &WatchOptions) -> Result<Self, Error> {
-        let (permit, table) = (hub.admit()?, Arc::clone(&hub.table.borrow()));
+    fn new(hub: &Arc<FeedHub>, permit: Arc<OwnedSemaphorePermit>, options: &WatchOptions) -> Self {
+        let table = Arc::clone(&hub.table.borrow());
         let (filter, reader_options) = (options.filter.clone(), options.reader_options());
         let slots = options.slots.intersection(&filter.slots());
         let reader = match &options.start {
@@ -93,7 +111,7 @@ impl FeedWatch {
             }
         };
         hub.metrics.watchers.inc();
-        Ok(FeedWatch {
+        FeedWatch {
             hub: Arc::clone(hub),
             reader,
             reader_options,
@@ -111,8 +129,8 @@ impl FeedWatch {
             progress_at: now(),
             is_progress_due: false,
             as_of: None,
-            _permit: permit,
-        })
+            permit,
+        }
     }
 
     fn start_error(&self) -> Error {

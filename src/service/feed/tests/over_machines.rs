@@ -155,6 +155,9 @@ async fn watches_need_level_2_are_limited_and_end_at_a_stop() {
     let pair = pair(FeedLimits { watchers_max: 1, ..FeedLimits::default() });
     drop(live(&pair, "{a}", Detail::Keys).await);
     let mut watch = live(&pair, "", Detail::Keys).await;
+    // A change of rights does this, and needs no second place.
+    watch.restart(WatchOptions::new(Filter::default(), WatchStart::Now), soon()).await.unwrap();
+    assert!(drain(&mut watch).await.is_empty());
     assert!(matches!(refusal(&pair).await, Reason::ResourceExhausted { .. }));
     assert_eq!((pair.refused("watchers"), pair.metrics[0].feed.watchers.get()), (1, 1));
     pair.nodes[0].shutdown().await;
