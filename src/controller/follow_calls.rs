@@ -34,7 +34,7 @@ impl Controller {
         // The highest version epoch after a declined start. A promotion passes it.
         let mut declined_max = None;
         let wanted = match &order {
-            FollowOrder::Start(start) => {
+            FollowOrder::Start(start) | FollowOrder::StartWithRedis(start, _) => {
                 // Before it is sent: an oversized order could not be decoded.
                 if let Err(problem) = start.check() {
                     epoch_of(ClusterReply::Invalid { problem })?;

@@ -1,5 +1,6 @@
 //! A follower cluster and its source: start, restart, stop, promotion and the way back.
 
+use std::io::Write as _;
 use std::time::Duration;
 
 use raftcache::cli::http_client::http_call;
@@ -30,6 +31,28 @@ fn assert_refused(cluster: &ProcessCluster, line: &str, part: &str) {
     let output = ask(cluster, 0, &Vec::from_iter(line.split(' ')));
     let problem = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && problem.contains(part), "{line}: {output:?}");
+}
+
+/// The replies of the first node's Redis port to inline commands.
+fn redis(cluster: &ProcessCluster, lines: &str) -> String {
+    let mut socket = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    socket.write_all(format!("{lines}\nQUIT\n").as_bytes()).unwrap();
+    std::io::read_to_string(socket).unwrap().replace("\r\n", " ")
+}
+
+fn assert_replica_of(follower: &ProcessCluster, source: &ProcessCluster) {
+    let replies = redis(follower, "INFO replication\nROLE\nHELLO\nSET a 1");
+    let (host, port) = source.members[0].resp.split_once(':').unwrap();
+    for part in [
+        format!("role:slave master_host:{host} master_port:{port} master_link_status:up"),
+        format!("slave $9 {host} :{port} $9 connected"),
+        "role $7 replica".to_owned(),
+        format!("write to its source at {host}:{port} "),
+    ] {
+        assert!(replies.contains(&part), "{part}: {replies}");
+    }
+    assert_eq!(redis(source, "ROLE"), "*3 $6 master :0 *0 +OK ");
 }
 
 fn start_from(source: &ProcessCluster) -> String {
@@ -142,6 +165,7 @@ async fn a_source_that_restarts_empty_halts_its_follower_until_the_loss_is_accep
     run(&source, "set old 1");
     run(&follower, &start_from(&source));
     catch_up(&follower).await;
+    assert_replica_of(&follower, &source);
     source.kill(0);
     reach(&follower, FeederState::Connecting).await;
     assert!(follower.status(0).await.status.warnings.concat().contains("does not receive"));

@@ -99,17 +99,19 @@ pub struct StartFollow {
     pub accept_data_loss: bool,
 }
 
+/// Whether a `FollowedSource` can hold this address.
+pub fn is_source_addr(addr: &str) -> bool {
+    (1..=SOURCE_ADDR_BYTES_MAX).contains(&addr.len())
+        && addr.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
+}
+
 impl StartFollow {
     /// Checks the limits; the error names the field and the limit.
     pub fn check(&self) -> Result<(), String> {
         let (count, secret_bytes) = (self.addrs.len(), self.secret.0.len());
-        let is_address = |addr: &String| {
-            (1..=SOURCE_ADDR_BYTES_MAX).contains(&addr.len())
-                && addr.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
-        };
         if !(1..=SOURCE_ADDRS_MAX).contains(&count) {
             Err(format!("from: has {count} addresses; 1 to {SOURCE_ADDRS_MAX} are allowed"))
-        } else if !self.addrs.iter().all(is_address) {
+        } else if !self.addrs.iter().all(|addr| is_source_addr(addr)) {
             Err(format!(
                 "from: an address is HOST:PORT, in at most {SOURCE_ADDR_BYTES_MAX} ASCII characters"
             ))
@@ -133,4 +135,6 @@ pub enum FollowOrder {
     Start(StartFollow),
     Stop,
     Promote,
+    /// As `Start`, with the source's address for Redis clients. Needs level 3.
+    StartWithRedis(StartFollow, String),
 }

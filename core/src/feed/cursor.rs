@@ -19,7 +19,7 @@ use super::event::ResyncReason;
 use super::position::FeedPosition;
 use crate::types::limits::{CURSOR_TEXT_BYTES_MAX, CURSOR_TRACKS_MAX};
 use crate::types::validate::invalid;
-use crate::types::{Error, Generation, MigrationId, ShardId, SlotSet, wire};
+use crate::types::{Error, Generation, MigrationId, SLOTS, ShardId, SlotSet, wire};
 
 const WHAT: &str = "cursor";
 const TEXT_FORMAT: u8 = 1;
@@ -101,6 +101,30 @@ impl Cursor {
     /// The slots whose listing is unfinished, or that wait for a resync.
     pub fn listing_slots(&self) -> SlotSet {
         self.slots_where(|track| track.unlisted.is_some() || track.resync.is_some())
+    }
+
+    /// The slots that are listed completely. A listing takes one slot after the other.
+    pub fn listed_slots(&self) -> SlotSet {
+        let mut listed = SlotSet::empty();
+        for (track, slots) in self.tracks().filter(|(track, _)| track.resync.is_none()) {
+            match track.unlisted.map(|first| first >> (u32::BITS - SLOTS.trailing_zeros())) {
+                None => listed.insert_all(slots),
+                Some(end) => slots
+                    .iter()
+                    .take_while(|slot| u32::from(slot.0) < end)
+                    .for_each(|slot| listed.insert(slot)),
+            }
+        }
+        listed
+    }
+
+    /// The slots, grouped by the shard of their position.
+    pub fn slots_by_shard(&self) -> Vec<SlotSet> {
+        let mut groups = BTreeMap::<_, SlotSet>::new();
+        for (track, slots) in self.tracks() {
+            groups.entry(track.position.shard).or_default().insert_all(slots);
+        }
+        groups.into_values().collect()
     }
 
     /// The part of the cursor for these slots.

@@ -2,9 +2,13 @@
 
 use bytes::Bytes;
 
+use super::value_delta::ValueDelta;
 use crate::types::{
     Cause, CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Value, Version,
 };
+
+/// A follower copies this many bytes of an edited value in about the time that one byte of an effect takes.
+const COPIED_BYTES_PER_BYTE: usize = 64;
 
 /// One change.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -95,6 +99,8 @@ pub enum Content {
         digest: u64,
         logical_bytes: u64,
     },
+    /// A string or a small collection, by its previous value. Only at `Detail::Deltas`.
+    Delta(Box<ValueDelta>),
 }
 
 impl Content {
@@ -105,6 +111,15 @@ impl Content {
             Content::String(value) => value.plain_len(),
             Content::Small(packed) => packed.len(),
             Content::Patch(pages) => pages.iter().map(Bytes::len).sum(),
+            Content::Delta(delta) => delta.edits.len(),
+        }
+    }
+
+    /// Counts towards a batch besides the encoded size. A delta is short, but its receiver copies the whole value.
+    pub fn work_bytes(&self) -> usize {
+        match self {
+            Content::Delta(delta) => delta.value_bytes as usize / COPIED_BYTES_PER_BYTE,
+            _ => 0,
         }
     }
 }

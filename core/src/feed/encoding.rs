@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::{
     Cause, Content, Detail, Effect, EffectKind, FeedEvent, FeedHead, FeedPosition, FeedRead,
     FeedRecord, FeedReply, FeedRequest, Filter, KeyEffect, KeyMatch, ListPage, ListRequest, Point,
-    ReadFrom, RecordBody, ResyncReason, TreeReply, TreeRequest, ValueType,
+    ReadFrom, RecordBody, ResyncReason, TreeReply, TreeRequest, ValueDelta, ValueType,
 };
 use crate::types::commands::fields::{get_bool, get_key, put_key};
 use crate::types::wire::{Error, get_bytes, get_u8, get_varint, put_bytes, put_varint};
@@ -114,8 +114,12 @@ field!(ValueKind, |of, out| out.put_u8(of.tag()), |input| tagged(input, Self::fr
 field!(CollectionType, |of, out| out.put_u8(of.tag()), |input| tagged(input, Self::from_tag));
 field!(ResyncReason, |of, out| out.put_u8(of.tag()), |input| tagged(input, Self::from_tag));
 
+field!(Box<ValueDelta>, |delta, out| (**delta).put(out), |input| ValueDelta::get(input)
+    .map(Box::new));
+
 structs! {
     Value { kind, data }
+    ValueDelta { base, kind, value_bytes, added_bytes, edits }
     Point { index, group }
     FeedPosition { shard, generation, point }
     Filter { database, keys, detail }
@@ -130,10 +134,12 @@ structs! {
 enums! {
     EffectKind { 0 Set, 1 Delete, 2 Expire, 3 Evict, }
     ValueType { 0 String, 1 Lock, 2 Collection(of), }
-    Content { 0 None, 1 String(string), 2 Small(packed), 3 Patch(pages), 4 Tree { digest, logical_bytes }, }
+    Content {
+        0 None, 1 String(string), 2 Small(packed), 3 Patch(pages), 4 Tree { digest, logical_bytes }, 5 Delta(delta),
+    }
     Effect { 0 Key(effect), 1 Flush { slots, database }, }
     KeyMatch { 0 All, 1 Key(key), 2 Prefix(prefix), }
-    Detail { 0 Keys, 1 Values, 2 Replication, }
+    Detail { 0 Keys, 1 Values, 2 Replication, 3 Deltas, }
     ReadFrom { 0 Now, 1 Owned(migration), 2 Point(point), }
     RecordBody { 0 Effect(effect), 1 Moved { migration, slots }, }
     FeedReply { 0 Read(read), 1 Behind, 2 TooOld, 3 NotRecording, }
@@ -239,11 +245,15 @@ impl FeedField for TreeRequest {
 impl KeyEffect {
     /// Upper bound of the bytes that `encode` appends.
     pub fn encoded_bytes(&self) -> usize {
-        let pages = if let Content::Patch(pages) = &self.content { pages.len() } else { 0 };
+        let varints = match &self.content {
+            Content::Patch(pages) => pages.len(),
+            Content::Delta(_) => 1,
+            _ => 0,
+        };
         KEY_EFFECT_FIXED_BYTES
             + self.key.len()
             + self.content.inline_bytes()
-            + pages * VARINT_BYTES_MAX
+            + varints * VARINT_BYTES_MAX
     }
 }
 

@@ -33,6 +33,15 @@ pub enum Detail {
     Values,
     /// The values of strings and collections.
     Replication,
+    /// As `Replication`, and an edited value may come as a `Content::Delta`. Needs level 3.
+    Deltas,
+}
+
+impl Detail {
+    /// Whether the reader is a follower cluster.
+    pub fn replicates(self) -> bool {
+        self >= Detail::Replication
+    }
 }
 
 impl Filter {

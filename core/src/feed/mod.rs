@@ -12,6 +12,7 @@ mod group_waits;
 mod position;
 mod reader;
 mod topology;
+mod value_delta;
 
 pub use crate::types::Cause;
 pub use cursor::Cursor;
@@ -25,6 +26,7 @@ pub use filter::{Detail, Filter, KeyMatch};
 pub use position::{FeedPosition, Point};
 pub use reader::{ReadStep, Reader, ReaderOptions};
 pub use topology::Topology;
+pub use value_delta::ValueDelta;
 
 pub use crate::types::limits::CURSOR_TEXT_BYTES_MAX;
 

@@ -70,6 +70,8 @@ fn golden_bytes_of_events() {
     let value = Content::String(Value { data: "v".into(), kind: ValueKind::Text });
     let flush = Effect::Flush { slots: slots(1..3), database: Database::new(3) };
     let listed = |content| FeedEvent::Listed(sample_effect(content));
+    let (base, kind, edits) = (Some(Version(2)), ValueKind::Text, "e".into());
+    let delta = Box::new(ValueDelta { base, kind, value_bytes: 4, added_bytes: 3, edits });
     for (event, expected) in [
         (FeedEvent::Change { position: POSITION, effect: flush }, "0001020304010101010103"),
         (FeedEvent::ListingBegan { slots: slots(1..3) }, "01010101"),
@@ -77,6 +79,7 @@ fn golden_bytes_of_events() {
         (listed(Content::Small("s".into())), "0200016b050600010701080100020173"),
         (listed(Content::Patch(vec!["p".into()])), "0200016b05060001070108010003010170"),
         (listed(Content::Tree { digest: 1, logical_bytes: 2 }), "0200016b050600010701080100040102"),
+        (listed(Content::Delta(delta)), "0200016b0506000107010801000501020104030165"),
         (FeedEvent::ListingEnded { slots: slots(1..3) }, "03010101"),
         (FeedEvent::Resync { slots: slots(1..3), reason: ResyncReason::TooOld }, "0401010101"),
         (FeedEvent::Halted { slots: slots(1..3), reason: ResyncReason::DataLost }, "0501010102"),

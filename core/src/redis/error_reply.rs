@@ -7,7 +7,7 @@
 use crate::types::RespValue;
 pub use crate::types::error::NOT_INTEGER;
 use crate::types::error::RedisText;
-use crate::types::{Error, Reason};
+use crate::types::{Error, FollowedSource, Reason};
 
 /// The error reply for a failed operation.
 pub fn error_reply(error: &Error) -> RespValue {
@@ -31,7 +31,19 @@ pub fn partial_error_reply(error: &Error, done: usize) -> RespValue {
 }
 
 fn one_line(reason: &Reason) -> String {
-    reason.to_string().replace(['\r', '\n'], " ")
+    let text = match reason {
+        Reason::ReadOnly { source_addrs } => {
+            let place = match FollowedSource::split_name(source_addrs) {
+                (_, Some(redis)) => format!("its source at {redis}"),
+                (grpc, None) => {
+                    format!("the Redis port of its source, which serves gRPC at {grpc}")
+                }
+            };
+            format!("this cluster is a read-only follower; write to {place}")
+        }
+        other => other.to_string(),
+    };
+    text.replace(['\r', '\n'], " ")
 }
 
 #[cfg(test)]

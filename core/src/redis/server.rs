@@ -31,6 +31,7 @@ pub enum ServerCommand {
     ReadOnly,
     ReadWrite,
     Reset,
+    Role,
     Select,
     SlowLog,
     Subscribe(ChannelKind),
@@ -96,6 +97,9 @@ pub(super) const ROWS: &[Row] = &[
         .categories(&["@connection"]),
     Row::server("reset", 1, Reset).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Reset the connection"),
+    Row::server("role", 1, Role).flags(&["noscript", "loading", "stale", "fast"])
+        .about("server", "Return the role of the instance in the context of replication")
+        .categories(&["@admin", "@dangerous"]),
     Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
         .about("connection", "Change the selected database for the current connection"),
     Row::server("slowlog", -2, SlowLog)

@@ -23,7 +23,7 @@ const FEATURES: &[(&str, &[&str])] = &[
     ("RDB or AOF format", &[
         "bgrewriteaof", "bgsave", "dump", "lastsave", "migrate", "restore", "restore-asking", "save",
     ]),
-    ("Redis replication", &["failover", "psync", "replconf", "replicaof", "role", "slaveof", "sync"]),
+    ("Redis replication", &["failover", "psync", "replconf", "replicaof", "slaveof", "sync"]),
     ("such command", &["hgetdel", "lcs", "lolwut", "monitor", "shutdown", "swapdb"]),
 ];
 

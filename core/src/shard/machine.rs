@@ -411,12 +411,17 @@ impl Machine {
         Version(self.version)
     }
 
+    #[inline]
+    fn serves_slot(&self, slot: Slot) -> bool {
+        self.ownership.owned().contains(slot) && !self.is_incomplete(slot)
+    }
+
     fn not_owned(&self, key: &[u8]) -> Option<Refusal> {
-        let owned = self.ownership.owned().contains(slot_of(key));
+        let owned = self.serves_slot(slot_of(key));
         (!owned && !is_disabled(Safeguard::OwnedSlots)).then(|| self.not_owner())
     }
 
-    /// The refusal for a slot that is owned elsewhere or is migrating.
+    /// The refusal for a slot that is owned elsewhere, is migrating, or is incomplete at a follower.
     pub(super) fn not_owner(&self) -> Refusal {
         Refusal::NotOwner { epoch: self.ownership.epoch() }
     }

@@ -64,6 +64,8 @@ pub enum Safeguard {
     SnapshotReplies,
     /// A group serves only the slots that it owns.
     OwnedSlots,
+    /// A follower cluster serves no slot that it has copied in part, and drops old keys to fit a new copy.
+    WholeSlots,
     /// The lease is checked after the read; having been the leader before the read is not enough.
     LeaseAfterRead,
     /// A voter confirms a leader by the vote in its log, not by what a watch has published of it.

@@ -156,7 +156,7 @@ reasons! {
     }
 
     /// This node, or the group, does not serve the slot.
-    #[error("slot is not served here under routing epoch {epoch}")]
+    #[error("slot is not served here under routing epoch {epoch}: it is moving, or a follower is copying it")]
     NotOwner {
         /// The routing epoch of the node that replied.
         epoch: RoutingEpoch = RoutingEpoch(4),
@@ -482,7 +482,7 @@ reasons! {
     }
 
     /// The cluster is a follower, and takes no writes.
-    #[error("this cluster is a read-only follower; write to its source at {source_addrs}")]
+    #[error("this cluster is a read-only follower; write to its source at {}", super::FollowedSource::split_name(.source_addrs).0)]
     ReadOnly {
         source_addrs: String = "east:7000".to_owned(),
     } => {

@@ -140,7 +140,7 @@ impl ShardFeeds {
         if mode != FeedReadMode::AnyReplica {
             let recording = match request.filter.detail {
                 Detail::Keys | Detail::Values => FeedMode::Changes,
-                Detail::Replication => FeedMode::Replication,
+                Detail::Replication | Detail::Deltas => FeedMode::Replication,
             };
             replica.prepare(recording, request.confirm, now() + CALL_TIMEOUT).await?;
         }

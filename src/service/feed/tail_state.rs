@@ -59,7 +59,7 @@ pub(super) struct TailState {
     leader_points: [Point; 2],
     queues: BTreeMap<u64, WatchQueue>,
     index: FilterIndex,
-    /// The number of watches, by `Detail`.
+    /// The number of watches, by `Detail`. `Deltas` counts as `Replication`.
     details: [usize; 3],
     last_id: u64,
 }
@@ -80,7 +80,7 @@ impl TailState {
     pub(super) fn subscribe(&mut self, interest: Arc<WatchInterest>, budget: FeedBudget) -> u64 {
         self.last_id += 1;
         self.index.insert(&interest.filter.keys, self.last_id);
-        self.details[interest.filter.detail as usize] += 1;
+        self.details[interest.filter.detail.min(Detail::Replication) as usize] += 1;
         let (since, records) = (self.next.unwrap_or_default(), VecDeque::new());
         let queue =
             WatchQueue { interest, since, records, budget, unmatched: None, has_new_head: false };
@@ -92,7 +92,7 @@ impl TailState {
     pub(super) fn unsubscribe(&mut self, id: u64) -> bool {
         if let Some(WatchQueue { interest, .. }) = self.queues.remove(&id) {
             self.index.remove(&interest.filter.keys, id);
-            self.details[interest.filter.detail as usize] -= 1;
+            self.details[interest.filter.detail.min(Detail::Replication) as usize] -= 1;
         }
         self.queues.is_empty()
     }

@@ -59,7 +59,7 @@ impl WatchOptions {
             halt_on_loss: self.halt_on_loss,
             bytes_max: match self.filter.detail {
                 Detail::Keys | Detail::Values => UPDATE_BYTES,
-                Detail::Replication => REPLICATION_UPDATE_BYTES,
+                Detail::Replication | Detail::Deltas => REPLICATION_UPDATE_BYTES,
             },
         }
     }

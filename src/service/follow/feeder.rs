@@ -12,7 +12,7 @@ use raftcache_core::cluster::follow_config::FollowConfig;
 use raftcache_core::feed::Cursor;
 use raftcache_core::shard::follower::{FollowPoint, UpdateError, UpdatePacker};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{self, Command, SLOTS, ShardId, SlotSet, Write};
+use raftcache_core::types::{self, Command, Level, SLOTS, ShardId, SlotSet, Write};
 use tokio::time::sleep;
 
 use super::dialer::SourceAccess;
@@ -33,6 +33,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(50);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Without events the cursor is logged this often, so that it stays within the source's rings.
 const CURSOR_INTERVAL: Duration = Duration::from_secs(1);
+/// A stream for some slots ends after this long, even if they have not caught up.
+const TURN_MAX: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A move or an election outdates a stream. Only more failures in a row are reported.
 const OUTDATED_MAX: u32 = 4;
@@ -74,17 +76,22 @@ struct Redial {
     backoff: Backoff,
     /// Greetings of other clusters since the last one of the source.
     foreign_greetings: usize,
+    /// After `Full`, the slots of each shard of the source get a stream in turn. The deletes of one may free the memory
+    /// that another waits for, and a common stream would stop before them each time.
+    turns: Vec<SlotSet>,
 }
 
 impl Feeder {
     /// Runs until it is dropped. Each shard begins with another address, and each stream takes the next one.
     pub(super) async fn run(&self) {
         let backoff = Backoff::new(PAUSE_FIRST, PAUSE_MAX);
-        let mut redial = Redial { access: None, backoff, foreign_greetings: 0 };
+        let mut redial = Redial { access: None, backoff, foreign_greetings: 0, turns: Vec::new() };
         let warnings = LogLimit::new(WARNING_INTERVAL);
         for addr in self.config.addrs.iter().cycle().skip(self.shard.0.into()) {
             let point = self.starting_point().await;
-            match self.attempt(addr, &point, &mut redial).await {
+            let turn = redial.turns.pop();
+            match self.attempt(addr, &point, turn.as_ref(), &mut redial).await {
+                Ok(()) | Err(Error::Update(UpdateError::Full)) if turn.is_some() => continue,
                 Ok(()) => {}
                 Err(Error::Update(UpdateError::Outdated))
                     if redial.backoff.taken() < OUTDATED_MAX => {}
@@ -94,6 +101,9 @@ impl Feeder {
                     }
                     self.metrics.failures.inc();
                     let is_full = matches!(error, Error::Update(UpdateError::Full));
+                    if is_full {
+                        redial.turns = point.cursor.slots_by_shard();
+                    }
                     let mut report = self.report.lock();
                     report.state =
                         if is_full { FeederState::Full } else { FeederState::Connecting };
@@ -116,10 +126,12 @@ impl Feeder {
         }
     }
 
+    /// Reads one stream. With `only`, it has just those slots, and ends once they have caught up.
     async fn attempt(
         &self,
         addr: &str,
         point: &FollowPoint,
+        only: Option<&SlotSet>,
         redial: &mut Redial,
     ) -> Result<(), Error> {
         let broken = |problem| Error::Link { addr: addr.to_owned(), problem };
@@ -133,11 +145,10 @@ impl Feeder {
         };
         let bytes_per_second =
             self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
-        let request = LinkRequest {
-            slots: point.slots.clone(),
-            cursor: point.cursor.clone(),
-            bytes_per_second,
-        };
+        let slots = point.slots.intersection(only.unwrap_or(&point.slots));
+        let (cursor, is_extended) = (point.cursor.restrict(&slots), point.level >= Level::THREE);
+        let request = LinkRequest { slots, cursor, bytes_per_second, is_extended };
+        let turn_ends = now() + TURN_MAX;
         let opened = SourceConnection::open(self.control.dialer()?, addr, access, &request).await;
         let (mut connection, source) = opened.map_err(broken)?;
         let mut packer = StreamPacker { packer: UpdatePacker::new(point), logged: None };
@@ -160,7 +171,11 @@ impl Feeder {
             if !self.group.replica().with_machine(|machine| machine.is_followed_from(point)) {
                 break;
             }
-            if has_step {
+            if only.is_some() {
+                if received.as_of.is_some() || (has_step && now() >= turn_ends) {
+                    break;
+                }
+            } else if has_step {
                 redial.backoff.reset();
                 self.report_progress(point, received.as_of);
             }

@@ -9,6 +9,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
+use raftcache_core::cluster::follow_config::is_source_addr;
 use raftcache_core::feed::{Content, Cursor, FeedEvent, TreeRequest};
 use raftcache_core::shard::follower::key_effect;
 use raftcache_core::types::limits::UPDATE_BYTES_MAX;
@@ -18,6 +19,8 @@ use raftcache_core::types::{Slot, SlotSet};
 pub(super) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// The request names the format of the whole stream.
 const FORMAT: u8 = 1;
+/// The same with deltas, and with an address in the greeting. A follower asks for it from level 3 on.
+const EXTENDED_FORMAT: u8 = 2;
 const REQUEST: &str = "replication request";
 const MESSAGE: &str = "replication message";
 
@@ -33,11 +36,19 @@ pub struct LinkRequest {
     pub cursor: Cursor,
     /// After compression.
     pub bytes_per_second: u64,
+    /// The follower reads `EXTENDED_FORMAT`.
+    pub is_extended: bool,
 }
 
 impl LinkRequest {
+    /// Whether this error of the source says that its build cannot read the request.
+    pub(super) fn is_unreadable(problem: &str) -> bool {
+        problem.contains(REQUEST)
+    }
+
     pub fn encode(&self) -> Bytes {
-        let mut out = BytesMut::from(&[FORMAT][..]);
+        let mut out = BytesMut::new();
+        out.put_u8(if self.is_extended { EXTENDED_FORMAT } else { FORMAT });
         self.slots.encode(&mut out);
         self.cursor.encode(&mut out);
         put_varint(&mut out, self.bytes_per_second);
@@ -45,10 +56,17 @@ impl LinkRequest {
     }
 
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
-        wire::check_format(REQUEST, get_u8(&mut input, REQUEST)?, FORMAT..=FORMAT)?;
+        let format = get_u8(&mut input, REQUEST)?;
+        wire::check_format(REQUEST, format, FORMAT..=EXTENDED_FORMAT)?;
+        let is_extended = format == EXTENDED_FORMAT;
         let (slots, cursor) = (SlotSet::decode(&mut input)?, Cursor::decode(&mut input)?);
         let bytes_per_second = get_varint(&mut input, REQUEST)?;
-        wire::finish(&input, REQUEST).map(|()| LinkRequest { slots, cursor, bytes_per_second })
+        wire::finish(&input, REQUEST).map(|()| LinkRequest {
+            slots,
+            cursor,
+            bytes_per_second,
+            is_extended,
+        })
     }
 }
 
@@ -61,11 +79,13 @@ pub enum LinkMessage {
     Step(LinkStep),
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SourceIdentity {
     pub cluster_id: u128,
     /// The highest in the source's routing table.
     pub version_epoch: u32,
+    /// Where the answering node serves Redis clients. Only in `EXTENDED_FORMAT`.
+    pub redis_addr: Option<String>,
 }
 
 /// Events in whole atomic groups, and the cursor after them.
@@ -88,6 +108,11 @@ pub(super) fn trees(events: &[FeedEvent]) -> impl Iterator<Item = (Slot, TreeReq
     })
 }
 
+/// See `Content::work_bytes`.
+pub(super) fn work_bytes(events: &[FeedEvent]) -> usize {
+    events.iter().filter_map(key_effect).map(|effect| effect.content.work_bytes()).sum()
+}
+
 impl LinkMessage {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
@@ -96,6 +121,7 @@ impl LinkMessage {
                 out.put_u8(TAG_GREETING);
                 out.put_u128_le(source.cluster_id);
                 out.put_u32_le(source.version_epoch);
+                out.put_slice(source.redis_addr.as_deref().unwrap_or_default().as_bytes());
             }
             LinkMessage::Piece(piece) => {
                 out.put_u8(TAG_PIECE);
@@ -118,9 +144,13 @@ impl LinkMessage {
             TAG_GREETING => {
                 let (low, high) = (get_u64(&mut input, MESSAGE)?, get_u64(&mut input, MESSAGE)?);
                 let cluster_id = (u128::from(high) << 64) | u128::from(low);
-                let source =
-                    SourceIdentity { cluster_id, version_epoch: get_u32(&mut input, MESSAGE)? };
-                wire::finish(&input, MESSAGE).map(|()| LinkMessage::Greeting(source))
+                let version_epoch = get_u32(&mut input, MESSAGE)?;
+                let redis_addr = match std::str::from_utf8(&input) {
+                    Ok("") => None,
+                    Ok(addr) if is_source_addr(addr) => Some(addr.to_owned()),
+                    Ok(_) | Err(_) => return Err(Error::Malformed { what: MESSAGE }),
+                };
+                Ok(LinkMessage::Greeting(SourceIdentity { cluster_id, version_epoch, redis_addr }))
             }
             TAG_PIECE => Ok(LinkMessage::Piece(input)),
             TAG_STEP => {
@@ -201,8 +231,11 @@ mod tests {
 
     #[test]
     fn the_greeting_keeps_its_bytes() {
-        let greeting =
-            LinkMessage::Greeting(SourceIdentity { cluster_id: (2 << 64) | 1, version_epoch: 3 });
+        let greeting = LinkMessage::Greeting(SourceIdentity {
+            cluster_id: (2 << 64) | 1,
+            version_epoch: 3,
+            redis_addr: None,
+        });
         assert_eq!(wire::hex(&greeting.encode()), "010100000000000000020000000000000003000000");
         assert_eq!(LinkMessage::decode(greeting.encode()), Ok(greeting));
     }

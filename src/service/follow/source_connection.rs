@@ -7,7 +7,9 @@ use raftcache_core::types::limits::BATCH_BYTES_MAX;
 use tokio::time::timeout;
 
 use super::dialer::{LinkStream, SourceAccess, SourceDialer};
-use super::link_format::{ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees};
+use super::link_format::{
+    ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees, work_bytes,
+};
 use crate::runtime::clock::{Instant, now};
 
 /// A healthy source reports progress four times a second.
@@ -40,7 +42,22 @@ pub(super) struct SourceConnection {
 }
 
 impl SourceConnection {
+    /// Falls back to the first format if the source's build has no other.
     pub(super) async fn open(
+        dialer: &dyn SourceDialer,
+        addr: &str,
+        access: &SourceAccess,
+        request: &LinkRequest,
+    ) -> Result<(Self, SourceIdentity), String> {
+        match Self::dial(dialer, addr, access, request).await {
+            Err(problem) if request.is_extended && LinkRequest::is_unreadable(&problem) => {}
+            opened => return opened,
+        }
+        Self::dial(dialer, addr, access, &LinkRequest { is_extended: false, ..request.clone() })
+            .await
+    }
+
+    async fn dial(
         dialer: &dyn SourceDialer,
         addr: &str,
         access: &SourceAccess,
@@ -74,6 +91,7 @@ impl SourceConnection {
         while let Some((message, bytes)) = next.take() {
             if let LinkMessage::Step(step) = &message {
                 received.as_of = self.as_of(step).or(received.as_of);
+                size += work_bytes(&step.events);
             }
             match (received.messages.last_mut(), message) {
                 (Some(LinkMessage::Step(last)), LinkMessage::Step(step))
@@ -126,15 +144,22 @@ impl SourceConnection {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use futures_util::future::BoxFuture;
     use futures_util::stream;
     use raftcache_core::feed::Cursor;
+    use raftcache_core::types::{SlotSet, wire};
 
     use super::*;
 
     /// Sends a greeting and steps with `(sent_ms, age_ms)`, and then `rest`.
     async fn connection(steps: &[(u64, Option<u64>)], rest: LinkStream) -> SourceConnection {
-        let mut chunks =
-            LinkMessage::Greeting(SourceIdentity { cluster_id: 1, version_epoch: 0 }).chunks();
+        let mut chunks = LinkMessage::Greeting(SourceIdentity {
+            cluster_id: 1,
+            version_epoch: 0,
+            redis_addr: None,
+        })
+        .chunks();
         for &(sent_ms, age_ms) in steps {
             let step = LinkStep {
                 events: Vec::new(),
@@ -149,6 +174,33 @@ mod tests {
             .await
             .unwrap()
             .0
+    }
+
+    /// Answers as a build of level 2 does.
+    #[derive(Debug)]
+    struct OlderSource;
+
+    impl SourceDialer for OlderSource {
+        fn open(
+            &self,
+            _: &str,
+            _: &SourceAccess,
+            request: Bytes,
+        ) -> BoxFuture<'static, Result<LinkStream, String>> {
+            let source = SourceIdentity { cluster_id: 1, version_epoch: 0, redis_addr: None };
+            let chunks = stream::iter(LinkMessage::Greeting(source).chunks()).map(Ok).boxed();
+            let checked = wire::check_format("replication request", request[0], 1..=1);
+            std::future::ready(checked.map(|()| chunks).map_err(|error| error.to_string())).boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_source_is_asked_again_in_its_format() {
+        let (slots, cursor) = (SlotSet::all(), Cursor::new(1));
+        let request = LinkRequest { slots, cursor, bytes_per_second: 0, is_extended: true };
+        let opened =
+            SourceConnection::open(&OlderSource, "", &SourceAccess::default(), &request).await;
+        assert_eq!(opened.unwrap().1.cluster_id, 1);
     }
 
     #[tokio::test(start_paused = true)]

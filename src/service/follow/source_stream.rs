@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use raftcache_core::cluster::follow_config::is_source_addr;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, TreeReply, TreeRequest};
 use raftcache_core::types::units::time::millis;
@@ -14,7 +15,7 @@ use raftcache_core::types::{Error, Level, Reason, Slot, SlotSet};
 use tokio::time::timeout_at;
 
 use super::link_format::{
-    CHUNK_BYTES_MAX, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees,
+    CHUNK_BYTES_MAX, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees, work_bytes,
 };
 use crate::raft::send_rate::SendRate;
 use crate::runtime::clock::{Instant, now};
@@ -39,7 +40,11 @@ pub(in crate::service) fn replicate(
 ) -> Result<Replication, Error> {
     let request =
         LinkRequest::decode(request).map_err(|error| invalid("request", error.to_string()))?;
-    let (source, greeted) = (identity(&service.table())?, now());
+    let (mut source, greeted) = (identity(&service.table())?, now());
+    if request.is_extended {
+        let own = service.table().nodes.get(&service.status().node).map(|of| of.resp_addr.clone());
+        source.redis_addr = own.filter(|addr| is_source_addr(addr));
+    }
     // At least one chunk a second, or the follower would take the link for silent.
     let rate = SendRate::new(request.bytes_per_second.max(CHUNK_BYTES_MAX as u64));
     let has_feed = !request.slots.is_empty() && request.cursor.cluster_id() == source.cluster_id;
@@ -65,14 +70,20 @@ fn identity(table: &RoutingTable) -> Result<SourceIdentity, Error> {
         table.shards.values().map(|of| of.version_epoch).max().ok_or(Reason::NotReady)?;
     table.level.allows(Level::TWO)?;
     match &table.follow.role.source {
-        None => Ok(SourceIdentity { cluster_id: table.cluster_id, version_epoch }),
-        Some(source) => Err(invalid("source", format!("is itself a follower of {}", source.name))),
+        None => {
+            Ok(SourceIdentity { cluster_id: table.cluster_id, version_epoch, redis_addr: None })
+        }
+        Some(source) => {
+            Err(invalid("source", format!("is itself a follower of {}", source.grpc_addrs())))
+        }
     }
 }
 
 struct SourceStream<S> {
     service: S,
     watch: FeedWatch,
+    /// The stream ends when the source leaves this level: the next one may have deltas.
+    level: Level,
     greeted: Instant,
     ends: Instant,
     /// The cursor of the last step.
@@ -88,8 +99,11 @@ struct SourceStream<S> {
 
 impl<S: Execute> SourceStream<S> {
     async fn open(service: S, request: LinkRequest, greeted: Instant) -> Result<Self, Error> {
-        let LinkRequest { slots, cursor: sent, .. } = request;
-        let filter = Filter { detail: Detail::Replication, ..Filter::default() };
+        let LinkRequest { slots, cursor: sent, is_extended, .. } = request;
+        let level = service.table().level;
+        let detail =
+            if is_extended && level >= Level::THREE { Detail::Deltas } else { Detail::Replication };
+        let filter = Filter { detail, ..Filter::default() };
         let options = WatchOptions {
             slots,
             list: true,
@@ -102,6 +116,7 @@ impl<S: Execute> SourceStream<S> {
         Ok(SourceStream {
             service,
             watch,
+            level,
             greeted,
             ends,
             sent,
@@ -127,7 +142,7 @@ impl<S: Execute> SourceStream<S> {
             if !self.events.is_empty() || self.as_of.is_some() {
                 return self.take_step().map(|step| Some(LinkMessage::Step(step)));
             }
-            if now() >= self.ends {
+            if now() >= self.ends || self.service.table().level != self.level {
                 return Ok(None);
             }
             self.gather().await?;
@@ -142,6 +157,7 @@ impl<S: Execute> SourceStream<S> {
             match update? {
                 WatchUpdate::Changes(events) => {
                     bytes += events.iter().map(FeedEvent::encoded_bytes).sum::<usize>();
+                    bytes += work_bytes(&events);
                     self.trees.extend(trees(&events));
                     self.events.extend(events);
                     until = until.min(now() + LINGER);

@@ -67,10 +67,15 @@ impl StartFollowing {
     async fn probe(
         &self,
         dialer: &dyn SourceDialer,
+        level: Level,
         until: Instant,
     ) -> Result<SourceIdentity, Error> {
-        let request =
-            LinkRequest { slots: SlotSet::empty(), cursor: Cursor::new(0), bytes_per_second: 0 };
+        let request = LinkRequest {
+            slots: SlotSet::empty(),
+            cursor: Cursor::new(0),
+            bytes_per_second: 0,
+            is_extended: level >= Level::THREE,
+        };
         let mut probes = Vec::new();
         for addr in &self.from {
             probes.push(timeout_at(
@@ -86,7 +91,8 @@ impl StartFollowing {
                 Err(_) => problems.push(format!("{addr}: no answer in time")),
             }
         }
-        let Some((addr, source)) = found.iter().max_by_key(|(_, source)| source.version_epoch)
+        let Some((addr, source)) =
+            found.iter().rev().max_by_key(|(_, source)| source.version_epoch)
         else {
             return Err(invalid("from", format!("cannot follow {}", problems.join("; "))));
         };
@@ -94,7 +100,7 @@ impl StartFollowing {
             Some((other, _)) => {
                 Err(invalid("from", format!("{other} and {addr} belong to different clusters")))
             }
-            None => Ok(*source),
+            None => Ok(source.clone()),
         }
     }
 }
@@ -118,8 +124,8 @@ impl<G: LocalGroup> Inner<G> {
         let table = self.shards.placed(deadline).await?;
         table.level.allows(Level::TWO)?;
         let halfway = now() + deadline.saturating_duration_since(now()) / 2;
-        let SourceIdentity { cluster_id, version_epoch } =
-            start.probe(self.control.dialer()?, halfway).await?;
+        let SourceIdentity { cluster_id, version_epoch, redis_addr } =
+            start.probe(self.control.dialer()?, table.level, halfway).await?;
         let resumes =
             table.follow.role.source.as_ref().is_some_and(|of| of.cluster_id == cluster_id);
         let order = StartFollow {
@@ -132,7 +138,11 @@ impl<G: LocalGroup> Inner<G> {
             secret: FollowSecret(start.access.encode()),
             accept_data_loss: start.accept_data_loss,
         };
-        self.control.change_follow(FollowOrder::Start(order), deadline).await
+        let order = match redis_addr.filter(|_| table.level >= Level::THREE) {
+            Some(addr) => FollowOrder::StartWithRedis(order, addr),
+            None => FollowOrder::Start(order),
+        };
+        self.control.change_follow(order, deadline).await
     }
 
     async fn has_no_keys(&self, deadline: Instant) -> Result<bool, Error> {

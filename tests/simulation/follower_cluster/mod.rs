@@ -1,6 +1,7 @@
 //! Two whole clusters with different numbers of shards, of which one follows the other.
 
 mod contents;
+mod copied_bank;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use raftcache::runtime::random::Random;
 use raftcache::service::follow::FeederState;
 use raftcache::service::{Admin as _, Execute as _, Response};
 use raftcache_core::cluster::eviction_config::EvictionChange;
-use raftcache_core::cluster::follow_config::{FollowOrder, StartFollow};
+use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase, StartFollow};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
@@ -340,4 +341,30 @@ fn the_shards_of_a_follower_share_its_rate() {
         // Each shard's first chunk does not wait.
         assert!((7..30).contains(&(now() - began).as_secs()), "{:?}", now() - began);
     });
+}
+
+/// INV-5: the start was recorded, so it is not reported as rejected.
+#[test]
+fn a_start_that_a_promotion_ends_says_so() {
+    let run = async {
+        let site = Site::start(Plan::steady(5, 3)).await;
+        let (life, addrs) = (site.cluster.life(1).unwrap(), vec![address(1)]);
+        let start = StartFollow { cluster_id: 9, addrs, was_empty: true, ..StartFollow::default() };
+        let start =
+            Box::pin(life.service.change_follow(FollowOrder::Start(start), now() + PATIENCE));
+        let promotion = async {
+            while life.service.table().follow.phase != FollowPhase::Following {
+                sleep(Duration::from_millis(1)).await;
+            }
+            site.promote().await;
+        };
+        let error = tokio::join!(start, promotion).0.unwrap_err();
+        assert!(
+            matches!(&error.reason, Reason::Lost { detail } if detail.contains("another order")),
+            "{error}"
+        );
+        put(&site.cluster, 1, "key", "value").await.unwrap();
+    };
+    let ((), panics) = in_virtual_time(5, Box::pin(run));
+    assert!(panics.is_empty(), "{panics:?}");
 }

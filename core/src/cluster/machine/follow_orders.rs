@@ -4,10 +4,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::follow_config::{
-    AppliedRole, FollowConfig, FollowOrder, FollowPhase, FollowSecret, StartFollow,
+    AppliedRole, FollowConfig, FollowOrder, FollowPhase, FollowSecret, StartFollow, is_source_addr,
 };
 use crate::cluster::table::RoutingTable;
-use crate::types::limits::VERSION_EPOCH_MAX;
+use crate::types::limits::{SOURCE_NAME_BYTES_MAX, VERSION_EPOCH_MAX};
 use crate::types::{FollowedSource, Generation, Level, RoutingEpoch, ShardId, ShardRole};
 
 /// Version epochs that the source may have begun since the follower last heard of it. Kept small: only the first eight
@@ -45,7 +45,11 @@ impl ClusterMachine {
     }
 
     pub(super) fn follow(&mut self, command: FollowCommand) -> Option<ClusterReply> {
-        if let Some(refusal) = self.refuse_unless_formed_at(Level::TWO) {
+        let needed = match command {
+            FollowCommand::Order { order: FollowOrder::StartWithRedis(..), .. } => Level::THREE,
+            _ => Level::TWO,
+        };
+        if let Some(refusal) = self.refuse_unless_formed_at(needed) {
             return Some(refusal);
         }
         let table = &mut self.state.table;
@@ -54,7 +58,10 @@ impl ClusterMachine {
                 return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
             }
             FollowCommand::Order { order: FollowOrder::Start(start), .. } => {
-                table.start_following(&start).map(|()| self.credentials = start.secret)
+                table.start_following(&start, "").map(|()| self.credentials = start.secret)
+            }
+            FollowCommand::Order { order: FollowOrder::StartWithRedis(start, addr), .. } => {
+                table.start_following(&start, &addr).map(|()| self.credentials = start.secret)
             }
             FollowCommand::Order { order: FollowOrder::Stop, .. } => table.stop_following(),
             FollowCommand::Order { order: FollowOrder::Promote, .. } => table.begin_promotion(),
@@ -134,7 +141,7 @@ impl RoutingTable {
         self.enter(FollowPhase::Promoting);
     }
 
-    fn start_following(&mut self, start: &StartFollow) -> Result<(), String> {
+    fn start_following(&mut self, start: &StartFollow, redis_addr: &str) -> Result<(), String> {
         start.check()?;
         let (old, cluster_id) = (&self.follow.role, start.cluster_id);
         let resumes = old.source.as_ref().is_some_and(|source| source.cluster_id == cluster_id);
@@ -157,9 +164,13 @@ impl RoutingTable {
                     .to_owned(),
             );
         }
+        let mut name = start.addrs.join(",");
+        if is_source_addr(redis_addr) && name.len() + redis_addr.len() < SOURCE_NAME_BYTES_MAX {
+            name = format!("{name} {redis_addr}");
+        }
         let role = ShardRole {
             since: if resumes { old.since } else { self.next_epoch() },
-            source: Some(FollowedSource { cluster_id, name: start.addrs.join(",") }),
+            source: Some(FollowedSource { cluster_id, name }),
             // Needed for as long as any shard may take the writes of clients.
             if_empty: !start.may_replace && (old.source.is_none() || old.if_empty),
             accepted: if start.accept_data_loss { self.next_epoch() } else { old.accepted },
@@ -223,7 +234,8 @@ impl RoutingTable {
     fn restore_role(&mut self, role: ShardRole) {
         let phase =
             if role.source.is_some() { FollowPhase::Stopped } else { FollowPhase::Promoting };
-        let addrs = role.source.iter().flat_map(|source| source.name.split(',')).map(str::to_owned);
+        let addrs =
+            role.source.iter().flat_map(|source| source.grpc_addrs().split(',')).map(str::to_owned);
         self.follow = FollowConfig { addrs: addrs.collect(), role, ..FollowConfig::default() };
         self.enter(phase);
     }

@@ -24,6 +24,8 @@ pub struct CopyState {
     pub halted: SlotSet,
     /// Slots that are being listed again. A key whose eviction tick stays at or below this one is gone at the source.
     pub unswept: BTreeMap<Slot, u64>,
+    /// Slots whose keys are no state that the source had. Reads wait until they are listed. Only from level 3 on.
+    pub incomplete: SlotSet,
     /// The `Replicate::after` of the next update's first part.
     pub chain: u64,
     /// The parts of an incomplete update. Invariant: at most `UPDATE_BYTES_MAX`.
@@ -44,6 +46,7 @@ impl CopyState {
             cursor: Cursor::new(role.source.as_ref().map_or(0, |source| source.cluster_id)),
             halted: SlotSet::empty(),
             unswept: BTreeMap::new(),
+            incomplete: SlotSet::empty(),
             chain: role.epoch.0,
             parts: Vec::new(),
             parts_chain: 0,
@@ -83,6 +86,10 @@ impl CopyState {
         true
     }
 
+    pub fn parts(&self) -> &[Bytes] {
+        &self.parts
+    }
+
     /// The complete update, and the value of `chain` once it is applied.
     pub fn take_update(&mut self) -> (Bytes, u64) {
         let update = match &self.parts[..] {
@@ -97,6 +104,7 @@ impl CopyState {
     pub fn retain(&mut self, slots: &SlotSet) {
         self.cursor = self.cursor.restrict(slots);
         self.halted = self.halted.intersection(slots);
+        self.incomplete = self.incomplete.intersection(slots);
         self.unswept.retain(|slot, _| slots.contains(*slot));
     }
 
@@ -125,6 +133,7 @@ impl CopyState {
         self.unswept.values().for_each(|tick| put_varint(&mut out, *tick));
         out.put_u64_le(self.chain);
         out.put_u64_le(self.parts_chain);
+        put_incomplete(&mut out, &self.incomplete);
         out.freeze()
     }
 
@@ -151,8 +160,20 @@ impl CopyState {
             self.unswept.insert(slot, get_varint(input, WHAT)?);
         }
         (self.chain, self.parts_chain) = (get_u64(input, WHAT)?, get_u64(input, WHAT)?);
+        self.incomplete = get_incomplete(input)?;
         finish(input, WHAT)
     }
+}
+
+/// The last field of a record. It is left out if empty, as it always is at level 2.
+fn put_incomplete(out: &mut BytesMut, slots: &SlotSet) {
+    if !slots.is_empty() {
+        slots.encode(out);
+    }
+}
+
+fn get_incomplete(input: &mut Bytes) -> Result<SlotSet, Error> {
+    if input.is_empty() { Ok(SlotSet::empty()) } else { SlotSet::decode(input) }
 }
 
 /// What slots take along when they migrate within a follower cluster.
@@ -161,6 +182,7 @@ pub struct MovedCursor {
     pub cursor: Cursor,
     /// Of the shard that they leave. Their deadlines keep their wall time.
     pub wall_offset_ms: Option<i64>,
+    pub incomplete: SlotSet,
 }
 
 impl MovedCursor {
@@ -168,6 +190,7 @@ impl MovedCursor {
         let mut out = BytesMut::new();
         self.cursor.encode(&mut out);
         put_option(&mut out, self.wall_offset_ms.map(i64::cast_unsigned));
+        put_incomplete(&mut out, &self.incomplete);
         out.freeze()
     }
 
@@ -176,6 +199,7 @@ impl MovedCursor {
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let cursor = Cursor::decode(&mut input)?;
         let wall_offset_ms = get_option(&mut input, WHAT)?.map(u64::cast_signed);
-        finish(&input, WHAT).map(|()| MovedCursor { cursor, wall_offset_ms })
+        let incomplete = get_incomplete(&mut input)?;
+        finish(&input, WHAT).map(|()| MovedCursor { cursor, wall_offset_ms, incomplete })
     }
 }

@@ -9,7 +9,7 @@ use crate::collection::validate_page;
 use crate::feed::{Content, Cursor, Effect, FeedEvent, ResyncReason};
 use crate::shard::pieces::CollectionPiece;
 use crate::types::limits::{BATCH_BYTES_MAX, UPDATE_BYTES_MAX};
-use crate::types::{Command, Refusal, Replicate, Reply, RoutingEpoch, SlotSet};
+use crate::types::{Command, Level, Refusal, Replicate, Reply, RoutingEpoch, SlotSet};
 
 /// Most bytes of collections that travel inside their step. A shard holds few uploads, and one script can create
 /// thousands of streams.
@@ -19,6 +19,8 @@ const INLINE_BYTES_MAX: usize = UPDATE_BYTES_MAX / 4;
 #[derive(Clone, Debug)]
 pub struct FollowPoint {
     pub role_epoch: RoutingEpoch,
+    /// The shard's level. It decides what the source may send.
+    pub level: Level,
     /// The slots that the shard serves and has not halted.
     pub slots: SlotSet,
     pub cursor: Cursor,
@@ -132,7 +134,12 @@ impl UpdatePacker {
             else {
                 continue;
             };
-            growth += stored_bytes(effect, 0);
+            growth += match &effect.content {
+                Content::Delta(delta) if delta.base.is_some() => {
+                    u64::from(delta.added_bytes).next_multiple_of(16)
+                }
+                _ => stored_bytes(effect, 0),
+            };
             // Many keys may share one digest. Those past the limit are missing at apply, and are listed again.
             if let Content::Tree { digest, .. } = effect.content
                 && let Some(page) = self.inline.get(&digest)

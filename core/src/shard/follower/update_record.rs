@@ -12,12 +12,12 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::collection::{validate_page, validate_small};
 use crate::feed::{Content, Cursor, Effect, EffectKind, FeedEvent, KeyEffect, ValueType};
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
-use crate::types::Replicate;
 use crate::types::database::client_key;
 use crate::types::limits::{
     SOURCE_VERSION_EPOCH_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS, logical_bytes,
 };
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
+use crate::types::{Level, Replicate};
 
 const WHAT: &str = "update from the source";
 const MALFORMED: Error = Error::Malformed { what: WHAT };
@@ -58,7 +58,22 @@ impl SourceUpdate {
 
     /// # Errors
     /// If the input is malformed, or holds a value that no shard could store.
-    pub fn decode(mut input: Bytes) -> Result<Self, Error> {
+    pub fn decode(input: Bytes, level: Level) -> Result<Self, Error> {
+        let update = Self::decode_unchecked(input)?;
+        if let SourceUpdate::Step(step) = &update
+            && (step.version_epoch > SOURCE_VERSION_EPOCH_MAX
+                || !step.events.iter().filter_map(key_effect).all(|effect| is_valid(effect, level)))
+        {
+            return Err(MALFORMED);
+        }
+        Ok(update)
+    }
+
+    /// Only to look ahead: apply needs the checks of `decode`.
+    ///
+    /// # Errors
+    /// If the input is malformed.
+    pub fn decode_unchecked(mut input: Bytes) -> Result<Self, Error> {
         match get_u8(&mut input, WHAT)? {
             0 => match CollectionPiece::decode(input)? {
                 CollectionPiece::Page(page) => Ok(SourceUpdate::Page(page)),
@@ -71,11 +86,6 @@ impl SourceUpdate {
                 while !input.is_empty() {
                     events.push(FeedEvent::decode(&mut input)?);
                 }
-                if version_epoch > SOURCE_VERSION_EPOCH_MAX
-                    || !events.iter().filter_map(key_effect).all(is_valid)
-                {
-                    return Err(MALFORMED);
-                }
                 Ok(SourceUpdate::Step(SourceStep { events, cursor, version_epoch }))
             }
             tag => Err(Error::Tag { what: WHAT, tag: tag.into() }),
@@ -83,8 +93,8 @@ impl SourceUpdate {
     }
 }
 
-/// Pages are checked when they are absorbed.
-fn is_valid(effect: &KeyEffect) -> bool {
+/// Pages and edits are checked when they are applied.
+fn is_valid(effect: &KeyEffect, level: Level) -> bool {
     let is_stored = effect.kind == EffectKind::Set && effect.value_type != ValueType::Lock;
     effect.version.0 >> VERSION_EPOCH_BITS <= SOURCE_VERSION_EPOCH_MAX.into()
         && match &effect.content {
@@ -96,6 +106,9 @@ fn is_valid(effect: &KeyEffect) -> bool {
             }
             Content::Small(packed) => is_stored && validate_small(packed).is_ok(),
             Content::Patch(_) | Content::Tree { .. } => is_stored,
+            Content::Delta(delta) => {
+                is_stored && level >= Level::THREE && delta.value_bytes as usize <= VALUE_BYTES_MAX
+            }
         }
 }
 
@@ -115,6 +128,7 @@ pub fn stored_bytes(effect: &KeyEffect, before: u64) -> u64 {
         Content::None => 0,
         Content::String(value) => with(value.data.len()),
         Content::Small(packed) => with(packed.len()),
+        Content::Delta(delta) => with(delta.value_bytes as usize),
         Content::Tree { logical_bytes, .. } => with(STATED_BYTES_MAX.min(*logical_bytes) as usize),
         Content::Patch(pages) => {
             pages.iter().filter_map(|page| validate_page(page).ok()).fold(before, |bytes, page| {

@@ -6,13 +6,14 @@ use crate::feed::{Effect, EffectKind, Point, RecordBody};
 use crate::redis::command_table::row_of;
 use crate::shard::keyspace::{EntryId, EntryRef, slot_of_position};
 use crate::shard::ownership::{Ownership, SlotState};
-use crate::shard::recording::effect_ring::EffectHeader;
+use crate::shard::recording::effect_ring::{Attachment, EffectHeader};
 use crate::shard::recording::recorder::{Recorder, Unrecorded};
 use crate::shard::recording::recording_lease::FeedLease;
+use crate::shard::recording::value_changes::{tree_patch, value_edit};
 use crate::types::limits::FEED_RING_BYTES_DEFAULT;
 use crate::types::{
-    Call, Cause, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, MigrationId, RecordFeed,
-    Reply, Version,
+    Call, Cause, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, Level, MigrationId,
+    RecordFeed, Reply, Version,
 };
 
 /// The machine's part of the change feed. Only the lease is replicated.
@@ -195,10 +196,23 @@ impl Machine {
     /// Records an entry that is about to be inserted, or to replace the one at `old`.
     #[inline(never)]
     pub(super) fn record_put(&mut self, entry: &EntryRef<'_>, old: Option<EntryId>) {
-        // A diff against an unrelated collection would compare all elements.
-        let base =
-            entry.tree().and_then(|new| self.patch_base(old?).filter(|base| base.is_same(new)));
-        self.record_set(entry, old.is_none(), base.as_ref());
+        self.record_set(entry, old.is_none(), self.change_of(entry, old));
+    }
+
+    /// The entry's value as a change of the one at `old`, if a follower cluster can use that.
+    fn change_of(&self, entry: &EntryRef<'_>, old: Option<EntryId>) -> Option<Attachment> {
+        let recorder = self.feed.recorder.as_ref().filter(|recorder| {
+            recorder.replication_floor.is_some() && recorder.unrecorded.is_none()
+        })?;
+        let old = old.map(|id| self.keyspace.get(id));
+        match (entry.tree(), recorder.cause) {
+            // A diff against an unrelated collection would compare all elements.
+            (Some(new), _) => tree_patch(old?.tree().filter(|old| old.is_same(new))?, new),
+            // The whole value is the change.
+            (None, Cause::Set | Cause::SetExpire) => None,
+            (None, _) if self.level < Level::THREE => None,
+            (None, _) => value_edit(old, entry),
+        }
     }
 
     /// A clone of the large collection that is about to change, if the feed needs its patch.
@@ -217,18 +231,19 @@ impl Machine {
         base: Option<Large>,
     ) {
         if entry.collection().is_some_and(|value| value.is_storable()) {
-            self.record_set(entry, false, base.as_ref());
+            let patch = base.zip(entry.tree()).and_then(|(old, new)| tree_patch(&old, new));
+            self.record_set(entry, false, patch);
         } else {
             self.if_recording(|recorder| recorder.emptied = Some(Version(old_version)));
         }
     }
 
-    fn record_set(&mut self, entry: &EntryRef<'_>, is_new: bool, base: Option<&Large>) {
+    fn record_set(&mut self, entry: &EntryRef<'_>, is_new: bool, change: Option<Attachment>) {
         let Some(recorder) = &mut self.feed.recorder else { return };
         if recorder.unrecorded != Some(Unrecorded::Inserts) {
             let mut header = EffectHeader::of(entry, self.wall_offset_ms);
             (header.cause, header.is_new) = (recorder.cause, is_new);
-            record(recorder, &self.ownership, header, entry, base, self.log_time_ms);
+            record(recorder, &self.ownership, header, entry, change, self.log_time_ms);
         }
     }
 
@@ -299,11 +314,11 @@ fn record(
     ownership: &Ownership,
     header: EffectHeader,
     entry: &EntryRef<'_>,
-    base: Option<&Large>,
+    change: Option<Attachment>,
     log_time_ms: u64,
 ) {
     if ownership.owned().contains(slot_of_position(header.scan_position)) {
-        recorder.record_key(header, entry, base, log_time_ms);
+        recorder.record_key(header, entry, change, log_time_ms);
     } else {
         recorder.hold_back(header, entry.key());
     }

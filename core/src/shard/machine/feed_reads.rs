@@ -25,6 +25,8 @@ use crate::types::limits::{FEED_GROUP_BYTES_MAX, FEED_READ_BYTES_MAX};
 const EXAMINED_MAX: usize = 8192;
 /// Cold values in one page of a listing. A slow disk must read them within the time-out of the call.
 const PAGE_COLD_VALUES_MAX: usize = 64;
+/// A page may take this multiple of the requested size to complete a slot.
+const SLOT_PAGE_FACTOR: usize = 4;
 /// Counted for a record besides its effect or its slots.
 const RECORD_OVERHEAD_BYTES: usize = 32;
 
@@ -32,13 +34,30 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 struct FeedReplySize {
     bytes: usize,
     bytes_max: usize,
+    /// See `Content::work_bytes`.
+    work_bytes: usize,
     /// The reader must fetch a tree before it goes on, so a reply pins few.
     has_tree: bool,
 }
 
 impl FeedReplySize {
     fn is_full(&self) -> bool {
-        self.has_tree || self.bytes >= self.bytes_max
+        self.has_tree || self.bytes + self.work_bytes >= self.bytes_max
+    }
+
+    /// Whether a page of a listing ends after so many keys and cold values. A follower serves no slot that it has in part,
+    /// so its pages end between slots if they can.
+    fn ends_page(&self, detail: Detail, is_next_slot: bool, examined: usize, cold: usize) -> bool {
+        let (is_full, factor) = match (detail, is_next_slot) {
+            (Detail::Deltas, true) => (self.is_full(), 2),
+            (Detail::Deltas, false) => (
+                self.has_tree
+                    || self.bytes >= FEED_READ_BYTES_MAX.min(SLOT_PAGE_FACTOR * self.bytes_max),
+                1,
+            ),
+            _ => (self.is_full(), 1),
+        };
+        is_full || factor * examined >= EXAMINED_MAX || factor * cold >= PAGE_COLD_VALUES_MAX
     }
 }
 
@@ -79,7 +98,7 @@ impl Machine {
     ) -> FeedReply {
         let Some(recorder) = &self.feed.recorder else { return FeedReply::NotRecording };
         // INV-7: a source that begins to follow is emptied, and its own followers must not copy that.
-        if request.filter.detail == Detail::Replication && self.is_follower() {
+        if request.filter.detail.replicates() && self.is_follower() {
             return FeedReply::NotRecording;
         }
         let Some(floor) = recorder.floor(request.filter.detail) else {
@@ -104,10 +123,10 @@ impl Machine {
             }
         };
         let bytes_max = (request.bytes_max as usize).clamp(1, FEED_READ_BYTES_MAX);
-        let mut size = FeedReplySize { bytes: 0, bytes_max, has_tree: false };
+        let mut size = FeedReplySize { bytes: 0, bytes_max, work_bytes: 0, has_tree: false };
         let (records, stop) = self.read_groups(&recorder.ring, from, request, is_wanted, &mut size);
         if stop == Some(from) {
-            // The group fits no message.
+            // The group fits no message, or the ring has dropped one of its values.
             return FeedReply::TooOld;
         }
         let head = stop.is_none().then(|| {
@@ -144,6 +163,10 @@ impl Machine {
                         && filter.matches(effect.key)
                         && is_wanted(effect.key) =>
                 {
+                    if !effect.is_readable(filter.detail) {
+                        records.truncate(records_before);
+                        return (records, Some(point));
+                    }
                     RecordBody::Effect(Effect::Key(self.deliver(effect, filter.detail, size)))
                 }
                 Recorded::Slots(RecordBody::Effect(Effect::Flush { database, .. }))
@@ -190,14 +213,14 @@ impl Machine {
         });
         let (mut keys, mut reached) = (Vec::new(), None);
         for (examined, (position, entry)) in entries.enumerate() {
-            let is_next = reached.replace(position).is_some_and(|reached| reached != position);
-            let is_full = size.is_full() || holes.len() >= PAGE_COLD_VALUES_MAX;
-            if is_next && (is_full || examined >= EXAMINED_MAX) {
-                return ListPage { keys, next: Some(position) };
+            if let Some(last) = reached.replace(position).filter(|last| *last != position) {
+                let is_next_slot = slot_of_position(last) != slot_of_position(position);
+                if size.ends_page(filter.detail, is_next_slot, examined, holes.len()) {
+                    return ListPage { keys, next: Some(position) };
+                }
             }
             // A follower cluster keeps a key until its source expires it, and may still patch it.
-            let is_listed =
-                entry.is_alive(self.log_time_ms) || filter.detail == Detail::Replication;
+            let is_listed = entry.is_alive(self.log_time_ms) || filter.detail.replicates();
             if is_listed && filter.matches(entry.key()) {
                 keys.push(self.listed(&entry, filter.detail, size, (holes, keys.len())));
             }
@@ -238,6 +261,7 @@ impl Machine {
     ) -> KeyEffect {
         let effect = effect.to_effect(detail);
         size.bytes += RECORD_OVERHEAD_BYTES + effect.encoded_bytes();
+        size.work_bytes += effect.content.work_bytes();
         if let Content::Tree { digest, .. } = effect.content {
             size.has_tree = true;
             self.with_pin(&effect.key, digest, |pin| pin.is_awaited = true);

@@ -220,7 +220,7 @@ impl Machine {
     /// Refuses a slot that is not served here: for now if its owner is about to be decided, else for good.
     fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
         if self.ownership.owned().contains(slot) {
-            return Ok(());
+            return if self.is_incomplete(slot) { Err(self.not_owner()) } else { Ok(()) };
         }
         let is_undecided = self.ownership.moves().any(|(migration, state)| {
             matches!(state, SlotState::Fenced | SlotState::Sealed)

@@ -380,10 +380,12 @@ impl Machine {
     fn serves(&self, query: &Query) -> bool {
         let owned = self.ownership.owned();
         match query {
-            Query::Scan(scan) => owned.contains_all(&scan.slots),
+            Query::Scan(scan) => {
+                owned.contains_all(&scan.slots) && !self.has_incomplete(&scan.slots)
+            }
             Query::Size(size) => owned.contains_all(&size.slots),
-            Query::Call(call) => call.keys.iter().all(|key| owned.contains(slot_of(key))),
-            of_one_key => of_one_key.key().is_none_or(|key| owned.contains(slot_of(key))),
+            Query::Call(call) => call.keys.iter().all(|key| self.serves_slot(slot_of(key))),
+            of_one_key => of_one_key.key().is_none_or(|key| self.serves_slot(slot_of(key))),
         }
     }
 

@@ -6,11 +6,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Machine;
+use crate::feed::Content;
+use crate::shard::follower::{SourceUpdate, key_effect};
 use crate::shard::keyspace::position;
 use crate::shard::staging::Staging;
 use crate::shard::tiered::{PinnedValue, TierLink, TierUsage, WeakValue};
 use crate::types::{
-    Batch, Call, CallEffect, Command, Condition, MigrationStep, Query, TransactionStep, Watch,
+    Batch, Call, CallEffect, Command, Condition, MigrationStep, Query, Replicate, TransactionStep,
+    Watch,
 };
 
 /// Stored bytes that one log entry pins. Commands may name far more values than their budgets let them read. If they do
@@ -25,6 +28,8 @@ pub(super) struct ValuePins<'a> {
     /// The migrations whose keys the commands so far bring into the keyspace.
     arriving: Vec<&'a Staging>,
     keys: BTreeSet<&'a [u8]>,
+    /// The parts of an update from the source, if the commands so far have added any.
+    parts: Option<Vec<Bytes>>,
     pub(super) bytes: usize,
     pub(super) pins: Vec<PinnedValue>,
 }
@@ -33,7 +38,7 @@ impl<'a> ValuePins<'a> {
     #[inline]
     pub(super) fn new(machine: &'a Machine) -> Self {
         let (arriving, keys, bytes, pins) = Default::default();
-        ValuePins { machine, arriving, keys, bytes, pins }
+        ValuePins { machine, arriving, keys, parts: None, bytes, pins }
     }
 
     fn add_key(&mut self, key: &[u8]) {
@@ -98,10 +103,32 @@ impl<'a> ValuePins<'a> {
                 self.arriving
                     .extend(self.machine.stagings.get(&migrate.migration).map(Arc::as_ref));
             }
+            Command::Replicate(replicate) => self.add_update_part(replicate),
             // The effect of a new deadline carries the value.
             Command::Expire(_) if !self.machine.is_recording() => {}
             Command::Fill(_) | Command::RestorePiece(_) => {}
             _ => command.keys().for_each(|key| self.add_key(key)),
+        }
+    }
+
+    /// A delta needs the value that it edits.
+    fn add_update_part(&mut self, replicate: &Replicate) {
+        let parts = self.parts.get_or_insert_with(|| self.machine.copy.parts().to_vec());
+        if replicate.is_first {
+            parts.clear();
+        }
+        parts.push(replicate.part.clone());
+        if replicate.is_last
+            && let Ok(SourceUpdate::Step(step)) =
+                SourceUpdate::decode_unchecked(parts.concat().into())
+        {
+            for effect in step.events.iter().filter_map(key_effect) {
+                if let Content::Delta(delta) = &effect.content
+                    && (!delta.keeps_value() || self.machine.is_recording())
+                {
+                    self.add_key(&effect.key);
+                }
+            }
         }
     }
 

@@ -2,13 +2,18 @@
 //!
 //! Effects are appended to a segment, and the oldest segment is dropped as a whole. Keys and short values are copied into
 //! the segment's buffer, so a small effect needs no allocation.
+//!
+//! Long values must not push out the effects of readers that do not need them. So a segment ages in steps: it loses the
+//! whole values that have a delta, then all attachments, and only then its rows.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
 use crate::collection::Large;
-use crate::feed::{Content, Detail, EffectKind, KeyEffect, Point, RecordBody, ValueType};
+use crate::feed::{
+    Content, Detail, EffectKind, KeyEffect, Point, RecordBody, ValueDelta, ValueType,
+};
 use crate::shard::PACKED_BYTES_MAX;
 use crate::shard::keyspace::{EntryRef, ValueBytes, position_of};
 use crate::types::limits::{FEED_INLINE_TREE_BYTES_MAX, TRANSFER_PAGE_BYTES};
@@ -17,6 +22,10 @@ use crate::types::{Cause, Deadline, SLOTS, Value, ValueKind, Version};
 const SEGMENT_BYTES: usize = 64 * 1024;
 /// A small ring has smaller segments, so that dropping one keeps most effects.
 const SEGMENTS_MIN: usize = 8;
+/// Segments without attachments keep one part in this many of a full ring.
+const BARE_SHARE: usize = 8;
+/// The same for these and the segments without whole values together.
+const AGED_SHARE: usize = 2;
 
 /// The fixed-size fields of a `KeyEffect`.
 #[derive(Clone, Copy, Debug)]
@@ -29,6 +38,8 @@ pub struct EffectHeader {
     pub is_new: bool,
     value_type: ValueType,
     value_kind: ValueKind,
+    /// The ring has dropped the attachment.
+    is_stripped: bool,
 }
 
 impl EffectHeader {
@@ -47,6 +58,7 @@ impl EffectHeader {
                 None => ValueType::String,
             },
             value_kind: entry.kind,
+            is_stripped: false,
         }
     }
 
@@ -56,7 +68,7 @@ impl EffectHeader {
             && match self.value_type {
                 ValueType::String => detail >= Detail::Values,
                 ValueType::Lock => false,
-                ValueType::Collection(_) => detail == Detail::Replication,
+                ValueType::Collection(_) => detail.replicates(),
             }
     }
 }
@@ -70,6 +82,8 @@ pub enum Attachment {
     InlineTree(Large),
     /// A patch, or the digest of a pinned tree.
     Content(Content),
+    /// An edited value. `whole` serves the readers that take no deltas, until its segment ages.
+    Edited { delta: ValueDelta, whole: Option<Bytes> },
 }
 
 impl Attachment {
@@ -102,6 +116,9 @@ impl Attachment {
                 Attachment::Shared(value) => key.len() + value.len(),
                 Attachment::InlineTree(tree) => tree.logical_bytes() as usize,
                 Attachment::Content(content) => content.inline_bytes(),
+                Attachment::Edited { delta, whole } => {
+                    delta.edits.len() + whole.as_ref().map_or(0, |value| key.len() + value.len())
+                }
             }
     }
 }
@@ -116,6 +133,15 @@ pub struct EffectRef<'a> {
 }
 
 impl EffectRef<'_> {
+    /// Whether the ring still has the content for this detail.
+    pub fn is_readable(self, detail: Detail) -> bool {
+        let is_kept = match self.attachment {
+            Some(Attachment::Edited { whole: None, .. }) => detail == Detail::Deltas,
+            _ => !self.header.is_stripped,
+        };
+        is_kept || !self.header.has_content(detail)
+    }
+
     /// Copies the key and a short value, so that a watcher's queue keeps no segment alive.
     pub fn to_effect(self, detail: Detail) -> KeyEffect {
         let EffectHeader {
@@ -127,6 +153,7 @@ impl EffectRef<'_> {
             is_new,
             value_type,
             value_kind,
+            ..
         } = *self.header;
         let flat = |data| match value_type {
             ValueType::String => Content::String(Value { data, kind: value_kind }),
@@ -140,6 +167,10 @@ impl EffectRef<'_> {
                 Content::Patch(tree.pages(TRANSFER_PAGE_BYTES).collect())
             }
             Some(Attachment::Content(content)) => content.clone(),
+            Some(Attachment::Edited { whole: Some(value), .. }) if detail < Detail::Deltas => {
+                flat(value.clone())
+            }
+            Some(Attachment::Edited { delta, .. }) => Content::Delta(Box::new(delta.clone())),
         };
         let key = Bytes::copy_from_slice(self.key);
         KeyEffect {
@@ -183,6 +214,7 @@ struct RingSegment {
     rows: Vec<(Point, RingRow)>,
     buffer: Vec<u8>,
     bytes: usize,
+    has_attachments: bool,
 }
 
 impl RingSegment {
@@ -201,22 +233,75 @@ impl RingSegment {
     fn last_point(&self) -> Point {
         self.rows.last().expect("a segment is opened for a row").0
     }
+
+    fn shrink(&mut self) {
+        self.rows.shrink_to_fit();
+        self.buffer.shrink_to_fit();
+    }
+
+    /// Drops the content that no reader at this detail needs.
+    fn stripped_to(mut self, detail: Detail) -> Self {
+        self.shrink();
+        if !self.has_attachments {
+            return self;
+        }
+        for (_, row) in &mut self.rows {
+            let RingRow::Key { header, offset, key_len, attachment, .. } = row else { continue };
+            let Some(held) = attachment.as_deref_mut() else { continue };
+            let key = &self.buffer[usize::from(*offset)..][..usize::from(*key_len)];
+            self.bytes -= held.bytes(key);
+            if let Attachment::Edited { whole, .. } = held {
+                *whole = None;
+            }
+            if header.has_content(detail) {
+                self.bytes += held.bytes(key);
+            } else {
+                (*attachment, header.is_stripped) = (None, true);
+            }
+        }
+        self
+    }
+}
+
+/// Consecutive segments, the oldest first.
+#[derive(Debug, Default)]
+struct SegmentQueue {
+    segments: VecDeque<RingSegment>,
+    /// Invariant: the sum over the segments.
+    bytes: usize,
+}
+
+impl SegmentQueue {
+    fn push(&mut self, segment: RingSegment) {
+        self.bytes += segment.bytes;
+        self.segments.push_back(segment);
+    }
+
+    fn pop(&mut self) -> RingSegment {
+        let oldest = self.segments.pop_front().expect("the queue has bytes");
+        self.bytes -= oldest.bytes;
+        oldest
+    }
 }
 
 /// The records from a floor on.
 #[derive(Debug)]
 pub struct EffectRing {
-    segments: VecDeque<RingSegment>,
+    /// The oldest segments, without attachments.
+    bare: SegmentQueue,
+    /// The next ones, without the whole values that have a delta.
+    aged: SegmentQueue,
+    recent: SegmentQueue,
     /// Invariant: only grows, and no record at or after it was dropped.
     floor: Point,
-    /// Invariant: the sum over the segments, and at most `bytes_max`.
-    bytes: usize,
+    /// Invariant: at least `bytes()`.
     bytes_max: usize,
 }
 
 impl EffectRing {
     pub fn new(floor: Point, bytes_max: usize) -> Self {
-        EffectRing { segments: VecDeque::new(), floor, bytes: 0, bytes_max }
+        let (bare, aged, recent) = Default::default();
+        EffectRing { bare, aged, recent, floor, bytes_max }
     }
 
     pub fn floor(&self) -> Point {
@@ -227,9 +312,8 @@ impl EffectRing {
         self.floor = self.floor.max(floor);
     }
 
-    #[cfg(test)]
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.bare.bytes + self.aged.bytes + self.recent.bytes
     }
 
     pub fn bytes_max(&self) -> usize {
@@ -276,43 +360,50 @@ impl EffectRing {
         let bytes = bytes + size_of::<(Point, RingRow)>();
         let segment = self.open_segment();
         let row = write(&mut segment.buffer);
+        segment.has_attachments |= matches!(row, RingRow::Key { attachment: Some(_), .. });
         segment.rows.push((point, row));
         segment.bytes += bytes;
-        self.bytes += bytes;
+        self.recent.bytes += bytes;
         self.trim();
     }
 
     fn open_segment(&mut self) -> &mut RingSegment {
         let full_bytes = SEGMENT_BYTES.min(self.bytes_max / SEGMENTS_MIN);
-        if self.segments.back().is_none_or(|last| last.bytes >= full_bytes) {
+        if self.recent.segments.back().is_none_or(|last| last.bytes >= full_bytes) {
             // The new segment will probably resemble the full one.
-            let (rows, buffer) = self.segments.back_mut().map_or((0, 0), |full| {
-                full.rows.shrink_to_fit();
-                full.buffer.shrink_to_fit();
+            let (rows, buffer) = self.recent.segments.back_mut().map_or((0, 0), |full| {
+                full.shrink();
                 (full.rows.len(), full.buffer.len())
             });
             let (rows, buffer) = (Vec::with_capacity(rows), Vec::with_capacity(buffer));
-            self.segments.push_back(RingSegment { rows, buffer, bytes: 0 });
+            let bytes = size_of::<RingSegment>();
+            self.recent.push(RingSegment { rows, buffer, bytes, has_attachments: false });
         }
-        self.segments.back_mut().expect("it was just opened")
+        self.recent.segments.back_mut().expect("it was just opened")
     }
 
     fn trim(&mut self) {
-        while self.bytes > self.bytes_max
-            && let Some(oldest) = self.segments.pop_front()
-        {
-            self.bytes -= oldest.bytes;
-            // The last group may continue in the next segment. Nobody may read that part alone.
-            let last = oldest.last_point();
-            self.raise_floor(Point { group: last.group + 1, ..last });
+        while self.bytes() > self.bytes_max {
+            if self.bare.bytes > self.bytes_max / BARE_SHARE {
+                // The last group may continue in the next segment. Nobody may read that part alone.
+                let last = self.bare.pop().last_point();
+                self.raise_floor(Point { group: last.group + 1, ..last });
+            } else if self.bare.bytes + self.aged.bytes > self.bytes_max / AGED_SHARE {
+                self.bare.push(self.aged.pop().stripped_to(Detail::Keys));
+            } else {
+                self.aged.push(self.recent.pop().stripped_to(Detail::Deltas));
+            }
         }
     }
 
     /// The records at and after a point, which must not be below the floor.
     pub fn records_from(&self, from: Point) -> impl Iterator<Item = (Point, Recorded<'_>)> {
         assert!(from >= self.floor, "a read has no gap");
-        let first = self.segments.partition_point(|segment| segment.last_point() < from);
-        self.segments.range(first..).flat_map(move |segment| {
+        let queues = [&self.bare.segments, &self.aged.segments, &self.recent.segments];
+        let segments = queues.into_iter().flat_map(move |queue| {
+            queue.range(queue.partition_point(|segment| segment.last_point() < from)..)
+        });
+        segments.flat_map(move |segment| {
             let first = segment.rows.partition_point(|(point, _)| *point < from);
             segment.rows[first..].iter().map(|(point, row)| (*point, segment.view(row)))
         })

@@ -6,3 +6,4 @@ pub mod effect_ring;
 pub mod pinned_trees;
 pub mod recorder;
 pub mod recording_lease;
+pub mod value_changes;

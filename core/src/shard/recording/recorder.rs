@@ -7,14 +7,10 @@ use bytes::Bytes;
 
 use super::effect_ring::{Attachment, EffectHeader, EffectRing};
 use super::pinned_trees::PinnedTrees;
-use crate::collection::Large;
 use crate::feed::{Content, Detail, Point, RecordBody};
 use crate::shard::keyspace::{EntryRef, slot_of_position};
-use crate::types::limits::{FEED_PATCH_BYTES_MAX, TRANSFER_PAGE_BYTES};
 use crate::types::{Cause, MigrationId, SlotSet, Version};
 
-/// Bounds the time that apply spends on one patch.
-const PATCH_PAGES_MAX: usize = 32;
 /// Incoming migrations whose points are remembered.
 const ARRIVALS_MAX: usize = 1024;
 /// The effects that one fence holds back may take one part in this many of the ring's size.
@@ -83,7 +79,9 @@ impl Recorder {
     pub fn floor(&self, detail: Detail) -> Option<Point> {
         match detail {
             Detail::Keys | Detail::Values => Some(self.ring.floor()),
-            Detail::Replication => Some(self.replication_floor?.max(self.ring.floor())),
+            Detail::Replication | Detail::Deltas => {
+                Some(self.replication_floor?.max(self.ring.floor()))
+            }
         }
     }
 
@@ -103,20 +101,20 @@ impl Recorder {
         point
     }
 
-    /// Records a change in a served slot. `base` is the earlier clone that the entry's large collection was made from.
+    /// Records a change in a served slot. `change` describes the value by its previous one.
     pub fn record_key(
         &mut self,
         header: EffectHeader,
         entry: &EntryRef<'_>,
-        base: Option<&Large>,
+        change: Option<Attachment>,
         log_time_ms: u64,
     ) {
         let detail =
             if self.replication_floor.is_some() { Detail::Replication } else { Detail::Values };
         let content = if !header.has_content(detail) {
             (&[][..], None)
-        } else if let Some(pages) = base.zip(entry.tree()).and_then(|(old, new)| patch(old, new)) {
-            (&[][..], Some(Attachment::Content(Content::Patch(pages))))
+        } else if change.is_some() {
+            (&[][..], change)
         } else {
             Attachment::of(entry)
         };
@@ -173,20 +171,4 @@ impl Recorder {
     pub fn arrival(&self, migration: MigrationId) -> Option<Point> {
         self.arrivals.iter().find(|(arrived, _)| *arrived == migration).map(|(_, point)| *point)
     }
-}
-
-/// `None` if the patch is too long for an effect.
-fn patch(old: &Large, new: &Large) -> Option<Vec<Bytes>> {
-    if old.is_same(new) {
-        return Some(Vec::new());
-    }
-    let (mut pages, mut bytes) = (Vec::with_capacity(1), 0);
-    for page in Large::diff(old, new, TRANSFER_PAGE_BYTES) {
-        bytes += page.len();
-        if bytes > FEED_PATCH_BYTES_MAX || pages.len() == PATCH_PAGES_MAX {
-            return None;
-        }
-        pages.push(page);
-    }
-    Some(pages)
 }

@@ -13,8 +13,23 @@ use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_var
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FollowedSource {
     pub cluster_id: u128,
-    /// Its addresses, separated by commas.
+    /// Its gRPC addresses, separated by commas. From level 3 on, a space and its address for Redis clients may follow.
     pub name: String,
+}
+
+impl FollowedSource {
+    /// The gRPC addresses in a `name`, and the address for Redis clients.
+    pub fn split_name(name: &str) -> (&str, Option<&str>) {
+        name.split_once(' ').map_or((name, None), |(grpc, redis)| (grpc, Some(redis)))
+    }
+
+    pub fn grpc_addrs(&self) -> &str {
+        Self::split_name(&self.name).0
+    }
+
+    pub fn redis_addr(&self) -> Option<&str> {
+        Self::split_name(&self.name).1
+    }
 }
 
 /// Whether a shard takes the writes of clients or those of a source. The default takes those of clients.

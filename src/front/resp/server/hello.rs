@@ -71,7 +71,7 @@ pub(super) fn set_readonly(readonly: bool) -> Action {
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`. After an error, protocol and name are unchanged.
-pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Action {
+pub(super) fn hello(session: &mut Session, args: &[Bytes], role: &'static str) -> Action {
     let mut protocol = session.protocol;
     if let Some(version) = args.get(1) {
         protocol = match parse_i64(version) {
@@ -103,16 +103,17 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes]) -> Action {
         };
     }
     match credentials {
-        Some(credentials) => {
-            Action::LogIn(credentials, Box::new(move |session| greet(session, protocol, name)))
-        }
-        None => {
-            Action::Reply(session.login.refusal().unwrap_or_else(|| greet(session, protocol, name)))
-        }
+        Some(credentials) => Action::LogIn(
+            credentials,
+            Box::new(move |session| greet(session, protocol, name, role)),
+        ),
+        None => Action::Reply(
+            session.login.refusal().unwrap_or_else(|| greet(session, protocol, name, role)),
+        ),
     }
 }
 
-fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>) -> RespValue {
+fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>, role: &str) -> RespValue {
     if let Some(name) = &name
         && let error @ RespValue::Error(_) = set_name(session, name)
     {
@@ -132,7 +133,7 @@ fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>) -> Resp
         pair("proto", RespValue::Integer(protocol.number())),
         pair("id", RespValue::Integer(id)),
         pair("mode", RespValue::text("cluster")),
-        pair("role", RespValue::text("master")),
+        pair("role", RespValue::text(role)),
         pair("modules", RespValue::Array(Vec::new())),
     ])
 }

@@ -11,9 +11,9 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Database, RespValue};
 
 use super::hello::REDIS_VERSION;
+use super::replication_role;
 use crate::front::resp::shared::Resp;
 use crate::metrics::process;
-use crate::service::follow::FeederStatus;
 use crate::service::{Execute, NodeStatus};
 use raftcache_core::redis::parse::is;
 
@@ -150,22 +150,13 @@ fn memory(status: &NodeStatus, table: &RoutingTable) -> Fields {
 
 fn replication(status: &NodeStatus, table: &RoutingTable) -> Fields {
     let copies = table.shards.values().map(|shard| shard.replicas.len()).min();
-    let mut fields = named([
-        // Also in a follower cluster, as in `CLUSTER NODES`: clients send reads to masters.
-        ("role", "master".to_owned()),
+    let mut fields = replication_role::info_fields(status, table);
+    fields.extend([
         ("connected_slaves", status.peers_connected.to_string()),
         // Of the shard that has the fewest; a majority of them has a write before its answer.
         ("raftcache_replicas", copies.unwrap_or(0).to_string()),
     ]);
-    if let Some(source) = &table.follow.role.source {
-        let lag_ms = FeederStatus::highest_lag_ms(&status.feeders);
-        fields.extend(named([
-            ("raftcache_follow_state", table.follow.phase.name().to_owned()),
-            ("raftcache_follow_source", source.name.clone()),
-            ("raftcache_follow_lag_ms", lag_ms.map_or("-1".to_owned(), |ms| ms.to_string())),
-        ]));
-    }
-    fields
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
 fn stats<S>(resp: &Resp<S>) -> Fields {

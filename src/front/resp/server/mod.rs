@@ -10,6 +10,7 @@ mod help;
 mod info;
 mod latency;
 mod maxmemory;
+mod replication_role;
 mod slowlog;
 mod time;
 
@@ -39,7 +40,12 @@ pub(super) fn run<S: Execute>(
         ServerCommand::Echo => {
             Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
         }
-        ServerCommand::Hello => hello::hello(session, &args),
+        ServerCommand::Hello => {
+            hello::hello(session, &args, replication_role::hello_role(&resp.front.table()))
+        }
+        ServerCommand::Role => {
+            Action::Reply(replication_role::role(&resp.front.service.status(), &resp.front.table()))
+        }
         ServerCommand::Auth => hello::auth(resp.front.service.auth(), &args),
         ServerCommand::Acl => Action::Acl(command, args),
         ServerCommand::Select => hello::select(&args, resp.front.service.level()),

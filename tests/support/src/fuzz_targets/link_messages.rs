@@ -10,8 +10,12 @@ use raftcache_core::types::SlotSet;
 use super::Target;
 
 pub fn link_messages() -> Target {
-    let request =
-        LinkRequest { slots: SlotSet::all(), cursor: Cursor::new(7), bytes_per_second: 1 << 20 };
+    let request = LinkRequest {
+        slots: SlotSet::all(),
+        cursor: Cursor::new(7),
+        bytes_per_second: 1 << 20,
+        is_extended: true,
+    };
     let events = vec![FeedEvent::ListingBegan { slots: SlotSet::all() }];
     let step = LinkMessage::Step(LinkStep {
         events,
@@ -20,7 +24,11 @@ pub fn link_messages() -> Target {
         sent_ms: 900,
         age_ms: Some(0),
     });
-    let greeting = LinkMessage::Greeting(SourceIdentity { cluster_id: 7, version_epoch: 1 });
+    let greeting = LinkMessage::Greeting(SourceIdentity {
+        cluster_id: 7,
+        version_epoch: 1,
+        redis_addr: Some("east:6379".to_owned()),
+    });
     let valid = [request.encode(), greeting.encode(), step.encode()];
     Target::new(valid.into_iter().chain(step.chunks()), |input| {
         let input = Bytes::copy_from_slice(input);

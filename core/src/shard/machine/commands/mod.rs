@@ -12,6 +12,7 @@ mod migration;
 mod put_back;
 mod restore_piece;
 mod roles;
+mod slot_copies;
 mod source_updates;
 mod strings;
 mod transaction;

@@ -65,13 +65,21 @@ impl Machine {
         self.role().is_fed.then(|| {
             let slots = self.fed_slots();
             let cursor = self.copy.cursor.restrict(&slots);
-            FollowPoint { role_epoch: self.role().epoch, slots, cursor, chain: self.copy.chain }
+            FollowPoint {
+                role_epoch: self.role().epoch,
+                level: self.level,
+                slots,
+                cursor,
+                chain: self.copy.chain,
+            }
         })
     }
 
-    /// Whether a feeder that began at `point` still has the right role and slots.
+    /// Whether a feeder that began at `point` still has the right role, level and slots.
     pub fn is_followed_from(&self, point: &FollowPoint) -> bool {
-        self.role().epoch == point.role_epoch && self.fed_slots() == point.slots
+        self.role().epoch == point.role_epoch
+            && self.level == point.level
+            && self.fed_slots() == point.slots
     }
 
     /// An older role changes nothing. `ConditionFailed` declines a role with `if_empty`.
@@ -151,13 +159,15 @@ impl Machine {
     ) -> Option<Bytes> {
         let slots = self.ownership.moving(migration).filter(|_| self.is_follower())?;
         let (cursor, wall_offset_ms) = (self.copy.cursor_to_move(slots), self.wall_offset_ms);
-        Some(follower_record(&MovedCursor { cursor, wall_offset_ms }.encode()))
+        let incomplete = self.copy.incomplete.intersection(slots);
+        Some(follower_record(&MovedCursor { cursor, wall_offset_ms, incomplete }.encode()))
     }
 
     /// Takes the cursor of arriving slots.
     pub(super) fn adopt_cursor(&mut self, moved: &MovedCursor) {
         if self.is_follower() && moved.cursor.cluster_id() == self.copy.cursor.cluster_id() {
             self.copy.cursor.merge(&moved.cursor);
+            self.copy.incomplete.insert_all(&moved.incomplete);
             // A feeder may have read these slots before they left and came back.
             self.copy.fence_feeders();
         }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::collection::Large;
-use crate::feed::{Cause, Content, Effect, EffectKind, FeedEvent, KeyEffect};
-use crate::shard::eviction::{Grade, Links, tick_of};
-use crate::shard::follower::{SourceStep, SourceUpdate, UpdateError, key_effect, stored_bytes};
-use crate::shard::keyspace::{
-    Entry, EntryId, EntryParts, NEVER, Shape, slot_position, slot_position_last,
+use crate::collection::{Large, validate_small};
+use crate::feed::{
+    Cause, Content, Effect, EffectKind, FeedEvent, KeyEffect, ValueDelta, ValueType,
 };
+use crate::shard::eviction::{Grade, Links};
+use crate::shard::follower::{SourceStep, SourceUpdate, UpdateError, key_effect, stored_bytes};
+use crate::shard::keyspace::{Entry, EntryId, EntryParts, NEVER, Shape};
 use crate::shard::machine::evict::Footprint;
 use crate::shard::machine::{Machine, versions_from};
 use crate::shard::ownership::SlotState;
@@ -19,7 +19,7 @@ use crate::shard::unspillable;
 use crate::shard::uploads::Upload;
 use crate::types::limits::{QUOTA_FACTOR_MAX, UPLOAD_IDLE_MS_MAX};
 use crate::types::slot::slot_of;
-use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, Slot, SlotSet, ValueKind};
+use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, SlotSet, ValueKind};
 
 /// A step may store several states of one key, so uploads are named by their digest.
 fn upload_key(digest: u64) -> Bytes {
@@ -32,6 +32,9 @@ fn footprint_of(effect: &KeyEffect, before: u64) -> Footprint {
     let unspillable = match &effect.content {
         Content::String(value) => {
             unspillable::of_string(&effect.key, value.data.len()).unwrap_or(bytes)
+        }
+        Content::Delta(delta) if effect.value_type == ValueType::String => {
+            unspillable::of_string(&effect.key, delta.value_bytes as usize).unwrap_or(bytes)
         }
         _ => bytes,
     };
@@ -49,7 +52,7 @@ impl Machine {
         }
         if replicate.is_last {
             let (update, chain) = self.copy.take_update();
-            match SourceUpdate::decode(update).map_err(|_| UpdateError::Malformed)? {
+            match SourceUpdate::decode(update, self.level).map_err(|_| UpdateError::Malformed)? {
                 SourceUpdate::Page(page) => self.stage_source_page(&page)?,
                 SourceUpdate::Step(step) => self.apply_source_step(&step)?,
             }
@@ -88,7 +91,7 @@ impl Machine {
 
     fn apply_source_step(&mut self, step: &SourceStep) -> Result<(), UpdateError> {
         let fed = self.fed_slots();
-        self.check_source_step(step, &fed)?;
+        let swept_early = self.check_source_step(step, &fed)?;
         let (mut diverged, mut group) = (SlotSet::empty(), None);
         for event in &step.events {
             let position =
@@ -100,6 +103,10 @@ impl Machine {
         }
         self.version = self.version.max(versions_from(step.version_epoch));
         self.uploads.expire(u64::MAX, &mut self.garbage.trees);
+        if self.copies_whole_slots() {
+            self.settle_slots(step, &swept_early);
+            self.copy.incomplete.insert_all(&diverged);
+        }
         self.copy.cursor.merge(&step.cursor.restrict(&fed));
         if diverged.is_empty() {
             return Ok(());
@@ -109,8 +116,8 @@ impl Machine {
         Err(UpdateError::Diverged)
     }
 
-    /// Finds every reason for a refusal before the first change.
-    fn check_source_step(&self, step: &SourceStep, fed: &SlotSet) -> Result<(), UpdateError> {
+    /// Finds every reason for a refusal before the first change. Returns the slots whose old keys must go for the step to fit.
+    fn check_source_step(&self, step: &SourceStep, fed: &SlotSet) -> Result<SlotSet, UpdateError> {
         if step.cursor.cluster_id() != self.copy.cursor.cluster_id() {
             return Err(UpdateError::Malformed);
         }
@@ -141,15 +148,23 @@ impl Machine {
             self.staged_footprint().saturating_sub(Footprint::in_memory(self.uploads.bytes(), 0));
         let (held, limit) = (self.footprint().plus(staged), self.footprint_max());
         if held.plus(added).fits(limit) {
-            return Ok(());
+            return Ok(SlotSet::empty());
         }
-        let (added, freed) = self.net_change(&step.events);
-        let fits = added.saturating_sub(freed).fits(limit.saturating_sub(held));
-        if fits { Ok(()) } else { Err(UpdateError::Full) }
+        let (added, gone) = self.net_change(&step.events);
+        let freed = gone.iter().map(|id| Footprint::of(&self.keyspace.get(*id)));
+        let missing =
+            freed.fold(added, Footprint::saturating_sub).saturating_sub(limit.saturating_sub(held));
+        if missing.fits(Footprint::default()) {
+            Ok(SlotSet::empty())
+        } else if self.copies_whole_slots() {
+            self.slots_to_sweep_early(step, &gone, missing).ok_or(UpdateError::Full)
+        } else {
+            Err(UpdateError::Full)
+        }
     }
 
-    /// What the events store, and what they replace or remove.
-    fn net_change(&self, events: &[FeedEvent]) -> (Footprint, Footprint) {
+    /// What the events store, and the sorted entries that they replace or remove.
+    fn net_change(&self, events: &[FeedEvent]) -> (Footprint, Vec<EntryId>) {
         let mut after: BTreeMap<&[u8], Footprint> = BTreeMap::new();
         let (mut begun, mut gone) = (SlotSet::empty(), Vec::new());
         for event in events {
@@ -182,12 +197,7 @@ impl Machine {
         }
         gone.sort_unstable();
         gone.dedup();
-        let freed = gone.into_iter().map(|id| Footprint::of(&self.keyspace.get(id)));
-        let added = after.into_values();
-        (
-            added.fold(Footprint::default(), Footprint::plus),
-            freed.fold(Footprint::default(), Footprint::plus),
-        )
+        (after.into_values().fold(Footprint::default(), Footprint::plus), gone)
     }
 
     fn apply_source_event(&mut self, event: &FeedEvent, fed: &SlotSet, diverged: &mut SlotSet) {
@@ -261,6 +271,10 @@ impl Machine {
             Content::Small(packed) => {
                 self.put_shaped(found, hash, parts(packed, ValueKind::Bytes), Shape::Collection);
             }
+            Content::Delta(delta) => {
+                let entry = self.edited_entry(effect, delta, found, deadline_ms)?;
+                self.put(found, &entry.view());
+            }
             content => {
                 let tree = self.copied_tree(content, old.and_then(|old| old.tree()))?;
                 let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
@@ -273,6 +287,38 @@ impl Machine {
             self.requeue(id, Grade::of(self.keyspace.link(id).mark));
         }
         Some(())
+    }
+
+    /// The entry after a delta; `None` if that is malformed, or was made for another value.
+    fn edited_entry(
+        &self,
+        effect: &KeyEffect,
+        delta: &ValueDelta,
+        found: Option<EntryId>,
+        deadline_ms: u64,
+    ) -> Option<Entry> {
+        let (version, kind) = (effect.version.0, delta.kind);
+        let shape =
+            if effect.value_type == ValueType::String { Shape::Plain } else { Shape::Collection };
+        let value = match delta.base {
+            None => delta.apply(&[])?,
+            Some(base) => {
+                let old = self.keyspace.get(found?);
+                if (old.version, old.shape()) != (base.0, shape) {
+                    return None;
+                }
+                if delta.keeps_value() {
+                    return Some(self.keyspace.clone_with_deadline(found?, deadline_ms, version));
+                }
+                delta.apply(&old.value_bytes())?
+            }
+        };
+        let is_valid = match shape {
+            Shape::Plain => !kind.is_compressed(),
+            _ => kind == ValueKind::Bytes && validate_small(&value).is_ok(),
+        };
+        let parts = EntryParts { key: &effect.key, value: &value, kind, deadline_ms, version };
+        is_valid.then(|| self.keyspace.make(parts).with_shape(shape))
     }
 
     /// The large collection of an effect; `None` if its upload is gone, or its patch was made for another value.
@@ -289,30 +335,8 @@ impl Machine {
                 let is_complete = pages.iter().try_fold(true, |_, page| tree.absorb(page)).ok()?;
                 is_complete.then_some(tree)
             }
-            Content::None | Content::String(_) | Content::Small(_) => None,
+            Content::None | Content::String(_) | Content::Small(_) | Content::Delta(_) => None,
         };
         tree.filter(|tree| tree.view().is_storable())
-    }
-
-    fn ids_of_slot(&self, slot: Slot) -> impl Iterator<Item = EntryId> {
-        self.keyspace.places(slot_position(slot), slot_position_last(slot)).map(|(_, id)| id)
-    }
-
-    fn unmarked(&self, slot: Slot, tick: u64) -> impl Iterator<Item = EntryId> {
-        self.ids_of_slot(slot).filter(move |id| tick_of(self.keyspace.link(*id).mark) <= tick)
-    }
-
-    /// Removes the keys that the source has not sent since the slot's listing began.
-    fn sweep(&mut self, slot: Slot) {
-        let Some(tick) = self.copy.unswept.remove(&slot) else { return };
-        let mut ids = Vec::from_iter(self.unmarked(slot, tick));
-        // Watchers see the same order on every replica.
-        ids.sort_unstable_by_key(|id| self.keyspace.link(*id).mark);
-        for id in ids {
-            self.feed_group();
-            self.feed_cause(Cause::Del);
-            self.remove(id);
-        }
-        self.removals.note_all(self.version);
     }
 }

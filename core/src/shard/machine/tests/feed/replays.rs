@@ -90,6 +90,7 @@ impl Replay {
                     assert!(entry.is_collection() && entry.value_bytes() == packed)
                 }
                 Content::Patch(_) | Content::Tree { .. } => {}
+                Content::Delta(_) => panic!("the reader asked for whole values"),
             }
         }
     }

@@ -189,3 +189,27 @@ fn a_tree_that_a_reader_awaits_outlives_newer_ones_but_not_its_timeout() {
     tick(&mut machine, FEED_PIN_IDLE_MS_MAX);
     assert_eq!(is_kept(&machine), [false; 3]);
 }
+
+#[test]
+fn long_values_push_out_only_the_readers_that_need_them() {
+    for mode in [FeedMode::Changes, FeedMode::Replication] {
+        let mut machine =
+            recording(Machine::new(MachineConfig { level: Level::MAX, ..config(256 << 20) }), mode);
+        let mut points = Vec::new();
+        must(&mut machine, "setbit bits 8000000 1");
+        for n in 0..200 {
+            points.push(end(&machine));
+            must(&mut machine, &format!("setbit bits {n} 1"));
+            must(&mut machine, "incr other");
+            assert!(machine.feed_stats().bytes <= 16 << 20);
+        }
+        assert_eq!(read(&machine, &request(points[0], Detail::Keys)).records.len(), 400);
+        let mut values = request(points[0], Detail::Values);
+        assert_eq!(machine.read_feed(&values), FeedReply::TooOld);
+        values.filter.keys = KeyMatch::Key("other".into());
+        assert_eq!(read(&machine, &values).records.len(), 200);
+        let effect = key_effects(read(&machine, &request(points[185], Detail::Values))).next();
+        let Content::String(value) = effect.unwrap().content else { panic!("no whole value") };
+        assert_eq!((value.data.len(), &value.data[22..25]), (1_000_001, &[0xff, 0xc0, 0][..]));
+    }
+}

@@ -1,5 +1,8 @@
 //! From a source machine, through the feed's reader and the packer, to the machines of a follower.
 
+mod edited_values;
+mod repeated_copies;
+
 use std::sync::Arc;
 
 use bytes::BytesMut;
@@ -50,7 +53,11 @@ fn tick(machine: &mut Machine, stamp_ms: u64) {
 
 /// It has another seed than the source, and its log time is `ahead_ms` further.
 fn follower_of(owned: SlotSet, ahead_ms: i64) -> Machine {
-    let mut machine = Machine::new(MachineConfig { owned, hash_seed: 9, ..level_2() });
+    follower_at(Level::MAX, owned, ahead_ms)
+}
+
+fn follower_at(level: Level, owned: SlotSet, ahead_ms: i64) -> Machine {
+    let mut machine = Machine::new(MachineConfig { level, owned, hash_seed: 9, ..level_2() });
     let wall_offset_ms = Some(OFF_MS - ahead_ms);
     say(&mut machine, ClockUpdate { wall_offset_ms, ..ClockUpdate::default() });
     set_role(&mut machine, role(1));
@@ -92,6 +99,7 @@ impl Topology for SourceShard {
 
 impl SourceShard {
     fn of(mut machine: Machine) -> Self {
+        machine.level = Level::MAX;
         run(&mut machine, Command::RecordFeed(RecordFeed::new(FeedMode::Replication)));
         SourceShard { machine, generation: Generation(1) }
     }
@@ -116,7 +124,8 @@ impl SourceShard {
     /// The commands of a new feeder, for each step until it has caught up.
     fn steps(&self, follower: &Machine) -> Vec<Vec<Command>> {
         let point = follower.follow_point().unwrap();
-        let filter = Filter { detail: Detail::Replication, ..Filter::default() };
+        let detail = if point.level >= Level::THREE { Detail::Deltas } else { Detail::Replication };
+        let filter = Filter { detail, ..Filter::default() };
         let options = ReaderOptions { filter, list: true, halt_on_loss: true, bytes_max: 4096 };
         let mut reader = Reader::resume(SOURCE_ID, point.slots.clone(), &point.cursor, options);
         let (mut packer, mut steps) = (UpdatePacker::new(&point), Vec::new());
@@ -308,11 +317,11 @@ fn a_new_listing_sweeps_only_what_the_source_has_deleted() {
         source.must("set {t}8 new");
         source.restart();
         let steps = source.steps(&follower);
-        feed(&mut follower, &steps[..steps.len() - 2].concat()).unwrap();
+        feed(&mut follower, &steps[..2].concat()).unwrap();
         assert!(!follower.takes_touches() && follower.keys() == 100);
         let touches = vec![follower.hash_of(b"{t}7")];
         apply(&mut follower, &Batch { touches, ..Batch::default() });
-        must(&mut follower, "touch {t}7");
+        redis(&mut follower, "touch {t}7");
         restart(&mut follower);
         source.sync(&mut if moves { moved(&mut follower) } else { follower });
     }

@@ -1,0 +1,121 @@
+//! An edit costs a follower about what it changes.
+
+use super::*;
+
+/// Runs the lines, syncs the follower without a listing, and returns the bytes that it logs.
+fn logged_bytes(source: &mut SourceShard, follower: &mut Machine, lines: &[String]) -> usize {
+    lines.iter().for_each(|line| source.must(line));
+    let commands = source.steps(follower).concat();
+    for command in commands.chunks(1) {
+        feed(follower, command).unwrap();
+        assert!(follower.copying_slots().is_empty(), "{}", lines[0]);
+    }
+    assert!(copied(follower) == copied(&source.machine), "{}", lines[0]);
+    commands.iter().map(Command::encoded_bytes).sum()
+}
+
+fn numbered(template: &str, count: usize) -> Vec<String> {
+    (1..=count).map(|n| template.replace('N', &n.to_string())).collect()
+}
+
+#[test]
+fn edits_of_a_long_string_are_short() {
+    let mut source = SourceShard::with_keys(0);
+    let mut set = put("k", &"v".repeat(900_000));
+    CacheSettings { compression: Codec::Lz4, ..CacheSettings::default() }.compress(&mut set);
+    run(&mut source.machine, set);
+    let mut follower = source.synced();
+    for template in [
+        "expire k N00",
+        "getex k ex N00",
+        "persist k",
+        "setbit k N00000 1",
+        "setrange k N0000 text",
+        "append k N",
+        "bitfield k set u8 0 N incrby u8 7000000 1",
+        "setbit newN 400000 1",
+        "setbit new1 N00000 1",
+    ] {
+        let bytes = logged_bytes(&mut source, &mut follower, &numbered(template, 20));
+        assert!(bytes < 20 * 300, "{template}: {bytes}");
+    }
+}
+
+#[test]
+fn edits_of_a_small_collection_are_short() {
+    let mut source = SourceShard::with_keys(0);
+    for template in [
+        "hset h field-N N00000000000000000000",
+        "sadd s some-longer-member-N",
+        "zadd z N some-member-N",
+        "rpush l job-N",
+    ] {
+        numbered(template, 100).iter().for_each(|line| source.must(line));
+    }
+    let mut follower = source.synced();
+    assert!(follower.entries().all(|entry| entry.tree().is_none()));
+    for template in [
+        "hset h field-N 1 field-99 N",
+        "hincrby h field-N 999",
+        "hdel h field-N",
+        "expire h N00",
+        "sadd s N",
+        "zincrby z 1000 some-member-N",
+        "lpop l",
+    ] {
+        let bytes = logged_bytes(&mut source, &mut follower, &numbered(template, 20));
+        assert!(bytes < 20 * 200, "{template}: {bytes}");
+    }
+}
+
+#[test]
+fn a_script_with_many_edits_of_one_hash_forces_no_copy() {
+    let mut source = SourceShard::with_keys(0);
+    numbered("hset h a-field-N 1000", 400).iter().for_each(|line| source.must(line));
+    let mut follower = source.synced();
+    eval(
+        &mut source.machine,
+        vec![script(1, &numbered("hincrby h a-field-7 1", 1_000).join("; "))],
+    );
+    assert!(logged_bytes(&mut source, &mut follower, &numbered("hlen h", 1)) < 100_000);
+    assert_eq!(redis(&mut follower, "hget h a-field-7"), RespValue::text("2000"));
+}
+
+#[test]
+fn a_follower_at_level_2_gets_whole_values_and_refuses_a_delta() {
+    let mut source = SourceShard::with_keys(1);
+    let (mut old, new) = (follower_at(Level::TWO, SlotSet::all(), 500), source.synced());
+    source.sync(&mut old);
+    source.must("setbit {t}0 80000 1");
+    assert_eq!(feed(&mut old, &source.steps(&new).concat()), Err(UpdateError::Malformed));
+    assert!(logged_bytes(&mut source, &mut old, &numbered("append {t}0 N", 1)) > 20_000);
+}
+
+#[test]
+fn a_delta_for_another_value_hides_its_slot_until_that_is_listed() {
+    let mut source = SourceShard::with_keys(2);
+    let mut follower = source.synced();
+    let id = follower.find_alive(b"{t}0").unwrap();
+    let other = follower.keyspace.clone_with_deadline(id, u64::MAX, 999);
+    follower.replace(id, &other.view());
+    source.must("append {t}0 x");
+    assert_eq!(source.send(&mut follower), Err(UpdateError::Diverged));
+    assert!(follower.refuse_key_read(b"{t}1").is_some());
+    source.sync(&mut follower);
+    assert_eq!(follower.refuse_key_read(b"{t}1"), None);
+}
+
+#[test]
+fn the_cold_base_of_a_delta_is_pinned_before_apply() {
+    let (mut source, mut follower) = (SourceShard::with_keys(0), follower());
+    follower.set_tier(Arc::default());
+    source.must("setrange k 9000 x");
+    for (line, pinned) in [("expire k 100", 0), ("append k y", 1)] {
+        source.sync(&mut follower);
+        spill_new_values(&mut follower);
+        source.must(line);
+        let writes = source.steps(&follower).concat().into_iter().map(write).collect();
+        assert_eq!(follower.pin_values(&at(0, writes)).len(), pinned, "{line}");
+    }
+    source.sync(&mut follower);
+}

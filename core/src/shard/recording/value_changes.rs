@@ -1,0 +1,62 @@
+//! Describes a new value by the previous one, so that an effect costs about what its change does.
+
+use bytes::Bytes;
+
+use super::effect_ring::Attachment;
+use crate::collection::Large;
+use crate::feed::{Content, ValueDelta};
+use crate::shard::keyspace::{EntryRef, ValueBytes};
+use crate::types::Version;
+use crate::types::limits::{FEED_PATCH_BYTES_MAX, TRANSFER_PAGE_BYTES};
+
+/// Bounds the time that apply spends on one patch.
+const PATCH_PAGES_MAX: usize = 32;
+/// A shorter value takes less of the ring than its delta would.
+const EDITED_BYTES_MIN: usize = 192;
+
+/// The change of a large collection since its earlier clone; `None` if that is too long for an effect.
+pub fn tree_patch(old: &Large, new: &Large) -> Option<Attachment> {
+    let (mut pages, mut bytes) = (Vec::with_capacity(1), 0);
+    if !old.is_same(new) {
+        for page in Large::diff(old, new, TRANSFER_PAGE_BYTES) {
+            bytes += page.len();
+            if bytes > FEED_PATCH_BYTES_MAX || pages.len() == PATCH_PAGES_MAX {
+                return None;
+            }
+            pages.push(page);
+        }
+    }
+    Some(Attachment::Content(Content::Patch(pages)))
+}
+
+/// The change of a string or a small collection; `None` if the whole value is about as short. Never waits for a cold
+/// `old`, so replicas may differ in the result.
+pub fn value_edit(old: Option<EntryRef<'_>>, new: &EntryRef<'_>) -> Option<Attachment> {
+    let has_base = old.map_or(new.is_string(), |old| {
+        old.shape() == new.shape() || (old.is_string() && new.is_string())
+    });
+    if !has_base || new.is_lock() || new.stored_len() < EDITED_BYTES_MIN {
+        return None;
+    }
+    let _pin = match old.and_then(|old| old.tiered()).map(|value| value.pin()) {
+        Some(pin) if !pin.is_loaded() => return None,
+        pin => pin,
+    };
+    let stored = new.stored_bytes();
+    let edits = match old {
+        Some(old) if old.kind == new.kind && *old.stored_bytes() == *stored => Bytes::new(),
+        _ if new.is_compressed() => return None,
+        _ => ValueDelta::edits_between(
+            &old.map_or(ValueBytes::EMPTY, |old| old.value_bytes()),
+            &stored,
+        )?,
+    };
+    let delta = ValueDelta {
+        base: old.map(|old| Version(old.version)),
+        kind: new.kind,
+        value_bytes: stored.len() as u32,
+        added_bytes: stored.len().saturating_sub(old.map_or(0, |old| old.stored_len())) as u32,
+        edits,
+    };
+    Some(Attachment::Edited { delta, whole: Some(new.stored_value().into_stored()) })
+}
