@@ -7,6 +7,7 @@
 //! nemesis      which fault comes when; nodes: how they come and go
 //! upgrade/     from an old release to the new build and the next level
 //! near_limit   fills a small cluster before the faults, and restores its backup after them
+//! recopying    runs a follower cluster, and makes it copy its source again and again
 //! strategy     turns a strategy for hot keys on, and checks that it was used
 //! spilling     turns compression and a disk tier on, and checks that both were used
 //! demo         the same to look at
@@ -31,6 +32,7 @@ pub mod history;
 pub mod near_limit;
 pub mod nemesis;
 pub mod nodes;
+pub mod recopying;
 pub mod report;
 pub mod run;
 mod shards;

@@ -78,7 +78,7 @@ struct RunArgs {
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
-    /// that is started here. Nor is `workers`, which needs level 3.
+    /// that is started here. Nor is `workers`, which needs level 3, or `follower`, which starts a second cluster.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where

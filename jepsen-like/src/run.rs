@@ -20,6 +20,7 @@ use crate::foreign::{Foreign, Library};
 use crate::history::{FAILED, Facts, History, Line, Protocol, SCRIPT_WORKLOADS, WORK_UNTIL_US};
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
+use crate::recopying;
 use crate::spilling;
 use crate::strategy;
 use crate::upgrade;
@@ -105,6 +106,9 @@ pub async fn run(plan: &Plan, cluster: &mut Cluster) -> anyhow::Result<Ended> {
     let working = Box::pin(async {
         match plan.workloads.contains(&Kind::Capacity) {
             true => Box::pin(work_near_limit(plan, cluster, target, &client, &book)).await,
+            false if plan.workloads.contains(&Kind::Follower) => {
+                Box::pin(work_with_follower(plan, cluster, target, &client, &book)).await
+            }
             false => work(plan, cluster, target, &client, &book).await,
         }
     });
@@ -278,6 +282,43 @@ async fn work_near_limit(
     // A cluster that refuses every order evicts nothing, and proves nothing.
     ensure!(moves > 0 || !plan.nemeses.contains(&Nemesis::Shards), "no large hash tag has moved");
     Ok(())
+}
+
+/// [`work`] in a cluster whose follower is read meanwhile.
+async fn work_with_follower(
+    plan: &Plan,
+    cluster: &mut Cluster,
+    (name, nodes, table): (&str, &[Node], &Table),
+    client: &Client,
+    book: &Arc<Book>,
+) -> anyhow::Result<()> {
+    let mut follower = recopying::launch(cluster).await?;
+    let its_nodes = follower.nodes();
+    let its_client = connect(plan, &its_nodes).await?;
+    let pace = Pace {
+        ends: now() + plan.time,
+        pause: recopying::PAUSE,
+        together: false,
+        staleness: plan.staleness,
+        scripts: false,
+        large_values: false,
+    };
+    // Their numbers follow those of the processes of `work`.
+    let mut process = u32::try_from(plan.workloads.len() * plan.processes)?;
+    let mut caller = |nodes: &[Node], client: &Client, number| {
+        process += 1;
+        let (who, wire) = ((process, number, Kind::Follower), wire(plan, nodes, client, number));
+        Caller::new(who, (wire, client.clone()), (pace, plan.seed), Arc::clone(book))
+    };
+    let mut writer = caller(nodes, client, 0);
+    let readers = (0..plan.processes).map(|number| caller(&its_nodes, &its_client, number));
+    let (worked, copied) = tokio::join!(
+        Box::pin(work(plan, cluster, (name, nodes, table), client, book)),
+        Box::pin(recopying::exercise((nodes, &follower), &mut writer, readers.collect(), book))
+    );
+    worked.and(copied)?;
+    recopying::converge(&mut writer, &mut caller(&its_nodes, &its_client, 0)).await?;
+    follower.alive()
 }
 
 /// Protocols take turns, and so do nodes.

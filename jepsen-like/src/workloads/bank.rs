@@ -117,7 +117,7 @@ pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     Ok(judge(&keys, |steps| sums(steps).and(|| search.order::<Bank>(steps))))
 }
 
-fn sums(steps: &[Timed<Step>]) -> Finding {
+pub(super) fn sums(steps: &[Timed<Step>]) -> Finding {
     for one in steps {
         if let Step::Read(seen) = &one.step {
             let sum: i64 = seen.iter().fold(0, |sum, balance| sum.saturating_add(*balance));
@@ -129,7 +129,7 @@ fn sums(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-fn account_key(bank: &str, at: usize) -> String {
+pub(super) fn account_key(bank: &str, at: usize) -> String {
     format!("{{{bank}}}:{at}")
 }
 
@@ -162,25 +162,32 @@ impl Clients {
     pub fn new(name: &str) -> Clients {
         Clients { keys: Keys::new(name, 4, 100) }
     }
+}
 
-    async fn transact(&self, caller: &mut Caller, bank: &str, op: Op) {
-        let account = |at| account_key(bank, at);
-        let commands = match op {
-            Op::Move { from, to, amount } => vec![
-                Command::Increment(account(from), -amount),
-                Command::Increment(account(to), amount),
-            ],
-            Op::Read => (0..ACCOUNTS).map(|at| Command::Get(account(at))).collect(),
-        };
-        let call = caller.begin(bank, &op);
-        let replies = caller.wire.atomic(&commands).await;
-        let balance = |reply| match reply {
-            Reply::Number(sum) => sum,
-            // Nobody has moved anything from or to it yet.
-            other => other.text().as_deref().map_or(0, number),
-        };
-        call.end(&replies.map(|replies| replies.into_iter().map(balance).collect::<Vec<_>>()));
-    }
+/// One transaction in a bank of so many accounts. Returns the balances of its answer.
+pub(super) async fn transact(
+    caller: &mut Caller,
+    (bank, accounts): (&str, usize),
+    op: Op,
+) -> Option<Vec<i64>> {
+    let account = |at| account_key(bank, at);
+    let commands = match op {
+        Op::Move { from, to, amount } => vec![
+            Command::Increment(account(from), -amount),
+            Command::Increment(account(to), amount),
+        ],
+        Op::Read => (0..accounts).map(|at| Command::Get(account(at))).collect(),
+    };
+    let call = caller.begin(bank, &op);
+    let replies = caller.wire.atomic(&commands).await;
+    let balance = |reply| match reply {
+        Reply::Number(sum) => sum,
+        // Nobody has moved anything from or to it yet.
+        other => other.text().as_deref().map_or(0, number),
+    };
+    let balances = replies.map(|replies| replies.into_iter().map(balance).collect::<Vec<_>>());
+    call.end(&balances);
+    balances.ok()
 }
 
 impl Workload for Clients {
@@ -196,13 +203,13 @@ impl Workload for Clients {
         if caller.chooses_script(60) {
             run_script(caller, &bank, op).await;
         } else {
-            self.transact(caller, &bank, op).await;
+            transact(caller, (&bank, ACCOUNTS), op).await;
         }
     }
 
     async fn last(&self, caller: &mut Caller) {
         for bank in self.keys.all() {
-            self.transact(caller, &bank, Op::Read).await;
+            transact(caller, (&bank, ACCOUNTS), Op::Read).await;
         }
     }
 }

@@ -9,6 +9,7 @@ pub mod caller;
 pub mod capacity;
 pub mod counter;
 pub mod fill;
+pub mod follower_bank;
 pub mod ids;
 pub mod job_queue;
 pub mod lock;
@@ -52,6 +53,8 @@ pub enum Kind {
     Ids,
     /// Money that is moved between accounts of one shard.
     Bank,
+    /// A bank that is read at a follower cluster, which copies it again and again.
+    Follower,
     /// Locks with fencing tokens.
     Lock,
     /// Values that live for a while.
@@ -87,6 +90,7 @@ impl fmt::Display for Kind {
             Kind::Counter => "counter",
             Kind::Ids => "ids",
             Kind::Bank => "bank",
+            Kind::Follower => "follower",
             Kind::Lock => "lock",
             Kind::Ttl => "ttl",
             Kind::Batch => "batch",
@@ -105,13 +109,14 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 18] = [
+    pub const ALL: [Kind; 19] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
         Kind::Counter,
         Kind::Ids,
         Kind::Bank,
+        Kind::Follower,
         Kind::Lock,
         Kind::Ttl,
         Kind::Batch,
@@ -126,9 +131,10 @@ impl Kind {
         Kind::Capacity,
     ];
 
-    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, and `workers` needs level 3.
+    /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, `follower` starts a second
+    /// one, and `workers` needs level 3.
     pub fn is_usual(self) -> bool {
-        !matches!(self, Kind::Capacity | Kind::Workers)
+        !matches!(self, Kind::Capacity | Kind::Workers | Kind::Follower)
     }
 
     /// Whether it needs a cluster at level 2.
@@ -156,6 +162,7 @@ impl Kind {
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
             Kind::Bank => bank::check(history, search),
+            Kind::Follower => follower_bank::check(history),
             Kind::Lock => lock::check(history),
             Kind::Ttl => ttl::check(history, search),
             Kind::Batch => atomic_batch::check(history, search),
@@ -191,6 +198,7 @@ impl Kind {
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,
             Kind::Bank => drive(bank::Clients::new(&name), callers, healed).await,
+            Kind::Follower => drive(follower_bank::Clients, callers, healed).await,
             Kind::Lock => drive(lock::Clients::new(&name), callers, healed).await,
             Kind::Ttl => drive(ttl::Clients::new(&name), callers, healed).await,
             Kind::Batch => drive(atomic_batch::Clients::new(&name), callers, healed).await,

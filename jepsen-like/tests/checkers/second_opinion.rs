@@ -36,7 +36,7 @@ impl Object {
             Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded | Kind::Queue => None,
             Kind::Watch | Kind::Pipeline | Kind::Workers => None,
             // Its search is that of `register`.
-            Kind::Capacity => None,
+            Kind::Capacity | Kind::Follower => None,
         }
     }
 }
