@@ -385,6 +385,8 @@ mod tests {
         tokio::time::sleep(Duration::from_secs(5_000)).await;
         assert_eq!(activity.verdict(5_000 * S, None), Ok(5_600 * S));
         assert_eq!(activity.quiet_for(), Duration::ZERO);
+        assert_eq!(activity.verdict(5_000 * S, Some(0)), Ok(5_020 * S));
+        let _unread = activity.replies().hold(usize::MAX / 4 * 3);
         assert_eq!(activity.verdict(5_000 * S, Some(0)), Err(CloseReason::Stalled));
     }
 

@@ -86,7 +86,8 @@ async fn reads_stay_together_wherever_they_are_served() {
     for consistency in [Consistency::Linearizable, Consistency::Stale, bounded] {
         for node in [2, 4] {
             let cluster = Cluster::new(4, &[1, 2, 3], Some(1));
-            cluster.node(1).execute(set("a", 1_000)).await.unwrap();
+            cluster.node(node).execute(set("a", 1_000)).await.unwrap();
+            cluster.net.frames.lock().clear();
             cluster.shard.state.lock().age_ms.extend([(NodeId(2), 99), (NodeId(3), 99)]);
             let Operation::Multi(multi) = get_all(&keys) else { panic!("several are asked") };
             let operation = Operation::Multi(Multi { consistency, ..multi });
