@@ -10,7 +10,7 @@ use crate::redis::plan::RenderOperation;
 use crate::redis::row::Row;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{logical_bytes, slot_position, slot_position_last};
-use crate::shard::machine::ScriptShell;
+use crate::shard::machine::{Machine, ScriptShell};
 use crate::types::commands::StopCause;
 use crate::types::limits::SCAN_KEYS_MAX;
 use crate::types::request::{Response, ScanRequest};
@@ -82,7 +82,7 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
         row: &Row,
         render: RenderOperation,
     ) -> Result<RespValue, Refusal> {
-        if self.positions_of(None)?.is_none() {
+        if !self.shell.with_machine(is_alone) {
             return Ok(spans_shards(row));
         }
         self.check_time()?;
@@ -111,9 +111,12 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
             self.load(&key)?;
             return Ok(Some(slot_position(slot_of(&key))..=slot_position_last(slot_of(&key))));
         }
-        let all = SlotSet::all();
-        let is_alone = self.shell.with_machine(|shard| shard.ownership.owned().contains_all(&all));
-        Ok(is_alone.then_some(0..=u32::MAX))
+        // A follower lists no slot that it is copying.
+        self.shell.with_machine(|shard| match is_alone(shard) {
+            true if shard.has_incomplete(shard.ownership.owned()) => Err(shard.not_owner()),
+            true => Ok(Some(0..=u32::MAX)),
+            false => Ok(None),
+        })
     }
 
     /// The keys of one page that the user may read, and where the next page begins.
@@ -125,6 +128,10 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
         }
         Ok((keys, next))
     }
+}
+
+fn is_alone(shard: &Machine) -> bool {
+    shard.ownership.owned().contains_all(&SlotSet::all())
 }
 
 fn spans_shards(row: &Row) -> RespValue {

@@ -501,3 +501,14 @@ fn a_second_run_of_an_entry_skips_the_script_that_ran_out_of_time() {
     assert_eq!(scripts.run_after(&first, &shell, &mut Commands).writes, first);
     assert!(shell.1.get() < 1_000);
 }
+
+#[test]
+fn a_script_lists_no_keys_while_a_follower_copies_a_slot() {
+    let mut machine = shard();
+    machine.copy.role.source =
+        Some(crate::types::commands::FollowedSource { cluster_id: 1, name: "east".to_owned() });
+    machine.copy.incomplete.insert(slot_of(b"b"));
+    for reply in eval(&mut machine, vec![script(1, "SCAN 0"), script(2, "KEYS {b}*")]) {
+        assert!(matches!(reply, Reply::Refused(Refusal::NotOwner { .. })), "{reply:?}");
+    }
+}
