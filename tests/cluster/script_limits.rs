@@ -128,8 +128,11 @@ async fn a_value_that_is_not_returned_is_not_deleted(client: &mut MultiplexedCon
         .get("{t}x")
         .del("{t}x")
         .ignore();
-    let error = pipeline.clone().atomic().exec_async(client).await.unwrap_err();
-    assert!(error.to_string().contains("at most 2097152"), "{error}");
+    // The client's own transactions hide the text of an error of `EXEC`.
+    call::<()>(client, &["MULTI"]).await.unwrap();
+    pipeline.exec_async(client).await.unwrap();
+    let error = call::<()>(client, &["EXEC"]).await.unwrap_err();
+    assert!(error.contains("at most 2097152"), "{error}");
     assert_eq!(call(client, &["STRLEN", "{t}c"]).await, Ok(1_000_000));
     // Without `MULTI`, the node splits the commands.
     let values: Vec<String> = pipeline.query_async(client).await.unwrap();

@@ -25,7 +25,7 @@ from cluster import PATIENCE_S
 from job_apps import APPS, BullMq
 
 JOBS_A_ROUND = 3
-BULK_JOBS = 250
+BULK_JOBS = 300
 # Process groups of the running workers.
 WORKERS = set()
 
