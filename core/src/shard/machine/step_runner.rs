@@ -3,7 +3,7 @@
 //! No step may run behind one that met a limit: `DEL` would remove what a refused `GET` did not return.
 
 use super::{Due, Machine};
-use crate::types::limits::TRANSACTION_REPLY_BYTES_MAX;
+use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{Query, Refusal, Reply, TransactionStep};
 
 /// What happens to a transaction when a step meets a limit.
@@ -73,7 +73,11 @@ impl Machine {
         if let Some(call) = step.call() {
             return self.call_step(call, step.write().is_some(), version, bytes);
         }
-        let value_bytes = step.returned_key().map_or(0, |key| self.string_bytes(key));
+        let value_bytes = match *bytes + VALUE_BYTES_MAX <= TRANSACTION_REPLY_BYTES_MAX {
+            // Any value fits, which saves the look-up.
+            true => 0,
+            false => step.returned_key().map_or(0, |key| self.string_bytes(key)),
+        };
         if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
             return Reply::Refused(Refusal::ReplyTooLarge {
                 bytes: (*bytes + value_bytes) as u64,

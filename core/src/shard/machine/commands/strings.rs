@@ -15,10 +15,16 @@ impl Machine {
     }
 
     /// As `set`, for a key whose slot is known to be owned.
+    #[inline]
     pub(in crate::shard::machine) fn set_owned(&mut self, set: &Set, version: u64) -> Reply {
-        if let Some(refusal) = self.too_large(&set.key, set.value.plain_len()) {
-            return Reply::Refused(refusal);
+        match self.too_large(&set.key, set.value.plain_len()) {
+            Some(refusal) => Reply::Refused(refusal),
+            None => self.set_checked(set, version),
         }
+    }
+
+    /// As `set_owned`, for a value that is known not to be too large.
+    pub(super) fn set_checked(&mut self, set: &Set, version: u64) -> Reply {
         let hash = self.keyspace.hash_of(&set.key);
         let found = self.find_alive_hashed(hash, &set.key);
         let current = found.map(|id| self.keyspace.get(id));

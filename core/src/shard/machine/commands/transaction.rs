@@ -81,12 +81,18 @@ impl Machine {
     ) -> StepsRun {
         self.budget.request_work = 0;
         let mut next_version = first_version;
+        // The sizes of all `Set`s were checked. Only a new lock leaves less room for a value.
+        let lock_bytes = self.keyspace.locks().1;
         run_steps(steps, at_limit, |step, reply_bytes| {
             let version = next_version;
             next_version += 1;
             match step {
                 // Its reply carries no value.
-                TransactionStep::Write(Command::Set(set)) => Ok(self.set_owned(set, version)),
+                TransactionStep::Write(Command::Set(set))
+                    if self.keyspace.locks().1 <= lock_bytes =>
+                {
+                    Ok(self.set_checked(set, version))
+                }
                 _ if at_limit == AtLimit::Pause
                     && step.call().is_some()
                     && self.budget.is_entry_full() =>
