@@ -21,7 +21,8 @@ const RESET_WAIT: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct ResetProbe {
     deliveries: Vec<Delivery>,
-    /// Starts with the first byte.
+    has_written: bool,
+    /// Starts with the first poll, and again with the first byte.
     wait: Option<Pin<Box<Sleep>>>,
 }
 
@@ -37,29 +38,29 @@ impl ResetProbe {
         socket: &mut (impl AsyncWrite + Unpin),
         output: &mut Output,
     ) -> Poll<io::Result<()>> {
-        if self.wait.is_none() {
-            write_byte(cx, socket, output)?;
+        if !self.has_written && write_byte(cx, socket, output)?.is_ready() {
+            (self.has_written, self.wait) = (true, None);
         }
         let wait = self.wait.get_or_insert_with(|| Box::pin(tokio::time::sleep(RESET_WAIT)));
         ready!(wait.as_mut().poll(cx));
-        write_byte(cx, socket, output)?;
+        // Otherwise the socket is full, and the bytes in it have caused no reset.
+        if self.has_written {
+            ready!(write_byte(cx, socket, output))?;
+        }
         self.deliveries.drain(..).for_each(Delivery::confirm);
         Poll::Ready(Ok(()))
     }
 }
 
-/// Writes nothing to a full socket: the bytes in it cause the reset as well.
 fn write_byte(
     cx: &mut Context<'_>,
     socket: &mut (impl AsyncWrite + Unpin),
     output: &mut Output,
-) -> io::Result<()> {
+) -> Poll<io::Result<()>> {
     let mut slices = [io::IoSlice::new(&[]); SLICES_MAX];
     output.slices(&mut slices);
-    if let Some(byte) = slices.iter().find_map(|slice| slice.first().copied())
-        && let Poll::Ready(written) = Pin::new(socket).poll_write(cx, &[byte])?
-    {
-        output.advance(written);
-    }
-    Ok(())
+    let byte = slices.iter().find_map(|slice| slice.first().copied());
+    let written = ready!(Pin::new(socket).poll_write(cx, byte.as_slice()))?;
+    output.advance(written);
+    Poll::Ready(Ok(()))
 }

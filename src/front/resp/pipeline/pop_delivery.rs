@@ -11,8 +11,8 @@ use crate::reply_budget::delivery::Delivery;
 use crate::runtime::clock::now;
 use crate::service::Operation;
 
-/// A request may start attempts for this long although its client's input has ended. A client that half-closes does so
-/// at once, and its pop may need a second attempt to find the leader.
+/// A client that half-closes does so at once, and still wants its pops. One whose input ends later than this into a
+/// request has given up.
 const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
 
 pub(super) fn is_blocking(operation: &Operation) -> bool {
@@ -42,13 +42,10 @@ pub(super) async fn deliver<F: Future<Output: Send> + Send>(
     if is_blocking {
         return None;
     }
-    let finish = std::future::poll_fn(|cx| {
-        if now() >= grace_ends {
-            delivery.stop_attempts();
-        }
-        request.as_mut().poll(cx)
-    });
-    let result = sink.write_during(finish).await;
+    if now() >= grace_ends {
+        delivery.stop_attempts();
+    }
+    let result = sink.write_during(request).await;
     sink.confirm_unless_reset(delivery);
     Some(result)
 }
