@@ -72,7 +72,7 @@ async fn reclaim(host: &Host) {
         let shrink = move || {
             let low = check_space(true, storage.free_bytes().ok()?, storage.reserve_bytes)?;
             // A log that is closed waits for the storage guard.
-            storage.shard_wal.as_ref()?.get().ok().map(|wal| wal.shrink(low.usable_bytes()))
+            storage.shard_wal.as_ref()?.get().ok().map(|wal| wal.shrink(low.free_bytes))
         };
         offload(&host.storage.disk, shrink).await;
     }

@@ -107,6 +107,9 @@ pub trait Engine: Send + Sync + Sized + 'static {
         0
     }
 
+    /// As `reclaim`, but replaces every file. `write` waits meanwhile.
+    fn rewrite_all(&self) {}
+
     /// Deletes the files that are no longer needed, and rewrites records that pin old ones. Runs on
     /// a thread of its own (`reclaimer`), at the same time as `write` and `read`.
     fn reclaim(&self) -> Result<(), Error> {

@@ -264,10 +264,8 @@ impl<E: Engine> Wal for EngineWal<E> {
         Ok(())
     }
 
-    fn shrink(&self, usable_bytes: u64) {
-        if let Some(open) = self.running.lock().as_ref() {
-            Reclaimer::shrink(open.engine.as_ref(), &self.shared, usable_bytes);
-        }
+    fn shrink(&self, free_bytes: u64) {
+        self.shared.passes.request_shrink(free_bytes);
     }
 
     fn keys(&self) -> Result<Vec<LogKey>, Error> {

@@ -56,7 +56,7 @@ pub(super) struct FlusherShared {
     pub(super) passes: Passes,
     pub(super) metrics: Arc<Metrics>,
     /// Directory of the store.
-    path: PathBuf,
+    pub(super) path: PathBuf,
 }
 
 impl FlusherShared {

@@ -89,6 +89,8 @@ pub struct RaftEngine {
     directory: Mutex<Directory>,
     /// Held during `reclaim`, and by a read that is repeated because of it.
     reclaiming: Mutex<()>,
+    /// Held during `write` and `rewrite_all`, which would delete the file of a batch that is not indexed yet.
+    writing: Mutex<()>,
 }
 
 impl fmt::Debug for RaftEngine {
@@ -262,9 +264,8 @@ impl Engine for RaftEngine {
             // No checksum covers the compression flag (see `raft_engine_files`).
             batch_compression_threshold: ReadableSize(0),
             target_file_size: ReadableSize(sizes.file_bytes),
-            // The reclaimer decides when files are worth a pass.
-            purge_threshold: ReadableSize(sizes.file_bytes),
-            purge_rewrite_threshold: Some(ReadableSize(sizes.file_bytes)),
+            purge_threshold: ReadableSize(sizes.purge_bytes),
+            purge_rewrite_threshold: Some(ReadableSize(sizes.purge_bytes / 2)),
             // Frees space, and keeps stale batches out of new files.
             enable_log_recycle: false,
             ..Config::default()
@@ -284,6 +285,7 @@ impl Engine for RaftEngine {
             sizes: sizes.clone(),
             directory: Mutex::new(directory),
             reclaiming: Mutex::new(()),
+            writing: Mutex::new(()),
         })
     }
 
@@ -354,6 +356,7 @@ impl Engine for RaftEngine {
         if sync && batch.is_empty() {
             batch.put(META, SYNCED.to_vec(), Vec::new()).map_err(|e| self.error(e))?;
         }
+        let _writing = self.writing.lock();
         self.engine.write(&mut batch, sync).map_err(|e| self.error(e))?;
         Ok(())
     }
@@ -365,6 +368,13 @@ impl Engine for RaftEngine {
 
     fn used_bytes(&self) -> u64 {
         self.engine.get_used_size() as u64
+    }
+
+    /// A pass of `reclaim` never frees the last few files. These calls panic on an error of the device.
+    fn rewrite_all(&self) {
+        let _alone = (self.reclaiming.lock(), self.writing.lock());
+        self.engine.purge_manager().must_rewrite_rewrite_queue();
+        self.engine.purge_manager().must_rewrite_append_queue(None, None);
     }
 
     /// raft-engine returns the logs that have many records in its oldest files, for the caller to

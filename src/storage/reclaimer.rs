@@ -10,14 +10,18 @@ use std::thread::JoinHandle;
 
 use parking_lot::{Condvar, Mutex};
 
+use super::disk::{Disk as _, RealDisk};
 use super::engine::{Engine, ReclaimSizes};
 use super::flusher::{FlusherShared, catch_panic};
+use super::wal::Error;
 use crate::runtime::task;
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;
-/// Bytes that `shrink` may always rewrite: the logs of flushed shards.
-const SHRINK_REWRITES_MIN: u64 = 1 << 20;
+/// Space that the engine allocates ahead for a new file.
+const NEW_FILE_BYTES: u64 = 2 << 20;
+/// Most live bytes that are rewritten while the flusher waits.
+const REWRITE_ALL_BYTES_MAX: u64 = 32 << 20;
 
 /// Decides when a pass runs.
 #[derive(Debug)]
@@ -63,6 +67,8 @@ impl Policy {
 #[derive(Debug, Default)]
 struct PassState {
     requested: bool,
+    /// The free bytes of the disk, if the requested pass is for `Wal::shrink`.
+    shrink: Option<u64>,
     running: bool,
     closing: bool,
 }
@@ -78,6 +84,15 @@ impl Passes {
     fn update(&self, change: impl FnOnce(&mut PassState)) {
         change(&mut self.state.lock());
         self.changed.notify_all();
+    }
+
+    /// A pass that the flusher has requested goes first.
+    pub(super) fn request_shrink(&self, free_bytes: u64) {
+        self.update(|state| {
+            if !std::mem::replace(&mut state.requested, true) {
+                state.shrink = Some(free_bytes);
+            }
+        });
     }
 
     /// Blocks until no pass is requested or running.
@@ -130,17 +145,6 @@ impl<E: Engine> Reclaimer<E> {
         self.over_bound = used_bytes > self.policy.used_bytes_max();
     }
 
-    /// See `Wal::shrink`. The newest file always stays.
-    pub(super) fn shrink(engine: &E, shared: &FlusherShared, usable_bytes: u64) {
-        let Some(sizes) = engine.reclaim_sizes() else { return };
-        let live_bytes = shared.live_bytes();
-        if live_bytes <= usable_bytes.max(SHRINK_REWRITES_MIN)
-            && engine.used_bytes() > sizes.step_bytes + 2 * live_bytes
-        {
-            shared.passes.update(|state| state.requested = true);
-        }
-    }
-
     /// Blocks while the files are above their bound: the disk is slower than the writers.
     pub(super) fn wait_for_space(&mut self) {
         if !std::mem::take(&mut self.over_bound) {
@@ -166,13 +170,33 @@ impl<E> Drop for Reclaimer<E> {
     }
 }
 
+/// A pass on a nearly full disk. It does nothing unless most of the files is garbage, and the rest fits the disk again.
+fn shrink<E: Engine>(engine: &E, shared: &FlusherShared, free_bytes: u64) -> Result<(), Error> {
+    // The size of a log is known only once it is open.
+    let are_open = engine.logs()?.iter().all(|log| shared.logs.lock().contains_key(log));
+    let live_bytes = shared.live_bytes();
+    let fits = are_open && live_bytes + live_bytes / 2 + NEW_FILE_BYTES <= free_bytes;
+    if !fits || RealDisk.used_bytes(&shared.path)? <= 2 * live_bytes + 4 * NEW_FILE_BYTES {
+        return Ok(());
+    }
+    if live_bytes > REWRITE_ALL_BYTES_MAX {
+        return engine.reclaim();
+    }
+    engine.rewrite_all();
+    Ok(())
+}
+
 fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
     while shared.passes.begin_next() {
+        let free_bytes = shared.passes.state.lock().shrink.take();
         // A store that has failed is not written again.
         if shared.check().is_ok() {
             let _timer = shared.metrics.reclaim_seconds.start_timer();
             // A failure is recorded in `shared`, and the next change returns it.
-            let _ = catch_panic::<E>(shared, || engine.reclaim());
+            let _ = catch_panic::<E>(shared, || match free_bytes {
+                Some(free_bytes) => shrink(engine, shared, free_bytes),
+                None => engine.reclaim(),
+            });
         }
         shared.passes.update(|state| state.running = false);
     }

@@ -182,10 +182,10 @@ pub trait Wal: Send + Sync + Debug + 'static {
     /// Forgets a log whose replica was removed.
     fn remove(&self, key: LogKey) -> Result<(), Error>;
 
-    /// Starts to give the space of purged records back, although the files are small. It may rewrite `usable_bytes`.
+    /// Starts to give the space of purged records back, although the files are small. The disk has `free_bytes`.
     /// Call it repeatedly while the disk is nearly full.
-    fn shrink(&self, usable_bytes: u64) {
-        let _ = usable_bytes;
+    fn shrink(&self, free_bytes: u64) {
+        let _ = free_bytes;
     }
 
     /// All logs present.

@@ -152,8 +152,8 @@ impl Wal for WatchedWal {
         self.engine.remove(key).inspect_err(|error| report_failure(&self.reporter, error))
     }
 
-    fn shrink(&self, usable_bytes: u64) {
-        self.engine.shrink(usable_bytes);
+    fn shrink(&self, free_bytes: u64) {
+        self.engine.shrink(free_bytes);
     }
 
     fn keys(&self) -> Result<Vec<LogKey>, Error> {

@@ -55,7 +55,13 @@ async fn deletes_and_a_flush_free_disks_that_writes_have_filled() {
         status_says(&cluster, 0, "").await;
         client.set("after", "v").await.unwrap();
     }
-    cluster.converged().await;
+    (0..3).for_each(|at| cluster.kill(at));
+    (0..3).for_each(|at| cluster.launch(at));
+    cluster.all_ready().await;
+    let client = connect(&cluster).await;
+    assert!(
+        client.get("after").await.unwrap().is_some() && client.get("0").await.unwrap().is_none()
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,7 +100,7 @@ fn declined_at_a_terminal(cluster: &ProcessCluster, args: &str) -> Option<String
     script.args(["-qc", &line, "/dev/null"]).env("BINARY", raftcache_test_support::binary());
     let child = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
     let mut child = child
-        .map_err(|error| raftcache_test_support::skip::unsupported(format!("script: {error}")))
+        .map_err(|error| raftcache_test_support::skip::missing(format!("script ({error})")))
         .ok()?;
     child.stdin.as_mut().unwrap().write_all(b"n\n").unwrap();
     Some(String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap())

@@ -263,3 +263,35 @@ fn an_idle_log_is_rewritten_and_does_not_pin_files() {
     assert!(peak_bytes <= disk_bytes_max(3 * LOG_ENTRIES_MAX + 200), "{peak_bytes}");
     assert_eq!(open(dir.path()).open(idle).unwrap().records, entries(1, 0, 200, ENTRY_BYTES));
 }
+
+#[test]
+fn a_small_store_shrinks_beside_appends_and_keeps_its_records() {
+    let (dir, [large, small]) = (tempfile::tempdir().unwrap(), [key(1, 1), key(2, 2)]);
+    let open = || {
+        let mode = FlushMode::Every(Duration::from_secs(3600));
+        RaftEngineWal::open_with(dir.path(), Metrics::new(), mode, &Sizes::default()).unwrap()
+    };
+    for round in 0..3 {
+        let wal = open();
+        wal.open(large).unwrap();
+        write(wal.as_ref(), large, WalOp::Append(entries(1, 40 * round, 40, 256 << 10))).unwrap();
+        let (index, marker) = (40 * round + 39, Bytes::from_static(b"m"));
+        write(wal.as_ref(), large, WalOp::Purge { index, marker }).unwrap();
+        let is_small = || {
+            wal.wait_reclaimed();
+            RealDisk.used_bytes(dir.path()).unwrap() < 8 << 20
+        };
+        wal.shrink(if round == 0 { 0 } else { u64::MAX });
+        assert!(!is_small(), "the disk is full, or a log is not open");
+        wal.open(small).unwrap();
+        for index in 100 * round..100 * round + 100 {
+            if index % 100 == 50 {
+                wal.shrink(u64::MAX);
+            }
+            write(wal.as_ref(), small, append(index)).unwrap();
+        }
+        assert!(is_small());
+        wal.close().unwrap();
+    }
+    assert_eq!(open().open(small).unwrap().records, entries(1, 0, 300, ENTRY_BYTES));
+}
