@@ -10,10 +10,12 @@ use serde_json::Value;
 use super::{Caller, Keys, Kind, Workload};
 use crate::check::{Finding, Verdict, judge};
 use crate::history::{Error, History, Timed};
-use crate::wire::{Answered, Command, Failure, Reply};
+use crate::wire::{Answered, Command, Failure, Grpc, Reply, Wire};
 
 const PADDING_BYTES: usize = 50_000;
-const READS: usize = 24;
+const READS: usize = 60;
+/// Appends that a reader sends while its pipeline runs, however low the rate of the run is.
+const APPENDS_BESIDE: usize = 6;
 
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -94,15 +96,27 @@ impl Workload for Clients {
     async fn step(&self, caller: &mut Caller) {
         let key = self.keys.next();
         let strings = strings_of(&key);
+        let commands = strings.clone().map(|string| Command::Append(string, "+".to_owned()));
         if !self.padded.lock().contains(&key) {
             if caller.wire.claim(&strings[1], &"x".repeat(PADDING_BYTES)).await.is_ok() {
                 self.padded.lock().insert(key);
             }
-        } else if caller.chance(20) {
-            read(caller, &key).await;
+        } else if caller.chance(8) {
+            let calls = [(); APPENDS_BESIDE].map(|()| caller.begin_grpc(&key, &Op::Append));
+            let mut wire = Wire::Grpc(Grpc(caller.client.clone()));
+            let append = async {
+                let mut appended: Answered<()> = Ok(());
+                for call in calls {
+                    appended = match appended {
+                        Ok(()) => wire.atomic(&commands).await.map(drop),
+                        Err(_) => Err(Failure::rejected("not sent")),
+                    };
+                    call.end(&appended);
+                }
+            };
+            tokio::join!(Box::pin(read(caller, &key)), Box::pin(append));
         } else {
             let call = caller.begin(&key, &Op::Append);
-            let commands = strings.map(|string| Command::Append(string, "+".to_owned()));
             call.end(&caller.wire.atomic(&commands).await.map(drop));
         }
     }
