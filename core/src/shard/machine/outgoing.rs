@@ -164,7 +164,7 @@ impl Machine {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         let (delta, trees) = outgoing.final_delta.take()?;
         // Later changes concern nobody.
-        let slots = std::mem::replace(&mut outgoing.slots, SlotSet::empty());
+        let slots = std::mem::take(&mut outgoing.slots);
         let mut trees = trees.encode_within(FENCED_TREE_BYTES_MAX)?;
         trees.extend(self.cursor_to_send(migration));
         trees.extend(self.popped.of_slots(&slots).map(PoppedKey::to_record));
