@@ -1,0 +1,292 @@
+//! Data directories and backups of the released levels still open. `tests/fixtures/make.sh` made them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{Read as _, Write as _};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use raftcache_client::{GetOptions, Locked};
+use raftcache_core::types::Level;
+use raftcache_core::types::script::ScriptSha;
+use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
+use raftcache_test_support::process::until;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::backup::{YEAR_2100_MS, connect, verify};
+use crate::half_a_turn;
+use crate::moves::moving;
+use crate::orders::raftcache;
+
+const RELEASED: [u8; 2] = [1, 2];
+/// Level 2 wrote its data before the snapshot, and again in the log's tail.
+const PARTS: [&str; 2] = ["early", "late"];
+const KEYS: usize = 100;
+/// Locks, and counters that were incremented under an idempotency key.
+const LOCKS: usize = 8;
+
+fn one_node(flags: &'static [&'static str]) -> Shape {
+    Shape { nodes: 1, shards: 1, flags, ..Shape::new("wal") }
+}
+
+fn unpack(level: u8, name: &str, to: &Path) {
+    let archive =
+        format!("{}/tests/fixtures/level{level}/{name}.tar.gz", env!("CARGO_MANIFEST_DIR"));
+    std::fs::create_dir_all(to).unwrap();
+    let status = Command::new("tar").args(["-xzf", &archive, "-C"]).arg(to).status().unwrap();
+    assert!(status.success(), "tar of {archive}: {status}");
+}
+
+/// Starts on a copy of a stored directory, and waits for the end of its interrupted migration.
+async fn start_on(level: u8, name: &str) -> ProcessCluster {
+    let flags = match name {
+        "sled" => &["--set", "wal.engine=sled"],
+        _ => &["--set", "wal.engine=raft-engine"],
+    };
+    let mut cluster = ProcessCluster::prepare(one_node(flags));
+    unpack(level, name, &cluster.data_dir(0));
+    cluster.launch(0);
+    cluster.ready(0).await;
+    // Clients follow the routing table, and the stored addresses are not this test's.
+    until("the node has registered its new addresses", FORMS, async || {
+        cluster.page(0, "/status").await.1.contains(&cluster.members[0].grpc).then_some(())
+    })
+    .await;
+    until("the slots have moved", FORMS, async || (!moving(&cluster).1).then_some(())).await;
+    cluster
+}
+
+fn redis<T: redis::FromRedisValue>(
+    cluster: &ProcessCluster,
+    words: &[&str],
+) -> redis::RedisResult<T> {
+    redis_at(&cluster.members[0].resp, words)
+}
+
+/// `url` has no scheme.
+fn redis_at<T: redis::FromRedisValue>(url: &str, words: &[&str]) -> redis::RedisResult<T> {
+    let client = redis::Client::open(format!("redis://{url}"))?;
+    redis::cmd(words[0]).arg(&words[1..]).query(&mut client.get_connection()?)
+}
+
+fn check_collections(cluster: &ProcessCluster, count: u64, part: &str) {
+    let key = |of: &str| format!("{of}{count}{part}");
+    let numbered = Vec::from_iter((1..=count).map(|n| (format!("{n:060}"), n)));
+    let elements = Vec::from_iter(numbered.iter().map(|(element, _)| element.clone()));
+    let list: Vec<String> = redis(cluster, &["LRANGE", &key("list"), "0", "-1"]).unwrap();
+    let set: BTreeSet<String> = redis(cluster, &["SMEMBERS", &key("set")]).unwrap();
+    assert_eq!((&list, &Vec::from_iter(set)), (&elements, &elements));
+    let scores: Vec<(String, u64)> =
+        redis(cluster, &["ZRANGE", &key("zset"), "0", "-1", "WITHSCORES"]).unwrap();
+    let hash: BTreeMap<String, u64> = redis(cluster, &["HGETALL", &key("hash")]).unwrap();
+    assert_eq!((&scores, &Vec::from_iter(hash)), (&numbered, &numbered));
+    let stream: Vec<(String, Vec<String>)> =
+        redis(cluster, &["XRANGE", &key("stream"), "-", "+"]).unwrap();
+    let entry = |(element, n)| (format!("{n}-1"), vec!["f".to_owned(), element]);
+    assert_eq!(stream, Vec::from_iter(numbered.into_iter().map(entry)));
+}
+
+fn check_types(cluster: &ProcessCluster) {
+    for part in PARTS {
+        check_collections(cluster, 3, part);
+        check_collections(cluster, 150, part);
+        assert_eq!(redis::<i64>(cluster, &["BITPOS", &format!("bits{part}"), "1"]).unwrap(), 100);
+        let value: String = redis(cluster, &["GET", &format!("compressed{part}")]).unwrap();
+        assert_eq!(value, format!("{:02000}", 7));
+        let database = format!("{}/15", cluster.members[0].resp);
+        assert_eq!(redis_at::<u8>(&database, &["GET", &format!("database{part}")]).unwrap(), 15);
+    }
+}
+
+/// Users, scripts and the policy. Backups and followers lack them.
+fn check_controller_state(cluster: &ProcessCluster) {
+    for part in PARTS {
+        let user = format!("{part}:secret@{}", cluster.members[0].resp);
+        assert_eq!(redis_at::<String>(&user, &["GET", "key1"]).unwrap(), "value1");
+        assert_eq!(redis_at::<()>(&user, &["GET", "other"]).unwrap_err().code(), Some("NOPERM"));
+        let sha = ScriptSha::of(format!("return '{part}'").as_bytes()).to_string();
+        assert_eq!(redis::<String>(cluster, &["EVALSHA", &sha, "0"]).unwrap(), part);
+    }
+    let eviction = raftcache(cluster, 0, &["eviction", "show", "--json"]);
+    assert!(eviction.contains("s3-fifo") && eviction.contains("100000"), "{eviction}");
+}
+
+async fn check_keys(level: u8, cluster: &ProcessCluster) {
+    if level >= 2 {
+        check_types(cluster);
+    }
+    for n in 0..KEYS {
+        let key = format!("key{n}");
+        assert_eq!(redis::<String>(cluster, &["GET", &key]).unwrap(), format!("value{n}"));
+        let deadline_ms: i64 =
+            until("the shard knows the wall time", FORMS, async || {
+                match redis(cluster, &["PEXPIRETIME", &key]) {
+                    Err(error) if error.code() == Some("TRYAGAIN") => None,
+                    other => Some(other.unwrap()),
+                }
+            })
+            .await;
+        if n % 4 == 0 {
+            // Deadlines are kept in log time, which follows the wall clock only roughly.
+            assert!(
+                deadline_ms.abs_diff(YEAR_2100_MS.cast_signed()) < 60_000,
+                "{key}: {deadline_ms}"
+            );
+        } else {
+            assert_eq!(deadline_ms, -1, "{key}");
+        }
+    }
+    for n in 0..LOCKS {
+        assert_eq!(redis::<i64>(cluster, &["GET", &format!("counter{n}")]).unwrap(), 1);
+    }
+    assert_eq!(redis::<i64>(cluster, &["EXISTS", "padding"]).unwrap(), 0);
+}
+
+/// Sends the stored request again, and returns the body of the reply.
+fn retry_increment(cluster: &ProcessCluster, n: usize) -> serde_json::Value {
+    let addr = &cluster.members[0].http;
+    let mut stream = std::net::TcpStream::connect(addr).unwrap();
+    stream.set_read_timeout(Some(FORMS)).unwrap();
+    let request = format!(
+        "POST /cache/counter{n}/increment HTTP/1.1\r\nHost: {addr}\r\nIdempotency-Key: request{n}\r\n\
+         Content-Length: 0\r\nConnection: close\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).unwrap();
+    assert!(reply.starts_with("HTTP/1.1 200"), "{reply}");
+    serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+async fn check_directory(level: u8, cluster: &ProcessCluster) {
+    if level >= 2 {
+        check_controller_state(cluster);
+        let replicas = cluster.status(0).await.status.replicas;
+        assert!(replicas.iter().any(|replica| replica.saved_bytes > 0), "no value is compressed");
+    }
+    let client = connect(cluster).await;
+    for n in 0..LOCKS {
+        assert_eq!(retry_increment(cluster, n)["value"], 1, "the first reply to request {n}");
+        let (key, ttl) = (format!("lock{n}"), Duration::from_secs(600));
+        let other = client.lock(&key, "other", ttl).await.unwrap();
+        assert!(!matches!(other, Locked::Held { .. }), "{key} was free");
+        let own = client.lock(&key, "me", ttl).await.unwrap();
+        assert!(matches!(own, Locked::Held { .. }), "{key}: {own:?}");
+    }
+    check_keys(level, cluster).await;
+    let shards = key_counts(cluster).await;
+    assert!(shards.len() == 2 && shards.iter().all(|keys| *keys > 0), "{shards:?}");
+}
+
+/// The number of keys in each shard.
+async fn key_counts(cluster: &ProcessCluster) -> Vec<u64> {
+    let mut replicas = cluster.status(0).await.status.replicas;
+    replicas.retain(|replica| replica.group.shard().is_some());
+    replicas.sort_by_key(|replica| replica.group);
+    replicas.iter().map(|replica| replica.keys).collect()
+}
+
+/// The version of each key. Digests cannot be compared across a restart: they cover log time, which the restart advances.
+async fn versions(cluster: &ProcessCluster) -> Vec<u64> {
+    let (client, mut versions) = (connect(cluster).await, Vec::new());
+    for key in (0..KEYS).map(|n| format!("key{n}")).chain(["upgraded".to_owned()]) {
+        let read = client.get_with(&key, GetOptions::default()).await.unwrap();
+        versions.push(read.found.expect(&key).version);
+    }
+    versions
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn directories_of_sled_open() {
+    let _turn = half_a_turn().await;
+    // The tests of upgrades open the directories of raft-engine.
+    for level in RELEASED {
+        check_directory(level, &start_on(level, "sled").await).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_restores() {
+    let _turn = half_a_turn().await;
+    for level in RELEASED {
+        let cluster = ProcessCluster::start(one_node(&[])).await;
+        let backup = cluster.dir.path().join("backup");
+        unpack(level, "backup", &backup);
+        let verified = verify(&backup);
+        assert!(verified.status.success(), "{verified:?}");
+        raftcache(&cluster, 0, &["backup", "restore", backup.to_str().unwrap()]);
+        check_keys(level, &cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
+    let _turn = half_a_turn().await;
+    let mut cluster = start_on(1, "raft-engine").await;
+    redis::<()>(&cluster, &["SET", "upgraded", "no"]).unwrap();
+    let digest = format!("{:016x}", xxh3_64(b"no"));
+    assert_eq!(redis::<String>(&cluster, &["DIGEST", "upgraded"]).unwrap(), digest);
+    let set = ["SET", "upgraded", "yes", "IFDEQ", &digest];
+    let refused = redis::<String>(&cluster, &set).unwrap_err().to_string();
+    assert!(refused.contains("raftcache upgrade finish"), "{refused}");
+    let mut stream = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();
+    stream.set_read_timeout(Some(FORMS)).unwrap();
+    let pipeline = format!("{}\r\nGET upgraded\r\nQUIT\r\n", set.join(" "));
+    stream.write_all(pipeline.as_bytes()).unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    assert!(
+        replies.ends_with("finish\r\n$2\r\nno\r\n+OK\r\n"),
+        "only one command fails: {replies}"
+    );
+    finish_and_replay(1, &mut cluster, &set).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_level_2_resumes_at_its_upgraded_source() {
+    let _turn = half_a_turn().await;
+    let (mut source, follower) = tokio::join!(start_on(2, "raft-engine"), start_on(2, "follower"));
+    check_keys(2, &follower).await;
+    let set = ["SET", "upgraded", "yes"];
+    assert_eq!(redis::<()>(&follower, &set).unwrap_err().code(), Some("READONLY"));
+    finish_and_replay(2, &mut source, &set).await;
+
+    raftcache(&follower, 0, &["follow", "start", "--from", &source.members[0].grpc]);
+    // The later ones are small changes of a large value.
+    for offset in ["800000", "7", "9"] {
+        redis::<()>(&source, &["SETBIT", "bitmap", offset, "1"]).unwrap();
+        let has_bit =
+            async || redis::<bool>(&follower, &["GETBIT", "bitmap", offset]).unwrap().then_some(());
+        until("the follower has the change", FORMS, has_bit).await;
+    }
+    raftcache(&follower, 0, &["follow", "promote", "--yes"]);
+    redis::<()>(&follower, &set).unwrap();
+    check_keys(2, &follower).await;
+}
+
+/// Raises the level, runs `set`, and restarts on a log that has entries of both levels.
+async fn finish_and_replay(level: u8, cluster: &mut ProcessCluster, set: &[&str]) {
+    let status = raftcache(cluster, 0, &["upgrade", "status"]);
+    let due = format!("at level {level}\nready for {}: run raftcache upgrade finish\n", Level::MAX);
+    assert!(status.ends_with(&due), "{status}");
+    let build = cluster.status(0).await.status.build.expect("a build id");
+    assert!(status.contains(&build), "{status}");
+    let version = raftcache(cluster, 0, &["--version"]);
+    assert!(version.ends_with(&format!("({}, build {build})\n", Level::MAX)), "{version}");
+    until("the metric shows that finish is due", FORMS, async || {
+        let metrics = cluster.page(0, "/metrics").await.1;
+        metrics.contains("\nraftcache_upgrade_pending 1\n").then_some(())
+    })
+    .await;
+    assert!(raftcache(cluster, 0, &["status"]).contains("run raftcache upgrade finish"));
+    raftcache(cluster, 0, &["upgrade", "finish", "--yes"]);
+    assert_eq!(redis::<String>(cluster, set).unwrap(), "OK");
+    let before = (versions(cluster).await, key_counts(cluster).await);
+
+    cluster.kill(0);
+    cluster.launch(0);
+    cluster.ready(0).await;
+    assert_eq!((versions(cluster).await, key_counts(cluster).await), before);
+    assert_eq!(redis::<String>(cluster, &["GET", "upgraded"]).unwrap(), "yes");
+    check_directory(level, cluster).await;
+}
