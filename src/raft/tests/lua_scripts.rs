@@ -37,7 +37,7 @@ async fn start(settings: RaftSettings) -> (Cluster, NodeId, ShardGroup) {
     let cluster = Cluster::start(settings, 1 << 20).await;
     let (node, leader) = cluster.leader(&[]).await;
     leader
-        .write(vec![Command::SetLevel(SetLevel { level: Level::TWO }).into()], soon())
+        .write(vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()], soon())
         .await
         .unwrap();
     (cluster, node, leader)

@@ -144,7 +144,7 @@ async fn a_plan_from_before_the_cache_grew_does_not_lower_the_limit() {
     let (_cluster, leader) = full(false).await;
     leader.quota().follow(LimitPlan { step: 2 * STEP, ..plan(2 * FIRST, false) });
     let grown = SetEviction { shard_bytes: 2 * FIRST, ..SetEviction::default() };
-    for command in [Command::SetLevel(SetLevel { level: Level::TWO }), Command::SetEviction(grown)]
+    for command in [Command::SetLevel(SetLevel { level: Level::MAX }), Command::SetEviction(grown)]
     {
         leader.write(vec![command.into()], soon()).await.unwrap();
     }

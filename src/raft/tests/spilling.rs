@@ -28,7 +28,7 @@ pub async fn filled(wal: bool) -> (Cluster, NodeId, ShardGroup) {
     let options = Options { wal, bytes_max, tier_memory, spills_log: false, ..Options::default() };
     let cluster = Cluster::with(options).await;
     let (node, leader) = cluster.leader(&[]).await;
-    let raise = Command::SetLevel(SetLevel { level: Level::TWO });
+    let raise = Command::SetLevel(SetLevel { level: Level::MAX });
     leader.write(vec![raise.into()], soon()).await.unwrap();
     for key in ["a".to_owned()].into_iter().chain((0..KEYS).map(|n| n.to_string())) {
         put(&leader, &key, &value_of(&key)).await.unwrap();

@@ -32,9 +32,9 @@ fn pair() -> Pair {
     assert_eq!([b"b", b"a"].map(|key| slot_of(key).0 % 2), [0, 1]);
     let pair = Pair::new();
     for (group, table) in pair.groups.iter().zip(&pair.tables) {
-        let command = Command::SetLevel(SetLevel { level: Level::TWO });
+        let command = Command::SetLevel(SetLevel { level: Level::MAX });
         group.state.lock().apply(vec![Write { request_id: None, command }]);
-        table.send_modify(|table| Arc::make_mut(table).level = Level::TWO);
+        table.send_modify(|table| Arc::make_mut(table).level = Level::MAX);
     }
     pair
 }

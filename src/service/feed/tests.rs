@@ -16,7 +16,7 @@ use crate::runtime::clock::now;
 use crate::service::Execute;
 
 fn raise_level() -> Vec<Write> {
-    vec![Command::SetLevel(SetLevel { level: Level::TWO }).into()]
+    vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()]
 }
 
 fn prefix(text: &str, detail: Detail) -> Filter {

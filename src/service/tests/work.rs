@@ -78,7 +78,7 @@ async fn a_full_shard_serves_the_reads_and_deletes_of_a_pipeline() {
     let protect =
         SetEviction { policy: EvictionPolicy::NoEviction, entries_max: 1, ..Default::default() };
     for group in &pair.groups {
-        let raise = Command::SetLevel(SetLevel { level: Level::TWO });
+        let raise = Command::SetLevel(SetLevel { level: Level::MAX });
         group.state.lock().apply(vec![raise.into(), Command::SetEviction(protect).into()]);
     }
     let copy = |to: &'static str| {
@@ -128,8 +128,8 @@ async fn a_pipeline_with_long_replies_returns_every_element_in_order() {
             group
                 .state
                 .lock()
-                .apply(vec![Command::SetLevel(SetLevel { level: Level::TWO }).into()]);
-            table.send_modify(|table| Arc::make_mut(table).level = Level::TWO);
+                .apply(vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()]);
+            table.send_modify(|table| Arc::make_mut(table).level = Level::MAX);
         }
         let elements = ["a", "b", "c"].map(|letter| letter.repeat(800_000));
         for element in &elements {

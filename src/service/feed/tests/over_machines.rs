@@ -18,7 +18,7 @@ use crate::service::{LocalGroup as _, Options};
 fn pair(feed: FeedLimits) -> Pair {
     let pair = Pair::with_options(&Options { feed, ..Options::default() });
     pair.groups.iter().for_each(|group| drop(group.state.lock().apply(raise_level())));
-    pair.change_table(|table| table.level = Level::TWO);
+    pair.change_table(|table| table.level = Level::MAX);
     pair
 }
 

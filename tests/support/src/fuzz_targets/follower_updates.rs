@@ -20,7 +20,7 @@ fn follower() -> Machine {
         owned: SlotSet::all(),
         versions_from: 0,
         migrations_after: MigrationId(0),
-        level: Level::TWO,
+        level: Level::MAX,
     });
     machine.with_role(ShardRole { source, is_fed: true, ..ShardRole::default() })
 }

@@ -128,7 +128,7 @@ fn a_key_that_begins_like_the_prefix_is_an_ordinary_key_of_level_1() {
 #[test]
 fn the_database_is_in_the_digest_the_snapshot_and_the_counts() {
     let [mut one, two] = [1, 2].map(|number| {
-        let mut machine = machine(Level::TWO);
+        let mut machine = machine(Level::MAX);
         run(&mut machine, set_in(0, "k", Expiry::Never));
         run(&mut machine, set_in(number, "k", Expiry::AfterMs(50)));
         machine
@@ -147,7 +147,7 @@ fn the_database_is_in_the_digest_the_snapshot_and_the_counts() {
 
 #[test]
 fn a_flush_of_level_1_is_refused_once_another_database_has_keys() {
-    let mut machine = machine(Level::TWO);
+    let mut machine = machine(Level::MAX);
     run(&mut machine, set_in(1, "k", Expiry::Never));
     let refused = run(&mut machine, flush(FlushTarget::Unspecified));
     assert!(matches!(refused, Reply::Refused(Refusal::NotOwner { .. })));
@@ -165,7 +165,7 @@ fn a_flush_of_level_1_is_refused_once_another_database_has_keys() {
 
 #[test]
 fn a_database_beside_others_is_flushed_in_one_entry_and_once() {
-    let mut machine = machine(Level::TWO);
+    let mut machine = machine(Level::MAX);
     for n in 0..10_000 {
         run(&mut machine, set_in((n % 2) as u8, format!("k{n}"), Expiry::Never));
     }

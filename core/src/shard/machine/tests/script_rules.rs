@@ -67,7 +67,7 @@ const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
 
 fn shard() -> Machine {
     let mut machine = machine();
-    run(&mut machine, Command::SetLevel(SetLevel { level: Level::TWO }));
+    run(&mut machine, Command::SetLevel(SetLevel { level: Level::MAX }));
     machine
 }
 

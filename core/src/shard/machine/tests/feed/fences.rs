@@ -36,7 +36,7 @@ fn the_target_continues_the_feed_of_a_committed_migration() {
     let (mut source, from) = source();
     let target = Machine::new(MachineConfig {
         owned: SlotSet::empty(),
-        level: Level::TWO,
+        level: Level::MAX,
         ..config(1 << 20)
     });
     let mut target = target.with_eviction(SetEviction { entries_max: 1, ..SetEviction::default() });

@@ -118,7 +118,7 @@ proptest! {
 
     #[test]
     fn typed_commands_are_replayed(before in any_log(), log in any_log(), bytes_max in 0..600u32) {
-        let mut machine = Machine::new(MachineConfig { level: Level::TWO, owned: owned(), ..config(LIMIT) });
+        let mut machine = Machine::new(MachineConfig { level: Level::MAX, owned: owned(), ..config(LIMIT) });
         for batch in &before {
             apply(&mut machine, &Batch { stamp_ms: batch.stamp_ms / 100, ..batch.clone() });
         }

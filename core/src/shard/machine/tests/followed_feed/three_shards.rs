@@ -102,7 +102,7 @@ impl ThreeShards {
         let owned = slots.iter().copied().collect();
         let config = MachineConfig {
             owned,
-            level: Level::TWO,
+            level: Level::MAX,
             versions_from: versions_from(epoch),
             ..config(2048)
         };
