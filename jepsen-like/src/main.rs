@@ -334,6 +334,10 @@ impl RunArgs {
             self.no_scripts || old_binary.map_or(Ok(false), upgrade::is_level_one)?;
         let mut workloads = self.workload.0.clone();
         workloads.retain(|kind| !(at_level_one && kind.needs_level_two()));
+        // Released builds reorder pipelined reads, so that workload runs only if it is asked for alone.
+        if upgrades && workloads.len() > 1 {
+            workloads.retain(|kind| *kind != Kind::Pipeline);
+        }
         if workloads.is_empty() && !self.workload.0.is_empty() {
             return Err(
                 "--workload: list, queue and watch go with neither --no-scripts nor an upgrade from level 1"
