@@ -68,6 +68,8 @@ use run::{Outcome, run};
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const SEEDS: u64 = 200;
+/// The first seeds, which CI runs. They must reach the probes too.
+const CI_SEEDS: u64 = 40;
 /// Every so many seeds one is run twice. Which one shifts, as the number of nodes follows from the seed too.
 const TWICE_EVERY: u64 = 5;
 
@@ -196,7 +198,7 @@ fn seeds() {
         assert!(outcome.faults > 0 && elected, "nothing happened: {outcome:?}");
         assert!(outcome.checked > 50, "hardly anything was checked: {outcome:?}");
     }
-    if count >= SEEDS {
+    if count >= SEEDS || first == 1 && count >= CI_SEEDS {
         check_reached(&outcomes);
     }
 }
