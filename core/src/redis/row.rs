@@ -405,10 +405,9 @@ impl Row {
         match (category, self.categories) {
             ("@write", _) => self.writes,
             ("@read", _) => self.has_flag("readonly") && self.group != "scripting",
-            ("@admin", _) => self.has_flag("admin"),
             ("@fast", _) => self.has_flag("fast"),
             ("@slow", _) => !self.has_flag("fast"),
-            ("@dangerous", _) if self.has_flag("admin") => true,
+            ("@admin" | "@dangerous", _) if self.has_flag("admin") => true,
             ("@blocking", _) => self.blocks,
             ("@pubsub", _) if self.has_flag("pubsub") => true,
             (other, Some(own)) => own.contains(&other),
