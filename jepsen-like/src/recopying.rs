@@ -1,6 +1,8 @@
 //! What a run of the workload `follower` does beside the usual work: it starts a follower cluster, reads there, and stops
 //! it again and again until the source's ring has moved on.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -58,9 +60,12 @@ pub async fn exercise(
     book: &Book,
 ) -> anyhow::Result<()> {
     let follower = processes(follower)?;
+    // The last copy may outlast the time of the run.
+    let is_copying = Arc::new(AtomicBool::new(true));
     let start = |mut caller: Caller| {
+        let is_copying = Arc::clone(&is_copying);
         task::spawn("jepsen client", async move {
-            while caller.goes_on().await {
+            while caller.goes_on().await || is_copying.load(Ordering::Relaxed) {
                 read(&mut caller).await;
             }
         })
@@ -73,6 +78,7 @@ pub async fn exercise(
         book.fault("copy", "follower", from_us);
         copies += 1;
     }
+    is_copying.store(false, Ordering::Relaxed);
     eprintln!("the follower copied the bank {copies} times");
     // All are awaited: none may write to the history after the run.
     for reader in reading {
