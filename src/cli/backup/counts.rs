@@ -30,17 +30,23 @@ impl KeyCounts {
     }
 
     /// Counts the entries among the records of a chunk that are in `slots` and alive at `log_time_ms`.
+    /// Returns the chunk's first `Record::Follower`.
     pub(super) fn add_records(
         &mut self,
         mut records: Bytes,
         slots: &SlotSet,
         log_time_ms: u64,
-    ) -> Result<(), wire::Error> {
+    ) -> Result<Option<Bytes>, wire::Error> {
+        let mut follower = None;
         while !records.is_empty() {
             let (record, tree_bytes) = match get_record(&mut records)? {
                 Record::Entry(record) => (record, None),
                 Record::Page(PageRecord { entry, completed_bytes: bytes @ Some(_) }) => {
                     (entry, bytes)
+                }
+                Record::Follower(item) => {
+                    follower.get_or_insert(item);
+                    continue;
                 }
                 _ => continue,
             };
@@ -51,6 +57,6 @@ impl KeyCounts {
                 self.add(record.shape, tree_bytes.unwrap_or(logical_bytes(bytes)));
             }
         }
-        Ok(())
+        Ok(follower)
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
 use raftcache_core::types::units::size;
 use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
@@ -217,9 +218,11 @@ async fn write_part(
         return Ok(Err("the missing slots are moving".to_owned()));
     }
     let (number, mut writer) = directory.begin_part(shard)?;
-    let mut counts = KeyCounts::default();
+    let (mut counts, mut follower) = (KeyCounts::default(), None);
     loop {
-        counts.add_records(chunk.records, &slots, header.log_time_ms).with_context(damaged)?;
+        let item =
+            counts.add_records(chunk.records, &slots, header.log_time_ms).with_context(damaged)?;
+        follower = follower.or(item);
         writer.append_chunk(bytes)?;
         if chunk.last {
             break;
@@ -229,6 +232,15 @@ async fn write_part(
             Err(problem) => return Ok(Err(problem)),
         };
         chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
+    }
+    let incomplete = follower.map(incomplete_slots).transpose().with_context(damaged)?;
+    if incomplete.is_some_and(|incomplete| incomplete.intersects(&slots)) {
+        // Not retried here: each attempt costs a snapshot, and the source may be gone.
+        let text = format!(
+            "shard {}: the follower has copied some slots only in part; run it again after the copy or a promotion",
+            shard.0
+        );
+        return Err(Error::Unavailable(text).into());
     }
     let (KeyCounts { keys, bytes, .. }, digest) = (counts, header.digest);
     let version = Version(header.version);

@@ -165,6 +165,16 @@ impl CopyState {
     }
 }
 
+/// The slots that a snapshot holds only in part, by its first `Record::Follower`.
+///
+/// # Errors
+/// If the record is malformed.
+pub fn incomplete_slots(record: Bytes) -> Result<SlotSet, Error> {
+    let mut state = CopyState::default();
+    state.import(record)?;
+    Ok(state.incomplete)
+}
+
 /// The last field of a record. It is left out if empty, as it always is at level 2.
 fn put_incomplete(out: &mut BytesMut, slots: &SlotSet) {
     if !slots.is_empty() {

@@ -5,6 +5,7 @@ mod copy_state;
 mod update_packer;
 mod update_record;
 
+pub use copy_state::incomplete_slots;
 pub(super) use copy_state::{CopyState, MovedCursor};
 pub use update_packer::{FollowPoint, UpdateError, UpdatePacker};
 pub use update_record::key_effect;

@@ -205,7 +205,9 @@ fn long_values_push_out_only_the_readers_that_need_them() {
         }
         assert_eq!(read(&machine, &request(points[0], Detail::Keys)).records.len(), 400);
         let mut values = request(points[0], Detail::Values);
-        assert_eq!(machine.read_feed(&values), FeedReply::TooOld);
+        let lost = read(&machine, &values).next;
+        assert_eq!(lost.index, points[0].index);
+        assert_eq!(machine.read_feed(&request(lost, Detail::Values)), FeedReply::TooOld);
         values.filter.keys = KeyMatch::Key("other".into());
         assert_eq!(read(&machine, &values).records.len(), 200);
         let effect = key_effects(read(&machine, &request(points[185], Detail::Values))).next();

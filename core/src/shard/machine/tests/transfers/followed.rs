@@ -307,21 +307,28 @@ fn a_due_key_is_hidden_and_kept_for_a_late_change_also_through_a_move() {
 
 #[test]
 fn a_new_listing_sweeps_only_what_the_source_has_deleted() {
-    for (policy, moves) in
-        [(EvictionPolicy::Lru, false), (EvictionPolicy::S3Fifo, false), (EvictionPolicy::Lfu, true)]
+    let cases = [
+        (EvictionPolicy::Lru, false),
+        (EvictionPolicy::S3Fifo, false),
+        (EvictionPolicy::Lfu, true),
+    ];
+    for (level, (policy, moves)) in
+        cases.into_iter().flat_map(|case| [(Level::TWO, case), (Level::MAX, case)])
     {
         let mut source = SourceShard::with_keys(100);
-        let mut follower = source.synced();
+        let mut follower = follower_at(level, SlotSet::all(), 500);
+        source.sync(&mut follower);
         run(&mut follower, Command::SetEviction(SetEviction { policy, ..Default::default() }));
         source.must("del {t}7");
         source.must("set {t}8 new");
         source.restart();
         let steps = source.steps(&follower);
-        feed(&mut follower, &steps[..2].concat()).unwrap();
+        feed(&mut follower, &steps[..steps.len() - 1].concat()).unwrap();
         assert!(!follower.takes_touches() && follower.keys() == 100);
         let touches = vec![follower.hash_of(b"{t}7")];
         apply(&mut follower, &Batch { touches, ..Batch::default() });
-        redis(&mut follower, "touch {t}7");
+        let is_served = redis(&mut follower, "touch {t}7") == RespValue::Integer(1);
+        assert_eq!(is_served, level == Level::TWO);
         restart(&mut follower);
         source.sync(&mut if moves { moved(&mut follower) } else { follower });
     }

@@ -1,6 +1,7 @@
 //! A follower that lists slots again serves each of them whole or not at all, and needs no room for two copies.
 
 use super::*;
+use crate::shard::follower::incomplete_slots;
 
 /// The keys and versions of each slot.
 fn slot_states(machine: &Machine) -> BTreeMap<Slot, BTreeMap<Vec<u8>, u64>> {
@@ -65,6 +66,8 @@ fn no_read_sees_an_incomplete_slot_also_after_a_move() {
     assert!((1..200).contains(&follower.keys()));
     assert_eq!(redis(&mut follower, "get elsewhere"), RespValue::Null);
     let mut target = moved(&mut follower);
+    let in_snapshot = incomplete_slots(target.copy.export().next().unwrap());
+    assert_eq!(in_snapshot, Ok(SlotSet::from_iter([slot_of(b"t")])));
     let get = Query::Get(Get { key: "{t}1".into() });
     assert!(matches!(target.read(&get, 0), Ok(Answer::NotOwner(_))));
     let steps = vec![TransactionStep::Read(get)];
