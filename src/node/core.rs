@@ -481,6 +481,7 @@ async fn make_host(
         node,
         transport: Arc::clone(&environment.transport),
         relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
+        peer_space: Default::default(),
         heartbeats,
         send_rate: SendRate::new(config.raft.snapshot_rate_max),
         settings: config.raft.clone(),

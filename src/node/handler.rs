@@ -54,6 +54,9 @@ impl Handler for PeerHandler {
                 Box::pin(async move { controller.handle(from, kind, payload).await })
             }
             FrameKind::Relay => self.host.relay.serve(self, from, group, payload),
+            FrameKind::LowSpace => {
+                Box::pin(std::future::ready(self.host.peer_space.receive(from, payload)))
+            }
             FrameKind::Clock => {
                 let answer = self.host.cluster_clock.answer();
                 Box::pin(async move { Ok(answer) })

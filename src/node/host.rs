@@ -42,6 +42,7 @@ pub struct Host {
     pub(super) transport: SharedTransport,
     /// The transport of the service and the controller.
     pub(super) relay: Arc<RelayTransport>,
+    pub(super) peer_space: super::peer_space::PeerSpace,
     pub(super) heartbeats: Heartbeats,
     pub(super) send_rate: SendRate,
     pub(super) settings: RaftSettings,

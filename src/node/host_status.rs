@@ -103,7 +103,7 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
 }
 
 impl Host {
-    fn current_table(&self) -> Option<Arc<RoutingTable>> {
+    pub(super) fn current_table(&self) -> Option<Arc<RoutingTable>> {
         self.table.get().map(|table| Arc::clone(&table.borrow()))
     }
 

@@ -6,19 +6,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::LogKey;
-use tokio::time::sleep;
+use raftcache_core::types::{GroupId, Level, LogKey, NodeId};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::host::Host;
+use super::peer_space;
+use crate::runtime::clock::now;
 use crate::storage::disk::offload;
-use crate::storage::health::check_space;
+use crate::storage::health::{LowSpace, check_space};
+use crate::transport::FrameKind;
 
 /// The free space is read again before writers of this speed reach the reserve, within `POLL_MIN` and `POLL_MAX`.
 const WRITTEN_BYTES_PER_MS_MAX: u64 = 1 << 20;
 const POLL_MIN: Duration = Duration::from_millis(20);
 const POLL_MAX: Duration = Duration::from_secs(1);
+const REPORT_EVERY: Duration = Duration::from_millis(50);
 const RECLAIM_EVERY: Duration = Duration::from_millis(250);
 /// A shorter log is not worth a snapshot.
 const LOG_BYTES_MIN: u64 = 2 << 20;
@@ -40,8 +45,49 @@ async fn report_space(host: &Host) {
         let free = offload(&host.storage.disk, move || storage.free_bytes()).await.ok().flatten();
         let low = check_space(true, free, reserve);
         host.registry.all().iter().for_each(|(_, group)| group.replica().set_low_space(low));
+        heed_followers(host, free);
+        if let Some(low) = low.filter(|low| low.is_critical()) {
+            tokio::join!(tell_peers(host, low), sleep(REPORT_EVERY));
+            continue;
+        }
         let safe_ms = free.unwrap_or(u64::MAX).saturating_sub(reserve) / WRITTEN_BYTES_PER_MS_MAX;
-        sleep(Duration::from_millis(safe_ms).clamp(POLL_MIN, POLL_MAX)).await;
+        let pause = Duration::from_millis(safe_ms).clamp(POLL_MIN, POLL_MAX);
+        let _woken = timeout(pause, host.peer_space.worsened.notified()).await;
+    }
+}
+
+async fn tell_peers(host: &Host, low: LowSpace) {
+    let Some(table) = host.current_table().filter(|table| table.level >= Level::THREE) else {
+        return;
+    };
+    let is_stalled = host.storage.health.stall().is_some();
+    let frame =
+        peer_space::encode(if is_stalled { LowSpace { free_bytes: 0, ..low } } else { low });
+    let (kind, until, mut calls) = (FrameKind::LowSpace, now() + REPORT_EVERY, Vec::new());
+    for peer in table.nodes.keys().filter(|node| **node != host.node) {
+        calls.push(host.transport.call(*peer, GroupId::CONTROLLER, kind, frame.clone(), until));
+    }
+    // A report that is lost is repeated.
+    join_all(calls).await;
+}
+
+fn heed_followers(host: &Host, own_free_bytes: Option<u64>) {
+    let Some(table) = host.current_table() else { return };
+    let reports = host.peer_space.critical();
+    let is_available = |node: &NodeId| *node == host.node || host.transport.is_connected(*node);
+    for (id, group) in host.registry.all() {
+        let reserve = table.placement(id).filter(|_| !reports.is_empty()).and_then(|placement| {
+            let nodes =
+                Vec::from_iter(placement.replicas.iter().map(|of| of.node).filter(is_available));
+            let critical =
+                Vec::from_iter(nodes.iter().filter_map(|node| reports.get(node).copied()));
+            peer_space::blocking_reserve(
+                &critical,
+                (nodes.len(), placement.replicas.len()),
+                own_free_bytes,
+            )
+        });
+        group.replica().set_followers_full(reserve);
     }
 }
 

@@ -28,6 +28,7 @@ mod newer_data;
 mod node_control;
 pub mod open_files;
 mod page_cache;
+mod peer_space;
 mod quorum_guard;
 pub mod serve;
 mod shard_tasks;

@@ -195,6 +195,13 @@ fn run<E: Engine>(engine: &E, shared: &FlusherShared) {
             // A failure is recorded in `shared`, and the next change returns it.
             let _ = catch_panic::<E>(shared, || match free_bytes {
                 Some(free_bytes) => shrink(engine, shared, free_bytes),
+                // A pass may rewrite every live record. If that fills the disk, nothing can free it.
+                None if RealDisk
+                    .free_bytes(&shared.path)?
+                    .is_some_and(|free| free < shared.live_bytes()) =>
+                {
+                    Ok(())
+                }
                 None => engine.reclaim(),
             });
         }

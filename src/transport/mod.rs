@@ -84,6 +84,8 @@ pub enum FrameKind {
     Feed = 23,
     /// Another frame, on its way around a broken link. Sent from level 3 on.
     Relay = 30,
+    /// The sender's disk is nearly full. Sent from level 3 on.
+    LowSpace = 31,
 }
 
 impl FrameKind {
@@ -114,6 +116,7 @@ impl FrameKind {
             22 => FrameKind::FollowSecret,
             23 => FrameKind::Feed,
             30 => FrameKind::Relay,
+            31 => FrameKind::LowSpace,
             _ => return None,
         })
     }

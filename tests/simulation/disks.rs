@@ -323,3 +323,20 @@ fn a_replica_that_overwrites_a_ruined_value_stops_and_is_made_anew() {
         equal(&cluster, &Book::new()).await.unwrap();
     });
 }
+
+#[test]
+fn a_leader_with_space_does_not_fill_the_disks_of_its_majority() {
+    simulate(true, |cluster| async move {
+        [2, 3].into_iter().for_each(|id| cluster.set_free_bytes(id, Some(RESERVE_BYTES / 3)));
+        until("the first leads all", || leads(&cluster, 1) == 3).await;
+        until("it says why", || !status(&cluster, 1).refuses_writes.is_empty()).await;
+        let error = put(&cluster, 2, "k", "v").await.unwrap_err();
+        assert!(error.to_string().contains("wal.reserve"), "{error}");
+        cluster.set_free_bytes(2, None);
+        until("a majority has space", || {
+            cluster.statuses().iter().all(|it| it.refuses_writes.is_empty())
+        })
+        .await;
+        write_keys(&cluster, "after").await;
+    });
+}

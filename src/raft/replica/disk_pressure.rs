@@ -65,6 +65,8 @@ pub(super) struct DiskPressure {
     refuses: AtomicBool,
     /// Invariant: whether `BuildStatus::low_space` is set. So writes to a disk with space take no lock.
     is_low: AtomicBool,
+    /// The reserve of followers that more data would stop, bytes; 0 otherwise.
+    followers_reserve_bytes: AtomicU64,
     /// Since the last contact with a leader, a candidate with an older log asked for a vote.
     needed: AtomicBool,
     /// Held for a moment while it is decided whether to campaign: an older decision must not overwrite a newer one.
@@ -211,6 +213,14 @@ impl<M: StateMachine> Replica<M> {
         self.inner.pressure.is_low.store(low.is_some(), Ordering::Release);
     }
 
+    /// With a reserve, the leader adds no data, because the disks of its followers are nearly full.
+    pub fn set_followers_full(&self, reserve_bytes: Option<u64>) {
+        self.inner
+            .pressure
+            .followers_reserve_bytes
+            .store(reserve_bytes.unwrap_or(0), Ordering::Release);
+    }
+
     /// Replaces the log and the last snapshot by a new snapshot. False if that does not fit, or fails. For one caller.
     pub async fn compact_all(&self) -> bool {
         let builds = &self.inner.builds;
@@ -240,6 +250,10 @@ impl<M: StateMachine> Replica<M> {
         let (pressure, builds) = (&self.inner.pressure, &self.inner.builds);
         if need == SpaceNeed::Data && pressure.refuses.load(Ordering::Acquire) {
             return Err(exhausted(WHAT_DISK_SPACE, pressure.reserve_bytes.load(Ordering::Acquire)));
+        }
+        let of_followers = pressure.followers_reserve_bytes.load(Ordering::Acquire);
+        if need == SpaceNeed::Data && of_followers > 0 {
+            return Err(exhausted(WHAT_DISK_SPACE, of_followers));
         }
         let low = pressure.is_low.load(Ordering::Acquire).then(|| *builds.low_space.lock());
         let is_too_low = |low: &LowSpace| match need {
