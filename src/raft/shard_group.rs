@@ -107,8 +107,7 @@ impl ShardGroup {
         // Boxed: about 20 kB, which every caller would carry.
         let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));
         let replica = start.await?;
-        let touches = Arc::new(Touches::default());
-        let quota = Arc::new(QuotaLink::default());
+        let (touches, quota) = (Arc::<Touches>::default(), Arc::<QuotaLink>::default());
         let scripts = ScriptRunner::new(replica.clone(), is_simulated, &metrics);
         let script_control = scripts.control();
         let (queue, batcher) = Batcher::new(

@@ -74,13 +74,15 @@ fn stopped(cause: StopCause, limit: usize) -> Refusal {
 /// would stay.
 fn within_limits(step: &TransactionStep, reply: Reply) -> Result<Reply, Refusal> {
     match reply {
-        Reply::Refused(refusal) if AtLimit::Refuse.stops_at(step, &refusal) => Err(match refusal {
-            Refusal::TooMuchWork { .. } => stopped(StopCause::Work, TRANSACTION_WORK_BYTES_MAX),
-            Refusal::ReplyTooLarge { .. } => {
-                stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)
-            }
-            other => other,
-        }),
+        Reply::Refused(refusal) if AtLimit::Refuse.stops_at(0, step, &refusal) => {
+            Err(match refusal {
+                Refusal::TooMuchWork { .. } => stopped(StopCause::Work, TRANSACTION_WORK_BYTES_MAX),
+                Refusal::ReplyTooLarge { .. } => {
+                    stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)
+                }
+                other => other,
+            })
+        }
         reply => Ok(reply),
     }
 }

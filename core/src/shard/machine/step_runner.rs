@@ -1,6 +1,6 @@
 //! The loop over the steps of a transaction: at apply, in a trial, and on the overlay of scripts.
 //!
-//! No step may run behind one that met a limit: `DEL` would remove what a refused `GET` did not return.
+//! No write may run behind a step that met a limit: `DEL` would remove what a refused `GET` did not return.
 
 use super::{Due, Machine};
 use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -13,8 +13,9 @@ pub(super) enum AtLimit {
     Refuse,
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
     Pause,
-    /// The step fails alone. The rule of levels 1 and 2 for transactions without calls.
-    Continue,
+    /// As `Refuse` for so many first steps. A later one fails alone. For a transaction without calls: the steps up to its
+    /// last write, or none at levels 1 and 2.
+    RefuseFirst(usize),
 }
 
 /// The replies of the steps that ran.
@@ -27,15 +28,15 @@ pub(super) struct StepsRun {
 }
 
 impl AtLimit {
-    /// Whether this refusal of a step ends its transaction. A call gives Redis's errors as replies, so any refusal of
-    /// it is a limit.
-    pub(super) fn stops_at(self, step: &TransactionStep, refusal: &Refusal) -> bool {
+    /// Whether this refusal of step `at` ends its transaction. A call gives Redis's errors as replies, so any refusal
+    /// of it is a limit.
+    pub(super) fn stops_at(self, at: usize, step: &TransactionStep, refusal: &Refusal) -> bool {
         let is_shared_limit =
             matches!(refusal, Refusal::ReplyTooLarge { .. } | Refusal::TooMuchWork { .. });
         match self {
             AtLimit::Refuse => is_shared_limit || step.call().is_some(),
             AtLimit::Pause => is_shared_limit,
-            AtLimit::Continue => false,
+            AtLimit::RefuseFirst(count) => is_shared_limit && at < count,
         }
     }
 }
@@ -50,7 +51,9 @@ pub(super) fn run_steps(
     let (mut replies, mut reply_bytes) = (Vec::with_capacity(steps.len()), 0);
     for step in steps {
         let refusal = match run(step, &mut reply_bytes) {
-            Ok(Reply::Refused(refusal)) if at_limit.stops_at(step, &refusal) => refusal,
+            Ok(Reply::Refused(refusal)) if at_limit.stops_at(replies.len(), step, &refusal) => {
+                refusal
+            }
             Err(refusal) => refusal,
             Ok(reply) => {
                 replies.push(reply);

@@ -38,16 +38,21 @@ impl Machine {
         let at_limit = match has_calls {
             true if self.budget.is_entry_full() => return Reply::Refused(Refusal::EntryFull),
             true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
-            false if self.level < Level::THREE => AtLimit::Continue,
-            _ => AtLimit::Refuse,
+            true => AtLimit::Refuse,
+            false if self.level < Level::THREE => AtLimit::RefuseFirst(0),
+            false => {
+                let last_write = steps.iter().rposition(|step| step.write().is_some());
+                AtLimit::RefuseFirst(last_write.map_or(0, |at| at + 1))
+            }
         };
         let run = |machine: &mut Machine| machine.apply_steps(steps, version, at_limit);
-        let is_safe = || match has_calls {
-            true => self.is_far_from_limits(steps),
-            false => self.replies_surely_fit(steps),
+        let needs_trial = match at_limit {
+            _ if fit == Fit::Uncertain => true,
+            AtLimit::Refuse => steps.len() > 1 && !self.is_far_from_limits(steps),
+            AtLimit::RefuseFirst(count) => !self.replies_surely_fit(&steps[..count]),
+            AtLimit::Pause => false,
         };
-        let is_atomic = at_limit == AtLimit::Refuse;
-        let needs_trial = fit == Fit::Uncertain || (is_atomic && steps.len() > 1 && !is_safe());
+        let is_atomic = at_limit != AtLimit::Pause;
         let mut trial_work = 0;
         if needs_trial {
             match self

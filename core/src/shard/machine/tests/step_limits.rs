@@ -1,4 +1,4 @@
-//! No step runs behind one whose reply was refused.
+//! No write runs behind a step whose reply was refused.
 
 use super::call_rows::{level_two, redis};
 use super::collection_limits::{step, together};
@@ -49,6 +49,20 @@ fn a_transaction_whose_own_writes_make_its_reply_too_large_has_no_effect() {
         assert!(together(&mut machine, &fitting, CallOrigin::Request).payload_bytes() > 2_000_000);
         assert_eq!(redis(&mut machine, "exists a b c x"), Integer(2));
     }
+}
+
+#[test]
+fn a_read_behind_the_last_write_fails_alone() {
+    let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
+    let lines = ["set w v", "get a", "get b", "get c", "get w"];
+    let Reply::Transaction(replies) = together(&mut machine, &lines, CallOrigin::Request) else {
+        panic!("refused as a whole")
+    };
+    assert_eq!(
+        Vec::from_iter(replies.iter().map(is_too_large)),
+        [false, false, false, true, false]
+    );
+    assert_eq!(redis(&mut machine, "exists w"), Integer(1));
 }
 
 #[test]
