@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -19,10 +19,11 @@ use tokio_util::sync::CancellationToken;
 use super::census::{Census, ChannelFilter, add_answer};
 use super::message_frame::{FrameNumber, decode_frame, encode_counts, encode_messages};
 use super::outbox::{ANSWER_WAIT, LATE, Outbox, OutboxLink};
+use super::peer_receivers::counts_of;
 use super::subscription_table::{Subscriber, SubscriptionTable};
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
-use crate::runtime::{task, watch};
+use crate::runtime::watch;
 use crate::transport::{FrameKind, PeerRefusal, SharedTransport};
 
 /// Each running census may hold `CENSUS_BYTES_MAX` for every node (INV-8).
@@ -183,7 +184,7 @@ impl Broker {
         Ok(sums)
     }
 
-    /// The receivers of each channel that has any, on the nodes that answer in time. An older build cannot count the
+    /// The receivers of each channel that has any, on the connected nodes. An older build cannot count the
     /// subscribers of patterns.
     pub async fn count_receivers(
         &self,
@@ -197,36 +198,25 @@ impl Broker {
         };
         let census = Census { kind, filter };
         let (question, outboxes) = (census.encode(), self.outboxes());
-        let remote = join_all(outboxes.iter().map(|outbox| self.ask_count(outbox, &question)));
-        let local = tokio::time::timeout(LATE, census.answer(&self.subscriptions));
-        let (remote, local) = futures_util::future::join(remote, local).await;
-        let mut sums = BTreeMap::new();
-        for answer in remote.into_iter().flatten().chain(local.ok()) {
-            if let Err(error) = add_answer(&mut sums, answer) {
-                tracing::debug!(%error, "a peer's count of receivers is malformed");
+        let (transport, mut asked) = (&self.link.transport, Vec::new());
+        for outbox in outboxes.iter() {
+            if transport.is_connected(outbox.peer) {
+                let (peer, question, deadline) =
+                    (outbox.peer, question.clone(), now() + ANSWER_WAIT);
+                let ask = move || {
+                    transport.call(peer, GroupId::CONTROLLER, FrameKind::Census, question, deadline)
+                };
+                asked.push(outbox.receivers.count(kind, channels, ask));
             }
         }
+        let local = tokio::time::timeout(LATE, census.answer(&self.subscriptions));
+        let (remote, local) = futures_util::future::join(join_all(asked), local).await;
+        let mut sums = local.map(counts_of).unwrap_or_default();
+        for (channel, count) in remote.into_iter().flatten() {
+            let sum = sums.entry(channel).or_default();
+            *sum = sum.saturating_add(count);
+        }
         sums
-    }
-
-    /// A shard's writes wait for this, so a late peer is not asked again until it has answered.
-    async fn ask_count(&self, outbox: &Arc<Outbox>, question: &Bytes) -> Option<Bytes> {
-        let (transport, peer) = (&self.link.transport, outbox.peer);
-        if !transport.is_connected(peer) || outbox.is_count_late.load(Ordering::Relaxed) {
-            return None;
-        }
-        let (group, deadline) = (GroupId::CONTROLLER, now() + ANSWER_WAIT);
-        let mut call = transport.call(peer, group, FrameKind::Census, question.clone(), deadline);
-        if let Ok(answer) = tokio::time::timeout(LATE, &mut call).await {
-            return answer.ok();
-        }
-        let outbox = Arc::clone(outbox);
-        outbox.is_count_late.store(true, Ordering::Relaxed);
-        drop(task::spawn("late count", async move {
-            drop(call.await);
-            outbox.is_count_late.store(false, Ordering::Relaxed);
-        }));
-        None
     }
 
     /// Serves a peer's `FrameKind::Publish` or `FrameKind::Census`.

@@ -9,6 +9,7 @@ mod census;
 pub mod fuzzed_frames;
 mod message_frame;
 mod outbox;
+mod peer_receivers;
 mod push_queue;
 mod subscription_table;
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::{Notify, oneshot};
 
 use super::message_frame::{FrameNumber, decode_counts, encode_frame};
+use super::peer_receivers::PeerReceivers;
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task;
 use crate::transport::{self, FrameKind, SharedTransport};
@@ -48,8 +49,7 @@ pub(super) struct Outbox {
     state: Mutex<OutboxState>,
     /// The outbox has shrunk, or its peer is late.
     changed: Notify,
-    /// The peer owes a count of receivers for which scripts have stopped waiting.
-    pub(super) is_count_late: AtomicBool,
+    pub(super) receivers: Arc<PeerReceivers>,
 }
 
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl Outbox {
             link,
             state: Mutex::default(),
             changed: Notify::new(),
-            is_count_late: false.into(),
+            receivers: Arc::default(),
         })
     }
 

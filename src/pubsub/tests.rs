@@ -269,14 +269,13 @@ async fn one_message_to_many_patterns_yields_and_arrives_once_for_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_peer_delays_one_count_of_receivers_and_counts_again_after_its_answer() {
+async fn a_slow_peer_delays_one_count_of_receivers_and_counts_by_its_last_answer() {
     let (two, channels, began) = (brokers(PeerCondition::Slow), [Bytes::from("c")], now());
     let count = || two.near.count_receivers(ChannelKind::Plain, &channels);
     for _ in 0..3 {
         assert!(count().await.is_empty());
     }
-    assert!(now() < began + 2 * LATE);
-    *two.link.condition.lock() = PeerCondition::Healthy;
+    assert!(now() < began + 2 * peer_receivers::COUNT_WAIT);
     sleep(3 * LATE).await;
     assert_eq!(count().await[&channels[0]], 1);
 }
