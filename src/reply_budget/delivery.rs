@@ -61,6 +61,11 @@ impl Delivery {
         self.0.has_left.store(true, Ordering::Relaxed);
     }
 
+    /// Whether dropping it would take a pop back.
+    pub fn has_pops(&self) -> bool {
+        !self.0.pops.lock().is_empty()
+    }
+
     /// The client gets the reply.
     pub fn confirm(self) {
         self.0.confirm();

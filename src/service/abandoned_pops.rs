@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
-use raftcache_core::redis::pops::{is_revocable, only_pops, put_backs};
+use raftcache_core::redis::pops::{is_revocable, needs_client, put_backs};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::PutBack;
 use raftcache_core::types::error::RETRY_AFTER;
@@ -79,6 +79,14 @@ impl AbandonedPops {
     }
 }
 
+/// Whether the unit may pop for a client that has left, so that no attempt may start.
+#[inline]
+pub(super) fn is_unwanted(unit: &Unit) -> bool {
+    unit.caller.budget.recipient().is_some_and(Recipient::has_left)
+        && matches!(&unit.operation, ShardOp::Write(write) if needs_client(&write.command))
+        && !is_disabled(Safeguard::AbandonedPops)
+}
+
 /// A pop under one of the node's request ids, from its first attempt to its delivery. Dropping it abandons it.
 pub(super) struct OpenPop<G: LocalGroup> {
     service: Weak<Inner<G>>,
@@ -124,17 +132,12 @@ impl<G: LocalGroup> OpenPop<G> {
         Ok(Some((Box::new(pop), recipient)))
     }
 
-    /// Whether no further attempt may start. The other writes of a pipeline still run for a client that has left.
-    pub(super) fn is_unwanted(&self, recipient: &Recipient) -> bool {
-        recipient.has_left() && only_pops(&self.command)
-    }
-
     pub(super) fn on_failure(&mut self, recipient: &Recipient, error: &Error, earlier: &Attempts) {
         self.may_be_applied =
             earlier.may_have_been_proposed() || error.outcome() == Outcome::Unknown;
         // The pop may be waiting for the acknowledgement of its own pipeline's earlier replies.
         if matches!(error.reason, Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. })
-            && !self.is_unwanted(recipient)
+            && !(recipient.has_left() && needs_client(&self.command))
         {
             recipient.confirm();
         }

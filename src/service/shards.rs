@@ -15,7 +15,7 @@ use raftcache_core::types::{
     Origin, Query, Reason, RequestId, Sent, ShardAnswer, ShardOp, Slot, Write,
 };
 
-use super::abandoned_pops::{AbandonedPops, OpenPop};
+use super::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use super::acknowledger::Acknowledger;
 use super::attempts::{Attempts, RetryDecision, waits_at_leader};
 use super::forward::Forwarder;
@@ -156,8 +156,7 @@ impl<G: LocalGroup> Shards<G> {
         let mut first_time = Some(run.began);
         loop {
             let at = self.router.locate(unit.route);
-            let is_unwanted = pop.as_ref().is_some_and(|(pop, client)| pop.is_unwanted(client));
-            if is_unwanted || first_time.take().unwrap_or_else(now) >= deadline {
+            if is_unwanted(unit) || first_time.take().unwrap_or_else(now) >= deadline {
                 let error = run.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }

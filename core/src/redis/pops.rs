@@ -63,21 +63,45 @@ fn writes_of(command: &Command) -> impl Iterator<Item = (usize, &Command)> {
         .chain(steps.iter().enumerate().filter_map(|(at, step)| Some((at, step.write()?))))
 }
 
-/// Whether the operation takes elements out of a collection for its client.
+fn is_writing_script(command: &Command) -> bool {
+    matches!(command, Command::Script(script) if !script.read_only)
+}
+
+/// Whether a step may make its atomic transaction a pop, as `LTRIM` after `LRANGE` does.
+fn may_remove(command: &Command) -> bool {
+    removes(command) || is_writing_script(command)
+}
+
+/// Whether the operation may take elements out of a collection for its client.
 #[inline]
 pub fn delivers_elements(operation: &Operation) -> bool {
     match operation {
-        Operation::Shard(ShardOp::Write(write)) => as_pop(&write.command).is_some(),
+        Operation::Shard(ShardOp::Write(write)) => {
+            as_pop(&write.command).is_some() || is_writing_script(&write.command)
+        }
         Operation::Multi(multi) => {
-            multi.steps.iter().any(|step| step.write().and_then(as_pop).is_some())
+            let mut writes = multi.steps.iter().filter_map(TransactionStep::write);
+            if multi.atomic {
+                writes.any(may_remove)
+            } else {
+                writes.any(|write| as_pop(write).is_some())
+            }
         }
         _ => false,
     }
 }
 
-/// Whether the command has no other writes than pops.
-pub fn only_pops(command: &Command) -> bool {
-    writes_of(command).all(|(_, write)| as_pop(write).is_some())
+/// Whether no attempt of the command may start once its client has left. The other writes of a pipeline still run.
+pub fn needs_client(command: &Command) -> bool {
+    let mut writes = writes_of(command).map(|(_, write)| write);
+    match command {
+        Command::Transaction(_)
+            if command.calls().all(|call| call.origin != CallOrigin::Pipeline) =>
+        {
+            writes.any(may_remove)
+        }
+        _ => writes.all(|write| as_pop(write).is_some() || is_writing_script(write)),
+    }
 }
 
 /// Whether the command has pops that can be taken back. That must not undo only a part of an atomic transaction.

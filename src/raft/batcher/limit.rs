@@ -246,7 +246,8 @@ impl LimitGate {
         let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
         let of_node = |unit: &QueuedUnit| {
             !unit.writes.iter().any(|Write { command, .. }| {
-                command.kind().is_client_operation() || matches!(command, Command::Replicate(_))
+                command.kind().is_client_operation()
+                    || matches!(command, Command::Replicate(_) | Command::PutBack(_))
             })
         };
         match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {

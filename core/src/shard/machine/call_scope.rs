@@ -171,6 +171,13 @@ impl CallScope<'_, &mut Machine> {
             }
             return;
         }
+        // INV-4: with its popped elements, the key would have expired before this new one.
+        let now_ms = self.machine.log_time_ms;
+        if found.is_none()
+            && self.machine.popped.get(key).is_some_and(|old| old.deadline_ms <= now_ms)
+        {
+            self.machine.popped.remove(key);
+        }
         let version = self.take_version();
         match value {
             CollectionRef::Small(value) => {

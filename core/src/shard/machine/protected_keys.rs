@@ -172,6 +172,10 @@ impl Machine {
     }
 
     fn surely_fits(&self, write: &Write) -> bool {
+        // A refusal would lose its elements.
+        if matches!(write.command, Command::PutBack(_)) {
+            return true;
+        }
         if copies_own_result(&write.command) {
             return false;
         }

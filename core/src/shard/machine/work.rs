@@ -165,6 +165,11 @@ impl Machine {
             Command::Rename(_) => with(0),
             Command::SetRange(range) => with(range.offset.min(VALUE_BYTES_MAX as u64) as usize),
             Command::IncrementFloat(_) => with(FLOAT_BYTES_MAX),
+            Command::PutBack(put_back) => {
+                // An estimate: a sorted set stores each member twice.
+                let reply = self.retries.reply(&put_back.pop_id());
+                reply.map_or(0, |reply| with(EXTRA_BYTES_MAX + 2 * reply.weight()))
+            }
             Command::Migrate(_) => 0,
             Command::RestorePiece(restore) => self.growth_of_piece(restore),
             Command::Call(call) => self.growth_of_call(call, with(call.length_max), largest),

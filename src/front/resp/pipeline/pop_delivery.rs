@@ -46,6 +46,8 @@ pub(super) async fn deliver<F: Future<Output: Send> + Send>(
         delivery.stop_attempts();
     }
     let result = sink.write_during(request).await;
-    sink.confirm_unless_reset(delivery);
+    if delivery.has_pops() {
+        sink.confirm_unless_reset(delivery);
+    }
     Some(result)
 }

@@ -4,7 +4,7 @@ use super::call_rows::{redis, restored};
 use super::config;
 use super::pinned_replies::{id, migrate, pass, request, send};
 use super::transfers::{fill, must};
-use crate::redis::pops::{is_revocable, put_backs};
+use crate::redis::pops::{is_revocable, needs_client, put_backs};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::slot::slot_of;
 use crate::types::*;
@@ -163,10 +163,30 @@ fn the_new_owner_of_a_slot_decides_as_the_old_one_would() {
 }
 
 #[test]
-fn a_transaction_is_never_undone_in_part() {
+fn a_transaction_is_stopped_but_never_undone_in_part() {
     for text in
         ["multi: lpop a; incr taken", "multi: lpop a; lmove a b left left", "script: lpop a"]
     {
         assert!(!is_revocable(&request(1, text).command), "{text}");
+        assert!(needs_client(&request(1, text).command), "{text}");
     }
+}
+
+#[test]
+fn an_element_does_not_outlive_the_expiry_of_its_key() {
+    let machine = &mut shard("rpush a x; expire a 2");
+    send(machine, request(1, "lpop a"));
+    pass(machine, 5_000);
+    must(machine, "rpush a y");
+    assert_eq!(take_back(machine, "lpop a"), [DELETED]);
+}
+
+#[test]
+fn a_put_back_asks_for_the_quota_of_its_elements() {
+    let machine = &mut shard(&format!("rpush a {}", "x".repeat(10_000)));
+    send(machine, request(1, "lpop a"));
+    let put_back = put_backs(&request(1, "lpop a").command, id(1), 0).remove(0);
+    let growth = machine.growth(&[Command::PutBack(Box::new(put_back)).into()]);
+    assert_eq!(take_back(machine, "lpop a"), [Reply::Done]);
+    assert!(growth >= machine.bytes(), "{growth}");
 }
