@@ -70,6 +70,9 @@ async fn half_a_turn() -> Turn {
 /// cargo-nextest runs each test in a process of its own, two of this binary at a time.
 fn lock_across_processes(lock: fn(&File) -> std::io::Result<()>) -> Option<File> {
     std::env::var_os("NEXTEST")?;
+    // File locks are not fair. This one keeps later tests from passing one that waits.
+    let queue = File::open(raftcache_test_support::binary()).unwrap();
+    queue.lock().unwrap();
     let binary = File::open(std::env::current_exe().unwrap()).unwrap();
     lock(&binary).unwrap();
     Some(binary)
