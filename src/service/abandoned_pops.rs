@@ -16,7 +16,8 @@ use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{ABANDONED_POPS_MAX, PUT_BACK_MS_MAX, WHAT_POP_REPLIES};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Command, Error, Level, Outcome, Reason, Reply, RequestId, ShardAnswer, ShardId, ShardOp,
+    CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Sent, ShardAnswer,
+    ShardId, ShardOp,
 };
 use tokio::task::JoinHandle;
 
@@ -30,6 +31,8 @@ use crate::reply_budget::delivery::{Recipient, UndeliveredPop};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::task::spawn;
 
+/// A frame that gets no answer must not use up the whole time of a put-back.
+const RUN_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a stopping node waits for its put-backs.
 const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
@@ -219,11 +222,21 @@ impl<G: LocalGroup> Shards<G> {
     async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
         // An older build cannot decode the command.
         self.router.table().level.allows(Level::THREE)?;
-        let unit = Unit::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
+        let mut unit = Unit::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
+        // INV-6: all runs share one request id, as the retries of a caller do.
+        let (issued, mut unknown_since) = (self.ids.take()?, None::<Instant>);
         loop {
+            let began = now();
+            let sent = unknown_since.map_or(Sent::First, |at| Sent::First.again_after(began - at));
+            unit.caller.request_id = Some(CallerRequestId { id: issued.id(), sent });
+            unit.caller.deadline = deadline.min(began + RUN_TIMEOUT);
             match self.run(&unit).await {
-                // INV-6: each run has its own request id, so only one that had no effect is repeated.
-                Err(error) if error.outcome() == Outcome::Rejected && now() < deadline => {
+                Err(error)
+                    if now() < deadline && !matches!(error.reason, Reason::SessionExpired) =>
+                {
+                    if error.outcome() == Outcome::Unknown {
+                        unknown_since.get_or_insert(began);
+                    }
                     tokio::time::sleep(error.retry_after.unwrap_or_default().max(RETRY_AFTER))
                         .await;
                 }
