@@ -26,5 +26,8 @@ while read -r name; do long+=(--skip "$name"); done < <(grep -F '::tests::' test
 for manifest in $manifests; do
   echo "== $manifest"
   "$cargo" clippy --locked --manifest-path "$manifest" --all-targets -- -D warnings
-  "$cargo" test --quiet --locked --manifest-path "$manifest" --lib -- "${long[@]}"
+  # Only the server has integration tests that take long.
+  targets=--tests
+  if [[ "$manifest" == ./Cargo.toml ]]; then targets=--lib; fi
+  "$cargo" test --quiet --locked --manifest-path "$manifest" "$targets" -- "${long[@]}"
 done

@@ -50,7 +50,7 @@ run_in_lanes() {
   local first=(--lib --bins --examples) second=(--test cluster --test memory)
   # Little is left of the second lane, and these tests mostly wait too.
   if [[ "$TIER" == quick ]]; then second+=(--test protocols); fi
-  for file in tests/*/main.rs jepsen-like/tests/*/main.rs; do
+  for file in tests/*/main.rs {core,jepsen-like}/tests/*/main.rs; do
     name="$(basename "$(dirname "$file")")"
     if [[ " ${second[*]} " != *" $name "* ]]; then first+=(--test "$name"); fi
   done

@@ -8,6 +8,3 @@ pub mod forward_timing;
 pub mod log_record;
 pub mod resp;
 pub mod wait_frames;
-
-#[cfg(test)]
-mod tests;

@@ -3,6 +3,8 @@
 //! A failure means that replicas of two releases would differ. Put the change behind a level; do not write the files
 //! again. `tests/fixtures/seeded_logs/` wrote them.
 //!
+//! These are not unit tests, because those run with smaller pages and steps than the server.
+//!
 //! ```text
 //! record = kind u8 | length u32 | body                                   (little-endian)
 //! C      = bytes_max u64 | hash_seed u64 | versions_from u64 | slots     first record of a shard
@@ -11,25 +13,29 @@
 //! F      = hash of the answer u64 | call of the change feed
 //! S      = snapshot: a K record for each chunk, or the one chunk of a controller of level 1
 //! ```
+#![allow(clippy::unwrap_used, reason = "helpers of tests may panic as tests do")]
 
 use std::collections::BTreeSet;
 use std::iter::{from_fn, once};
 
 use bytes::{Buf, Bytes, BytesMut};
+use raftcache_core::cluster::machine::{ClusterMachine, StoredScripts};
+use raftcache_core::codec::cluster_record::{
+    decode_entry, encode_command, encode_entry, encode_reply,
+};
+use raftcache_core::codec::feed_frames::{
+    FeedAnswer, FeedCall, decode_call, encode_answer, encode_call,
+};
+use raftcache_core::codec::log_record::{decode_batch, encode_batch};
+use raftcache_core::redis::command_table::row_of;
+use raftcache_core::redis::row::Run;
+use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::snapshot_record::{Chunk, Header, Record, get_record};
+use raftcache_core::types::Level;
+use raftcache_core::types::reply_record::put_reply;
+use raftcache_core::types::{Command, MigrationId, SlotSet};
 use xxhash_rust::xxh3::xxh3_64;
-
-use super::cluster_record::{decode_entry, encode_command, encode_entry, encode_reply};
-use super::feed_frames::{FeedAnswer, FeedCall, decode_call, encode_answer, encode_call};
-use super::log_record::{decode_batch, encode_batch};
-use crate::cluster::machine::{ClusterMachine, StoredScripts};
-use crate::redis::command_table::row_of;
-use crate::redis::row::Run;
-use crate::shard::machine::{Machine, MachineConfig};
-use crate::shard::restore::MachineRestorer;
-use crate::shard::snapshot_record::{Chunk, Header, Record, get_record};
-use crate::types::Level;
-use crate::types::reply_record::put_reply;
-use crate::types::{Command, MigrationId, SlotSet};
 
 /// The chunk size of the stored snapshots.
 const CHUNK_BYTES: usize = 4096;
