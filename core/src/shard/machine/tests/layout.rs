@@ -71,7 +71,7 @@ fn replicas_with_different_layouts_stay_equal() {
         }
     }
     assert!(machine.stats().evictions > 0 && machine.stats().expirations > 0);
-    // Recorded from the packed keyspace. The fixtures in `codec::tests` hold the digests of level 1.
+    // Recorded from the packed keyspace. The fixtures in `tests/fixtures` hold the digests of level 1.
     assert_eq!(machine.digest(), 2_362_964_144_915_501_278, "apply has changed");
 }
 
