@@ -26,6 +26,7 @@ entry queues "$short" --nemesis shards,kill,partition --workload queue,list --pr
 entry workers "$short" --nemesis shards,partition --workload workers --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
+entry follower "$short" --nemesis kill --workload follower
 entry capacity "$short" --nemesis shards --workload capacity
 entry capacity-faults "$short" --nemesis shards,kill,partition,pause --workload capacity
 for strategy in coalesce replicate limit all; do

@@ -21,6 +21,7 @@ in_skips {
 # cargo-nextest: "  PASS [  0.1s] (1/2) BINARY TEST". It repeats the failures after its summary.
 FNR == 1 { repeats = 0 }
 /^ +Summary \[/ { repeats = 1 }
+/^warning: .* not run/ { notes[++count] = $0 }
 repeats { next }
 /^ *[A-Z][-A-Z +]* \[ *[0-9.]+s\] / {
   time = $0; sub(/^[^[]*\[ */, "", time); sub(/s\].*/, "", time)

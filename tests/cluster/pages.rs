@@ -19,7 +19,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 /// Sum over all nodes of all samples of a metric.
-async fn total(cluster: &ProcessCluster, name: &str) -> f64 {
+pub async fn total(cluster: &ProcessCluster, name: &str) -> f64 {
     let mut sum = 0.0;
     for at in cluster.up() {
         let (code, page) = cluster.page(at, "/metrics").await;

@@ -17,6 +17,7 @@ use crate::backup::{YEAR_2100_MS, connect, verify};
 use crate::half_a_turn;
 use crate::moves::moving;
 use crate::orders::raftcache;
+use crate::pages::total;
 
 const RELEASED: [u8; 2] = [1, 2];
 /// Level 2 wrote its data before the snapshot, and again in the log's tail.
@@ -161,8 +162,11 @@ fn retry_increment(cluster: &ProcessCluster, n: usize) -> serde_json::Value {
 async fn check_directory(level: u8, cluster: &ProcessCluster) {
     if level >= 2 {
         check_controller_state(cluster);
-        let replicas = cluster.status(0).await.status.replicas;
-        assert!(replicas.iter().any(|replica| replica.saved_bytes > 0), "no value is compressed");
+        let plain_bytes = total(cluster, "raftcache_shard_plain_bytes").await;
+        assert!(
+            total(cluster, "raftcache_shard_bytes").await < plain_bytes,
+            "no value is compressed"
+        );
     }
     let client = connect(cluster).await;
     for n in 0..LOCKS {

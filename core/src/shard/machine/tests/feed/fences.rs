@@ -33,12 +33,14 @@ fn source() -> (Machine, Point) {
 
 #[test]
 fn the_target_continues_the_feed_of_a_committed_migration() {
+    // From level 3 on, a move evicts nothing.
+    check_feed_of_target(Level::TWO, "expire {t}a; evict {t}b; delete {t}c");
+    check_feed_of_target(Level::MAX, "expire {t}a; delete {t}c");
+}
+
+fn check_feed_of_target(level: Level, expected: &str) {
     let (mut source, from) = source();
-    let target = Machine::new(MachineConfig {
-        owned: SlotSet::empty(),
-        level: Level::MAX,
-        ..config(1 << 20)
-    });
+    let target = Machine::new(MachineConfig { owned: SlotSet::empty(), level, ..config(1 << 20) });
     let mut target = target.with_eviction(SetEviction { entries_max: 1, ..SetEviction::default() });
     tick(&mut target, 1_000_000);
     log(&mut target, MigrationStep::Begin);
@@ -62,7 +64,7 @@ fn the_target_continues_the_feed_of_a_committed_migration() {
     tick(&mut target, 1_000_020);
     log(&mut target, MigrationStep::Own);
     must(&mut target, "del {t}c");
-    assert_eq!(since(&target, read(&target, &owned).next), "expire {t}a; evict {t}b; delete {t}c");
+    assert_eq!(since(&target, read(&target, &owned).next), expected);
     assert_eq!(replica_of(&mut target).read_feed(&owned), FeedReply::TooOld);
     target.set_feed_bytes_max(0);
     assert_eq!(target.read_feed(&owned), FeedReply::TooOld);
