@@ -406,15 +406,18 @@ impl ClusterArgs {
             return Ok(Cluster::Addresses(nodes));
         }
         let adds = nemeses.contains(&Nemesis::Nodes) || nemeses.contains(&Nemesis::Upgrade);
+        let upgrades = self.old_binary.is_some();
+        let capacity = workloads.contains(&Kind::Capacity).then(|| capacity::settings(upgrades));
+        // An upgrade must replay entries of the old level, and a log in memory keeps only 1/64 of this size.
+        let log = (upgrades && self.durability == "memory")
+            .then(|| "\n[raft]\nsnapshot_log_size = \"256MiB\"\n".to_owned());
         let shape = Shape {
             binary: binary::find(self.binary.as_deref())?,
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
             shards: self.shards,
-            limits: workloads
-                .contains(&Kind::Capacity)
-                .then(|| capacity::settings(self.old_binary.is_some())),
+            limits: [capacity, log].into_iter().flatten().reduce(|all, next| all + &next),
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
             tls: self.security.tls,
