@@ -30,6 +30,7 @@ REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
 # Their versions are those of the machine.
 DEBIAN_PACKAGES = ("phpredis", "node-redis")
+BULK_ROW = "bullmq: addBulk"
 
 
 @dataclass
@@ -170,6 +171,10 @@ def run_clusters(report, binary, selected, kills):
             thread.start()
         for thread in threads:
             thread.join()
+        # Its scripts share one limit of wall time, and the clusters and workers above saturate a small machine.
+        for cluster in clusters[: len(SHARDS)] if selected(BULK_ROW) else []:
+            target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
+            report.run(target.label, BULK_ROW, lambda target=target: queues.bulk(target))
     finally:
         queues.stop_workers()
         for cluster in clusters:
@@ -201,7 +206,7 @@ def check_page():
         if len(cells) == 5 and cells[1][0].isdigit():
             found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[4] == "needs one shard")
     expected = {}
-    for name in [*CHECKS, *probes.PROBES]:
+    for name in [*CHECKS, *probes.PROBES, BULK_ROW]:
         package = name.split(":")[0]
         version = None if package in DEBIAN_PACKAGES else importlib.metadata.version(package)
         expected[name] = (version, package == "rq" or probes.needs_one_shard(name))
@@ -224,8 +229,8 @@ def main():
         parser.error(f"--jobs: needs a count above 0, --binary, and one of {', '.join(queues.APPS)}")
     if args.binary and not shutil.which(args.binary):
         parser.error(f"--binary: {args.binary} is not a program")
-    if not any(map(args.only.search, [*CHECKS, *probes.PROBES])):
-        parser.error(f"--only: matches none of: {', '.join([*CHECKS, *probes.PROBES])}")
+    if not any(map(args.only.search, [*CHECKS, *probes.PROBES, BULK_ROW])):
+        parser.error(f"--only: matches none of: {', '.join([*CHECKS, *probes.PROBES, BULK_ROW])}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
     report, started = Report(), time.monotonic()

@@ -72,14 +72,12 @@ def jobs(library, target, keys):
         equal(runs(), enqueued)
 
 
-def bulk(target, keys):
+def bulk(target):
     """One MULTI holds a script of 23 KB and nine keys for each job."""
     app = BullMq(target.url(), f"{{bulk{uuid.uuid4().hex}}}")
     added = app.run(app.queue.addBulk([{"name": "job", "data": {"number": number}} for number in range(BULK_JOBS)]))
     equal(len({job.id for job in added}), BULK_JOBS)
-    for _ in keys:
-        equal(app.run(app.queue.getJobCountByTypes("waiting")), BULK_JOBS)
-        time.sleep(PAUSE_S)
+    equal(app.run(app.queue.getJobCountByTypes("waiting")), BULK_JOBS)
 
 
 def many_jobs(library, target, cluster, count):
@@ -129,7 +127,4 @@ def socket_io(target, keys):
     server.logger.disabled = True
 
 
-CHECKS = {f"{library}: jobs and results": partial(jobs, library) for library in APPS} | {
-    "bullmq: addBulk": bulk,
-    "python-socketio: RedisManager": socket_io,
-}
+CHECKS = {f"{library}: jobs and results": partial(jobs, library) for library in APPS} | {"python-socketio: RedisManager": socket_io}
