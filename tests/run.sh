@@ -29,7 +29,7 @@ tests_of() {
   ' "$output/names" "$1"
 }
 
-# Sets `tier` to the arguments that leave out the tests beyond TIER.
+# Leaves out the tests beyond TIER: sets `tier` for cargo, and `filter` for cargo-nextest, which ignores exact skips.
 select_tier() {
   "$cargo" test --quiet "${workspace[@]}" --tests -- --list > "$output/names" || exit
   tests_of tests/long-tier > "$output/long" || exit
@@ -40,8 +40,8 @@ select_tier() {
     ci) kept="$output/ci"; export SEEDS="${SEEDS:-40}" MOVE_SEEDS="${MOVE_SEEDS:-30}" ;;
     quick) export SEEDS="${SEEDS:-10}" ;;
   esac
-  tier=(--exact)
-  while read -r name; do tier+=(--skip "$name"); done < <(grep -vxFf "$kept" "$output/long")
+  tier=(--exact) filter='all()'
+  while read -r name; do tier+=(--skip "$name") filter+=" - test(=$name)"; done < <(grep -vxFf "$kept" "$output/long")
 }
 
 # Without cargo-nextest. Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep
@@ -81,7 +81,7 @@ else
   # The second test fails without cargo-nextest, and with one that is too old for .config/nextest.toml.
   if [[ "${RUNNER:-}" != cargo ]] && "$cargo" nextest show-config version > /dev/null 2>&1; then
     "$cargo" nextest run "${workspace[@]}" --color never --test-threads $(($(getconf _NPROCESSORS_ONLN) + 2)) \
-      -- "${tier[@]}" 2>&1 | tee "$output/1.log" || status=$?
+      --filterset "$filter" 2>&1 | tee "$output/1.log" || status=$?
   else
     run_in_lanes
   fi

@@ -242,6 +242,8 @@ def main():
     else:
         target = Target("Redis", args.redis, args.redis_cluster)
         report.run(target.label, "the server", lambda: run_libraries(report, target, args.only.search))
+        if args.only.search(BULK_ROW):
+            report.run(target.label, BULK_ROW, lambda: queues.bulk(target))
     print(f"{len(report.failures)} failed in {time.monotonic() - started:.0f} s", *report.failures, sep="\n  ", flush=True)
     # A normal exit would wait for the threads of a check that hangs.
     os._exit(1 if report.failures else 0)
