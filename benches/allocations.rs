@@ -11,11 +11,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftcache::metrics::Metrics;
-use raftcache::storage::raft_engine_wal::RaftEngineWal;
-use raftcache::storage::sled_wal::SledWal;
-use raftcache::storage::wal::{FlushMode, Wal};
+use raftcache_base::metrics::Metrics;
 use raftcache_core::types::Expiry;
+use raftcache_storage::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::wal::{FlushMode, Wal};
 use raftcache_test_support::shard::{Cluster, Plan, set, within};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 

@@ -14,12 +14,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::now;
-use raftcache::storage::raft_engine_wal::RaftEngineWal;
-use raftcache::storage::sled_wal::SledWal;
-use raftcache::storage::wal::{FlushMode, LogRecord, Wal, WalOp};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_storage::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -59,7 +59,7 @@ fn entry(index: u64, payload: &Bytes) -> LogRecord {
 fn submit(wal: &dyn Wal, key: LogKey, op: WalOp) -> oneshot::Receiver<Result<(), String>> {
     let (sender, receiver) = oneshot::channel();
     let done = move |result: Result<(), _>| {
-        drop(sender.send(result.map_err(|e: raftcache::storage::wal::Error| e.to_string())));
+        drop(sender.send(result.map_err(|e: raftcache_storage::wal::Error| e.to_string())));
     };
     wal.submit(key, op, Box::new(done));
     receiver

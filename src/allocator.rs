@@ -7,8 +7,8 @@ use std::time::Duration;
 use std::{io, thread};
 
 use libmimalloc_sys::{mi_collect, mi_option_set_default, mi_option_t, mi_thread_init};
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::runtime::task;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -93,7 +93,7 @@ mod tests {
     const THREADS: usize = 16;
 
     fn resident_mib() -> usize {
-        (raftcache::node::memory_guard::resident_bytes().unwrap() >> 20) as usize
+        (raftcache_node::memory_guard::resident_bytes().unwrap() >> 20) as usize
     }
 
     async fn on_all_threads<T: Send + 'static>(work: fn() -> T) -> Vec<T> {

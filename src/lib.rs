@@ -44,26 +44,6 @@
 //! `docs/internals/architecture.md` follows both paths by file and function, and says in which order to read.
 #![forbid(unsafe_code)]
 
-pub mod auth;
-pub mod cli;
-pub mod config;
-pub mod controller;
-pub mod diagnostics;
-pub mod front;
-pub mod metrics;
-pub mod node;
-pub mod pubsub;
-pub mod raft;
-pub mod reply_budget;
-pub mod runtime;
-pub mod service;
-pub mod storage;
-pub mod telemetry;
-pub mod tier;
-pub mod tls;
-pub mod trace;
-pub mod transport;
-
 /// The old path of the crate `raftcache-client`. New programs depend on that crate.
 pub use raftcache_client as client;
 pub use raftcache_client::pb;

@@ -2,7 +2,7 @@
 
 mod allocator;
 
-use raftcache::cli::Cli;
+use raftcache_cli::Cli;
 
 fn main() -> std::process::ExitCode {
     if let Err(error) = allocator::start() {

@@ -148,7 +148,7 @@ class Raftcache(Cluster):
         http(self.ports["http"][node], f"/cache/{key}", "PUT", {"value": "value"})
 
     def lease_ms(self):
-        """As src/raft/settings.rs has it: three quarters of half of election_max, 750 ms at most."""
+        """As crates/raft/src/settings.rs has it: three quarters of half of election_max, 750 ms at most."""
         configuration = machine.output(*self.command(0), "--print-config")
         found = re.search(r'election_max = "(\d+)(ms|s)"', configuration)
         if not found:

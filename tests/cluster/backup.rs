@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use raftcache::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::{
     Batch, Client, Done, Expiry, FillAnswer, FillOptions, Found, GetOptions, GetOrFillOptions,
     Locked, Options, SetOptions, Value,

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_client::{CallReply, Client};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;

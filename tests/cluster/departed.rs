@@ -3,8 +3,8 @@
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};
 
-use raftcache::pb::CallRequest;
-use raftcache::pb::cache_service_client::CacheServiceClient;
+use raftcache_client::pb::CallRequest;
+use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::cli::http_client::http_get;
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
+use raftcache_cli::http_client::http_get;
 use raftcache_core::types::limits::VALUE_BYTES_MAX;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::commands::{grpcurls, readme, run};

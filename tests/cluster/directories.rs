@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -73,7 +73,7 @@ async fn three_memory_nodes_that_come_back_one_by_one_all_serve_again() {
     cluster.launch(1);
     // The two that are back have lost the majority of every shard, and place replicas on the third.
     until("a new generation", SOON, async || {
-        let placed = |table: &raftcache::front::http::page::TableSummary| {
+        let placed = |table: &raftcache_front::http::page::TableSummary| {
             table.shards.len() == 4 && table.shards.iter().all(|shard| shard.generation.0 == 2)
         };
         let (code, _) = cluster.page(1, "/status").await;

@@ -3,10 +3,10 @@
 use std::io::Write as _;
 use std::time::Duration;
 
-use raftcache::cli::http_client::http_call;
-use raftcache::front::follow_page::FollowPage;
-use raftcache::service::follow::FeederState;
+use raftcache_cli::http_client::http_call;
 use raftcache_client::{CallReply, Client};
+use raftcache_front::follow_page::FollowPage;
+use raftcache_service::follow::FeederState;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
@@ -83,7 +83,7 @@ pub async fn reach(follower: &ProcessCluster, state: FeederState) {
 pub async fn catch_up(follower: &ProcessCluster) {
     /// The lag omits the link's least delay.
     const DELAY_MS: u64 = 200;
-    let began = raftcache::runtime::clock::now();
+    let began = raftcache_base::runtime::clock::now();
     let has_caught_up = async || {
         let waited = began.elapsed();
         (Duration::from_millis(status(follower).await.lag_ms? + DELAY_MS) < waited).then_some(())

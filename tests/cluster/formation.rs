@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{GroupId, ReplicaId};
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use raftcache::cli::http_client::http_get;
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task::spawn;
+use raftcache_cli::http_client::http_get;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

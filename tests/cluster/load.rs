@@ -12,9 +12,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache::pb;
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task::spawn;
+use raftcache_client::pb;
 use raftcache_core::cluster::ring;
 use raftcache_core::types::ShardId;
 use raftcache_core::types::slot::slot_of;

@@ -4,9 +4,9 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use raftcache::front::http::page::{NodeState, NodeSummary};
-use raftcache::service::ReplicaStatus;
 use raftcache_core::types::GroupId;
+use raftcache_front::http::page::{NodeState, NodeSummary};
+use raftcache_service::ReplicaStatus;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 

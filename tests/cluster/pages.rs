@@ -90,11 +90,10 @@ async fn metrics_move(cluster: &ProcessCluster) {
         let mut client = client(&cluster.members[i % 3].grpc);
         let large = set(&format!("large:{i}"), vec![7; 16 * 1024]);
         client.set(within(large, patience)).await.unwrap();
-        let brief = raftcache::pb::SetRequest {
-            expiry: Some(raftcache::pb::set_request::Expiry::Ttl(raftcache::pb::Ttl {
-                seconds: 0,
-                nanos: 1_000_000,
-            })),
+        let brief = raftcache_client::pb::SetRequest {
+            expiry: Some(raftcache_client::pb::set_request::Expiry::Ttl(
+                raftcache_client::pb::Ttl { seconds: 0, nanos: 1_000_000 },
+            )),
             ..set(&format!("brief:{i}"), "soon gone")
         };
         client.set(within(brief, patience)).await.unwrap();

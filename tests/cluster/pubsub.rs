@@ -3,7 +3,7 @@
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_test_support::client::client;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::ports::free_ports;

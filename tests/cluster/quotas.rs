@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use futures_util::future::join_all;
-use raftcache::service::ReplicaStatus;
 use raftcache_client::{Batch, Client};
+use raftcache_service::ReplicaStatus;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 

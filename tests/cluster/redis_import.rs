@@ -160,7 +160,7 @@ async fn the_script_leaves_no_key_whose_ttl_was_refused() {
     let Some(server) = SourceProcess::start("no").await else { return };
     let mut server = connect(&server.url).unwrap();
     ask::<()>(&mut server, "ACL SETUSER default -pexpire");
-    let script = include_str!("../../src/cli/redis_import/copy_key.lua");
+    let script = include_str!("../../crates/cli/src/redis_import/copy_key.lua");
     let args = Vec::from_iter("2 staging key 0 false 60000 LLEN 1 1 RPUSH a".split(' '));
     redis::cmd("EVAL").arg(script).arg(args).exec(&mut server).unwrap_err();
     assert_eq!(ask::<u64>(&mut server, "DBSIZE"), 0);

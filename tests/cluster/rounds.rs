@@ -8,8 +8,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 
 use crate::load::{BRIEF, Load, patience};

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::sync::Arc;
 
-use raftcache::runtime::clock::{Clock as _, SystemClock};
-use raftcache::storage::disk::RealDisk;
-use raftcache::storage::identity::{DirLock, Identity};
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::{Batch, Done, Value};
 use raftcache_core::types::NodeId;
+use raftcache_storage::disk::RealDisk;
+use raftcache_storage::identity::{DirLock, Identity};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tempfile::TempDir;
 
@@ -156,6 +156,6 @@ fn the_target_is_empty_and_outside_the_directories() {
 #[test]
 fn the_refusal_at_start_names_the_command() {
     let (dir, _) = unpack("raft-engine");
-    let error = raftcache::storage::identity::read(&RealDisk, &dir.path().join("node1"));
+    let error = raftcache_storage::identity::read(&RealDisk, &dir.path().join("node1"));
     assert!(error.unwrap_err().to_string().contains("raftcache store export"));
 }

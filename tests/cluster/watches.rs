@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_client::{
     CallReply, Client, Error, EventKind, LocalCache, LocalCacheOptions, Options, Security,
     WatchEvent, WatchOptions, WatchStream, WatchUpdate,

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use raftcache::raft::shard_group::ShardGroup;
-use raftcache::runtime::task;
+use raftcache_base::runtime::task;
 use raftcache_core::types::{Consistency, Expiry, Reason, Reply};
+use raftcache_raft::shard_group::ShardGroup;
 use raftcache_test_support::shard::{Random, read, set, within};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

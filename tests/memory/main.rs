@@ -16,13 +16,13 @@ use std::time::Duration;
 
 use feed::{Fed, Feed};
 use peak_alloc::PeakAlloc;
-use raftcache::metrics::Metrics;
-use raftcache::raft::settings::RaftSettings;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task;
-use raftcache::storage::sled_wal::{FlushMode, SledWal};
-use raftcache::storage::wal::Wal;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task;
 use raftcache_core::types::NodeId;
+use raftcache_raft::settings::RaftSettings;
+use raftcache_storage::sled_wal::{FlushMode, SledWal};
+use raftcache_storage::wal::Wal;
 use raftcache_test_support::shard::{Cluster, NODES, Plan};
 use watch::{MIB, Peaks, disk_bytes, watch};
 
@@ -153,7 +153,7 @@ async fn a_wal_is_purged_too() {
     cluster.shutdown().await;
     tokio::time::timeout(
         Duration::from_secs(60),
-        raftcache::runtime::task::spawn_blocking(move || {
+        raftcache_base::runtime::task::spawn_blocking(move || {
             for wal in wals {
                 wal.close().unwrap();
             }

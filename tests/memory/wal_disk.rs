@@ -4,11 +4,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftcache::metrics::Metrics;
-use raftcache::storage::raft_engine_wal::RaftEngineWal;
-use raftcache::storage::sled_wal::SledWal;
-use raftcache::storage::wal::{FlushMode, LogRecord, Wal, WalOp};
+use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_storage::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 
 use crate::watch::{MIB, disk_bytes};
 

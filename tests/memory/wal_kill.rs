@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::metrics::Metrics;
-use raftcache::storage::raft_engine_wal::{RaftEngineWal, Sizes};
-use raftcache::storage::sled_wal::SledWal;
-use raftcache::storage::wal::{FlushMode, LogRecord, Wal, WalOp};
+use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_storage::raft_engine_wal::{RaftEngineWal, Sizes};
+use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 
 use crate::ALONE;
 

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftcache::raft::shard_group::ShardGroup;
-use raftcache::runtime::task;
+use raftcache_base::runtime::task;
+use raftcache_raft::shard_group::ShardGroup;
 use raftcache_test_support::shard::Cluster;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -95,7 +95,7 @@ pub fn watch(cluster: &Cluster, dir: &Path, base: u64) -> Watcher {
         (cluster.groups.values().cloned().collect(), dir.to_owned(), cancel.clone());
     ALLOCATOR.reset_peak_usage();
     let task = task::spawn("watch", async move {
-        let sampling = raftcache::runtime::task::spawn_blocking(move || {
+        let sampling = raftcache_base::runtime::task::spawn_blocking(move || {
             let mut peaks = Peaks::default();
             while !stop.is_cancelled() {
                 sample(&groups, &dir, &mut peaks);

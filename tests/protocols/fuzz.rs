@@ -9,8 +9,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_test_support::fuzz_targets;
 use raftcache_test_support::fuzz_targets::Target;
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::config::Config;
-use raftcache::metrics::{COMMON_NAMES, Metrics};
+use raftcache_base::metrics::{COMMON_NAMES, Metrics};
 use raftcache_core::types::{Error, Outcome, Reason};
+use raftcache_node::config::Config;
 use raftcache_tidy::pages::{assert_no_private_words, read};
 
 /// Cells of the table rows whose first cell is a code span: name to the other cells.
@@ -36,9 +36,9 @@ fn every_error_is_documented_as_it_is() {
         assert_eq!(row.len(), 5, "{}: cells", reason.name());
         assert_eq!((row[0].as_str(), row[1].as_str()), (outcome, retry), "{}", reason.name());
         let code =
-            format!("{:?}", raftcache::front::grpc::error_status::code(&reason)).to_uppercase();
+            format!("{:?}", raftcache_front::grpc::error_status::code(&reason)).to_uppercase();
         assert_eq!(row[2].replace('_', ""), code, "gRPC code of {}", reason.name());
-        let status = raftcache::front::http::problem::status_of(&reason).as_u16();
+        let status = raftcache_front::http::problem::status_of(&reason).as_u16();
         assert_eq!(row[3], status.to_string(), "HTTP status of {}", reason.name());
         assert!(row[4].len() > 10, "{}: says what to do", reason.name());
         let hinted = Error::from(reason.clone()).retry_after(Duration::from_millis(1));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use raftcache::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::{Instant, now};
 
 use crate::bounded::BoundedReads;
 use crate::counters::Counters;

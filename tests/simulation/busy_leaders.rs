@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::runtime::clock::now;
-use raftcache::service::{Admin, Multi, Operation};
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Get, GroupId, NodeId, Query, ShardId, TransactionStep};
+use raftcache_service::{Admin, Multi, Operation};
 use tokio::time::interval;
 
 use crate::cluster::Cluster;

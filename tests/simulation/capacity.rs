@@ -9,7 +9,7 @@ mod policies;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::random::Random;
 use tokio_util::sync::CancellationToken;
 
 use self::dataset::{Dataset, FAST_WRITERS, LOST, RESTORE};

@@ -4,14 +4,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::reply_budget::ReplyBudget;
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::runtime::random::Random;
-use raftcache::service::{Operation, Request, Response};
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::random::Random;
 use raftcache_core::types::limits::SESSION_REPLIES_MAX;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Error, Outcome, Reason, RequestId, Sent,
 };
+use raftcache_service::{Operation, Request, Response};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use raftcache::runtime::clock::now;
-use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request};
-use raftcache::transport::{FrameKind, Handler, PeerRefusal};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason, ShardId};
+use raftcache_service::{Admin, Execute, NodeStatus, Operation, Request};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

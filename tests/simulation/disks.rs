@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::raft::runtime::seed_thread;
-use raftcache::reply_budget::ReplyBudget;
-use raftcache::runtime::clock::now;
-use raftcache::service::{Execute, NodeStatus, Operation, Request, Response};
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::types::{
     Command, Condition, Consistency, Error, Expiry, Get, GroupId, NodeId, Outcome, Query, Set,
     ShardAnswer, ShardOp, Value, ValueKind,
 };
+use raftcache_raft::runtime::seed_thread;
+use raftcache_service::{Execute, NodeStatus, Operation, Request, Response};
 
 use crate::book::Book;
 use crate::cluster::{Cluster, RESERVE_BYTES};

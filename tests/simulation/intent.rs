@@ -1,11 +1,11 @@
 //! What a client may ask for, and the operation that asks it.
 
 use bytes::Bytes;
-use raftcache::service::{Multi, Operation};
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Expiry, Fill, Get, GetOrFill, Increment, Lock, Query,
     Renew, Set, ShardOp, TransactionStep, Unlock, Value, ValueKind, Version, Watch, Write,
 };
+use raftcache_service::{Multi, Operation};
 
 use crate::model::If;
 use crate::scripts::Scripted;

@@ -1,7 +1,7 @@
 //! The claim of a queued request, in every interleaving of its threads that the memory model allows
 //! ([loom](https://docs.rs/loom)). The claim is the product's own file, compiled over loom's atomics.
 //!
-//! The queue around it is a model of `src/raft/batcher.rs`: loom cannot see into tokio's channels.
+//! The queue around it is a model of `crates/raft/src/batcher.rs`: loom cannot see into tokio's channels.
 
 #[path = "../../client/src/shared/claim.rs"]
 mod claim;

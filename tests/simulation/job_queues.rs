@@ -7,14 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raftcache::runtime::clock::now;
-use raftcache::service::Operation;
-use raftcache::service::blocking::{WaitOptions, run_blocking};
+use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::types::{CallerRequestId, Error, Outcome, Reason, RequestId, RespValue, Sent};
 use raftcache_jepsen::check::Finding;
 use raftcache_jepsen::check::fifo::{self, QueueStep};
 use raftcache_jepsen::history::Timed;
+use raftcache_service::Operation;
+use raftcache_service::blocking::{WaitOptions, run_blocking};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

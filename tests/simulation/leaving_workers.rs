@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::reply_budget::ReplyBudget;
-use raftcache::reply_budget::delivery::Delivery;
-use raftcache::runtime::clock::now;
-use raftcache::service::{Admin as _, Execute as _, Request};
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
+use raftcache_service::{Admin as _, Execute as _, Request};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use raftcache::storage::disk::{Disk, FileReader, FileWriter};
-use raftcache::storage::scratch_file::ScratchFile;
-use raftcache::storage::sim_files::SimFiles;
+use raftcache_storage::disk::{Disk, FileReader, FileWriter};
+use raftcache_storage::scratch_file::ScratchFile;
+use raftcache_storage::sim_files::SimFiles;
 
 /// The plain files of one life of a node: when it dies, what it left running cannot touch them.
 #[derive(Debug)]

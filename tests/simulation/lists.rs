@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use raftcache::service::Response;
 use raftcache_core::types::{
     Append, Command, Get, Outcome, Query, ShardAnswer, TransactionStep, Value, ValueKind,
 };
 use raftcache_jepsen::check::Finding;
 use raftcache_jepsen::check::cycles::{self, Part, Transaction};
 use raftcache_jepsen::history::Timed;
+use raftcache_service::Response;
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;

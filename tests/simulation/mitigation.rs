@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::runtime::clock::now;
-use raftcache::service::Admin;
-use raftcache::transport::FrameKind;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::hot_key_config::{HotKeyConfig, Mitigation};
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, NodeId};
+use raftcache_service::Admin;
 use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 

@@ -7,11 +7,11 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::service::{Admin, Execute};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache_core::types::NodeId;
+use raftcache_service::{Admin, Execute};
 
 pub use self::deposed::MARGIN_PPM;
 use self::kinds::Fault::{self, *};

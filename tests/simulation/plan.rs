@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
-use raftcache::raft::settings::RaftSettings;
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::table::LinearizableReads;
 use raftcache_core::types::{EvictionPolicy, Level};
+use raftcache_raft::settings::RaftSettings;
 
 pub use crate::mutants::Bug;
 

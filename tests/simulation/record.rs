@@ -1,9 +1,9 @@
 //! What an operation and its answer say about the history.
 
-use raftcache::service::Response;
 use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Found, Outcome, Reply, ShardAnswer,
 };
+use raftcache_service::Response;
 
 use crate::book::Span;
 use crate::client::{Client, Ended, Held};

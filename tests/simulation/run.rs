@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use raftcache::raft::runtime::seed_thread;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::runtime::task;
-use raftcache::service::{Execute, ReplicaStatus};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
+use raftcache_base::runtime::task;
 use raftcache_core::testing::mutant::disable;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{GroupId, NodeId};
+use raftcache_raft::runtime::seed_thread;
+use raftcache_service::{Execute, ReplicaStatus};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::{Book, Counts};

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::service::{Operation, Response, ScanRequest};
 use raftcache_core::types::Consistency;
 use raftcache_core::types::KeyScope;
+use raftcache_service::{Operation, Response, ScanRequest};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;

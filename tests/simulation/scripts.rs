@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache::service::{Operation, Response};
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan as CommandPlan};
 use raftcache_core::redis::scripts::ScriptPlan;
@@ -15,6 +14,7 @@ use raftcache_core::types::{
     Answer, Command, Consistency, Database, Increment, Reply, RespValue, ShardAnswer,
     TransactionStep,
 };
+use raftcache_service::{Operation, Response};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::{Book, Counts, Span};

@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::reply_budget::ReplyBudget;
-use raftcache::runtime::clock::now;
-use raftcache::service::{Admin, Execute, Request};
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
@@ -14,6 +13,7 @@ use raftcache_core::types::limits::SESSION_IDLE_MS_MAX;
 use raftcache_core::types::{
     CallerRequestId, Command, Condition, Delete, Error, GroupId, Reason, RequestId, Sent, ShardId,
 };
+use raftcache_service::{Admin, Execute, Request};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

@@ -2,10 +2,10 @@
 
 use std::pin::pin;
 
-use raftcache::runtime::clock::now;
-use raftcache::service::{Execute, Request, Response};
-use raftcache::trace::RequestSummary;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::trace::RequestSummary;
 use raftcache_core::types::Error;
+use raftcache_service::{Execute, Request, Response};
 
 use crate::book::Book;
 

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache::runtime::clock::now;
-use raftcache::service::Admin;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
+use raftcache_service::Admin;
 
 use crate::book::Book;
 use crate::cluster::Cluster;

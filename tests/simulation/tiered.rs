@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::config::Config;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::storage::sim_files::ScratchFaults;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::types::Error;
 use raftcache_core::types::compression::Codec;
 use raftcache_jepsen::spilling::large_value;
+use raftcache_node::config::Config;
+use raftcache_storage::sim_files::ScratchFaults;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::controller::messages::{ControlRequest, decode};
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::service::{Admin as _, Execute as _};
-use raftcache::transport::FrameKind;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
+use raftcache_base::transport::FrameKind;
+use raftcache_controller::messages::{ControlRequest, decode};
 use raftcache_core::cluster::machine::ClusterCommand;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::{cluster_record, forward};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{Error, Level, NodeId, Reason, RespValue};
+use raftcache_service::{Admin as _, Execute as _};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::auth::UserChange;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::service::{Admin, Execute};
-use raftcache::transport::FrameKind;
+use raftcache_base::auth::UserChange;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
+use raftcache_service::{Admin, Execute};
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;

@@ -9,7 +9,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_test_support::client::{Client, client, get, set, value, within};
 use raftcache_test_support::commands::readme;
 use raftcache_test_support::grpc_json::Reflection;

@@ -2,11 +2,11 @@
 
 #![allow(clippy::needless_update, reason = "some messages have only a key")]
 
-use raftcache::pb;
-use raftcache::pb::batch_operation::Operation as Part;
-use raftcache::pb::batch_result::Result as Done;
-use raftcache::pb::pipeline_request::Operation as PipelineOperation;
-use raftcache::pb::pipeline_response::Result as Answered;
+use raftcache_client::pb;
+use raftcache_client::pb::batch_operation::Operation as Part;
+use raftcache_client::pb::batch_result::Result as Done;
+use raftcache_client::pb::pipeline_request::Operation as PipelineOperation;
+use raftcache_client::pb::pipeline_response::Result as Answered;
 use raftcache_test_support::client::{Client, client};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tonic::Code;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raftcache::pb;
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;

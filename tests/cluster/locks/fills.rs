@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::pb;
-use raftcache::pb::get_or_fill_response::State;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
+use raftcache_client::pb;
+use raftcache_client::pb::get_or_fill_response::State;
 use raftcache_core::types::slot::slot_of;
 use raftcache_test_support::client::{Client, client, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -1,8 +1,8 @@
 //! A connection that waits keeps nothing of its large requests and replies (INV-8).
 
 use futures_util::stream::{self, StreamExt as _};
-use raftcache::pb;
-use raftcache::pb::pipeline_request::Operation;
+use raftcache_client::pb;
+use raftcache_client::pb::pipeline_request::Operation;
 use raftcache_test_support::client::{client, get, set};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -1,6 +1,6 @@
 //! HTTP/2 by hand: what no client library would send (RFC 9113).
 
-use raftcache::pb;
+use raftcache_client::pb;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 

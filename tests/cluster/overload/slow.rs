@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

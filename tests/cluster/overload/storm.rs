@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
+use raftcache_base::runtime::task::spawn;
 use raftcache_test_support::client::{Client, client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
 use raftcache_test_support::client::{client, get, set, within};
 use raftcache_test_support::harness::ProcessCluster;
 use raftcache_test_support::process::until;

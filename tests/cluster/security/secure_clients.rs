@@ -4,9 +4,9 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::service::follow::FeederState;
 use raftcache_client::shared::pem;
 use raftcache_client::{CallMode, Client, Options, Outcome, Security, SecurityBuilder};
+use raftcache_service::follow::FeederState;
 use raftcache_test_support::binary;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -5,19 +5,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _, ready};
-use raftcache::config::Config;
-use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::now;
-use raftcache::tls::{NODE_NAME, PeerTls, TlsSettings};
-use raftcache::transport::frame::Hello;
-use raftcache::transport::peer_security::PeerSecurity;
-use raftcache::transport::server::PeerService;
-use raftcache::transport::tcp_peer::TcpTransport;
-use raftcache::transport::transport_options::PeerOptions;
-use raftcache::transport::{FrameKind, Handler, PROTOCOL_VERSION, PeerRefusal, Transport as _};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::tls::{NODE_NAME, PeerTls, TlsSettings};
+use raftcache_base::transport::frame::Hello;
+use raftcache_base::transport::peer_security::PeerSecurity;
+use raftcache_base::transport::server::PeerService;
+use raftcache_base::transport::tcp_peer::TcpTransport;
+use raftcache_base::transport::transport_options::PeerOptions;
+use raftcache_base::transport::{
+    FrameKind, Handler, PROTOCOL_VERSION, PeerRefusal, Transport as _,
+};
 use raftcache_client::shared::stream::Stream;
 use raftcache_client::{Client, Options, Security};
 use raftcache_core::types::{GroupId, NodeId};
+use raftcache_node::config::Config;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::process::Command;
 
-use raftcache::cli::http_client::HttpClient;
-use raftcache::config::Config;
-use raftcache::tls::{NODE_NAME, TlsSettings};
+use raftcache_base::tls::{NODE_NAME, TlsSettings};
+use raftcache_cli::http_client::HttpClient;
 use raftcache_client::shared::stream::Stream;
 use raftcache_client::{Security, SecurityBuilder};
+use raftcache_node::config::Config;
 use raftcache_test_support::client::{client, get};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -4,11 +4,11 @@ use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use prost_reflect::DescriptorPool;
-use raftcache::front::access::Category;
-use raftcache::front::grpc::rpc_access;
-use raftcache::front::http::{OPENAPI, route_access};
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_core::redis::command_table;
+use raftcache_front::access::Category;
+use raftcache_front::grpc::rpc_access;
+use raftcache_front::http::{OPENAPI, route_access};
 use raftcache_test_support::client;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::harness::{FORMS, Member, ProcessCluster, Shape};

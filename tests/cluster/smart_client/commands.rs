@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::task::spawn;
 use raftcache_client::{
     Batch, Client, Consistency, Done, Ends, FillAnswer, FillOptions, GetOrFillOptions, Locked,
     ScanOptions, Transacted, Value, Watch,

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
 use raftcache_client::Client;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::process::until;

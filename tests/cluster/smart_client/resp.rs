@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::task::spawn;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;

@@ -5,7 +5,7 @@ mod written_settings;
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_test_support::ports;
 
 fn raftcache(args: &[&str], env: &[(&str, &str)]) -> Output {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::cli::alarm::{run_ack, run_list};
-use raftcache::cli::keys::{Set, Streams, run_del, run_get, run_set};
-use raftcache::cli::status::run_status;
-use raftcache::cli::target::Target;
-use raftcache::front::alarm_ack::Ack;
-use raftcache::front::http::gather::ClusterStatus;
+use raftcache_cli::alarm::{run_ack, run_list};
+use raftcache_cli::keys::{Set, Streams, run_del, run_get, run_set};
+use raftcache_cli::status::run_status;
+use raftcache_cli::target::Target;
 use raftcache_client::{DeleteOptions, Expiry, GetOptions, Only, SetOptions};
 use raftcache_core::types::{NodeId, Reason, ShardId};
+use raftcache_front::alarm_ack::Ack;
+use raftcache_front::http::gather::ClusterStatus;
 
 use crate::front::fake::FrontEnds;
 

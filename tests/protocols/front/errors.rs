@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use raftcache::front::FrontLimits;
-use raftcache::front::front_end::{Call, FrontEnd};
-use raftcache::front::grpc::commands::ShardRequest as _;
-use raftcache::front::grpc::error_status;
-use raftcache::front::grpc::service::head;
-use raftcache::metrics::Metrics;
-use raftcache::pb;
-use raftcache::reply_budget::ReplyBudget;
-use raftcache::runtime::clock::now;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, ShardId};
+use raftcache_front::FrontLimits;
+use raftcache_front::front_end::{Call, FrontEnd};
+use raftcache_front::grpc::commands::ShardRequest as _;
+use raftcache_front::grpc::error_status;
+use raftcache_front::grpc::service::head;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request, Status};
 

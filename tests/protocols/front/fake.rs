@@ -8,20 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache::front::{FrontHandle, FrontLimits, serve_grpc, serve_http};
-use raftcache::metrics::Metrics;
-use raftcache::pb::cache_service_client::CacheServiceClient;
-use raftcache::reply_budget::ReplyBudget;
-use raftcache::runtime::clock::now;
-use raftcache::service::{
-    Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase,
-};
-use raftcache::trace::Tracer;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::trace::Tracer;
+use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
     Answer, Command, Condition, Error, Expiry, Found, Freshness, Generation, Get, GroupId, NodeId,
     Query, Reason, ReplicaId, Reply, RoutingEpoch, SLOTS, ShardAnswer, ShardId, ShardOp, Value,
     Version, Write,
+};
+use raftcache_front::{FrontHandle, FrontLimits, serve_grpc, serve_http};
+use raftcache_service::{
+    Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase,
 };
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;

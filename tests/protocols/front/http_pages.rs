@@ -3,10 +3,10 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::cli::http_client;
-use raftcache::front::FrontLimits;
-use raftcache::front::http::page::StatusPage;
-use raftcache::pb;
+use raftcache_cli::http_client;
+use raftcache_client::pb;
+use raftcache_front::FrontLimits;
+use raftcache_front::http::page::StatusPage;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -103,7 +103,7 @@ async fn metrics_count_requests_connections_and_show_shards() {
     assert_eq!(sample(&text, r#"raftcache_cache_expirations_total{shard="0"}"#), Some(6.0));
     let again = page(&fronts, "/metrics").await.1;
     assert_eq!(sample(&again, r#"raftcache_cache_evictions_total{shard="0"}"#), Some(5.0));
-    let panics = raftcache::runtime::task::panics();
+    let panics = raftcache_base::runtime::task::panics();
     assert_eq!(sample(&text, "raftcache_task_panics_total"), Some(panics as f64));
     drop(client);
     let open = || fronts.metrics.connections.with_label_values(&["grpc"]).get();

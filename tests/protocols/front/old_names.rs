@@ -1,7 +1,7 @@
 //! The names of the first release, over gRPC and HTTP.
 
-use raftcache::front::FrontLimits;
-use raftcache::metrics::legacy::MetricsOptions;
+use raftcache_base::metrics::legacy::MetricsOptions;
+use raftcache_front::FrontLimits;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use serde_json::Value;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::front::FrontLimits;
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_core::types::Reason;
+use raftcache_front::FrontLimits;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::front::{FrontHandle, FrontLimits, serve_resp};
 use raftcache_core::types::NodeId;
+use raftcache_front::{FrontHandle, FrontLimits, serve_resp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 

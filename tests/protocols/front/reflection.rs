@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::service::Operation;
 use raftcache_core::types::{Command, Expiry, ShardOp, ValueKind, Write};
+use raftcache_service::Operation;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use serde_json::json;
 use tonic::transport::Endpoint;

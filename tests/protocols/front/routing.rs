@@ -1,6 +1,6 @@
 //! What a client that routes by itself is told.
 
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_core::types::Reason;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use tonic::metadata::MetadataMap;

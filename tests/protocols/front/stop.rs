@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::front::{FrontLimits, serve_resp};
-use raftcache::pb;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::task::spawn;
+use raftcache_client::pb;
 use raftcache_core::types::NodeId;
+use raftcache_front::{FrontLimits, serve_resp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 

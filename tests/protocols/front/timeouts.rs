@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache::front::FrontLimits;
-use raftcache::front::front_end::{Call, FrontEnd};
-use raftcache::front::grpc::commands::ShardRequest as _;
-use raftcache::front::grpc::error_status;
-use raftcache::front::socket::activity::{Activity, ConnTimeouts};
-use raftcache::metrics::Metrics;
-use raftcache::pb;
-use raftcache::reply_budget::NodeReplyBudget;
-use raftcache::runtime::clock::now;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::NodeReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
 use raftcache_core::types::{OperationKind, Reason};
+use raftcache_front::FrontLimits;
+use raftcache_front::front_end::{Call, FrontEnd};
+use raftcache_front::grpc::commands::ShardRequest as _;
+use raftcache_front::grpc::error_status;
+use raftcache_front::socket::activity::{Activity, ConnTimeouts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -67,7 +67,7 @@ async fn an_idle_connection_is_closed_and_one_at_work_is_not() {
     let mut busy = fronts.client().await;
     let key_form = Some(pb::get_request::KeyForm::Key("gate".to_owned()));
     let get = pb::GetRequest { key_form, ..pb::GetRequest::default() };
-    let waits = raftcache::runtime::task::spawn("waits", async move { busy.get(get).await });
+    let waits = raftcache_base::runtime::task::spawn("waits", async move { busy.get(get).await });
     eventually("it runs", || fronts.fake.running.load(Ordering::SeqCst) == 1).await;
     eventually("the idle one is closed", || closed(&fronts, "idle") == 1).await;
     let open = || fronts.metrics.connections.with_label_values(&["grpc"]).get();
@@ -206,7 +206,7 @@ async fn past_its_share_a_connection_is_refused_and_others_are_not() {
     let waits: Vec<_> = (0..2)
         .map(|_| {
             let (mut client, get) = (greedy.clone(), get("gate"));
-            raftcache::runtime::task::spawn("waits", async move { client.get(get).await })
+            raftcache_base::runtime::task::spawn("waits", async move { client.get(get).await })
         })
         .collect();
     eventually("both run", || fronts.fake.running.load(Ordering::SeqCst) == 2).await;
@@ -234,12 +234,12 @@ async fn a_request_that_panics_is_answered_and_costs_no_other() {
         key_form: Some(pb::get_request::KeyForm::Key(key.to_owned())),
         ..pb::GetRequest::default()
     };
-    let before = raftcache::runtime::task::panics();
+    let before = raftcache_base::runtime::task::panics();
     let failed = client.get(get("panic")).await.unwrap_err();
     assert_eq!(failed.code(), Code::Internal);
     let detail = error_status::detail_of(&failed).unwrap();
     assert_eq!(detail.outcome(), pb::error_detail::Outcome::Unknown);
-    assert!(raftcache::runtime::task::panics() > before, "it is counted");
+    assert!(raftcache_base::runtime::task::panics() > before, "it is counted");
     client.get(get("k")).await.unwrap();
     assert_eq!(fronts.metrics.in_flight.get(), 0);
     fronts.close().await;

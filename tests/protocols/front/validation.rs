@@ -1,16 +1,16 @@
 //! Bad input is refused by name of the field and its limit, and nothing reaches the service.
 
 use bytes::Bytes;
-use raftcache::front::grpc::commands::ShardRequest as _;
-use raftcache::front::grpc::error_status;
-use raftcache::front::{FrontLimits, validate};
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Error, Expiry, Reason, Set, ShardOp, Value, ValueKind,
     Version, Write,
 };
+use raftcache_front::grpc::commands::ShardRequest as _;
+use raftcache_front::grpc::error_status;
+use raftcache_front::{FrontLimits, validate};
 use tonic::Code;
 
 use crate::front::fake::FrontEnds;

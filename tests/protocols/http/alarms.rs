@@ -1,6 +1,6 @@
 //! Alarms of a real controller, seen and acknowledged over HTTP and gRPC.
 
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_core::cluster::machine::alarms::AlarmKind;
 use serde_json::{Value, json};
 use tonic::Code;

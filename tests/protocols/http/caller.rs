@@ -4,7 +4,7 @@ use bytes::Bytes;
 use http::{HeaderMap, Method};
 use http_body_util::{BodyExt as _, Full};
 use hyper_util::rt::TokioIo;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::task::spawn;
 use serde_json::Value;
 use tokio::net::TcpStream;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raftcache::front::FrontLimits;
-use raftcache::front::http::problem::status_of;
-use raftcache::service::{Operation, Response};
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, Outcome, Reason, Reply, ShardId, ShardOp,
 };
+use raftcache_front::FrontLimits;
+use raftcache_front::http::problem::status_of;
+use raftcache_service::{Operation, Response};
 use serde_json::json;
 
 use crate::http::caller::JSON;

@@ -1,10 +1,10 @@
 //! The generic `Call` of HTTP and gRPC, on a real node.
 
 use bytes::Bytes;
-use raftcache::front::generic_call::NESTING_MAX;
-use raftcache::front::grpc::error_status::detail_of;
-use raftcache::pb;
-use raftcache::pb::call_reply::Kind;
+use raftcache_client::pb;
+use raftcache_client::pb::call_reply::Kind;
+use raftcache_front::generic_call::NESTING_MAX;
+use raftcache_front::grpc::error_status::detail_of;
 use serde_json::{Value, json};
 
 use crate::http::caller::{Answer, Caller, JSON};

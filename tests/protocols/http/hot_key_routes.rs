@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_test_support::process::until;
 use serde_json::json;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use raftcache::front::FrontLimits;
-use raftcache::runtime::clock::now;
-use raftcache::service::Response;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::types::limits::{JSON_DEPTH_MAX, KEY_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raftcache_core::types::{Reply, ShardAnswer, Version};
+use raftcache_front::FrontLimits;
+use raftcache_service::Response;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

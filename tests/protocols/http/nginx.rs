@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use raftcache::config::{Config, Durability};
-use raftcache::node::serve::{RunningNode, start};
-use raftcache::pb::admin_service_client::AdminServiceClient;
-use raftcache::pb::cache_service_client::CacheServiceClient;
-use raftcache::runtime::clock::now;
-use raftcache::service::Execute;
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_core::cluster::machine::alarms::{AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId};
+use raftcache_node::config::{Config, Durability};
+use raftcache_node::serve::{RunningNode, start};
+use raftcache_service::Execute;
 use raftcache_test_support::ports::free_ports;
 use tonic::transport::Channel;
 

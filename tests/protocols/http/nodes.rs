@@ -1,8 +1,8 @@
 //! Nodes of a real controller, seen and changed over HTTP and gRPC. What moves is tested with real clusters.
 
-use raftcache::pb;
-use raftcache::pb::node_change_request::Change;
-use raftcache::pb::slots_change_request::Change as Slots;
+use raftcache_client::pb;
+use raftcache_client::pb::node_change_request::Change;
+use raftcache_client::pb::slots_change_request::Change as Slots;
 use serde_json::json;
 use tonic::Code;
 

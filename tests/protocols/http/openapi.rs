@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
-use raftcache::front::http::OPENAPI;
-use raftcache::front::http::problem::{ProblemKind, status_of};
 use raftcache_core::types::Reason;
+use raftcache_front::http::OPENAPI;
+use raftcache_front::http::problem::{ProblemKind, status_of};
 use serde_json::{Map, Value};
 
 use crate::http::caller::{Answer, Caller};
@@ -243,7 +243,7 @@ pub async fn nothing_else_is_served(http: &Caller) {
         http.get(path).await.is(404, "no_such_path");
     }
     // Those that the source names are all there.
-    let source = include_str!("../../../src/front/http/mod.rs");
+    let source = include_str!("../../../crates/front/src/http/mod.rs");
     let routes: BTreeSet<&str> =
         source.split(".route(\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
     let documented: BTreeSet<&str> = paths().keys().map(String::as_str).collect();

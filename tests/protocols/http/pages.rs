@@ -1,6 +1,6 @@
 //! The pages for operators.
 
-use raftcache::front::http::OPENAPI;
+use raftcache_front::http::OPENAPI;
 use serde_json::{Value, json};
 
 use crate::http::caller::Caller;

@@ -162,8 +162,10 @@ async fn shell(command: String, cluster: &ProcessCluster) -> String {
     let mut shell = Command::new("sh");
     shell.args(["-c", &command]).current_dir(cluster.dir.path());
     shell.env("PATH", path).env("RAFTCACHE_ADDR", nodes.join(","));
-    let output =
-        raftcache::runtime::task::spawn_blocking(move || shell.output()).await.unwrap().unwrap();
+    let output = raftcache_base::runtime::task::spawn_blocking(move || shell.output())
+        .await
+        .unwrap()
+        .unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command}: {} {said}", output.status);
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
@@ -216,7 +218,7 @@ pub async fn run(addr: &str) -> bool {
         let here = at(&command, &ports);
         assert_ne!(here, command, "{command} goes through the proxy");
         let shell = move || Command::new("sh").args(["-c", &here]).output();
-        let output = raftcache::runtime::task::spawn_blocking(shell).await.unwrap().unwrap();
+        let output = raftcache_base::runtime::task::spawn_blocking(shell).await.unwrap().unwrap();
         let text = String::from_utf8_lossy(&output.stdout).trim().to_owned();
         println!("{command}\n{text}");
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));

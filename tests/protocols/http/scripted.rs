@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache::front::{FrontHandle, FrontLimits, serve_http};
-use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::service::{Admin, Execute, NodeStatus, Request, Response};
-use raftcache::trace::Tracer;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Answer, Error, Freshness, NodeId, Reason, ShardAnswer};
+use raftcache_front::{FrontHandle, FrontLimits, serve_http};
+use raftcache_service::{Admin, Execute, NodeStatus, Request, Response};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 

@@ -1,6 +1,6 @@
 //! Values in and out, by this front end and by others; times to live; freshness.
 
-use raftcache::pb;
+use raftcache_client::pb;
 use raftcache_client::{Client, Options};
 use serde_json::{Value, json};
 

@@ -16,7 +16,7 @@ struct Item {
 pub fn items() -> Lines {
     let is_public = |path: &str| {
         (path.starts_with("client/src/") && !path.starts_with("client/src/shared/"))
-            || path == "common/src/outcome.rs"
+            || path == "crates/common/src/outcome.rs"
     };
     of(&sources().into_iter().filter(|source| is_public(&source.path)).collect::<Vec<_>>())
 }

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
-use raftcache::config::Config;
-use raftcache::metrics::Metrics;
+use raftcache_base::metrics::Metrics;
+use raftcache_node::config::Config;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
@@ -24,9 +24,9 @@ pub async fn items() -> Lines {
         [0, 1, 2, 3].map(|at| SocketAddr::from(([127, 0, 0, 1], ports[at])));
     let mut config = Config::for_tests();
     config.node.data_dir = dir.path().to_owned();
-    config.listen = raftcache::config::Listen { grpc, http, resp, resp_cluster: None, peer };
+    config.listen = raftcache_node::config::Listen { grpc, http, resp, resp_cluster: None, peer };
     config.cluster.seeds = vec![peer.to_string()];
-    let node = raftcache::node::serve::start(&config).await.expect("the node starts");
+    let node = raftcache_node::serve::start(&config).await.expect("the node starts");
     until("the node is ready", TIMEOUT, async || node.readiness().0.then_some(())).await;
 
     let mut out = Lines::new();
@@ -139,7 +139,7 @@ fn metrics(page: &str, out: &mut Lines) {
     for metric in Metrics::new().described() {
         found.entry(metric.name).or_insert((metric.kind, metric.labels.into_iter().collect()));
     }
-    for (old, source) in raftcache::metrics::legacy::sources() {
+    for (old, source) in raftcache_base::metrics::legacy::sources() {
         let described = found[&source].clone();
         found.entry(old.to_owned()).or_insert(described);
     }

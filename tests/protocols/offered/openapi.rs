@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{Lines, lines, requires};
 
 pub fn items() -> Lines {
-    of(&serde_json::from_str(raftcache::front::http::OPENAPI).expect("the document is JSON"))
+    of(&serde_json::from_str(raftcache_front::http::OPENAPI).expect("the document is JSON"))
 }
 
 #[derive(Clone, Copy, PartialEq)]

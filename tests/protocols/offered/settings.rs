@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use raftcache::config::{Config, Error, Loaded, Override, Sources, load};
-use raftcache_core::types::units::{size, time};
+use raftcache_core::text::units::{size, time};
+use raftcache_node::config::{Config, Error, Loaded, Override, Sources, load};
 use raftcache_tidy::repository;
 use raftcache_tidy::source::sources;
 use toml::Value;
@@ -39,7 +39,9 @@ pub fn items() -> Lines {
         }
     }
     // Other spellings stand in tables of the loader, each beside the key that it sets.
-    for source in sources().iter().filter(|source| source.path.starts_with("src/config/")) {
+    for source in
+        sources().iter().filter(|source| source.path.starts_with("crates/node/src/config/"))
+    {
         let text = std::fs::read_to_string(repository().join(&source.path)).expect("source");
         let code = text.lines().take(source.code_lines().count());
         let literals = code.flat_map(|line| line.split('"').skip(1).step_by(2));

@@ -20,8 +20,10 @@ async fn report(address: &str, option: &str) -> String {
     let (host, port) = address.rsplit_once(':').unwrap();
     let mut command = Command::new("redis-cli");
     command.args(["-h", host, "-p", port, option]);
-    let output =
-        raftcache::runtime::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
+    let output = raftcache_base::runtime::task::spawn_blocking(move || command.output())
+        .await
+        .unwrap()
+        .unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap().replace(['\'', '"'], "");
     text.split_whitespace().collect::<Vec<_>>().join(" ")

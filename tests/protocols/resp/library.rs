@@ -45,6 +45,6 @@ async fn the_crate_redis_in_cluster_mode_needs_no_change() {
     let nodes = Nodes::start(3, |_| {}).await;
     nodes.leader_of_each_shard().await;
     let first = nodes.resp[0].clone();
-    raftcache::runtime::task::spawn_blocking(move || uses_it(&first)).await.unwrap().unwrap();
+    raftcache_base::runtime::task::spawn_blocking(move || uses_it(&first)).await.unwrap().unwrap();
     nodes.stop().await;
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task::spawn;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::resp::client::{Reply, bulk, command, error, ok};

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::config::{Config, Listen, Node};
-use raftcache::controller::Cluster;
-use raftcache::node::serve::{self, RunningNode};
-use raftcache::runtime::clock::now;
-use raftcache::service::Execute;
+use raftcache_base::runtime::clock::now;
+use raftcache_controller::Cluster;
 use raftcache_core::types::{NodeId, SLOTS, ShardId, Slot};
+use raftcache_node::config::{Config, Listen, Node};
+use raftcache_node::serve::{self, RunningNode};
+use raftcache_service::Execute;
 use raftcache_test_support::ports::free_ports;
 
 use crate::resp::client::Client;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 
 use crate::resp::client::{Client, Reply, bulk, command, error, ok};
 use crate::resp::nodes::Nodes;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_test_support::one_shard as ours;
 
 use crate::resp_differential::both::plain;

@@ -6,7 +6,7 @@
 mod bitmaps;
 mod lua_scripts;
 
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::redis::command_table;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 use raftcache_jepsen::spilling::large_value;

@@ -6,19 +6,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftcache::front::{FrontHandle, FrontLimits, serve_grpc};
-use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::watch;
-use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone};
-use raftcache::service::{
-    Admin, Execute, NodeStatus, Registry, Request, Response, Service, ServiceParts,
-};
-use raftcache::trace::Tracer;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::watch;
+use raftcache_base::trace::Tracer;
 use raftcache_client::{Client, Options};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
     Error, Generation, GroupId, NodeId, Reason, ReplicaId, RoutingEpoch, SLOTS, ShardId,
+};
+use raftcache_front::{FrontHandle, FrontLimits, serve_grpc};
+use raftcache_service::testing::{MachineGroup, MachineGroupOptions, standalone};
+use raftcache_service::{
+    Admin, Execute, NodeStatus, Registry, Request, Response, Service, ServiceParts,
 };
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

@@ -151,7 +151,7 @@ async fn a_wait_ends_with_its_time_and_with_the_deadline() {
 #[tokio::test]
 #[expect(deprecated, reason = "tests the old names")]
 async fn the_old_names_of_the_client_work() {
-    use raftcache::client::{Door, LeaseOptions, Leased};
+    use raftcache_client::{Door, LeaseOptions, Leased};
     let nodes = Nodes::start().await;
     let client = Client::connect(Options { door: Door::Unary, ..nodes.options() }).await.unwrap();
     let answer = client.get_or_lease("k", LeaseOptions::default()).await.unwrap();

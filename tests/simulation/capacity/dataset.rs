@@ -7,15 +7,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::service::{Multi, Operation, Response};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     Command, Condition, Expiry, Get, Outcome, Query, Set, ShardId, Slot, TransactionStep, Value,
     ValueKind,
 };
+use raftcache_service::{Multi, Operation, Response};
 use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;

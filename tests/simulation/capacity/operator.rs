@@ -4,11 +4,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::front::orders::{NodeOrder, SlotsOrder};
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, ShardId, Slot};
+use raftcache_front::orders::{NodeOrder, SlotsOrder};
 use serde_json::{Value, from_value, json};
 
 use super::dataset::usage;

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::service::ShardUsage;
 use raftcache_core::cluster::eviction_config::{EvictionChange, SHARD_MEMORY_MIN};
 use raftcache_core::cluster::quota_policy::CacheLimit;
 use raftcache_core::cluster::ring;
@@ -11,6 +10,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::ShardId;
 use raftcache_core::types::slot::slot_of;
+use raftcache_service::ShardUsage;
 
 use super::dataset::{Dataset, FAST_WRITERS, LOST, SMALL_BATCHES};
 use super::operator::{Operator, Step};

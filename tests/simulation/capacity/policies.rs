@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::service::Execute;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::EvictionPolicy;
+use raftcache_service::Execute;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

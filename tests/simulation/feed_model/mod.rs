@@ -1,6 +1,6 @@
 //! A reader follows one slot through the change feed (docs/adr/0031-change-feed.md), in every order of a few steps.
 //!
-//! This checks the rules. `core/src/shard/machine/tests/followed_feed.rs` checks the code that implements them.
+//! This checks the rules. `crates/core/src/shard/machine/tests/followed_feed.rs` checks the code that implements them.
 
 mod consumer;
 mod rules;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
-use raftcache::service::{Operation, Response};
+use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{
     Answer, Deadline, Inspect, Query, RespValue, ShardAnswer, TransactionStep,
 };
+use raftcache_service::{Operation, Response};
 use tokio::time::sleep;
 
 use super::PATIENCE;

@@ -6,16 +6,16 @@ mod copied_bank;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
-use raftcache::runtime::clock::now;
-use raftcache::runtime::random::Random;
-use raftcache::service::follow::FeederState;
-use raftcache::service::{Admin as _, Execute as _, Response};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase, StartFollow};
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
+use raftcache_front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
+use raftcache_service::follow::FeederState;
+use raftcache_service::{Admin as _, Execute as _, Response};
 use tokio::time::sleep;
 
 use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences};

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use raftcache::runtime::clock::now;
-use raftcache::transport::FrameKind;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::types::Consistency;
 
 use super::Nemesis;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::raft::shard_group::ShardGroup;
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Expiry, Get, NodeId, Query};
+use raftcache_raft::shard_group::ShardGroup;
 use raftcache_test_support::shard::{Cluster, NODES, Plan, read, set, within};
 
 const KEYS: u64 = 1_000;

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use lru::LruCache;
-use raftcache::raft::shard_group::ShardGroup;
 use raftcache_core::shard::keyspace::logical_bytes;
 use raftcache_core::types::{Consistency, Expiry};
+use raftcache_raft::shard_group::ShardGroup;
 use raftcache_test_support::shard::{Cluster, Plan, Random, read, set, within};
 
 const LIMIT: u64 = 1 << 18;
@@ -116,7 +116,7 @@ async fn run(trace: &[Step], changes: &[usize]) -> Outcome {
     }
     cluster.wait_equal().await;
     assert_eq!(cluster.digest_mismatches(), 0, "INV-3");
-    let sum = |f: fn(&raftcache::metrics::Metrics) -> u64| -> u64 {
+    let sum = |f: fn(&raftcache_base::metrics::Metrics) -> u64| -> u64 {
         cluster.metrics.values().map(|m| f(m)).sum()
     };
     Outcome {

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::runtime::clock::now;
-use raftcache::runtime::task;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task;
 use raftcache_core::types::{Consistency, Expiry};
 use raftcache_test_support::shard::{Cluster, Plan, read, set, within};
 

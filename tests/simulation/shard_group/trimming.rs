@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use raftcache::raft::settings::RaftSettings;
-use raftcache::transport::FrameKind;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{Expiry, NodeId};
+use raftcache_raft::settings::RaftSettings;
 use raftcache_test_support::shard::{Cluster, Plan, set, within};
 
 const MIB: u64 = 1 << 20;

@@ -8,7 +8,7 @@ use crate::slots_model::controller::{SlotBits, bits_of, set_of};
 use crate::slots_model::machines::Machine;
 use crate::slots_model::safeguard::Safeguard;
 
-/// A step of a migration, as a group logs it (`core/src/shard/machine/commands/migration.rs`).
+/// A step of a migration, as a group logs it (`crates/core/src/shard/machine/commands/migration.rs`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Step {
     Begin,
@@ -55,7 +55,7 @@ impl Owner {
         self.ownership.moves().next().is_none()
     }
 
-    /// Whether a flush is refused (`core/src/shard/machine/commands/group.rs`).
+    /// Whether a flush is refused (`crates/core/src/shard/machine/commands/group.rs`).
     pub fn is_fenced(&self) -> bool {
         self.ownership.moves().any(|(_, slot_state)| slot_state == SlotState::Fenced)
     }

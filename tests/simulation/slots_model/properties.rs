@@ -75,7 +75,7 @@ pub struct End {
     free: bool,
 }
 
-/// From here on the leaders of both groups do what `src/controller/migrations.rs` has them do for migrations that
+/// From here on the leaders of both groups do what `crates/controller/src/migrations.rs` has them do for migrations that
 /// somebody left.
 fn in_the_end(model: &Moves, state: &State) -> End {
     let from = (state.controller, [0, 1].map(|group| state.groups[group].ownership));

@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache::runtime::clock::now;
-use raftcache::service::feed::{WatchStart, WatchUpdate};
-use raftcache::service::{Admin as _, Execute as _};
+use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::feed::{Cursor, Effect, EffectKind, FeedEvent};
 use raftcache_core::types::{Command, Condition, Delete, NodeId, ShardId};
 use raftcache_jepsen::check::watch_promises::{Coverage, verify};
+use raftcache_service::feed::{WatchStart, WatchUpdate};
+use raftcache_service::{Admin as _, Execute as _};
 use tokio::time::{sleep, timeout_at};
 
 use super::recorded::{PATIENCE, PREFIX, WatchRun, options};

@@ -4,9 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftcache::runtime::clock::{Instant, now};
-use raftcache::service::feed::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
-use raftcache::service::{Execute as _, Response};
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::feed::{
     Content, Detail, Effect, EffectKind, FeedEvent, Filter, KeyEffect, KeyMatch,
 };
@@ -17,6 +15,8 @@ use raftcache_jepsen::history::Timed;
 use raftcache_jepsen::workloads::watchers::{
     TAGS, commands, hash_tag, key_state, push_change, tags_where,
 };
+use raftcache_service::feed::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
+use raftcache_service::{Execute as _, Response};
 use tokio::time::{sleep, timeout_at};
 
 use crate::book::Book;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raftcache::pb;
-use raftcache::pb::cache_service_client::CacheServiceClient;
+use raftcache_client::pb;
+use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use tonic::transport::{Channel, Endpoint};
 
 pub type Client = CacheServiceClient<Channel>;

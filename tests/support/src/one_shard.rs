@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raftcache::front::resp::resp_options::Redirect;
-use raftcache::front::resp::resp_server::serve_resp;
-use raftcache::front::{FrontHandle, FrontLimits};
-use raftcache::metrics::Metrics;
-use raftcache::runtime::watch;
-use raftcache::service::testing::{MachineGroup, MachineGroupOptions, standalone};
-use raftcache::service::{Registry, ReplicaStatus, Service, ServiceParts, StatusSource};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::watch;
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId};
+use raftcache_front::resp::resp_options::Redirect;
+use raftcache_front::resp::resp_server::serve_resp;
+use raftcache_front::{FrontHandle, FrontLimits};
+use raftcache_service::testing::{MachineGroup, MachineGroupOptions, standalone};
+use raftcache_service::{Registry, ReplicaStatus, Service, ServiceParts, StatusSource};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 

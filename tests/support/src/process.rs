@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use raftcache::runtime::clock::now;
+use raftcache_base::runtime::clock::now;
 
 /// How long any wait for something that must happen may last, whatever is usual: a busy machine is slow,
 /// and only what never happens is a fault.

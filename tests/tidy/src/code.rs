@@ -95,7 +95,7 @@ const LONG_FILES: [(&str, &str); 0] = [];
 
 /// Functions that may be longer, as file and name, and why.
 const LONG_FUNCTIONS: [(&str, &str, &str); 1] =
-    [("src/metrics/mod.rs", "new", "one flat list of metrics, nothing to follow")];
+    [("crates/base/src/metrics/mod.rs", "new", "one flat list of metrics, nothing to follow")];
 
 /// Fails with every finding at once.
 fn none(findings: Vec<String>, rule: &str) {
@@ -110,7 +110,7 @@ fn imports_point_down() {
             findings
                 .push(format!("{}:{line}: write crate:: instead of super::super::", source.path));
         }
-        let (module, layers) = match (source.module(), source.module_below("core/src/")) {
+        let (module, layers) = match (source.module(), source.module_below("crates/core/src/")) {
             (Some(module), _) => (module, &LAYERS[..]),
             (_, Some(module)) => (module, &CORE_LAYERS[..]),
             _ => continue,
@@ -155,9 +155,9 @@ fn core_is_pure() {
     let mut seen = 0;
     for source in sources() {
         // Test hooks wait at failpoints; no user's binary has that code.
-        let is_core =
-            source.path.starts_with("core/src/") && !source.path.starts_with("core/src/testing/");
-        if !is_core && !source.path.starts_with("common/src/") {
+        let is_core = source.path.starts_with("crates/core/src/")
+            && !source.path.starts_with("crates/core/src/testing/");
+        if !is_core && !source.path.starts_with("crates/common/src/") {
             continue;
         }
         seen += 1;

@@ -11,12 +11,12 @@ pub fn sources() -> Vec<Source> {
     let mut paths = Vec::new();
     for dir in [
         "src",
-        "core/src",
-        "common/src",
+        "crates/core/src",
+        "crates/common/src",
         "client/src",
         "jepsen-like/src",
-        "loadgen/src",
-        "script/src",
+        "crates/loadgen/src",
+        "crates/script/src",
     ] {
         collect(&root.join(dir), &mut paths);
     }

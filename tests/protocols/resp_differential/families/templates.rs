@@ -3,7 +3,7 @@
 //! In a template, `a|b` is one of the words, and `$name` one of the templates of a rule. The suffix `?` makes a word
 //! optional, and `+` repeats it up to three times.
 
-use raftcache::runtime::random::Random;
+use raftcache_base::runtime::random::Random;
 
 use super::Family;
 use crate::resp_differential::client::Words;

@@ -1,6 +1,6 @@
 //! The rules of users, and the header that names one.
 
-use raftcache::auth::{Credentials, User};
+use raftcache_base::auth::{Credentials, User};
 use raftcache_core::types::limits::USER_NAME_BYTES_MAX;
 
 use super::Target;

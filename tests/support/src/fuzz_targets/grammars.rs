@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::text::glob::matches;
 use raftcache_core::types::Level;
-use raftcache_core::types::glob::matches;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
     Batch, Command, Condition, Expiry, IncrementFloat, Reply, Set, Value, ValueKind, Write,

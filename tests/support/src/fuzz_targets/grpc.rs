@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use prost::Message;
-use raftcache::front::FrontLimits;
-use raftcache::front::front_end::Checked;
-use raftcache::front::grpc::commands::{self, PipelineOperation, scan, transaction};
-use raftcache::pb;
-use raftcache::service::Operation;
+use raftcache_client::pb;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::{Command, Error, ShardOp};
+use raftcache_front::FrontLimits;
+use raftcache_front::front_end::Checked;
+use raftcache_front::grpc::commands::{self, PipelineOperation, scan, transaction};
+use raftcache_service::Operation;
 
 use super::Target;
 

@@ -6,19 +6,19 @@ use axum::Router;
 use axum::body::Body;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
-use raftcache::front::FrontLimits;
-use raftcache::front::http::router;
-use raftcache::front::http::value::{JsonValue, of_json};
-use raftcache::metrics::Metrics;
-use raftcache::runtime::clock::Instant;
-use raftcache::service::feed::{FeedWatch, WatchOptions};
-use raftcache::service::{Admin, Execute, NodeStatus, Operation, Request, Response};
-use raftcache::trace::Tracer;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
     Answer, Command, Error, Found, Freshness, NodeId, Query, Reply, ShardAnswer, ShardOp,
     TransactionStep, Value, ValueKind, Version, Write,
 };
+use raftcache_front::FrontLimits;
+use raftcache_front::http::router;
+use raftcache_front::http::value::{JsonValue, of_json};
+use raftcache_service::feed::{FeedWatch, WatchOptions};
+use raftcache_service::{Admin, Execute, NodeStatus, Operation, Request, Response};
 use tower::ServiceExt as _;
 
 use super::Target;

@@ -1,11 +1,11 @@
 //! The request and the messages between a follower cluster and its source.
 
 use bytes::Bytes;
-use raftcache::service::follow::link_format::{
-    ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity,
-};
 use raftcache_core::feed::{Cursor, FeedEvent};
 use raftcache_core::types::SlotSet;
+use raftcache_service::follow::link_format::{
+    ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity,
+};
 
 use super::Target;
 

@@ -4,12 +4,11 @@
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use raftcache::controller::founders::Founders;
-use raftcache::controller::messages::{
+use raftcache_base::pubsub::fuzzed_frames;
+use raftcache_controller::founders::Founders;
+use raftcache_controller::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };
-use raftcache::pubsub::fuzzed_frames;
-use raftcache::raft::fuzzing;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::machine::{
     ClusterCommand, ClusterMachine, Form, Founder, RegisterNode, ReportLost,
@@ -27,6 +26,7 @@ use raftcache_core::types::{
     Answer, Consistency, FillAnswer, Freshness, GetOrFill, NodeId, ReplicaId, Reply, RoutingEpoch,
     ShardId,
 };
+use raftcache_raft::fuzzing;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

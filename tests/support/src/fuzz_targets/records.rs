@@ -1,7 +1,6 @@
 //! What comes from disks: log records, what they do when they are applied, snapshots, stores.
 
 use bytes::Bytes;
-use raftcache::storage::fuzzing;
 use raftcache_core::codec::log_record;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::restore::MachineRestorer;
@@ -14,6 +13,7 @@ use raftcache_core::types::{
     Set, SetLevel, SetLimit, SetRange, Size, Slot, Transaction, TransactionStep, Unlock, Value,
     ValueKind, Version, Watch, Write,
 };
+use raftcache_storage::fuzzing;
 
 use super::{Target, collection_seeds};
 

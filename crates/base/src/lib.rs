@@ -1,0 +1,23 @@
+//! The services that every layer of a node uses. Imports point downward only.
+//!
+//! ```text
+//! pubsub                    subscriptions, and messages from node to node
+//! transport                 connections to peers
+//! auth, tls, reply_budget   users; certificates; the memory that unsent replies may hold
+//! trace, diagnostics        spans and the slow log; CPU profiles, threads, the log filter at run time
+//! metrics                   the registry of a node's metrics
+//! runtime                   clocks, tasks, watches
+//! ```
+//!
+//! Internal to raftcache: any version may change any item.
+#![forbid(unsafe_code)]
+
+pub mod auth;
+pub mod diagnostics;
+pub mod metrics;
+pub mod pubsub;
+pub mod reply_budget;
+pub mod runtime;
+pub mod tls;
+pub mod trace;
+pub mod transport;

@@ -1,0 +1,15 @@
+//! L0: clocks, tasks and watches on top of tokio.
+
+pub mod build_id;
+pub mod clock;
+pub mod log_limit;
+pub mod secret;
+#[cfg(any(test, feature = "testing"))]
+pub mod sim_clock;
+#[cfg(any(test, feature = "testing"))]
+pub mod sim_process;
+pub mod task;
+pub mod watch;
+pub mod watchdog;
+
+pub use raftcache_client::shared::{backoff, claim, random};

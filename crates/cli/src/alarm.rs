@@ -1,0 +1,129 @@
+//! `raftcache alarm list|ack`. Any node serves both commands.
+
+use std::io::{Write, stdout};
+use std::process::ExitCode;
+
+use raftcache_client::pb;
+use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
+use raftcache_core::cluster::table::ReplicaPlacement;
+use raftcache_core::types::limits::ALARMS_MAX;
+use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
+use raftcache_front::alarm_ack::Ack;
+use raftcache_front::http::page::AlarmsPage;
+
+use crate::target::{Target, TargetArgs, refused};
+use crate::{block_on, exit, http_addr, render};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the active alarms. Exit code 1 if there is one.
+    List(TargetArgs),
+    /// Acknowledge alarms for the whole cluster, and list those that remain active.
+    Ack(AckArgs),
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("which").required(true).multiple(false))]
+pub(crate) struct AckArgs {
+    /// Ids of the alarms
+    #[arg(value_name = "ID", group = "which")]
+    ids: Vec<u64>,
+    /// Acknowledge all active alarms
+    #[arg(long, group = "which")]
+    all: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
+        Command::Ack(args) => {
+            let ack = Ack { ids: args.ids, all: args.all };
+            block_on(run_ack(&args.target.try_into()?, ack, &mut stdout()))
+        }
+    }
+}
+
+/// Writes the alarms that are active. Exit code 1 if there is one.
+///
+/// # Errors
+/// If no node answers.
+pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let page = match target.diagnose(target.page()).await {
+        Ok(page) => page,
+        Err(error) => target
+            .http()
+            .fetch(http_addr::instead(target, error).await?)
+            .await
+            .map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?,
+    };
+    let page = AlarmsPage::new(page.table.alarms, page.status);
+    let none =
+        page.alarms.is_empty() && page.move_stalled.is_none() && page.writes_refused.is_empty();
+    show(target, &page, out)?;
+    Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+}
+
+/// Acknowledges alarms and writes those that are still active.
+///
+/// # Errors
+/// If no node can be reached, or the node refuses. The error says whether alarms may have been acknowledged.
+pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let mut admin = match target.diagnose(target.admin()).await {
+        Ok(admin) => admin,
+        Err(error) => {
+            let addr = http_addr::instead(target, error).await?;
+            show(target, &http_addr::ack(addr, &ack, target).await?, out)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+    };
+    let request = pb::AlarmAckRequest { ids: ack.ids, all: ack.all };
+    let answer = admin
+        .alarm_ack(target.request(request))
+        .await
+        .map_err(|status| refused(&status, "acknowledged"))?;
+    let answer = answer.into_inner();
+    let alarms: Option<Vec<Alarm>> = answer.alarms.into_iter().map(alarm).collect();
+    let newer = || exit::Error::Unavailable("the node sent an unknown kind of alarm".into());
+    let move_stalled = Some(answer.move_stalled).filter(|text| !text.is_empty());
+    show(
+        target,
+        &AlarmsPage { alarms: alarms.ok_or_else(newer)?, move_stalled, writes_refused: Vec::new() },
+        out,
+    )?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Result<()> {
+    let text = |page: &AlarmsPage| {
+        let stalled = page.move_stalled.iter().map(|why| format!("move_stalled: {why}\n"));
+        let refused = page.writes_refused.iter().map(|why| format!("writes_refused: {why}\n"));
+        let of_node: String = stalled.chain(refused).collect();
+        match page.alarms.is_empty() && !of_node.is_empty() {
+            true => of_node,
+            false => render::alarms(&page.alarms, ALARMS_MAX) + &of_node,
+        }
+    };
+    target.show(page, text, out)
+}
+
+/// `None` for a kind that a newer node may know.
+fn alarm(alarm: pb::Alarm) -> Option<Alarm> {
+    let kind = AlarmKind::from_tag(u8::try_from(alarm.kind).ok()?)?;
+    let replicas = alarm.replicas.iter().map(|replica| ReplicaPlacement {
+        replica: ReplicaId(replica.replica_id),
+        node: NodeId(replica.node_id),
+    });
+    Some(Alarm {
+        id: alarm.id,
+        kind,
+        shard: ShardId(u16::try_from(alarm.shard_id).ok()?),
+        generation_before: Generation(alarm.generation_before),
+        generation: Generation(alarm.generation),
+        replicas: replicas.collect(),
+        first_unix_ms: alarm.first_unix_ms,
+        last_unix_ms: alarm.last_unix_ms,
+        count: alarm.count,
+    })
+}

@@ -1,0 +1,162 @@
+//! Finds a node of the cluster that can do a job. All candidates are asked at once and the first that can wins, so a
+//! paused or unreachable node delays nothing that another node can do.
+
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use raftcache_client::pb;
+use raftcache_client::pb::admin_service_client::AdminServiceClient;
+use raftcache_client::pb::cache_service_client::CacheServiceClient;
+use raftcache_client::shared::channel::Channel;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_front::http::page::StatusPage;
+use tonic::Status;
+use tonic::transport::Endpoint;
+
+use crate::exit::Error;
+use crate::target::{Target, json};
+
+/// Pause before a node that cannot do the job is asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A connection that is silent for this long is pinged. That tells a paused node from one that writes a large snapshot.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// A longer `--timeout-ms` replaces this minimum.
+const PING_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+
+/// A connection to a node of the right cluster.
+#[derive(Clone, Debug)]
+pub(super) struct NodeConnection {
+    pub addr: String,
+    channel: Channel,
+}
+
+impl NodeConnection {
+    pub fn admin(&self) -> AdminServiceClient<Channel> {
+        AdminServiceClient::new(self.channel.clone()).max_decoding_message_size(FRAME_BYTES_MAX)
+    }
+}
+
+/// The addresses of one cluster's nodes.
+#[derive(Debug)]
+pub(super) struct Connections<'a> {
+    target: &'a Target,
+    cluster_id: String,
+    /// Advertised gRPC addresses by node id.
+    advertised: BTreeMap<u64, String>,
+    /// The newest routing epoch that a node has shown.
+    epoch_seen: Cell<u64>,
+}
+
+impl<'a> Connections<'a> {
+    /// Learns the cluster from the first node of `--addr` that answers.
+    pub async fn discover(target: &'a Target) -> anyhow::Result<Self> {
+        let table = target.diagnose(target.page()).await?.table;
+        if table.shards.is_empty() {
+            return Err(Error::Unavailable("the cluster has not formed yet".to_owned()).into());
+        }
+        let advertised = table.nodes.into_iter().map(|node| (node.node.0, node.grpc_addr));
+        let (advertised, epoch_seen) = (advertised.collect(), Cell::new(table.epoch.0));
+        Ok(Connections { target, cluster_id: table.cluster_id, advertised, epoch_seen })
+    }
+
+    pub fn cluster_id(&self) -> &str {
+        &self.cluster_id
+    }
+
+    /// The addresses of `--addr`, and the advertised ones of these nodes.
+    pub fn addrs_of(&self, nodes: &[u64]) -> BTreeSet<String> {
+        let advertised = nodes.iter().filter_map(|node| self.advertised.get(node));
+        self.target.addrs.iter().chain(advertised).cloned().collect()
+    }
+
+    /// The addresses of `--addr`, and all advertised ones.
+    pub fn all_addrs(&self) -> BTreeSet<String> {
+        self.target.addrs.iter().chain(self.advertised.values()).cloned().collect()
+    }
+
+    /// A routing table that is as new as any seen so far.
+    pub async fn routing(&mut self) -> Result<pb::RoutingResponse, String> {
+        let epoch_seen = self.epoch_seen.get();
+        let fetch = async |node: NodeConnection, page: StatusPage| {
+            if page.table.epoch.0 < epoch_seen {
+                return Err("its routing table is outdated".to_owned());
+            }
+            let mut client = CacheServiceClient::new(node.channel);
+            let answer = client.routing(pb::RoutingRequest { known_epoch: 0 }).await;
+            Ok(answer.map_err(|status| describe(&status))?.into_inner())
+        };
+        let routing = self.first(&self.all_addrs(), fetch).await?;
+        let nodes = routing.nodes.iter().map(|node| (node.node_id, node.grpc_address.clone()));
+        self.advertised = nodes.collect();
+        Ok(routing)
+    }
+
+    /// The result of `job` at the first node where it succeeds. While a node has not answered, the others are asked
+    /// again: they may elect a leader meanwhile. The error names each address with its problem.
+    pub async fn first<T>(
+        &self,
+        addrs: &BTreeSet<String>,
+        job: impl AsyncFn(NodeConnection, StatusPage) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let (job, limit) = (&job, self.target.timeout);
+        let attempt = |addr: String, delay: Duration| async move {
+            tokio::time::sleep(delay).await;
+            let work = async {
+                let (node, page) = self.connect(&addr).await?;
+                job(node, page).await
+            };
+            let result = tokio::time::timeout(limit, work).await;
+            let silent = || format!("no answer within {} ms", limit.as_millis());
+            (addr, result.unwrap_or_else(|_| Err(silent())))
+        };
+        let mut attempts: FuturesUnordered<_> =
+            addrs.iter().map(|addr| attempt(addr.clone(), Duration::ZERO)).collect();
+        let mut problems = BTreeMap::new();
+        while problems.len() < addrs.len() {
+            match attempts.next().await.expect("each failed attempt is followed by another") {
+                (_, Ok(found)) => return Ok(found),
+                (addr, Err(problem)) => {
+                    attempts.push(attempt(addr.clone(), POLL_INTERVAL));
+                    problems.insert(addr, problem);
+                }
+            }
+        }
+        let problems = problems.iter().map(|(addr, problem)| format!("{addr}: {problem}"));
+        Err(problems.collect::<Vec<_>>().join("; "))
+    }
+
+    async fn connect(&self, addr: &str) -> Result<(NodeConnection, StatusPage), String> {
+        let endpoint = Endpoint::from_shared(format!("http://{addr}"));
+        let endpoint = endpoint
+            .map_err(|error| innermost(&error))?
+            .http2_keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(self.target.timeout.max(PING_TIMEOUT_MIN));
+        let channel = Channel::connect(&endpoint, &self.target.security, self.target.timeout)
+            .await
+            .map_err(|error| innermost(&error))?;
+        let node = NodeConnection { addr: addr.to_owned(), channel };
+        let answer = node.admin().status(pb::StatusRequest {}).await;
+        let answer = answer.map_err(|status| describe(&status))?.into_inner();
+        let page: StatusPage = json(&answer.json).map_err(|error| error.to_string())?;
+        // An advertised address such as 127.0.0.1:8080 may lead to another cluster from here.
+        if page.table.cluster_id != self.cluster_id {
+            return Err(format!("it is not a member of cluster {}", self.cluster_id));
+        }
+        self.epoch_seen.set(self.epoch_seen.get().max(page.table.epoch.0));
+        Ok((node, page))
+    }
+}
+
+/// Why a call failed: the node's message, or the fault of the connection.
+pub(super) fn describe(status: &Status) -> String {
+    std::error::Error::source(status).map_or_else(|| status.message().to_owned(), innermost)
+}
+
+/// The innermost cause: tonic's own message is only "transport error".
+fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    causes.last().map_or_else(String::new, ToString::to_string)
+}

@@ -1,0 +1,274 @@
+//! `raftcache backup create`: shard by shard, from the nodes that lead them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_client::pb;
+use raftcache_core::shard::follower::incomplete_slots;
+use raftcache_core::shard::snapshot_record::{Chunk, Header};
+use raftcache_core::text::units::size;
+use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
+use raftcache_front::http::page::StatusPage;
+use raftcache_raft::build_allowance;
+use tokio::time::timeout;
+use tonic::{Request, Streaming};
+
+use super::connections::{Connections, NodeConnection, describe};
+use super::counts::KeyCounts;
+use super::directory::{BackupDirectory, BackupManifest, BackupPart};
+use crate::exit::Error;
+use crate::progress::Progress;
+use crate::target::{Target, denial};
+
+/// Timeout for the leader's confirmation of its leadership, and for each later chunk.
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The leader writes a snapshot before it sends the first chunk. A large shard gets its `build_allowance` on top.
+const FIRST_CHUNK_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// Pause after a round that copied nothing.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// The command gives up after this long without progress.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+/// The shorter limit when a needed node is unreachable from here: waiting rarely helps.
+const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
+
+/// Why a shard cannot be copied now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Obstacle {
+    text: String,
+    /// No address leads to the node that is needed.
+    unreachable: bool,
+}
+
+impl From<String> for Obstacle {
+    fn from(text: String) -> Self {
+        Obstacle { text, unreachable: false }
+    }
+}
+
+/// A backup that is being written.
+struct Backup<'a, 'p> {
+    connections: Connections<'a>,
+    directory: BackupDirectory,
+    progress: Progress<'p>,
+    /// The obstacle that was reported last for each shard, so that it is not repeated.
+    reported: BTreeMap<ShardId, Obstacle>,
+}
+
+/// Backs up the cluster to `dir` and writes a summary.
+///
+/// # Errors
+/// If `dir` holds something else or cannot be written; if no node answers, or a shard has no leader for long. Finished
+/// parts stay, and the next call resumes the backup.
+pub async fn run_create(
+    target: &Target,
+    dir: &Path,
+    progress: Progress<'_>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let connections = Connections::discover(target).await?;
+    let directory = BackupDirectory::begin(dir, connections.cluster_id(), SystemClock.wall_ms())?;
+    let mut backup = Backup { connections, directory, progress, reported: BTreeMap::new() };
+    backup.copy_all().await?;
+    let Backup { mut directory, progress, .. } = backup;
+    drop(progress);
+    directory.end(SystemClock.wall_ms())?;
+    target.show(directory.manifest(), summary, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Backup<'_, '_> {
+    async fn copy_all(&mut self) -> anyhow::Result<()> {
+        let (mut progressed_at, mut unreachable_since) = (now(), None);
+        while !self.directory.missing().is_empty() {
+            let missing = self.directory.missing().len();
+            let obstacle = self.copy_round().await?;
+            if self.directory.missing().len() < missing {
+                (progressed_at, unreachable_since) = (now(), None);
+                continue;
+            }
+            let Obstacle { text, unreachable } =
+                obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
+            unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
+            if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
+                || now() - progressed_at > STALLED_MAX
+            {
+                let text = format!("{missing} slots are missing, run it again to resume: {text}");
+                return Err(Error::Unavailable(text).into());
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Tries each shard once that owns missing slots. Returns the last obstacle.
+    async fn copy_round(&mut self) -> anyhow::Result<Option<Obstacle>> {
+        let routing = match self.connections.routing().await {
+            Ok(routing) => routing,
+            Err(problems) => {
+                let text = format!("no node answers ({problems})");
+                let left = self.directory.missing().len();
+                self.progress.show(left, format!("retrying: {text}"))?;
+                return Ok(Some(Obstacle { text, unreachable: true }));
+            }
+        };
+        let (owners, mut last) = (owners(&routing, &self.directory.missing()), None);
+        for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
+            let shard = ShardId(placement.shard_id.try_into().context("bad routing table")?);
+            let left = self.directory.missing().len();
+            if left == 0 {
+                break;
+            }
+            if !self.reported.contains_key(&shard) {
+                let text = format!("{left} slots left, shard {} is next", shard.0);
+                self.progress.show(left, text)?;
+            }
+            let Err(mut obstacle) = self.copy_shard(shard, placement).await? else { continue };
+            obstacle.text = format!("shard {}: {}", shard.0, obstacle.text);
+            if self.reported.insert(shard, obstacle.clone()).as_ref() != Some(&obstacle) {
+                self.progress.show(left, format!("retrying {}", obstacle.text))?;
+            }
+            last = Some(obstacle);
+        }
+        Ok(last)
+    }
+
+    /// Copies the missing slots of a shard from its leader.
+    async fn copy_shard(
+        &mut self,
+        shard: ShardId,
+        placement: &pb::RoutingShard,
+    ) -> anyhow::Result<Result<(), Obstacle>> {
+        let (leader, shard_bytes) = match self.leader(shard, placement).await {
+            Ok(leader) => leader,
+            Err(obstacle) => return Ok(Err(obstacle)),
+        };
+        let mut request = Request::new(pb::BackupRequest { shard_id: placement.shard_id });
+        request.set_timeout(CHUNK_TIMEOUT);
+        let copied = match leader.admin().backup(request).await {
+            Ok(chunks) => {
+                write_part(chunks.into_inner(), shard, shard_bytes, &mut self.directory).await?
+            }
+            Err(status) => match denial(&leader.addr, &status) {
+                Some(denial) => return Err(denial.into()),
+                None => Err(describe(&status)),
+            },
+        };
+        Ok(copied.map_err(|problem| format!("{}: {problem}", leader.addr).into()))
+    }
+
+    /// The leader, and the logical bytes that it holds.
+    async fn leader(
+        &self,
+        shard: ShardId,
+        placement: &pb::RoutingShard,
+    ) -> Result<(NodeConnection, u64), Obstacle> {
+        let leads = async |node: NodeConnection, page: StatusPage| {
+            let replicas = &page.status.replicas;
+            match replicas.iter().find(|replica| replica.group == GroupId::of_shard(shard)) {
+                Some(replica) if replica.role == "leader" => Ok((node, replica.bytes)),
+                _ => Err(format!("node {} does not lead it", page.status.node.0)),
+            }
+        };
+        let addrs = self.connections.addrs_of(&placement.replicas);
+        let found = self.connections.first(&addrs, leads).await;
+        found.map_err(|problems| match placement.leader {
+            0 => format!("no leader found ({problems})").into(),
+            node => {
+                let hint = "if it has another address from here, add that to --addr";
+                let text = format!("cannot reach its leader, node {node}; {hint} ({problems})");
+                Obstacle { text, unreachable: true }
+            }
+        })
+    }
+}
+
+/// The shards that own some of these slots.
+fn owners(routing: &pb::RoutingResponse, slots: &SlotSet) -> BTreeSet<u32> {
+    let owner = |slot: u32| {
+        let at = routing.slots.partition_point(|range| range.last < slot);
+        routing.slots.get(at).map(|range| range.shard_id)
+    };
+    slots.iter().filter_map(|slot| owner(slot.0.into())).collect()
+}
+
+/// Writes a snapshot into a new part. The inner error is one that a retry may overcome.
+async fn write_part(
+    mut chunks: Streaming<pb::BackupChunk>,
+    shard: ShardId,
+    shard_bytes: u64,
+    directory: &mut BackupDirectory,
+) -> anyhow::Result<Result<(), String>> {
+    let damaged = || format!("shard {}: the node sent a damaged snapshot", shard.0);
+    let first_timeout = FIRST_CHUNK_TIMEOUT + build_allowance(shard_bytes);
+    let mut bytes = match next_chunk(&mut chunks, first_timeout).await {
+        Ok(bytes) => bytes,
+        Err(problem) => return Ok(Err(problem)),
+    };
+    let taken_unix_ms = SystemClock.wall_ms();
+    let mut chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
+    let header = Header::decode(&mut chunk.records, chunk.level).with_context(damaged)?;
+    let slots = header.ownership.owned().intersection(&directory.missing());
+    if slots.is_empty() {
+        return Ok(Err("the missing slots are moving".to_owned()));
+    }
+    let (number, mut writer) = directory.begin_part(shard)?;
+    let (mut counts, mut follower) = (KeyCounts::default(), None);
+    loop {
+        let item =
+            counts.add_records(chunk.records, &slots, header.log_time_ms).with_context(damaged)?;
+        follower = follower.or(item);
+        writer.append_chunk(bytes)?;
+        if chunk.last {
+            break;
+        }
+        bytes = match next_chunk(&mut chunks, CHUNK_TIMEOUT).await {
+            Ok(bytes) => bytes,
+            Err(problem) => return Ok(Err(problem)),
+        };
+        chunk = Chunk::open(bytes.clone()).with_context(damaged)?;
+    }
+    let incomplete = follower.map(incomplete_slots).transpose().with_context(damaged)?;
+    if incomplete.is_some_and(|incomplete| incomplete.intersects(&slots)) {
+        // Not retried here: each attempt costs a snapshot, and the source may be gone.
+        let text = format!(
+            "shard {}: the follower has copied some slots only in part; run it again after the copy or a promotion",
+            shard.0
+        );
+        return Err(Error::Unavailable(text).into());
+    }
+    let (KeyCounts { keys, bytes, .. }, digest) = (counts, header.digest);
+    let version = Version(header.version);
+    let part = BackupPart { shard, number, slots, taken_unix_ms, keys, bytes, version, digest };
+    directory.add(part, writer)?;
+    // The node takes one backup at a time: the next request must not overtake the end of this stream.
+    Ok(match timeout(CHUNK_TIMEOUT, chunks.message()).await {
+        Ok(Ok(Some(_))) => Err("the node sent more than the snapshot".to_owned()),
+        // The part is complete, however the stream ends.
+        Ok(Ok(None) | Err(_)) | Err(_) => Ok(()),
+    })
+}
+
+async fn next_chunk(
+    chunks: &mut Streaming<pb::BackupChunk>,
+    within: Duration,
+) -> Result<Bytes, String> {
+    match timeout(within, chunks.message()).await {
+        Ok(Ok(Some(message))) => Ok(message.chunk),
+        Ok(Ok(None)) => Err("the snapshot was cut short".to_owned()),
+        Ok(Err(status)) => Err(describe(&status)),
+        Err(_) => Err(format!("no data came for {} s", within.as_secs())),
+    }
+}
+
+fn summary(manifest: &BackupManifest) -> String {
+    let keys: u64 = manifest.parts.iter().map(|part| part.keys).sum();
+    let bytes: u64 = manifest.parts.iter().map(|part| part.bytes).sum();
+    let shards: BTreeSet<ShardId> = manifest.parts.iter().map(|part| part.shard).collect();
+    format!("{keys} keys of {} shards, {}\n", shards.len(), size::print_rounded(bytes))
+}

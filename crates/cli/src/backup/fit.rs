@@ -1,0 +1,68 @@
+//! Checks whether a backup fits into the cluster, and reads the eviction counters.
+
+use bytes::Bytes;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_client::pb;
+use raftcache_core::types::Database;
+use raftcache_core::types::database::client_key;
+use raftcache_service::{ImportCheck, ImportNeeds};
+
+use super::connections::NodeConnection;
+use super::directory::BackupDirectory;
+use super::restore::request_in;
+use super::verify::Inventory;
+use crate::target::{json, refused};
+
+async fn restore_check(
+    node: &NodeConnection,
+    database: Database,
+    message: pb::RestoreCheckRequest,
+) -> anyhow::Result<pb::RestoreCheckResponse> {
+    let answer = node.admin().restore_check(request_in(database, message)).await;
+    Ok(answer.map_err(|status| refused(&status, "checked"))?.into_inner())
+}
+
+/// Checks whether `slot_bytes`, the additional logical bytes of each slot, fit.
+pub(super) async fn check(
+    node: &NodeConnection,
+    slot_bytes: Vec<u64>,
+) -> anyhow::Result<ImportCheck> {
+    let message = pb::RestoreCheckRequest { slot_bytes, ..Default::default() };
+    json(&restore_check(node, Database::ZERO, message).await?.json)
+}
+
+/// Checks the bytes and then the number of keys. Two requests, so that a low `clients.message_max` lets them pass.
+async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Result<ImportCheck> {
+    let of_bytes = check(node, needs.bytes).await?.with_unspillable(&needs.unspillable);
+    if of_bytes.shortage.is_some() {
+        return Ok(of_bytes);
+    }
+    let message = pb::RestoreCheckRequest { slot_keys: needs.keys, ..Default::default() };
+    json(&restore_check(node, Database::ZERO, message).await?.json)
+}
+
+/// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips.
+pub(super) async fn check_backup(
+    node: &NodeConnection,
+    directory: &BackupDirectory,
+    inventory: &Inventory,
+) -> anyhow::Result<ImportCheck> {
+    let with_all_keys = check_limits(node, inventory.needs.clone()).await?;
+    if with_all_keys.shortage.is_none()
+        || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
+    {
+        return Ok(with_all_keys);
+    }
+    let exist = |stored: Vec<Bytes>| async move {
+        let keys = stored.iter().map(|key| Bytes::copy_from_slice(client_key(key))).collect();
+        let message = pb::RestoreCheckRequest { keys, ..Default::default() };
+        anyhow::Ok(restore_check(node, Database::of(&stored[0]), message).await?.exist)
+    };
+    let mut needs = ImportNeeds::default();
+    for part in &directory.manifest().parts {
+        let machine = directory.read(part).await?;
+        let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
+        needs.add_absent(&machine, &part.slots, now_ms, exist).await?;
+    }
+    check_limits(node, needs).await
+}

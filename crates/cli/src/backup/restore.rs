@@ -1,0 +1,432 @@
+//! `raftcache backup restore`: verifies the backup, then imports its keys through the log. The cluster may therefore
+//! have any number of shards.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_client::pb;
+use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
+use raftcache_core::shard::pieces::PieceSource;
+use raftcache_core::types::database::client_key;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Database, ValueKind};
+use raftcache_front::grpc::DATABASE_METADATA;
+use raftcache_front::http::page::StatusPage;
+use raftcache_service::capacity_error;
+use serde::Serialize;
+use tonic::{Code, Request, Status};
+
+use super::connections::{Connections, NodeConnection, describe};
+use super::directory::{BackupDirectory, BackupPart};
+use super::fit;
+use super::part_values::fill_from_part;
+use super::verify::Inventory;
+use crate::exit::{Error, after_output};
+use crate::progress::Progress;
+use crate::target::{Target, denial, refused};
+
+/// Deadline of one request. The node retries within it, and then says which entries are left.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+/// The command gives up after this long without a restored key.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+/// Pause after a request that left entries unfinished.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The entries of one request; a larger value goes alone.
+const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 1024 };
+/// Requests in flight.
+const IN_FLIGHT_MAX: usize = 8;
+
+/// Entries of one database and one form.
+type Entries = Vec<ExportedEntry>;
+
+/// The result of `raftcache backup restore`, also as JSON. The first four counts add up to the backup's keys.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct Restored {
+    pub written: u64,
+    /// Keys that exist, and stay as they are.
+    pub present: u64,
+    /// Keys that have expired since the backup.
+    pub expired: u64,
+    /// Keys that the cluster refuses.
+    pub refused: u64,
+    /// The reason of one refusal.
+    pub why: Option<String>,
+    /// Locks in the backup, which are never restored.
+    pub locks: u64,
+    /// Keys that the cluster evicted meanwhile: restored ones, or its own.
+    pub evicted: u64,
+}
+
+impl Restored {
+    fn done(&self) -> u64 {
+        self.written + self.present + self.refused
+    }
+
+    fn lose(&mut self, why: String) {
+        self.refused += 1;
+        self.why = Some(why);
+    }
+
+    /// Counts the answer to a request. Adds the entries that have to be sent again to `retries`, and returns the reason
+    /// if the request failed.
+    fn count(
+        &mut self,
+        mut entries: Entries,
+        answer: Result<pb::RestoreResponse, Status>,
+        retries: &mut VecDeque<Entries>,
+    ) -> Option<String> {
+        match answer {
+            Ok(answer) => {
+                self.written += answer.written;
+                self.present += answer.present;
+                if answer.refused > 0 {
+                    self.refused += answer.refused;
+                    self.why = Some(answer.refusal);
+                }
+                if answer.unfinished.is_empty() {
+                    return None;
+                }
+                let left = answer.unfinished.iter().filter_map(|at| entries.get(*at as usize));
+                retries.push_back(left.cloned().collect());
+                Some(answer.unfinished_because)
+            }
+            // The message is longer than the node's `clients.message_max`.
+            Err(status) if status.code() == Code::OutOfRange => {
+                if entries.len() > 1 {
+                    let second = entries.split_off(entries.len() / 2);
+                    retries.extend([entries, second]);
+                } else {
+                    self.lose(format!("{} (clients.message_max)", status.message()));
+                }
+                None
+            }
+            Err(status) => {
+                retries.push_back(entries);
+                Some(describe(&status))
+            }
+        }
+    }
+
+    fn text(&self) -> String {
+        let Restored { written, present, expired, refused, why, locks, evicted } = self;
+        let mut text = format!("restored {written} keys\n");
+        if *present > 0 {
+            text += &format!("{present} were there already and stay as they are\n");
+        }
+        if *expired > 0 {
+            text += &format!("{expired} have expired since the backup\n");
+        }
+        if *locks > 0 {
+            text += &format!("{locks} locks are not restored: they may have other owners by now\n");
+        }
+        if *evicted > 0 {
+            text += &format!("{evicted} keys were EVICTED meanwhile\n");
+        }
+        if let Some(why) = why {
+            text += &format!("{refused} are LOST: {why}\n");
+        }
+        text
+    }
+}
+
+/// Restores the absent keys from the backup in `dir` and writes the counts. Exit code 1 if the cluster permanently
+/// refuses keys, or evicts without `allow_eviction`.
+///
+/// # Errors
+/// If the backup is incomplete, damaged or too large; nothing was written then. If the import stalls; the command can
+/// then be repeated.
+pub async fn run_restore(
+    target: &Target,
+    dir: &Path,
+    allow_eviction: bool,
+    mut progress: Progress<'_>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let directory = BackupDirectory::open(dir)?;
+    let connections = Connections::discover(target).await?;
+    let inventory = Inventory::verify(&directory, &mut progress).await?;
+    let with_level = async |node: NodeConnection, page: StatusPage| {
+        let level = page.status.levels.level;
+        accepts_restore(node, page).await.map(|node| (node, level))
+    };
+    let node = connections.first(&connections.all_addrs(), with_level).await;
+    let (node, level) =
+        node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
+    inventory.check_level(level)?;
+    let before = match allow_eviction {
+        true => fit::check(&node, Vec::new()).await?,
+        false => fit::check_backup(&node, &directory, &inventory).await?,
+    };
+    if let Some(bytes_max) = before.collection_bytes_max.filter(|_| !allow_eviction) {
+        inventory.check_collections(bytes_max)?;
+    }
+    if let Some(shortage) = &before.shortage {
+        return Err(Error::Usage(format!("{} (not restored)", capacity_error(shortage))).into());
+    }
+    // The first change to the cluster. Every check comes before it.
+    let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
+    node.admin().versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
+    let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
+    let mut importer = Importer { connections, node, progress, restored };
+    let parts = &directory.manifest().parts;
+    for (part, at) in parts.iter().zip(1..) {
+        let left = parts.len() + 1 - at;
+        importer.progress.show(left, format!("part {at} of {}", parts.len()))?;
+        let machine = directory.read(part).await?;
+        let mut read_error = None;
+        importer.import_part(batches(part, &machine, &mut read_error), left).await?;
+        if let Some(error) = read_error {
+            anyhow::bail!("stopped after {} keys: {error}", importer.restored.written);
+        }
+    }
+    let Importer { mut restored, progress, connections, .. } = importer;
+    drop(progress);
+    let check = async |node: NodeConnection, _| {
+        fit::check(&node, Vec::new()).await.map_err(|error| error.to_string())
+    };
+    let after = connections.first(&connections.all_addrs(), check).await.map_err(|problems| {
+        Error::Unavailable(format!(
+            "all keys were sent, but no node says whether any was evicted ({problems})"
+        ))
+    })?;
+    restored.evicted = after.usage.evicted_since(&before.usage).into_values().sum();
+    restored.expired = inventory.counts.keys.saturating_sub(restored.done());
+    let succeeded = restored.refused == 0 && (restored.evicted == 0 || allow_eviction);
+    after_output(target.show(&restored, Restored::text, out), succeeded)
+}
+
+/// Sends batches to one node, and changes to another when that one fails.
+struct Importer<'a, 'p> {
+    connections: Connections<'a>,
+    node: NodeConnection,
+    progress: Progress<'p>,
+    restored: Restored,
+}
+
+impl Importer<'_, '_> {
+    /// Imports all batches in their order. `parts_left` is for the progress bar.
+    async fn import_part(
+        &mut self,
+        batches: impl Iterator<Item = Entries>,
+        parts_left: usize,
+    ) -> anyhow::Result<()> {
+        let mut batches = batches.peekable();
+        loop {
+            let is_whole = |entries: &Entries| !matches!(entries[0].form, ExportedForm::Tree(_));
+            let whole = std::iter::from_fn(|| batches.next_if(is_whole));
+            for _ in self.import(whole, parts_left).await? {
+                self.restored.lose("the shard found a collection damaged".to_owned());
+            }
+            match batches.next().as_deref() {
+                Some([entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }]) => {
+                    self.import_pieces(entry, PieceSource::new(tree.clone()), parts_left).await?;
+                }
+                Some(_) => unreachable!("a large collection is exported alone"),
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// Sends the pieces that the shard asks for, until the key is counted.
+    async fn import_pieces(
+        &mut self,
+        entry: &ExportedEntry,
+        mut pieces: PieceSource,
+        parts_left: usize,
+    ) -> anyhow::Result<()> {
+        let mut needed = Some(0);
+        while let Some(number) = needed.take() {
+            match pieces.piece(number) {
+                Ok(piece) => {
+                    let batch = std::iter::once(vec![entry.with_piece(piece)]);
+                    needed = self.import(batch, parts_left).await?.pop();
+                }
+                Err(error) => self.restored.lose(error.to_string()),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends each batch until it is answered. Returns the numbers of the pieces that incomplete collections need.
+    async fn import(
+        &mut self,
+        mut batches: impl Iterator<Item = Entries>,
+        parts_left: usize,
+    ) -> anyhow::Result<Vec<u64>> {
+        let mut needed = Vec::new();
+        let (mut in_flight, mut retries) = (FuturesUnordered::new(), VecDeque::new());
+        let mut progressed_at = now();
+        loop {
+            while in_flight.len() < IN_FLIGHT_MAX
+                && let Some(entries) = retries.pop_front().or_else(|| batches.next())
+            {
+                in_flight.push(send(self.node.clone(), entries));
+            }
+            let Some((addr, entries, answer)) = in_flight.next().await else { return Ok(needed) };
+            let answer = answer.map(|(counts, next_pieces)| {
+                needed.extend(next_pieces);
+                counts
+            });
+            if let Some(denial) = answer.as_ref().err().and_then(|status| denial(&addr, status)) {
+                let stopped = format!("stopped after {} keys", self.restored.written);
+                return Err(anyhow::Error::from(denial).context(stopped));
+            }
+            let done = self.restored.done();
+            let failure = self.restored.count(entries, answer, &mut retries);
+            if self.restored.done() > done {
+                progressed_at = now();
+            }
+            let Some(failure) = failure else { continue };
+            if now() - progressed_at > STALLED_MAX {
+                let written = self.restored.written;
+                let text = format!("stopped after {written} keys, run it again: {addr}: {failure}");
+                return Err(Error::Unavailable(text).into());
+            }
+            self.progress.show(parts_left, format!("retrying: {addr}: {failure}"))?;
+            if addr == self.node.addr {
+                self.change_node().await;
+            }
+        }
+    }
+
+    /// Keeps the node if no other one answers.
+    async fn change_node(&mut self) {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        let mut others = self.connections.all_addrs();
+        others.remove(&self.node.addr);
+        if let Ok(node) = self.connections.first(&others, accepts_restore).await {
+            self.node = node;
+        }
+    }
+}
+
+/// Tries an empty request: a node of an older release does not know the call.
+async fn accepts_restore(node: NodeConnection, _: StatusPage) -> Result<NodeConnection, String> {
+    match send(node.clone(), Vec::new()).await.2 {
+        Ok(_) => Ok(node),
+        // Every node would deny it. The next call ends the command with that error.
+        Err(status) if status.code() == Code::PermissionDenied => Ok(node),
+        Err(status) if status.code() == Code::Unimplemented => {
+            Err("it runs an older release; upgrade it, or restore with that release".to_owned())
+        }
+        Err(status) => Err(describe(&status)),
+    }
+}
+
+/// A request whose keys belong to this database.
+pub(super) fn request_in<T>(database: Database, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(REQUEST_TIMEOUT);
+    if database != Database::ZERO {
+        request.metadata_mut().insert(DATABASE_METADATA, u16::from(database.number()).into());
+    }
+    request
+}
+
+/// Returns the node's address and the entries with the answer: the counts, and the pieces that are needed next.
+async fn send(
+    node: NodeConnection,
+    entries: Entries,
+) -> (String, Entries, Result<(pb::RestoreResponse, Vec<u64>), Status>) {
+    let now_unix_ms = SystemClock.wall_ms();
+    let message =
+        pb::RestoreRequest { entries: entries.iter().map(message).collect(), now_unix_ms };
+    let (database, is_string) = entries.first().map_or((Database::ZERO, true), request_kind);
+    let request = request_in(database, message);
+    let answer = if is_string {
+        node.admin().restore(request).await.map(|answer| (answer.into_inner(), Vec::new()))
+    } else {
+        node.admin().restore_pieces(request).await.and_then(|answer| {
+            let pb::RestorePiecesResponse { counts, next_pieces, .. } = answer.into_inner();
+            Ok((counts.ok_or_else(|| Status::internal("the answer has no counts"))?, next_pieces))
+        })
+    };
+    (node.addr, entries, answer)
+}
+
+/// The entry's database, and whether it is a plain string. The entries of a request agree in both.
+fn request_kind(entry: &ExportedEntry) -> (Database, bool) {
+    (
+        Database::of(&entry.key),
+        entry.form == ExportedForm::String && !entry.value.kind.is_compressed(),
+    )
+}
+
+/// The keys of a part that are still alive, the next to be evicted first. A value that cannot be read ends them, and
+/// sets `read_error`.
+pub(super) fn batches(
+    part: &BackupPart,
+    machine: &Machine,
+    read_error: &mut Option<String>,
+) -> impl Iterator<Item = Entries> {
+    let mut places = machine.ids_in_eviction_order().into_iter().peekable();
+    let batches = std::iter::from_fn(move || {
+        places.peek()?;
+        let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
+        let read = fill_from_part(machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH));
+        let mut entries = read.map_err(|error| *read_error = Some(error)).ok()?;
+        entries.retain(|entry| part.slots.contains(slot_of(&entry.key)));
+        let mut by_kind = BTreeMap::<_, Entries>::new();
+        for entry in entries {
+            by_kind.entry(request_kind(&entry)).or_default().push(entry);
+        }
+        Some(by_kind.into_values())
+    });
+    batches.fuse().flatten()
+}
+
+fn message(entry: &ExportedEntry) -> pb::RestoreEntry {
+    pb::RestoreEntry {
+        key: entry.key.slice_ref(client_key(&entry.key)),
+        text: entry.value.kind.plain() == ValueKind::Text,
+        value: entry.value.data.clone(),
+        expire_at_ms: entry.expire_at_ms.unwrap_or(0),
+        stale_at_ms: entry.stale_at_ms.unwrap_or(0),
+        cost_ms: entry.cost_ms,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(numbers: &[u32]) -> Entries {
+        let entry = |n: &u32| ExportedEntry {
+            key: n.to_string().into(),
+            value: raftcache_core::types::Value { data: "v".into(), kind: ValueKind::Text },
+            form: ExportedForm::String,
+            expire_at_ms: None,
+            stale_at_ms: None,
+            cost_ms: 0,
+        };
+        numbers.iter().map(entry).collect()
+    }
+
+    #[test]
+    fn every_entry_is_counted_or_sent_again() {
+        let (mut restored, mut retries) = (Restored::default(), VecDeque::new());
+        let partly = pb::RestoreResponse {
+            written: 1,
+            present: 1,
+            unfinished: vec![1, 3],
+            unfinished_because: "overloaded".to_owned(),
+            ..Default::default()
+        };
+        let failure = restored.count(entries(&[0, 1, 2, 3]), Ok(partly), &mut retries);
+        assert_eq!(failure.as_deref(), Some("overloaded"));
+        let lost = Err(Status::unavailable("reset"));
+        assert_eq!(restored.count(entries(&[4]), lost, &mut retries).as_deref(), Some("reset"));
+        let too_long = || Err(Status::out_of_range("too long"));
+        assert_eq!(restored.count(entries(&[5, 6, 7]), too_long(), &mut retries), None);
+        assert_eq!(restored.count(entries(&[8]), too_long(), &mut retries), None);
+        assert_eq!(retries, [entries(&[1, 3]), entries(&[4]), entries(&[5]), entries(&[6, 7])]);
+        assert_eq!((restored.written, restored.present, restored.refused), (1, 1, 1));
+        assert!(restored.text().ends_with("1 are LOST: too long (clients.message_max)\n"));
+    }
+}

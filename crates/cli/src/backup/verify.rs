@@ -1,0 +1,197 @@
+//! `raftcache backup verify`, and the same check that `restore` makes before it writes: every part is intact, and every
+//! slot is in exactly one part. Nothing here changes a file.
+
+use std::io::Write;
+use std::path::Path;
+use std::process::ExitCode;
+
+use anyhow::{anyhow, ensure};
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_core::text::units::size;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Database, Level, SlotSet, Version};
+use raftcache_service::ImportNeeds;
+
+use super::counts::KeyCounts;
+use super::directory::{BackupDirectory, BackupManifest, BackupPart, is_newer};
+use crate::exit::{Error, after_output};
+use crate::progress::Progress;
+use crate::render::{aligned, utc};
+
+/// The contents of a verified backup.
+#[derive(Clone, Debug)]
+pub struct Inventory {
+    /// Of all parts together.
+    pub counts: KeyCounts,
+    /// Of the keys that a restore would write now.
+    pub needs: ImportNeeds,
+    /// The highest version that any shard had assigned.
+    pub version: Version,
+    /// The highest database that a restore would write to.
+    pub database_max: Database,
+    /// The collections that a restore would write.
+    pub collections: u64,
+    /// Logical bytes of the largest of them.
+    pub largest_collection_bytes: u64,
+    /// The compressed values that a restore would write.
+    pub compressed: u64,
+}
+
+impl Inventory {
+    fn empty() -> Self {
+        Inventory {
+            counts: KeyCounts::default(),
+            needs: ImportNeeds::default(),
+            version: Version(0),
+            database_max: Database::ZERO,
+            collections: 0,
+            largest_collection_bytes: 0,
+            compressed: 0,
+        }
+    }
+
+    /// Verifies a whole backup, one part at a time.
+    ///
+    /// # Errors
+    /// If a part is damaged, or a slot is not in exactly one part.
+    pub async fn verify(
+        directory: &BackupDirectory,
+        progress: &mut Progress<'_>,
+    ) -> anyhow::Result<Self> {
+        let damaged = |error| anyhow!("nothing was restored, the backup is damaged: {error:#}");
+        check_coverage(directory.manifest()).map_err(damaged)?;
+        let (parts, mut inventory) = (&directory.manifest().parts, Inventory::empty());
+        for (part, at) in parts.iter().zip(1..) {
+            // The bar continues while `restore` writes the parts.
+            let left = 2 * parts.len() + 1 - at;
+            progress.show(left, format!("verifying part {at} of {}", parts.len()))?;
+            refuse_newer(inventory.add_part(directory, part).await)?.map_err(damaged)?;
+        }
+        Ok(inventory)
+    }
+
+    /// Refuses a cluster whose level lacks a type or a database of the backup.
+    pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
+        for (count, what) in
+            [(self.collections, "collections"), (self.compressed, "compressed values")]
+        {
+            if let (1.., Err(error)) = (count, level.allows(Level::TWO)) {
+                return Err(Error::Usage(format!(
+                    "the backup has {count} {what}: {error} (not restored)"
+                )));
+            }
+        }
+        let database = self.database_max;
+        level.allows(database.level()).map_err(|error| {
+            Error::Usage(format!(
+                "the backup has keys in database {database}: {error} (not restored)"
+            ))
+        })
+    }
+
+    /// Refuses a cluster whose shards are too small for a collection of the backup.
+    pub(super) fn check_collections(&self, bytes_max: u64) -> Result<(), Error> {
+        let bytes = self.largest_collection_bytes;
+        if bytes <= bytes_max {
+            return Ok(());
+        }
+        Err(Error::Usage(format!(
+            "the backup has a collection of {bytes} bytes, and the limit is {bytes_max}. Raise the shard size \
+             (cluster.shard_size_max) and any cluster.shard_memory_max, \
+             or pass --allow-eviction to restore the other keys (not restored)"
+        )))
+    }
+
+    /// Reads a part and adds it. Returns the counts of this part alone.
+    async fn add_part(
+        &mut self,
+        directory: &BackupDirectory,
+        part: &BackupPart,
+    ) -> anyhow::Result<KeyCounts> {
+        let machine = directory.read(part).await?;
+        let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
+        let mut counts = KeyCounts::default();
+        for entry in machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms())) {
+            let slot = slot_of(entry.key());
+            if !part.slots.contains(slot) {
+                continue;
+            }
+            counts.add(entry.shape(), entry.bytes());
+            self.counts.add(entry.shape(), entry.bytes());
+            if !entry.is_lock() && entry.is_alive(now_ms) {
+                self.database_max = self.database_max.max(entry.database());
+                self.compressed += u64::from(entry.kind.is_compressed());
+                if entry.is_collection() {
+                    self.collections += 1;
+                    self.largest_collection_bytes =
+                        self.largest_collection_bytes.max(entry.bytes());
+                }
+            }
+        }
+        self.needs.add_all(&machine, &part.slots, now_ms);
+        self.version = self.version.max(machine.version());
+        Ok(counts)
+    }
+}
+
+/// Fails if a newer build wrote the part, which is not damage. Any other result passes through.
+fn refuse_newer<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
+    match read {
+        Err(error) if is_newer(&error) => Err(Error::Usage(error.to_string())),
+        read => Ok(read),
+    }
+}
+
+/// Checks that every slot is in exactly one part.
+fn check_coverage(manifest: &BackupManifest) -> anyhow::Result<()> {
+    let mut missing = SlotSet::all();
+    for part in &manifest.parts {
+        let is_first = missing.contains_all(&part.slots);
+        ensure!(is_first, "backup.json lists slots of {} twice", part.name());
+        missing.remove_all(&part.slots);
+    }
+    let Some(first) = missing.iter().next() else { return Ok(()) };
+    Err(anyhow!("backup.json has no part for {} slots, the first is {}", missing.len(), first.0))
+}
+
+/// Reads all of a backup, and writes the state of each part. Exit code 1 if one is damaged or missing.
+///
+/// # Errors
+/// If there is no finished backup, or a newer build wrote it.
+pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let directory = BackupDirectory::open(dir)?;
+    let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
+    for part in &directory.manifest().parts {
+        let counts = refuse_newer(inventory.add_part(&directory, part).await)?;
+        intact &= counts.is_ok();
+        rows.push(row(part, counts));
+    }
+    let mut text = aligned(&["SHARD", "SLOTS", "KEYS", "SIZE", "TAKEN", ""], rows);
+    if let Err(error) = check_coverage(directory.manifest()) {
+        intact = false;
+        text += &format!("DAMAGED: {error}\n");
+    }
+    after_output(out.write_all(text.as_bytes()).map_err(Into::into), intact)
+}
+
+fn row(part: &BackupPart, counts: anyhow::Result<KeyCounts>) -> Vec<String> {
+    let (keys, bytes, state) = match counts {
+        Ok(counts) => (counts.keys, counts.bytes, "intact".to_owned()),
+        Err(error) => (part.keys, part.bytes, format!("DAMAGED: {error:#}")),
+    };
+    let (slots, size) = (part.slots.len().to_string(), size::print_rounded(bytes));
+    vec![part.shard.0.to_string(), slots, keys.to_string(), size, utc(part.taken_unix_ms), state]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_collection_above_the_limit_is_refused_with_both_sizes() {
+        let inventory = Inventory { largest_collection_bytes: 900, ..Inventory::empty() };
+        assert!(inventory.check_collections(900).is_ok());
+        let refusal = inventory.check_collections(899).unwrap_err().to_string();
+        assert!(refusal.contains("900 bytes, and the limit is 899"), "{refusal}");
+    }
+}

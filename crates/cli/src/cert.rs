@@ -1,0 +1,277 @@
+//! `raftcache cert`: a certificate authority (CA), and certificates for nodes and clients.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{Read as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_base::tls::NODE_NAME;
+use raftcache_client::shared::pem;
+use rcgen::{
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose,
+};
+use rustls::pki_types::ServerName;
+
+use crate::exit::Error;
+
+const DAY_S: u64 = 24 * 60 * 60;
+/// Apple's systems refuse a server certificate of more than 825 days.
+const DAYS_DEFAULT: u16 = 730;
+const CA_DAYS_MIN: u16 = 3650;
+/// Longest common name (RFC 5280, appendix A.1).
+const NAME_BYTES_MAX: usize = 64;
+const CA_FILE_BYTES_MAX: u64 = 1024 * 1024;
+/// In every node's certificate, so that a health check on the node's own machine passes.
+const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
+/// File mode of a key or a password.
+pub(crate) const PRIVATE: u32 = 0o600;
+const PUBLIC: u32 = 0o644;
+
+#[derive(Debug, clap::Args)]
+pub struct CertArgs {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Create certificates for nodes and clients, and a CA unless the directory has one. Overwrites nothing.
+    Create(CreateArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct CreateArgs {
+    /// Directory for the files; created if it does not exist
+    #[arg(long, value_name = "DIR")]
+    dir: PathBuf,
+    /// Write NAME.crt and NAME.key for the node with this host name; the default is one node.crt for all nodes
+    #[arg(long = "node", value_name = "NAME", value_delimiter = ',', value_parser = node_name)]
+    nodes: Vec<String>,
+    /// A DNS name or IP address by which clients reach the nodes, besides localhost, 127.0.0.1 and ::1
+    #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
+    hosts: Vec<String>,
+    /// Write client-USER.crt and client-USER.key, which authenticate as this user
+    #[arg(long = "client", value_name = "USER", value_delimiter = ',', value_parser = file_name)]
+    clients: Vec<String>,
+    /// Validity of the certificates; a new CA is valid for at least ten years
+    #[arg(long, value_name = "N", default_value_t = DAYS_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=36_500))]
+    days: u16,
+}
+
+fn file_name(text: &str) -> Result<String, String> {
+    let is_valid = text.len() <= NAME_BYTES_MAX
+        && text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c));
+    is_valid.then(|| text.to_owned()).ok_or_else(|| {
+        format!(
+            "a name has 1 to {NAME_BYTES_MAX} letters, digits and . _ - @, and begins with a letter or digit"
+        )
+    })
+}
+
+fn node_name(text: &str) -> Result<String, String> {
+    // Some file systems ignore case.
+    let lower = text.to_ascii_lowercase();
+    if lower == "ca" || lower.starts_with("client-") {
+        return Err("ca and client-* name the files of the CA and of clients".to_owned());
+    }
+    file_name(text)
+}
+
+fn host(text: &str) -> Result<String, String> {
+    match ServerName::try_from(text.strip_prefix("*.").unwrap_or(text)) {
+        Ok(ServerName::DnsName(_)) => Ok(text.trim_end_matches('.').to_owned()),
+        Ok(_) if !text.starts_with('*') => Ok(text.to_owned()),
+        _ => Err("expected a DNS name, *.DOMAIN or an IP address, without a port".to_owned()),
+    }
+}
+
+/// A certificate with its key, not yet written.
+struct Issued {
+    /// The file name without `.crt` or `.key`.
+    stem: String,
+    certificate_pem: String,
+    key_pem: String,
+    /// Purpose and expiry, for the output.
+    summary: String,
+}
+
+struct Authority {
+    issuer: Issuer<'static, KeyPair>,
+    expires_s: u64,
+}
+
+/// The subject and validity of a certificate. Times are Unix seconds.
+fn params(common_name: &str, now_s: u64, expires_s: u64) -> CertificateParams {
+    let time = |unix_s| rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(unix_s);
+    let mut params = CertificateParams::default();
+    params.distinguished_name = DistinguishedName::new();
+    params.distinguished_name.push(DnType::CommonName, common_name);
+    // Also valid on a machine whose clock is behind.
+    params.not_before = time(now_s.saturating_sub(DAY_S));
+    params.not_after = time(expires_s);
+    params
+}
+
+fn new_key() -> anyhow::Result<KeyPair> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).context("cannot generate a key")
+}
+
+fn read_ca_file(dir: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let length = File::open(dir.join(name))
+        .and_then(|file| file.take(CA_FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .with_context(|| format!("cannot read {name}"))?;
+    ensure!(length as u64 <= CA_FILE_BYTES_MAX, "{name} has more than {CA_FILE_BYTES_MAX} bytes");
+    Ok(bytes)
+}
+
+impl Authority {
+    fn generate(now_s: u64, days: u16) -> anyhow::Result<(Authority, Issued)> {
+        // Verifiers find an issuer by its subject, and trust two CAs during a rotation.
+        let name = format!("raftcache CA {:016x}", rand::random::<u64>());
+        let expires_s = now_s + u64::from(days.max(CA_DAYS_MIN)) * DAY_S;
+        let mut params = params(&name, now_s, expires_s);
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        let key = new_key()?;
+        let issued = Issued {
+            stem: "ca".to_owned(),
+            certificate_pem: params.self_signed(&key)?.pem(),
+            key_pem: key.serialize_pem(),
+            summary: format!(
+                "a new CA, whose key no node needs; expires {}",
+                params.not_after.date()
+            ),
+        };
+        Ok((Authority { issuer: Issuer::new(params, key), expires_s }, issued))
+    }
+
+    /// During a rotation `ca.crt` holds several CAs. The one that matches `ca.key` signs.
+    fn load(dir: &Path, now_s: u64) -> anyhow::Result<Authority> {
+        let key = pem::private_key(&read_ca_file(dir, "ca.key")?).context("ca.key")?;
+        let key = KeyPair::try_from(&key).context(
+            "ca.key is not an RSA, P-256, P-384 or Ed25519 key in PKCS#8, as `openssl pkey` writes it",
+        )?;
+        for der in pem::certificates(&read_ca_file(dir, "ca.crt")?).context("ca.crt")? {
+            let (_, parsed) = x509_parser::parse_x509_certificate(&der).context("ca.crt")?;
+            if *parsed.public_key().subject_public_key.data != *key.public_key_raw() {
+                continue;
+            }
+            ensure!(parsed.is_ca(), "ca.crt is not the certificate of a CA");
+            let expires = parsed.validity().not_after;
+            let expires_s = u64::try_from(expires.timestamp()).unwrap_or(0);
+            ensure!(now_s < expires_s, "ca.crt expired on {}", expires.to_datetime().date());
+            let issuer = Issuer::from_ca_cert_der(&der, key).context("ca.crt")?;
+            return Ok(Authority { issuer, expires_s });
+        }
+        Err(anyhow!("ca.key does not match ca.crt"))
+    }
+
+    fn sign(
+        &self,
+        stem: String,
+        mut params: CertificateParams,
+        purpose: &str,
+    ) -> anyhow::Result<Issued> {
+        // Strict verifiers, such as Python 3.13, need both key identifiers and the key usage.
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.use_authority_key_identifier_extension = true;
+        params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        // A node is a client of its peers.
+        params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+        let key = new_key()?;
+        let certificate_pem = params.signed_by(&key, &self.issuer)?.pem();
+        let summary = format!("{purpose}; expires {}", params.not_after.date());
+        Ok(Issued { stem, certificate_pem, key_pem: key.serialize_pem(), summary })
+    }
+}
+
+impl CreateArgs {
+    /// The nodes to issue for; `None` is the shared `node.crt`. Adding only clients to a CA adds no node.
+    fn node_names(&self, has_ca: bool) -> BTreeSet<Option<&str>> {
+        let only_clients = has_ca && self.hosts.is_empty() && !self.clients.is_empty();
+        let shared = (self.nodes.is_empty() && !only_clients).then_some(None);
+        self.nodes.iter().map(|name| Some(name.as_str())).chain(shared).collect()
+    }
+
+    fn issue(&self, now_s: u64) -> anyhow::Result<Vec<Issued>> {
+        let has_ca = ["ca.crt", "ca.key"].iter().any(|name| self.dir.join(name).exists());
+        let (authority, mut issued) = if has_ca {
+            let authority = Authority::load(&self.dir, now_s).map_err(|error| {
+                Error::Usage(format!("cannot use the CA in {}: {error:#}", self.dir.display()))
+            })?;
+            (authority, Vec::new())
+        } else {
+            let (authority, own) = Authority::generate(now_s, self.days)?;
+            (authority, vec![own])
+        };
+        let expires_s = authority.expires_s.min(now_s + u64::from(self.days) * DAY_S);
+        for name in self.node_names(has_ca) {
+            let mut hosts = BTreeSet::from(LOCAL_HOSTS.map(str::to_owned));
+            hosts.extend(self.hosts.iter().cloned().chain(name.and_then(|name| host(name).ok())));
+            let mut hosts = Vec::from_iter(hosts);
+            let purpose = format!("a node at {}", hosts.join(", "));
+            hosts.push(NODE_NAME.to_owned());
+            let stem = name.unwrap_or("node");
+            // With a space, which no user's name has.
+            let mut common_name = format!("raftcache {stem}");
+            common_name.truncate(NAME_BYTES_MAX);
+            let mut params = params(&common_name, now_s, expires_s);
+            params.subject_alt_names = CertificateParams::new(hosts)?.subject_alt_names;
+            params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+            issued.push(authority.sign(stem.to_owned(), params, &purpose)?);
+        }
+        for user in BTreeSet::from_iter(&self.clients) {
+            let (stem, purpose) = (format!("client-{user}"), format!("the user {user}"));
+            issued.push(authority.sign(stem, params(user, now_s, expires_s), &purpose)?);
+        }
+        Ok(issued)
+    }
+
+    /// Writes nothing if one of the files exists.
+    fn create(&self) -> anyhow::Result<Vec<Issued>> {
+        let issued = self.issue(SystemClock.wall_ms() / 1000)?;
+        let mut files = Vec::new();
+        for Issued { stem, certificate_pem, key_pem, .. } in &issued {
+            files.push((self.dir.join(format!("{stem}.key")), key_pem, PRIVATE));
+            files.push((self.dir.join(format!("{stem}.crt")), certificate_pem, PUBLIC));
+        }
+        if let Some((path, ..)) = files.iter().find(|(path, ..)| path.symlink_metadata().is_ok()) {
+            let hint = "to renew a certificate, move it and its key away first";
+            return Err(Error::Usage(format!("{} exists; {hint}", path.display())).into());
+        }
+        std::fs::create_dir_all(&self.dir)
+            .with_context(|| format!("cannot create {}", self.dir.display()))?;
+        files.into_iter().try_for_each(|(path, text, mode)| write_new(&path, text, mode))?;
+        Ok(issued)
+    }
+}
+
+/// Writes a file that must not exist. The file has `mode` from its creation on.
+pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+    let file = File::options().write(true).create_new(true).mode(mode).open(path);
+    file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// As `raftcache cert create --dir DIR`, without output.
+pub(crate) fn create_for_localhost(dir: &Path) -> anyhow::Result<()> {
+    let (nodes, hosts, clients) = Default::default();
+    CreateArgs { dir: dir.to_owned(), nodes, hosts, clients, days: DAYS_DEFAULT }.create().map(drop)
+}
+
+pub fn run(args: CertArgs) -> anyhow::Result<()> {
+    let Command::Create(args) = args.command;
+    for Issued { stem, summary, .. } in args.create()? {
+        let path = args.dir.join(&stem);
+        writeln!(std::io::stdout(), "wrote {}.crt and {stem}.key: {summary}", path.display())
+            .context("cannot write the output")?;
+    }
+    Ok(())
+}

@@ -1,0 +1,320 @@
+//! `raftcache dev`: a whole cluster on this machine.
+
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::Context;
+use clap::ValueEnum;
+use raftcache_base::trace::{Collector, Ratio};
+use raftcache_core::text::units::size;
+use raftcache_core::types::limits;
+use raftcache_node as node;
+use raftcache_node::config::dev_cluster::DevOptions;
+use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, deprecated};
+
+use crate::exit::Error;
+use crate::{cert, signals};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Number of nodes
+    #[arg(long, value_name = "N", default_value_t = 3)]
+    nodes: u16,
+    /// Number of shards
+    #[arg(long, value_name = "N", default_value_t = limits::SHARDS_DEFAULT)]
+    shards: u16,
+    /// Where a write is stored before it is acknowledged
+    #[arg(long, value_enum, ignore_case = true, default_value = "memory")]
+    durability: DurabilityArg,
+    /// Parent of the nodes' data directories; the default is a temporary directory that is removed on exit
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// gRPC port of the first node; each further node adds 2
+    #[arg(long, value_name = "PORT", default_value_t = 8080)]
+    grpc_port: u16,
+    /// HTTP port of the first node; each further node adds 2
+    #[arg(long, value_name = "PORT", default_value_t = 8081)]
+    http_port: u16,
+    /// Redis port of the first node; each further node adds 1
+    #[arg(long, value_name = "PORT", default_value_t = 7001)]
+    resp_port: u16,
+    /// Redis Cluster port of the first node; each further node adds 1; the default is 100 above --resp-port
+    #[arg(long, value_name = "PORT")]
+    resp_cluster_port: Option<u16>,
+    /// Peer port of the first node; each further node adds 1
+    #[arg(long, value_name = "PORT", default_value_t = 9001)]
+    peer_port: u16,
+    /// Size limit of a shard; the default is 160MiB
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    shard_size_max: Option<u64>,
+    /// Deprecated name of --shard-size-max
+    #[arg(long, value_name = "BYTES", value_parser = size::parse, hide = true)]
+    shard_bytes_max: Option<u64>,
+    /// Turn the disk tier on, and keep values of this total size in the memory of each node
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
+    tier_memory: Option<u64>,
+    /// With durability memory, move existing logs to the subdirectory set-aside and start without them
+    #[arg(long)]
+    discard_logs: bool,
+    /// Use TLS on every port and require a password; creates both in the subdirectory tls of the data directory
+    #[arg(long)]
+    tls: bool,
+    /// Send a trace of every request to this collector of OTLP over gRPC, for example http://127.0.0.1:4317
+    #[arg(long, value_name = "URL", value_parser = |url: &str| Collector::parse(url).map(|_| url.to_owned()))]
+    tracing_endpoint: Option<String>,
+    /// off, error, warn, info or debug
+    #[arg(long, value_name = "LEVEL", conflicts_with = "log_filter", value_parser = Log::filter_of_level)]
+    log_level: Option<String>,
+    /// Log filter, for example info,raftcache::raft=debug
+    #[arg(long, value_name = "DIRECTIVES", default_value = "warn,openraft=error")]
+    log_filter: String,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum DurabilityArg {
+    /// In the memory of a majority
+    Memory,
+    /// Flushed to the disks of a majority
+    Wal,
+    /// Written by a majority, flushed every interval
+    #[value(alias = "wal_async")]
+    WalAsync,
+}
+
+impl From<DurabilityArg> for Durability {
+    fn from(mode: DurabilityArg) -> Self {
+        match mode {
+            DurabilityArg::Memory => Durability::Memory,
+            DurabilityArg::Wal => Durability::Wal,
+            DurabilityArg::WalAsync => Durability::WalAsync,
+        }
+    }
+}
+
+/// The size limit of a shard, from the flag's current and old name.
+fn shard_size_max(new: Option<u64>, old: Option<u64>) -> Result<u64, Error> {
+    if let Some((new, old)) = new.zip(old).filter(|(new, old)| new != old) {
+        let ((old_flag, new_flag), new, old) =
+            (SHARD_BYTES_FLAG, size::print(new), size::print(old));
+        return Err(Error::Usage(format!(
+            "{old_flag} is {old}, but {new_flag} is the same setting and is {new}: keep only {new_flag}"
+        )));
+    }
+    Ok(new.or(old).unwrap_or(limits::SHARD_BYTES_MAX_DEFAULT))
+}
+
+/// Runs the cluster until a signal.
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let temporary = match &args.data_dir {
+        Some(_) => None,
+        None => Some(TemporaryDir::new()?),
+    };
+    let data_dir = match (&args.data_dir, &temporary) {
+        (Some(dir), _) => dir.clone(),
+        (None, Some(dir)) => dir.path().to_owned(),
+        (None, None) => unreachable!("without a directory a temporary one was made"),
+    };
+    let options = DevOptions {
+        nodes: args.nodes,
+        shards: args.shards,
+        durability: args.durability.into(),
+        data_dir,
+        grpc_port: args.grpc_port,
+        http_port: args.http_port,
+        resp_port: args.resp_port,
+        resp_cluster_port: args.resp_cluster_port,
+        peer_port: args.peer_port,
+        shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
+        discard_logs: args.discard_logs,
+        tier_memory: args.tier_memory,
+    };
+    let mut configs = options.configs()?;
+    if options.resp_cluster_port.is_none() {
+        drop_busy_cluster_ports(&mut configs);
+    }
+    check_ports(&configs)?;
+    if let Some(endpoint) = &args.tracing_endpoint {
+        for Config { tracing, .. } in &mut configs {
+            (tracing.endpoint, tracing.sample_ratio) = (endpoint.clone(), Ratio::percent(100));
+        }
+    }
+    if args.tls {
+        secure(&mut configs, &options.data_dir)?;
+    }
+    let mut log = Log { filter: args.log_level.unwrap_or(args.log_filter), ..Log::default() };
+    let mut warnings = log.normalize();
+    warnings.extend(raftcache_node::config::ignored_by_dev());
+    let (old_flag, new_flag) = SHARD_BYTES_FLAG;
+    let instead = args.shard_bytes_max.map(|bytes| format!("{new_flag} {}", size::print(bytes)));
+    warnings.extend(instead.map(|instead| deprecated(old_flag, &instead)));
+    raftcache_node::telemetry::init(&log).context("cannot set up logging")?;
+    raftcache_node::telemetry::warn_of_settings(&warnings);
+    raftcache_node::open_files::raise();
+    announce(&configs, &options, args.tls);
+    // All nodes are in this process, each on a runtime of its own.
+    signals::run_until_signal(&Runtime::default(), |cancel| node::dev::run(configs, cancel))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Turns on TLS and a password. A data directory keeps its certificates and its password across restarts.
+fn secure(configs: &mut [Config], data_dir: &Path) -> anyhow::Result<()> {
+    // The printed commands must work in any directory.
+    let dir = std::path::absolute(data_dir.join("tls")).context("--data-dir")?;
+    let (certificate, password_file) = (dir.join("node.crt"), dir.join("password"));
+    if !certificate.exists() {
+        cert::create_for_localhost(&dir)?;
+    }
+    if !password_file.exists() {
+        let password = format!("{:032x}\n", rand::random::<u128>());
+        cert::write_new(&password_file, &password, cert::PRIVATE)?;
+    }
+    for config in configs {
+        config.tls.cert.clone_from(&certificate);
+        config.tls.key = dir.join("node.key");
+        config.tls.ca = dir.join("ca.crt");
+        config.auth.password_file.clone_from(&password_file);
+        config.auth.required = true;
+        config.validate()?;
+    }
+    Ok(())
+}
+
+fn announce(configs: &[Config], options: &DevOptions, tls: bool) {
+    for config in configs {
+        println!(
+            "node {}: gRPC {}  HTTP {}  Redis {}  Redis Cluster {}  peers {}",
+            config.node.id,
+            config.listen.grpc,
+            config.listen.http,
+            config.listen.resp,
+            config
+                .listen
+                .resp_cluster
+                .map_or("off (see --resp-cluster-port)".to_owned(), |addr| addr.to_string()),
+            config.listen.peer
+        );
+    }
+    if let Some(first) = configs.first() {
+        let scheme = if tls { "https" } else { "http" };
+        println!("console: {scheme}://{}/console", first.listen.http);
+    }
+    if let Some(notice) = replication_notice(options) {
+        println!("{notice}");
+    }
+    println!("data in {}; Ctrl-C stops", options.data_dir.display());
+}
+
+/// A notice that a cluster of fewer than three nodes is not fault tolerant.
+fn replication_notice(options: &DevOptions) -> Option<String> {
+    let keys = match options.durability {
+        Durability::Memory => "lost",
+        Durability::Wal | Durability::WalAsync => "unavailable until it restarts",
+    };
+    let nodes = match options.nodes {
+        1 => "1 node",
+        2 => "2 nodes",
+        _ => return None,
+    };
+    Some(format!(
+        "with {nodes} each shard has one replica: when its node stops, its keys are {keys}; 3 nodes keep \
+         three replicas, and any one of them may stop"
+    ))
+}
+
+/// Starts without the Redis Cluster ports if a default one is in use: nobody asked for them.
+fn drop_busy_cluster_ports(configs: &mut [Config]) {
+    let is_busy = |config: &Config| {
+        config.listen.resp_cluster.is_some_and(|addr| TcpListener::bind(addr).is_err())
+    };
+    if configs.iter().any(is_busy) {
+        configs.iter_mut().for_each(|config| config.listen.resp_cluster = None);
+    }
+}
+
+/// Reports all ports that are in use in one error, before the ports are announced.
+fn check_ports(configs: &[Config]) -> Result<(), Error> {
+    let listens = configs.iter().flat_map(|config| {
+        let (id, listen) = (config.node.id, &config.listen);
+        [
+            (listen.grpc, "--grpc-port", id),
+            (listen.http, "--http-port", id),
+            (listen.resp, "--resp-port", id),
+            (listen.peer, "--peer-port", id),
+        ]
+        .into_iter()
+        .chain(listen.resp_cluster.map(|addr| (addr, "--resp-cluster-port", id)))
+    });
+    let problems = listens.filter_map(|(addr, flag, id)| {
+        let problem = TcpListener::bind(addr).err()?;
+        Some(format!("\n  {addr} of node {id}: {problem}; choose other ports with {flag}"))
+    });
+    let problems: String = problems.collect();
+    if problems.is_empty() {
+        return Ok(());
+    }
+    let hint = "is another raftcache dev running?";
+    Err(Error::Usage(format!("cannot listen on every port ({hint}){problems}")))
+}
+
+/// A directory that is removed when the process stops gracefully.
+struct TemporaryDir(PathBuf);
+
+impl TemporaryDir {
+    fn new() -> anyhow::Result<Self> {
+        let name = format!("raftcache-dev-{}-{:08x}", std::process::id(), rand::random::<u32>());
+        let path = std::env::temp_dir().join(name);
+        std::fs::create_dir(&path).with_context(|| format!("cannot create {}", path.display()))?;
+        Ok(TemporaryDir(path))
+    }
+
+    fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for TemporaryDir {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_dir_all(&self.0) {
+            tracing::warn!(%error, dir = %self.0.display(), "cannot remove the temporary directory");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn taken_ports_are_told_together() {
+        let taken = [0; 3].map(|port| TcpListener::bind(("127.0.0.1", port)).unwrap());
+        let mut config = Config::for_tests();
+        assert!(check_ports(std::slice::from_ref(&config)).is_ok());
+        config.listen.grpc = taken[0].local_addr().unwrap();
+        config.listen.peer = taken[1].local_addr().unwrap();
+        config.listen.resp_cluster = Some(taken[2].local_addr().unwrap());
+        let mut defaults = [config.clone()];
+        drop_busy_cluster_ports(&mut defaults);
+        assert_eq!(defaults[0].listen.resp_cluster, None);
+        let message = check_ports(&[config]).unwrap_err().to_string();
+        assert!(message.contains("--grpc-port") && message.contains("--peer-port"), "{message}");
+        assert!(message.contains("--resp-cluster-port"), "{message}");
+        assert!(!message.contains("--http-port"), "{message}");
+    }
+
+    #[test]
+    fn both_names_of_the_shard_size_must_agree() {
+        assert_eq!(shard_size_max(None, None).unwrap(), 160 << 20);
+        assert_eq!(shard_size_max(None, Some(1 << 20)).unwrap(), 1 << 20);
+        assert_eq!(shard_size_max(Some(1 << 20), Some(1 << 20)).unwrap(), 1 << 20);
+        assert!(shard_size_max(Some(2 << 20), Some(1 << 20)).is_err());
+    }
+
+    #[test]
+    fn fewer_than_three_nodes_say_what_they_give_up() {
+        let options = DevOptions::new(PathBuf::new());
+        assert_eq!(replication_notice(&options), None);
+        let two = replication_notice(&DevOptions { nodes: 2, ..options }).unwrap();
+        assert!(two.contains("one replica") && two.contains("keys are lost"), "{two}");
+    }
+}

@@ -1,0 +1,182 @@
+//! The checks of a running cluster. Each node checks its own machine. This command tries the advertised addresses as
+//! a client would, and compares the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_client::pb;
+use raftcache_core::time::log_time::AGREE_US;
+use raftcache_core::types::NodeId;
+use raftcache_front::diagnosis::DoctorPage;
+use raftcache_front::http::page::TableSummary;
+use raftcache_node::checkup;
+use raftcache_service::NodeStatus;
+
+use super::{Examined, reach};
+use crate::every_node;
+use crate::exit::Error;
+use crate::target::{Target, json};
+
+/// The results of one node.
+#[derive(Default)]
+struct Visit {
+    node: NodeId,
+    findings: Vec<Finding>,
+    status: Option<NodeStatus>,
+    /// Advertised addresses for HTTP and Redis clients, with their keys.
+    addrs: Vec<(&'static str, String)>,
+    /// The least and the most by which its clock is ahead of ours, microseconds. They differ by the round trip.
+    ahead_us: Option<(i64, i64)>,
+}
+
+pub(super) async fn examine(target: &Target) -> anyhow::Result<Vec<Examined>> {
+    let (table, nodes) = every_node::find(target).await?;
+    let visits = join_all(nodes.iter().map(|(node, addr)| visit(target, &table, *node, addr)));
+    let visits = visits.await.into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+    let cluster = Examined { subject: "cluster".to_owned(), findings: compare(&table, &visits) };
+    let of_node =
+        |it: Visit| Examined { subject: format!("node {}", it.node.0), findings: it.findings };
+    Ok(visits.into_iter().map(of_node).chain([cluster]).collect())
+}
+
+/// Fails if the user lacks the right, which is no fault of the node.
+async fn visit(
+    target: &Target,
+    table: &TableSummary,
+    node: NodeId,
+    addr: &str,
+) -> anyhow::Result<Visit> {
+    let mut visit = Visit { node, ..Visit::default() };
+    let reply_timeout = checkup::TIMEOUT + target.timeout;
+    let (mut admin, page) = match every_node::connect(target, (node, addr), reply_timeout).await {
+        Ok(connected) => connected,
+        Err(error) => {
+            let action = "Start the node. If it runs, check its advertise.grpc, its certificate and the firewall.";
+            visit.findings.push(Finding::error("node", format!("{error:#}"), action));
+            return Ok(visit);
+        }
+    };
+    visit.findings = health(&page.status);
+    visit.status = Some(page.status);
+    let listed = table.nodes.iter().find(|listed| listed.node == node);
+    visit.addrs.extend(listed.map(|listed| ("http", listed.http_addr.clone())));
+    let sent_us = SystemClock.wall_us();
+    let answer = admin.doctor(pb::DoctorRequest {}).await;
+    match answer.map_err(|status| every_node::call_failed(&status, "checked")) {
+        Ok(answer) => {
+            let page: DoctorPage = json(&answer.into_inner().json)?;
+            let least = page.finished_us.saturating_sub(SystemClock.wall_us());
+            visit.ahead_us = Some((least, page.started_us.saturating_sub(sent_us)));
+            visit.findings.extend(page.findings);
+            visit.addrs.extend(page.resp_addr.map(|addr| ("resp", addr)));
+        }
+        Err(error @ Error::Usage(_)) => return Err(error.into()),
+        Err(error) => {
+            let action = "Try again, or run raftcache doctor --config FILE on the node's machine.";
+            visit.findings.push(Finding::warning("node", error.to_string(), action));
+        }
+    }
+    if let Some(addr) = listed.map(|listed| &listed.grpc_addr) {
+        let reached = every_node::connect(target, (node, addr), target.timeout).await;
+        visit.findings.push(address("grpc", addr, reached.map(drop)));
+    }
+    for (key, addr) in &visit.addrs {
+        let reached = reach::connect(addr, target.timeout).await;
+        visit.findings.push(address(key, addr, reached.map_err(Into::into)));
+    }
+    Ok(visit)
+}
+
+fn address(key: &str, addr: &str, reached: anyhow::Result<()>) -> Finding {
+    match reached {
+        Ok(()) => Finding::ok("addresses", format!("{key} {addr} is reachable from here")),
+        Err(error) => Finding::warning(
+            "addresses",
+            format!("{key} {addr}: {error:#}"),
+            &format!("If clients run here, correct advertise.{key} or the firewall."),
+        ),
+    }
+}
+
+fn health(status: &NodeStatus) -> Vec<Finding> {
+    let ready = match status.ready {
+        true => Finding::ok("node", "ready"),
+        false => Finding::error(
+            "node",
+            format!("not ready: {}", status.not_ready_because.join("; ")),
+            "Start the missing nodes. If all run, look up this node's log messages in the runbook.",
+        ),
+    };
+    let (connected, all) = (status.peers_connected, status.peers);
+    let peers = Finding::ok("peers", format!("{connected} of {all} are connected")).warn_if(
+        connected < all,
+        "Start the other nodes. If they run, check their advertise.peer and the firewall.",
+    );
+    let warnings = status.warnings.iter().chain(&status.move_stalled);
+    let action = "Look up this node's log messages in the runbook.";
+    let finding = |text: &String| match status.refuses_writes.contains(text) {
+        true => Finding::error("node", text, "Delete keys, or raise the limit."),
+        false => Finding::warning("node", text, action),
+    };
+    [ready, peers].into_iter().chain(warnings.map(finding)).collect()
+}
+
+fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
+    let alarms = Finding::ok("alarms", format!("{} active", table.alarms.len())).fail_if(
+        !table.alarms.is_empty(),
+        "Run raftcache alarm list, and see \"Handle an alarm\" in the runbook.",
+    );
+    let statuses = visits.iter().filter_map(|visit| visit.status.as_ref());
+    let kinds =
+        statuses.map(|it| format!("version {} with durability {}", it.version, it.durability));
+    let kinds = Vec::from_iter(BTreeSet::from_iter(kinds));
+    let kinds = Finding::ok("settings", kinds.join(", "))
+        .warn_if(kinds.len() > 1, "Give all nodes the same version and durability.");
+    let mut findings = Vec::from_iter([alarms, kinds].into_iter().chain(clocks(visits)));
+    let mut owners = BTreeMap::new();
+    for Visit { node, addrs, .. } in visits {
+        for (key, addr) in addrs {
+            let Some(other) = owners.insert(addr, node.0) else { continue };
+            let message = format!("nodes {other} and {} both advertise {addr}", node.0);
+            let action = format!("Give each node its own advertise.{key}, unless this is a proxy.");
+            findings.push(Finding::warning("addresses", message, &action));
+        }
+    }
+    findings
+}
+
+/// Reports only the skew that slow replies cannot explain. `None` with fewer than two clocks.
+fn clocks(visits: &[Visit]) -> Option<Finding> {
+    let all = visits.iter().filter_map(|visit| Some((visit.node.0, visit.ahead_us?)));
+    all.clone().nth(1)?;
+    let (ahead, (least, _)) = all.clone().max_by_key(|(_, (least, _))| *least)?;
+    let (behind, (_, most)) = all.clone().min_by_key(|(_, (_, most))| *most)?;
+    let skew_us = u64::try_from(least.saturating_sub(most)).unwrap_or(0);
+    if skew_us < AGREE_US / 2 {
+        let bounds = all.flat_map(|(_, (least, most))| [least, most]);
+        let within_ms = bounds.clone().max()?.abs_diff(bounds.min()?).div_ceil(1_000);
+        return Some(Finding::ok("clock", format!("the clocks differ by at most {within_ms} ms")));
+    }
+    let message = format!("node {ahead} is {} ms ahead of node {behind}", skew_us / 1_000);
+    let action = "Run NTP or chrony on every node.";
+    Some(Finding::warning("clock", message, action).fail_if(skew_us > AGREE_US, action))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_reply_is_no_clock_skew() {
+        let judge = |ahead_us| {
+            let visit = |id, it| Visit { node: NodeId(id), ahead_us: Some(it), ..Visit::default() };
+            let found = clocks(&[visit(1, (-1_000, 0)), visit(2, ahead_us)]).unwrap();
+            format!("{:?}: {}", found.severity, found.message)
+        };
+        assert_eq!(judge((0, 900_000)), "Ok: the clocks differ by at most 901 ms");
+        assert_eq!(judge((300_000, 301_000)), "Warning: node 2 is 300 ms ahead of node 1");
+        assert_eq!(judge((-702_000, -701_000)), "Error: node 1 is 700 ms ahead of node 2");
+    }
+}

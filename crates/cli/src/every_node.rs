@@ -1,0 +1,55 @@
+//! Finds every node, for commands that ask each one and must work in a cluster that is misconfigured or not formed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_core::types::NodeId;
+use raftcache_front::http::page::{StatusPage, TableSummary};
+use tonic::{Code, Status};
+
+use crate::exit::Error;
+use crate::target::{Admin, Target, connect_admin, page, refused};
+
+/// The routing table, and a gRPC address for each node. An address of `--addr` wins over the advertised one.
+pub(crate) async fn find(
+    target: &Target,
+) -> anyhow::Result<(TableSummary, BTreeMap<NodeId, String>)> {
+    let mut table = target.diagnose(target.page()).await?.table;
+    let mut addrs = BTreeMap::new();
+    let pages = join_all(target.addrs.iter().map(|addr| page(addr, target))).await;
+    for (addr, page) in target.addrs.iter().zip(pages) {
+        // If it is a member, the caller reports it under its advertised address.
+        let Ok(page) = page else { continue };
+        addrs.insert(page.status.node, addr.clone());
+        if page.table.epoch > table.epoch {
+            table = page.table;
+        }
+    }
+    for node in &table.nodes {
+        addrs.entry(node.node).or_insert_with(|| node.grpc_addr.clone());
+    }
+    Ok((table, addrs))
+}
+
+/// Connects to `addr`, unless another node than `node` answers there.
+pub(crate) async fn connect(
+    target: &Target,
+    (node, addr): (NodeId, &str),
+    reply_timeout: Duration,
+) -> anyhow::Result<(Admin, StatusPage)> {
+    let page = page(addr, target).await?;
+    if page.status.node != node {
+        let problem = format!("{addr} leads to node {} from here", page.status.node.0);
+        return Err(Error::Unavailable(problem).into());
+    }
+    Ok((connect_admin(addr, target, reply_timeout).await?, page))
+}
+
+/// As [`refused`], for a call that an older build does not have.
+pub(crate) fn call_failed(status: &Status, done: &str) -> Error {
+    match status.code() {
+        Code::Unimplemented => Error::Unavailable(format!("its build is too old (not {done})")),
+        _ => refused(status, done),
+    }
+}

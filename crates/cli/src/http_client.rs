@@ -1,0 +1,126 @@
+//! The HTTP client of the command line.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use http::Method;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use raftcache_base::runtime::task::spawn;
+use raftcache_client::Security;
+use raftcache_client::shared::stream::Stream;
+use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_front::http::page::StatusPage;
+
+/// Asks nodes over HTTP, with one connection for each call.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpClient<'a> {
+    pub security: &'a Security,
+    pub timeout: Duration,
+}
+
+impl HttpClient<'_> {
+    /// One node's page.
+    ///
+    /// # Errors
+    /// As `call`; if the node answers something else.
+    pub async fn fetch(self, http_addr: &str) -> anyhow::Result<StatusPage> {
+        let (code, body) = self.get(http_addr, "/status").await?;
+        if code != 200 {
+            let problem: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+            let text = String::from_utf8_lossy(&body);
+            let detail = problem["detail"].as_str().or(text.lines().next()).unwrap_or("no body");
+            bail!("{http_addr} answered {code}: {detail:.200}");
+        }
+        serde_json::from_slice(&body).with_context(|| format!("{http_addr} sent no status page"))
+    }
+
+    /// `GET path`.
+    ///
+    /// # Errors
+    /// As `call`.
+    pub async fn get(self, http_addr: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
+        self.call(http_addr, Method::GET, path, Bytes::new()).await
+    }
+
+    /// Any call with a JSON body, or none: the code and the body, of at most `FRAME_BYTES_MAX` bytes.
+    ///
+    /// # Errors
+    /// If the node cannot be reached, does not answer in time, or breaks off.
+    pub async fn call(
+        self,
+        http_addr: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> anyhow::Result<(u16, Bytes)> {
+        self.call_as(self.security.authorization(), http_addr, method, path, body).await
+    }
+
+    /// `call` with another `Authorization` header than that of `security`.
+    pub(crate) async fn call_as(
+        self,
+        authorization: Option<http::HeaderValue>,
+        http_addr: &str,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> anyhow::Result<(u16, Bytes)> {
+        let HttpClient { security, timeout } = self;
+        let call = async {
+            let socket = Stream::connect(http_addr, security, timeout).await?;
+            let (mut sender, connection) =
+                hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
+            // Its errors reach us through the sender.
+            let connection = spawn("status connection", connection);
+            let mut request = http::Request::builder()
+                .method(method)
+                .uri(path)
+                .header(http::header::HOST, http_addr)
+                .header(http::header::CONNECTION, "close")
+                .header(http::header::CONTENT_TYPE, "application/json")
+                .body(Full::new(body))?;
+            request
+                .headers_mut()
+                .extend(authorization.map(|value| (http::header::AUTHORIZATION, value)));
+            let response = sender.send_request(request).await?;
+            let code = response.status().as_u16();
+            let body = Limited::new(response.into_body(), FRAME_BYTES_MAX)
+                .collect()
+                .await
+                .map_err(|error| anyhow::anyhow!("body: {error}"))?;
+            connection.abort();
+            anyhow::Ok((code, body.to_bytes()))
+        };
+        tokio::time::timeout(timeout, call)
+            .await
+            .with_context(|| format!("{http_addr} did not answer in {timeout:?}"))?
+            .with_context(|| format!("cannot ask {http_addr}"))
+    }
+}
+
+/// [`HttpClient::fetch`] in plaintext and without a user.
+pub async fn fetch(http_addr: &str, timeout: Duration) -> anyhow::Result<StatusPage> {
+    HttpClient { security: &Security::default(), timeout }.fetch(http_addr).await
+}
+
+/// [`HttpClient::get`] in plaintext and without a user.
+pub async fn http_get(
+    http_addr: &str,
+    path: &str,
+    timeout: Duration,
+) -> anyhow::Result<(u16, Bytes)> {
+    HttpClient { security: &Security::default(), timeout }.get(http_addr, path).await
+}
+
+/// [`HttpClient::call`] in plaintext and without a user.
+pub async fn http_call(
+    http_addr: &str,
+    method: Method,
+    path: &str,
+    body: Bytes,
+    timeout: Duration,
+) -> anyhow::Result<(u16, Bytes)> {
+    HttpClient { security: &Security::default(), timeout }.call(http_addr, method, path, body).await
+}

@@ -1,0 +1,30 @@
+//! Rules for the files of all commands: a path is local, and cached data is private.
+
+use std::path::PathBuf;
+
+use clap::ArgMatches;
+use raftcache_node::config::url_scheme;
+use rustix::fs::Mode;
+
+use crate::exit::Error;
+
+/// Checks every argument of type `PathBuf`. The file system would take `s3://bucket` as a directory `s3:`.
+pub(crate) fn refuse_urls(arguments: &ArgMatches) -> Result<(), Error> {
+    for id in arguments.ids() {
+        // The error means an argument of another type.
+        let Ok(Some(mut paths)) = arguments.try_get_many::<PathBuf>(id.as_str()) else { continue };
+        if let Some(scheme) = paths.find_map(|path| url_scheme(path)) {
+            return Err(Error::Usage(format!(
+                "{scheme}//... is a URL, but raftcache reads and writes only local files: give a path, and copy \
+                 the files with another tool. For a local directory of that name, write ./{scheme}/..."
+            )));
+        }
+    }
+    arguments.subcommand().map_or(Ok(()), |(_, inner)| refuse_urls(inner))
+}
+
+/// Only the owner may use the files and directories that this process creates from now on. The mask also covers the
+/// log engines, which take no mode.
+pub(crate) fn make_new_files_private() {
+    rustix::process::umask(Mode::RWXG | Mode::RWXO);
+}

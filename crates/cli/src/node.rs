@@ -1,0 +1,173 @@
+//! `raftcache node list|drain|join|maintenance|remove|replace`: cluster membership. Any node serves these commands.
+
+use std::io::{Write, stderr, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use raftcache_client::pb;
+use raftcache_core::types::NodeId;
+use raftcache_front::http::page::{MovesPage, NodeState, NodeSummary, NodesPage, StatusPage};
+use raftcache_front::orders::{Change, NodeOrder};
+
+use crate::admin_session::AdminSession;
+use crate::progress::Progress;
+use crate::target::{Admin, Target, TargetArgs, json};
+use crate::{block_on, exit, render};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the nodes with their states and replica counts.
+    List(TargetArgs),
+    /// Move all replicas off a node and assign it no new ones. Waits until the node is empty.
+    Drain(DrainArgs),
+    /// Return a node to service after a drain or maintenance.
+    Join(Args),
+    /// Transfer a node's leaderships and keep its replicas, however long it is down. `join` ends maintenance.
+    Maintenance(Args),
+    /// Remove a drained node from the cluster. Stop the node first: it rejoins when it starts.
+    Remove(Args),
+    /// Declare a node's data directory permanently lost. The cluster replaces its replicas, and the node may restart
+    /// with an empty directory.
+    Replace(ReplaceArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// The node's id
+    #[arg(value_name = "ID")]
+    node: u64,
+    /// Change nothing, and show what would move
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DrainArgs {
+    /// Start the drain without waiting for it
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    args: Args,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ReplaceArgs {
+    /// Proceed even if shards have no majority without this node; those shards restart empty
+    #[arg(long)]
+    accept_data_loss: bool,
+    #[command(flatten)]
+    args: Args,
+}
+
+pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    let mut accept_data_loss = false;
+    let (args, change, wait) = match command {
+        Command::List(target) => return block_on(run_list(&target.try_into()?, &mut stdout())),
+        Command::Replace(replace) => {
+            accept_data_loss = replace.accept_data_loss;
+            (replace.args, Change::Replace, false)
+        }
+        Command::Drain(DrainArgs { args, no_wait }) => (args, Change::Drain, !no_wait),
+        Command::Join(args) => (args, Change::Join, false),
+        Command::Maintenance(args) => (args, Change::Maintenance, false),
+        Command::Remove(args) => (args, Change::Remove, false),
+    };
+    let Args { node, dry_run, target } = args;
+    let order = NodeOrder { node, change, accept_data_loss, dry_run };
+    let (mut out, mut err) = (stdout(), stderr());
+    block_on(run_change(&target.try_into()?, order, wait, &mut out, Progress::new(&mut err)))
+}
+
+/// Writes the nodes.
+///
+/// # Errors
+/// If no node answers.
+pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let nodes = target.diagnose(target.page()).await?.table.nodes;
+    show(target, nodes, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Changes a node, then writes all nodes, or the planned moves of a dry run. With `wait`, first waits until the node
+/// is drained.
+///
+/// # Errors
+/// If no node can be reached, or the node refuses; the error says whether the change may have been applied. With
+/// `wait`, also if the drain is cancelled.
+pub async fn run_change(
+    target: &Target,
+    order: NodeOrder,
+    wait: bool,
+    out: &mut impl Write,
+    progress: Progress<'_>,
+) -> anyhow::Result<ExitCode> {
+    use pb::node_change_request::Change as Wire;
+    let change = match order.change {
+        Change::Drain => Wire::Drain,
+        Change::Join => Wire::Join,
+        Change::Maintenance => Wire::Maintenance,
+        Change::Remove => Wire::Remove,
+        Change::Replace => Wire::Replace,
+    };
+    let mut session = AdminSession::open(target).await?;
+    let request = pb::NodeChangeRequest {
+        node_id: order.node,
+        change: change.into(),
+        accept_data_loss: order.accept_data_loss,
+        dry_run: order.dry_run,
+    };
+    let send = |mut admin: Admin| async move { admin.node_change(target.request(request)).await };
+    let answer = session.submit(send).await?.json;
+    if order.dry_run {
+        let moves: MovesPage = json(&answer)?;
+        target.show(&moves, render::moves, out)?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    let page: NodesPage = json(&answer)?;
+    let nodes = match wait {
+        true => wait_drained(&mut session, NodeId(order.node), page.nodes, progress).await?,
+        false => page.nodes,
+    };
+    show(target, nodes, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Waits until the node holds nothing.
+async fn wait_drained(
+    session: &mut AdminSession<'_>,
+    node: NodeId,
+    mut nodes: Vec<NodeSummary>,
+    mut progress: Progress<'_>,
+) -> anyhow::Result<Vec<NodeSummary>> {
+    loop {
+        let Some(now) = nodes.iter().find(|summary| summary.node == node) else {
+            return Ok(nodes);
+        };
+        // The controller's replica moves only if another member has none.
+        let free = |other: &NodeSummary| other.state == NodeState::Member && !other.controller;
+        let controller = now.controller && nodes.iter().any(free);
+        if now.holds == 0 && !controller {
+            return Ok(nodes);
+        }
+        if now.state != NodeState::Draining {
+            let text =
+                format!("node {} is no longer draining and holds {} replicas", node.0, now.holds);
+            return Err(exit::Error::Unavailable(text).into());
+        }
+        let more = if controller { ", and one of the controller" } else { "" };
+        let text = format!("node {} holds {} replicas{more}", node.0, now.holds);
+        progress.show(now.holds + usize::from(controller), text)?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let status = |mut admin: Admin| async move { admin.status(pb::StatusRequest {}).await };
+        let answer = session.poll(status).await?;
+        nodes = json::<StatusPage>(&answer.json)?.table.nodes;
+    }
+}
+
+fn show(target: &Target, nodes: Vec<NodeSummary>, out: &mut impl Write) -> anyhow::Result<()> {
+    target.show(&NodesPage { nodes }, |page| render::nodes(&page.nodes), out)
+}

@@ -1,0 +1,71 @@
+//! `raftcache rebalance`: spreads leaderships over the nodes, and shows which replicas move.
+
+use std::io::{Write, stderr, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
+use raftcache_front::http::page::MovesPage;
+
+use crate::admin_session::AdminSession;
+use crate::progress::Progress;
+use crate::target::{Admin, Target, TargetArgs, json};
+use crate::{block_on, exit, render};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// No replica move takes this long unless its target node is down.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Change nothing, and show what would move
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait for replica moves to finish
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let Args { dry_run, no_wait, target } = args;
+    let (mut out, mut err) = (stdout(), stderr());
+    let progress = (!no_wait && !dry_run).then(|| Progress::new(&mut err));
+    block_on(rebalance(&target.try_into()?, dry_run, progress, &mut out))
+}
+
+/// Spreads leaderships, and writes what moves. With `progress` it then waits until the replicas have moved.
+///
+/// # Errors
+/// If no node can be reached, or the node refuses, or the moves stall.
+pub async fn rebalance(
+    target: &Target,
+    dry_run: bool,
+    progress: Option<Progress<'_>>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let send = |mut admin: Admin, dry_run| async move {
+        admin.rebalance(target.request(pb::RebalanceRequest { dry_run })).await
+    };
+    let mut session = AdminSession::open(target).await?;
+    let page: MovesPage = json(&session.submit(|admin| send(admin, dry_run)).await?.json)?;
+    target.show(&page, render::moves, out)?;
+    let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
+    let (mut left, mut since) = (page.moves.len(), now());
+    while left > 0 {
+        progress.show(left, format!("{left} replicas move"))?;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let answer = session.poll(|admin| send(admin, true)).await?;
+        let now_left = json::<MovesPage>(&answer.json)?.moves.len();
+        if now_left != left {
+            (left, since) = (now_left, now());
+        }
+        if since.elapsed() > STALLED_MAX {
+            let text = format!("{left} replicas still wait for a node: see raftcache node list");
+            return Err(exit::Error::Unavailable(text).into());
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,333 @@
+//! `raftcache shard list|add|remove|split-hot|recover`, `raftcache migrations` and `raftcache leader transfer`.
+
+use std::collections::HashMap;
+use std::io::{Write, stderr, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
+use raftcache_client::pb::slots_change_request::Change;
+use raftcache_core::types::{GroupId, NodeId, ShardId};
+use raftcache_front::http::page::SlotsPage;
+use raftcache_service::ShardRecovery;
+use tokio::time::timeout;
+use tonic::Request;
+
+use crate::admin_session::AdminSession;
+use crate::eviction_command::{loss_warning, staying_shards};
+use crate::progress::Progress;
+use crate::status::cluster_status;
+use crate::target::{Admin, Target, TargetArgs, json, refused};
+use crate::{block_on, exit, render};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The new leader has to catch up before it takes over.
+const TRANSFER_TIMEOUT_MIN: Duration = Duration::from_secs(15);
+/// No migration takes this long unless a shard has no leader.
+const STALLED_MAX: Duration = Duration::from_secs(300);
+/// Timeout of one recovery request. The node returns a partial result before that.
+const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// List the shards with their leaders, sizes and replicas.
+    List(TargetArgs),
+    /// Add shards, and wait until they have their share of the slots.
+    ///
+    /// Refused if too few nodes accept replicas: see `raftcache node list`.
+    Add(AddArgs),
+    /// Migrate a shard's slots to the other shards, and wait until it is removed.
+    ///
+    /// Refused if its keys do not fit into the other shards.
+    Remove(RemoveArgs),
+    /// Migrate half of a shard's slots to a new shard, and wait for the migration.
+    ///
+    /// Refused if too few nodes accept replicas: see `raftcache node list`.
+    SplitHot(ChangeArgs),
+    /// Recover a shard that lost its majority from a surviving replica, or restart it empty.
+    Recover(RecoverArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RecoverArgs {
+    /// The shard's number
+    shard: u16,
+    /// The node that set a replica of the shard aside
+    #[arg(long, value_name = "ID", required_unless_present = "empty", conflicts_with = "empty")]
+    from: Option<u64>,
+    /// Restart a waiting shard empty (see `cluster.on_majority_loss`)
+    #[arg(long)]
+    empty: bool,
+    /// Recover even if the cluster must evict keys to make room
+    #[arg(long, conflicts_with = "empty")]
+    allow_eviction: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AddArgs {
+    /// Number of shards to add
+    #[arg(default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
+    count: u16,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ChangeArgs {
+    /// The shard's number
+    shard: u16,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RemoveArgs {
+    #[command(flatten)]
+    change: ChangeArgs,
+    /// Remove the shard even if the cluster must evict keys to make room
+    #[arg(long)]
+    allow_eviction: bool,
+}
+
+#[derive(Debug, clap::Args)]
+struct WaitArgs {
+    /// Do not wait until the slots have moved
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct MigrationsArgs {
+    /// Cancel all migrations; slots that have not finished moving stay with their old shard
+    #[arg(long)]
+    cancel: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum LeaderCommand {
+    /// Make another node the leader of a shard, and wait for it. Lasts until replicas move or you run `rebalance`.
+    Transfer(TransferArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TransferArgs {
+    /// The shard's number
+    shard: u16,
+    /// The new leader; it must hold a replica of the shard
+    #[arg(long, value_name = "ID")]
+    to: u64,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
+        Command::Add(AddArgs { count, wait }) => {
+            change(Change::AddShards(count.into()), false, wait)
+        }
+        Command::Remove(RemoveArgs { change: ChangeArgs { shard, wait }, allow_eviction }) => {
+            change(Change::RemoveShard(shard.into()), allow_eviction, wait)
+        }
+        Command::SplitHot(ChangeArgs { shard, wait }) => {
+            change(Change::SplitShard(shard.into()), false, wait)
+        }
+        Command::Recover(RecoverArgs { shard, from, allow_eviction, target, .. }) => {
+            let from = from.map(NodeId);
+            block_on(run_recover(
+                &target.try_into()?,
+                ShardId(shard),
+                from,
+                allow_eviction,
+                &mut stdout(),
+            ))
+        }
+    }
+}
+
+fn change(change: Change, allow_eviction: bool, wait: WaitArgs) -> anyhow::Result<ExitCode> {
+    let (mut out, mut err) = (stdout(), stderr());
+    let progress = (!wait.no_wait).then(|| Progress::new(&mut err));
+    let order = pb::SlotsChangeRequest { change: Some(change), allow_eviction };
+    block_on(run_slots(&wait.target.try_into()?, order, progress, &mut out))
+}
+
+pub(crate) fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
+    let change = args.cancel.then_some(Change::Stop(true));
+    let order = pb::SlotsChangeRequest { change, allow_eviction: false };
+    block_on(run_slots(&args.target.try_into()?, order, None, &mut stdout()))
+}
+
+/// Submits the change, if any, and writes the migrations. With `progress`, first waits until they finish.
+///
+/// # Errors
+/// If no node can be reached, or the node refuses, or the migrations stall.
+pub async fn run_slots(
+    target: &Target,
+    order: pb::SlotsChangeRequest,
+    progress: Option<Progress<'_>>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let send =
+        |mut admin: Admin, order| async move { admin.slots_change(target.request(order)).await };
+    if order.allow_eviction && matches!(order.change, Some(Change::RemoveShard(_))) {
+        let status = cluster_status(target).await?;
+        let left = staying_shards(&status).saturating_sub(1);
+        if let Some(warning) = loss_warning(&status, Default::default(), left) {
+            writeln!(stderr(), "warning: {warning}")?;
+        }
+    }
+    let mut session = AdminSession::open(target).await?;
+    let mut answer = session.submit(|admin| send(admin, order)).await?;
+    let mut page: SlotsPage = json(&answer.json)?;
+    if let Some(mut progress) = progress {
+        let (mut left, mut since) = (page.left, now());
+        while page.left > 0 || !page.migrations.is_empty() {
+            progress.show(page.left, format!("{} slots move", page.left))?;
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let planned = answer.planned_slots;
+            answer = session.poll(|admin| send(admin, pb::SlotsChangeRequest::default())).await?;
+            page = json(&answer.json)?;
+            if is_cancelled(order.change, &planned, &answer.planned_slots, page.left) {
+                let text = "the migration was cancelled: see raftcache shard list";
+                return Err(exit::Error::Unavailable(text.to_owned()).into());
+            }
+            if page.left != left {
+                (left, since) = (page.left, now());
+            }
+            if since.elapsed() > STALLED_MAX {
+                let text = format!("{left} slots still wait for a shard: see raftcache status");
+                return Err(exit::Error::Unavailable(text).into());
+            }
+        }
+    }
+    target.show(&page, render::slots, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Whether `raftcache migrations --cancel` ran between two replies, judged by the slots planned for each shard. Every
+/// other change alters the set of planned shards. False if the node sends no plan.
+fn is_cancelled(
+    change: Option<Change>,
+    before: &HashMap<u32, u32>,
+    after: &HashMap<u32, u32>,
+    left: usize,
+) -> bool {
+    if let Some(Change::RemoveShard(shard)) = change {
+        return after.contains_key(&shard);
+    }
+    let all_stay = !before.is_empty() && before.keys().all(|shard| after.contains_key(shard));
+    let newest = |planned: &HashMap<u32, u32>| planned.keys().max().copied();
+    left == 0 && all_stay && newest(before) == newest(after) && before != after
+}
+
+pub(crate) fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
+    let LeaderCommand::Transfer(TransferArgs { shard, to, target }) = command;
+    block_on(run_transfer(&target.try_into()?, ShardId(shard), NodeId(to), &mut stdout()))
+}
+
+/// Writes the shards.
+///
+/// # Errors
+/// If no node answers.
+pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let status = cluster_status(target).await?;
+    target.show(&status.table.shards, |_| render::shards(&status), out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Recovers the shard from its replica on `from` and writes the counts. Without `from`, restarts the shard empty.
+/// Exit code 1 if the shard refuses some keys.
+///
+/// # Errors
+/// If no node can be reached, or the node refuses.
+pub async fn run_recover(
+    target: &Target,
+    shard: ShardId,
+    from: Option<NodeId>,
+    allow_eviction: bool,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let shard_id = shard.0.into();
+    let Some(from) = from else {
+        let mut admin = target.diagnose(target.admin()).await?;
+        let request = pb::ShardRecoverRequest { shard_id, empty: true, ..Default::default() };
+        let answer = admin.shard_recover(target.request(request)).await;
+        answer.map_err(|status| refused(&status, "done"))?;
+        return run_list(target, out).await;
+    };
+    let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
+    let mut all: Option<ShardRecovery> = None;
+    loop {
+        let next = all.as_ref().and_then(|all| all.next).unwrap_or(0);
+        let replica_id = all.as_ref().map_or(0, |all| all.replica.0);
+        let order =
+            pb::ShardRecoverRequest { shard_id, empty: false, next, replica_id, allow_eviction };
+        let mut request = Request::new(order);
+        request.set_timeout(RECOVER_TIMEOUT);
+        let answer = admin.shard_recover(request).await;
+        let answer = answer.map_err(|status| refused(&status, "done"))?.into_inner();
+        let mut part: ShardRecovery = json(&answer.json)?;
+        if let Some(before) = all {
+            part.written += before.written;
+            part.present += before.present;
+            part.refused += before.refused;
+            part.evicted += before.evicted;
+        }
+        if part.next.is_none() {
+            let shown = target.show(&part, |part| render::recovery(part, from), out);
+            return exit::after_output(
+                shown,
+                part.refused == 0 && (part.evicted == 0 || allow_eviction),
+            );
+        }
+        all = Some(part);
+    }
+}
+
+/// Transfers the shard's leadership to `to`, waits for it, and writes the shards.
+///
+/// # Errors
+/// If the node refuses, or the transfer times out.
+pub async fn run_transfer(
+    target: &Target,
+    shard: ShardId,
+    to: NodeId,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
+    let mut admin = target.diagnose(target.admin()).await?;
+    let request = pb::LeaderTransferRequest { shard_id: shard.0.into(), node_id: to.0 };
+    admin
+        .leader_transfer(target.request(request))
+        .await
+        .map_err(|status| refused(&status, "changed"))?;
+    let leads = async {
+        loop {
+            let status = cluster_status(target).await?;
+            let replicas = status.nodes.iter().filter(|node| node.node == to);
+            let replicas = replicas.filter_map(|node| node.status.as_ref());
+            let mut replicas = replicas.flat_map(|status| &status.replicas);
+            if replicas.any(|r| r.group == GroupId::of_shard(shard) && r.role == "leader") {
+                return anyhow::Ok(status);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let Ok(status) = timeout(target.timeout.max(TRANSFER_TIMEOUT_MIN), leads).await else {
+        let text = format!(
+            "node {} does not lead shard {} yet; the transfer is still pending: see raftcache shard list",
+            to.0, shard.0
+        );
+        return Err(exit::Error::Unavailable(text).into());
+    };
+    let status = status?;
+    target.show(&status.table.shards, |_| render::shards(&status), out)?;
+    Ok(ExitCode::SUCCESS)
+}

@@ -1,0 +1,153 @@
+//! `raftcache slowlog`: the slow requests of all nodes, from their HTTP ports.
+
+use std::cmp::Reverse;
+use std::io::stdout;
+use std::process::ExitCode;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::Method;
+use raftcache_core::types::NodeId;
+use raftcache_front::http::admin_slowlog::{SlowLogPage, SlowLogRow};
+use serde::Serialize;
+
+use crate::target::{Target, TargetArgs};
+use crate::{block_on, exit, render};
+
+/// The longest stages of a request that the table shows.
+const STAGES_SHOWN: usize = 3;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// List the entries, or remove them
+    #[arg(value_enum, ignore_case = true, default_value = "get")]
+    action: SlowLogAction,
+    /// Number of entries to list, newest first
+    #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
+    count: usize,
+    /// Ask only this node
+    #[arg(long, value_name = "ID")]
+    node: Option<u64>,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
+enum SlowLogAction {
+    Get,
+    Reset,
+}
+
+#[derive(Default, Serialize)]
+struct MergedLog {
+    /// The nodes that answered.
+    nodes: Vec<NodeId>,
+    entries: Vec<MergedRow>,
+}
+
+#[derive(Serialize)]
+struct MergedRow {
+    node: NodeId,
+    #[serde(flatten)]
+    row: SlowLogRow,
+}
+
+pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let Args { action, count, node: only, target } = args;
+    let target = Target::try_from(target)?;
+    block_on(async {
+        let mut nodes = target.diagnose(target.page()).await?.table.nodes;
+        nodes.retain(|node| only.is_none_or(|only| only == node.node.0));
+        match only {
+            _ if !nodes.is_empty() => {}
+            Some(only) => {
+                bail!(exit::Error::Usage(format!("--node: the cluster has no node {only}")))
+            }
+            None => bail!(exit::Error::Unavailable("the cluster has not formed yet".to_owned())),
+        }
+        let answers =
+            join_all(nodes.iter().map(|node| ask(&target, &node.http_addr, action, count))).await;
+        let mut log = MergedLog::default();
+        for (node, answer) in nodes.iter().map(|node| node.node).zip(answers) {
+            match answer {
+                Ok(rows) => {
+                    log.nodes.push(node);
+                    log.entries.extend(rows.into_iter().map(|row| MergedRow { node, row }));
+                }
+                Err(error) if error.is::<exit::Error>() => return Err(error),
+                Err(error) => eprintln!("warning: node {}: {error:#}", node.0),
+            }
+        }
+        if log.nodes.is_empty() {
+            bail!(exit::Error::Unavailable("no node answered on its HTTP port".to_owned()));
+        }
+        log.entries.sort_by_key(|entry| Reverse(entry.row.time_ms));
+        log.entries.truncate(count);
+        let text = |log: &MergedLog| match action {
+            SlowLogAction::Get => table(&log.entries),
+            SlowLogAction::Reset => {
+                format!("reset the slow log on {} of {} nodes\n", log.nodes.len(), nodes.len())
+            }
+        };
+        target.show(&log, text, &mut stdout())?;
+        Ok(if log.nodes.len() == nodes.len() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::from(exit::NO)
+        })
+    })
+}
+
+async fn ask(
+    target: &Target,
+    addr: &str,
+    action: SlowLogAction,
+    count: usize,
+) -> anyhow::Result<Vec<SlowLogRow>> {
+    let (method, path) = match action {
+        SlowLogAction::Get => (Method::GET, format!("/admin/slowlog?count={count}")),
+        SlowLogAction::Reset => (Method::DELETE, "/admin/slowlog".to_owned()),
+    };
+    let (code, body) = target.http().call(addr, method, &path, Bytes::new()).await?;
+    match code {
+        200 => {
+            let page: SlowLogPage = serde_json::from_slice(&body)
+                .with_context(|| format!("{addr} sent no slow log"))?;
+            Ok(page.entries)
+        }
+        204 => Ok(Vec::new()),
+        401 | 403 => bail!(exit::Error::Usage(format!(
+            "{addr} answered {code}: the slow log needs a user with @admin"
+        ))),
+        404 => bail!("{addr} runs a release without a slow log"),
+        _ => bail!("{addr} answered {code}: {:.200}", String::from_utf8_lossy(&body)),
+    }
+}
+
+fn table(entries: &[MergedRow]) -> String {
+    if entries.is_empty() {
+        return "no slow requests\n".to_owned();
+    }
+    let ms = |us: u32| format!("{:.2}ms", f64::from(us) / 1e3);
+    let cells = |MergedRow { node, row }: &MergedRow| {
+        let mut stages: Vec<_> = row.stages.iter().collect();
+        stages.sort_by_key(|stage| Reverse(stage.duration_us));
+        let longest = stages
+            .iter()
+            .take(STAGES_SHOWN)
+            .map(|stage| format!("{} {}", stage.name, ms(stage.duration_us)));
+        vec![
+            render::utc(row.time_ms),
+            node.0.to_string(),
+            ms(row.duration_us),
+            format!("{} {}", row.protocol, row.command),
+            // A key must not control the terminal.
+            row.key.as_ref().map_or("-".to_owned(), |key| key.escape_debug().to_string()),
+            row.error.as_ref().unwrap_or(&row.outcome).clone(),
+            longest.collect::<Vec<_>>().join(", "),
+        ]
+    };
+    let head = ["TIME", "NODE", "DURATION", "COMMAND", "KEY", "RESULT", "LONGEST STAGES"];
+    render::aligned(&head, entries.iter().map(cells).collect())
+}

@@ -1,0 +1,107 @@
+//! `raftcache status|health`: the state of the cluster and the readiness of nodes.
+
+use std::io::{Write, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_client::Security;
+use raftcache_client::pb::health_response::Status;
+use raftcache_core::text::units::time;
+use raftcache_front::http::gather::{ClusterStatus, gather_from};
+use raftcache_front::http::page::NodeSummary;
+use raftcache_node::config::{address_list, parse_address};
+
+use crate::security_args::SecurityArgs;
+use crate::target::{Target, TargetArgs, health as health_of, page};
+use crate::{block_on, exit, http_addr, render};
+
+/// Shorter than the timeouts of health check runners, so that the command can still print the reason.
+const HEALTH_TIMEOUT_MS: u64 = 2_000;
+/// The node of this machine, or of this container.
+const HEALTH_ADDR_DEFAULT: &str = "127.0.0.1:8080";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HealthArgs {
+    /// gRPC addresses of nodes; each must be ready
+    #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
+          default_value = HEALTH_ADDR_DEFAULT, value_parser = parse_address)]
+    addr: Vec<String>,
+    /// Timeout, in milliseconds or as a duration such as 2s
+    #[arg(long, value_name = "MS", default_value_t = HEALTH_TIMEOUT_MS,
+          value_parser = time::parse_millis)]
+    timeout_ms: u64,
+    #[command(flatten)]
+    security: SecurityArgs,
+}
+
+pub(crate) fn status(args: TargetArgs) -> anyhow::Result<ExitCode> {
+    block_on(run_status(&args.try_into()?, &mut stdout()))
+}
+
+pub(crate) fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
+    let timeout = Duration::from_millis(args.timeout_ms);
+    args.addr = address_list(args.addr);
+    let security = args.security.load(Security::builder().env(), &mut args.addr)?;
+    let target = Target { addrs: args.addr, timeout, json: false, security };
+    block_on(run_health(&target, &mut stdout()))
+}
+
+/// Writes the status of the cluster. Exit code 1 if a node is missing, not ready or refuses writes, or an alarm is
+/// active.
+///
+/// # Errors
+/// If no node answers.
+pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let status = match cluster_status(target).await {
+        Ok(status) => status,
+        Err(error) => {
+            let first = target.http().fetch(http_addr::instead(target, error).await?).await?;
+            let ask = |node: NodeSummary| async move { target.http().fetch(&node.http_addr).await };
+            gather_from(first, ask).await
+        }
+    };
+    target.show(&status, render::cluster, out)?;
+    Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+}
+
+/// Collects the status of all nodes.
+///
+/// # Errors
+/// If none answers.
+pub(crate) async fn cluster_status(target: &Target) -> anyhow::Result<ClusterStatus> {
+    let first = target.diagnose(target.page()).await?;
+    let ask = |node: NodeSummary| async move { page(&node.grpc_addr, target).await };
+    Ok(gather_from(first, ask).await)
+}
+
+/// Writes whether each of these nodes takes requests, and if one does not, why: a health check for
+/// places without a shell or an HTTP client. Exit code 0 only if all do, else 1.
+///
+/// # Errors
+/// If one cannot be reached, or does not answer in time.
+pub async fn run_health(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let asked = join_all(target.addrs.iter().map(|addr| health_of(addr, target)));
+    let answers = async { asked.await.into_iter().collect::<anyhow::Result<Vec<_>>>() };
+    let not_ready: Vec<Option<Vec<String>>> = match target.diagnose(answers).await {
+        Ok(answers) => answers
+            .into_iter()
+            .map(|answer| (answer.status() != Status::Serving).then_some(answer.not_ready_because))
+            .collect(),
+        Err(error) => {
+            let addr = http_addr::instead(target, error).await?;
+            vec![http_addr::not_ready(addr, target).await?]
+        }
+    };
+    let ready = not_ready.iter().all(Option::is_none);
+    for (addr, reasons) in target.addrs.iter().zip(not_ready) {
+        let name = if target.addrs.len() > 1 { format!("{addr} ") } else { String::new() };
+        match reasons {
+            None => writeln!(out, "{name}ready")?,
+            // Only a user is told the reasons.
+            Some(reasons) if reasons.is_empty() => writeln!(out, "{name}not ready")?,
+            Some(reasons) => writeln!(out, "{name}not ready: {}", reasons.join("; "))?,
+        }
+    }
+    Ok(if ready { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+}

@@ -1,0 +1,62 @@
+//! `raftcache store`: inspects or exports data directories.
+
+use std::io::{Write, stdout};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use clap::Subcommand;
+use raftcache_node::store_list::StoreList;
+
+use crate::format3;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Show the directory's node, its replicas and the data that was set aside. Safe while the node runs.
+    List {
+        /// Data directory of a node
+        #[arg(long, value_name = "DIR", default_value = "data")]
+        data_dir: PathBuf,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Write a backup from the stopped data directories of a cluster of format 3. Changes nothing in them.
+    ///
+    /// The logs are copied to TMPDIR while the command runs. Load the result with `raftcache backup restore`.
+    Export {
+        /// Data directories of the nodes. They must hold a majority of the replicas of every shard
+        #[arg(long, value_name = "DIR,...", value_delimiter = ',', required = true)]
+        data_dir: Vec<PathBuf>,
+        /// Directory of the backup; absent or empty
+        #[arg(long, value_name = "DIR")]
+        to: PathBuf,
+        /// Print the result as JSON
+        #[arg(long)]
+        json: bool,
+    },
+}
+
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
+    let mut out = stdout().lock();
+    match args.command {
+        Command::List { data_dir, json: true } => write_json(&StoreList::read(&data_dir)?, out)?,
+        Command::List { data_dir, json: false } => StoreList::read(&data_dir)?.write(&mut out)?,
+        Command::Export { data_dir, to, json } => {
+            crate::local_files::make_new_files_private();
+            let exported = format3::export(&data_dir, &to)?;
+            if json { write_json(&exported, out)? } else { exported.write(&mut out)? }
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn write_json(result: &impl serde::Serialize, mut out: impl Write) -> anyhow::Result<()> {
+    serde_json::to_writer(&mut out, result)?;
+    Ok(writeln!(out)?)
+}

@@ -1,0 +1,134 @@
+//! `raftcache upgrade status|finish`: shows and raises the cluster's level.
+
+use std::io::{Write, stdout};
+use std::process::ExitCode;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use raftcache_base::runtime::build_id::build_id;
+use raftcache_base::runtime::clock::now;
+use raftcache_client::pb;
+use raftcache_core::types::Level;
+use raftcache_front::http::page::StatusPage;
+use raftcache_front::upgrade_page::{NodeBuild, UpgradePage};
+use tokio::time::sleep;
+
+use crate::confirmation::confirm;
+use crate::target::{Admin, Target, TargetArgs, json, refused};
+use crate::{block_on, exit, render};
+
+/// How long `finish` waits for the shards to follow the cluster's level.
+const SHARDS_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const NO_WAY_BACK: &str = "there is no way back: after finish, older builds do not start on these data \
+    directories and cannot join this cluster";
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum Command {
+    /// Show each node's build and highest level, the cluster's level, and what is missing.
+    Status(TargetArgs),
+    /// Raise the cluster's level after all nodes are upgraded. There is no way back. Safe to interrupt and repeat.
+    Finish(FinishArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FinishArgs {
+    /// Do not ask for confirmation; required without a terminal
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    target: TargetArgs,
+}
+
+/// The text of `--version`.
+pub(crate) fn long_version() -> &'static str {
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let build = build_id().unwrap_or("unknown");
+        format!("{} ({}, build {build})", env!("CARGO_PKG_VERSION"), Level::MAX)
+    });
+    &TEXT
+}
+
+pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+    match command {
+        Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
+        Command::Finish(FinishArgs { yes, target }) => {
+            confirm(yes, NO_WAY_BACK, "Finish the upgrade?")?;
+            block_on(run_finish(&target.try_into()?, &mut stdout()))
+        }
+    }
+}
+
+/// A node with the highest level of all builds, and its page. An older build takes the upgrade for finished.
+async fn connect(target: &Target) -> anyhow::Result<(Admin, UpgradePage)> {
+    // Level 1 lacks the upgrade calls.
+    let (admin, page) = connect_at(target, Level::TWO).await?;
+    match page.nodes.iter().filter_map(|node| node.level_max).max() {
+        Some(highest) if highest > page.target_level => connect_at(target, highest).await,
+        _ => Ok((admin, page)),
+    }
+}
+
+async fn connect_at(target: &Target, level: Level) -> anyhow::Result<(Admin, UpgradePage)> {
+    let fits = |page: &StatusPage| match page.status.levels.level_max >= level {
+        true => Ok(()),
+        false => Err("has an older build; give the address of an upgraded node"),
+    };
+    let (mut admin, _) = target.diagnose(target.first_node(fits)).await?;
+    let answer = admin.upgrade_status(target.request(pb::UpgradeStatusRequest {})).await;
+    let answer = answer.map_err(|status| exit::Error::Unavailable(status.message().to_owned()))?;
+    Ok((admin, json(&answer.into_inner().json)?))
+}
+
+async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    target.show(&connect(target).await?.1, text, out)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn run_finish(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let (mut admin, until) = (connect(target).await?.0, now() + SHARDS_TIMEOUT);
+    loop {
+        let answer = admin.upgrade_finish(target.request(pb::UpgradeFinishRequest {})).await;
+        let answer = answer.map_err(|status| refused(&status, "finished"))?;
+        let page: UpgradePage = json(&answer.into_inner().json)?;
+        if page.finished {
+            target.show(&page, text, out)?;
+            return Ok(ExitCode::SUCCESS);
+        }
+        if now() >= until {
+            let (level, missing) = (page.level, page.missing.join("; "));
+            let problem = format!(
+                "the cluster is at {level}, but {missing}. The rest follows without another finish"
+            );
+            return Err(exit::Error::Unavailable(problem).into());
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn text(page: &UpgradePage) -> String {
+    let number = |level: Option<Level>| level.map_or("?".to_owned(), |level| level.0.to_string());
+    let row = |node: &NodeBuild| {
+        let version = node.version.clone().unwrap_or_else(|| "?".to_owned());
+        let note = node.error.clone().unwrap_or_default();
+        vec![
+            node.node.0.to_string(),
+            version,
+            number(node.level_max),
+            number(node.directory_level),
+            node.build.clone().unwrap_or_else(|| "?".to_owned()),
+            note,
+        ]
+    };
+    let head = ["NODE", "VERSION", "HIGHEST LEVEL", "DIRECTORY LEVEL", "BUILD", "NOTE"];
+    let mut text = render::aligned(&head, page.nodes.iter().map(row).collect());
+    text += &format!("\nthe cluster is at {}\n", page.level);
+    for missing in &page.missing {
+        text += &format!("missing for {}: {missing}\n", page.target_level);
+    }
+    if !page.finished && page.missing.is_empty() {
+        text += &format!("ready for {}: run raftcache upgrade finish\n", page.target_level);
+    }
+    text
+}

@@ -1,0 +1,200 @@
+//! Leader balance: transfers each leadership to the replica that the table prefers. Transfers are paced, except those
+//! that an operator asks for. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
+use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
+
+/// A leadership must have lasted this long before it is transferred, to avoid flapping.
+const STABLE: Duration = Duration::from_secs(10);
+/// Pause between two leadership transfers of this node.
+const TRANSFER_PAUSE: Duration = Duration::from_secs(2);
+
+/// A group this node leads.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Leadership {
+    pub term: u64,
+    /// Other voters that answer and whose log is nearly up to date.
+    pub caught_up: Vec<ReplicaId>,
+    /// Members that do not answer now, while a majority does.
+    pub unheard: Vec<ReplicaId>,
+}
+
+/// Remembers how long leaderships have lasted.
+#[derive(Debug, Default)]
+pub struct Balancer {
+    since: BTreeMap<LogKey, (u64, Instant)>,
+    last: Option<Instant>,
+    /// The preferred leader of each group in the last table.
+    preferred: BTreeMap<LogKey, ReplicaId>,
+    /// Groups whose preferred leader has changed.
+    changed: BTreeSet<LogKey>,
+}
+
+impl Balancer {
+    /// The next transfer that is due, as (local replica, new leader). The caller performs it. The next one is due after
+    /// a pause, unless this node is in maintenance or the preferred leader has changed.
+    pub fn pick(
+        &mut self,
+        now: Instant,
+        table: &RoutingTable,
+        leading: &BTreeMap<LogKey, Leadership>,
+    ) -> Option<(LogKey, ReplicaId)> {
+        self.update_preferred(table, leading);
+        self.since.retain(|key, (term, _)| leading.get(key).is_some_and(|l| l.term == *term));
+        for (key, leadership) in leading {
+            self.since.entry(*key).or_insert((leadership.term, now));
+        }
+        let is_paused = self.last.is_some_and(|last| now < last + TRANSFER_PAUSE);
+        let stable = |key: &LogKey| self.since.get(key).is_some_and(|(_, at)| now >= *at + STABLE);
+        let is_urgent = |key: &LogKey| {
+            let here = node_of(table, *key);
+            self.changed.contains(key) || here.is_some_and(|node| table.maintenance.contains(&node))
+        };
+        let may = |key: &LogKey| is_urgent(key) || (!is_paused && stable(key));
+        let due = leading.iter().filter(|(key, _)| may(key)).find_map(|(key, leadership)| {
+            let preferred = *self.preferred.get(key)?;
+            let wanted = preferred != key.replica && leadership.caught_up.contains(&preferred);
+            wanted.then_some((*key, preferred))
+        })?;
+        // A failed transfer is retried only after another `STABLE`.
+        self.since.remove(&due.0);
+        self.changed.remove(&due.0);
+        self.last = Some(now);
+        Some(due)
+    }
+
+    /// Records each group's preferred leader, and where it has changed.
+    fn update_preferred(&mut self, table: &RoutingTable, leading: &BTreeMap<LogKey, Leadership>) {
+        self.preferred.retain(|key, _| leading.contains_key(key));
+        self.changed.retain(|key| leading.contains_key(key));
+        for key in leading.keys() {
+            let Some(now) = preferred(table, *key) else { continue };
+            if self.preferred.insert(*key, now).is_some_and(|before| before != now) {
+                self.changed.insert(*key);
+            }
+        }
+    }
+}
+
+/// The node of a replica; `None` if the table does not list it.
+fn node_of(table: &RoutingTable, key: LogKey) -> Option<NodeId> {
+    let mut placed = table.group(key.group)?.placed.iter();
+    Some(placed.find(|placed| placed.replica == key.replica)?.node)
+}
+
+/// The replica that should lead the group of `key`; `None` if the table does not list `key`.
+fn preferred(table: &RoutingTable, key: LogKey) -> Option<ReplicaId> {
+    let node = node_of(table, key)?;
+    // The controller has no preferred leader, but must not be led from a node in maintenance.
+    if key.group == GroupId::CONTROLLER && !table.maintenance.contains(&node) {
+        return Some(key.replica);
+    }
+    let mut replicas = table.group(key.group)?.placed.iter();
+    let may = |placed: &&ReplicaPlacement| {
+        !table.lost.contains(&placed.replica) && !table.maintenance.contains(&placed.node)
+    };
+    replicas.find(may).map(|placed| placed.replica)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_base::runtime::clock;
+    use raftcache_core::cluster::table::ShardPlacement;
+    use raftcache_core::types::{Generation, NodeId, ShardId};
+
+    use super::*;
+
+    fn key(shard: u16, replica: u64) -> LogKey {
+        LogKey { group: GroupId::of_shard(ShardId(shard)), replica: ReplicaId(replica) }
+    }
+
+    /// Shard `s` has replicas 10s+1, 10s+2, 10s+3 on nodes 1, 2, 3.
+    fn table(shards: u16) -> RoutingTable {
+        let replicas = |shard: u16| {
+            (1..=3u64)
+                .map(|node| ReplicaPlacement {
+                    replica: ReplicaId(u64::from(shard) * 10 + node),
+                    node: NodeId(node),
+                })
+                .collect()
+        };
+        let placement = |shard| ShardPlacement::new(Generation(1), 0, 0, replicas(shard));
+        let shards = (0..shards).map(|shard| (ShardId(shard), placement(shard))).collect();
+        RoutingTable { shards, ..RoutingTable::default() }
+    }
+
+    fn leads(key: LogKey, term: u64, caught_up: &[u64]) -> (LogKey, Leadership) {
+        let caught_up = caught_up.iter().map(|replica| ReplicaId(*replica)).collect();
+        (key, Leadership { term, caught_up, unheard: Vec::new() })
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn gives_back_when_stable_and_caught_up_one_at_a_time() {
+        let table = table(2);
+        let mut balancer = Balancer::default();
+        let start = clock::now();
+        let leading = BTreeMap::from([leads(key(0, 2), 1, &[1, 3]), leads(key(1, 12), 1, &[11])]);
+        assert_eq!(balancer.pick(start, &table, &leading), None);
+        assert_eq!(balancer.pick(start + STABLE / 2, &table, &leading), None);
+        let stable = start + STABLE;
+        assert_eq!(balancer.pick(stable, &table, &leading), Some((key(0, 2), ReplicaId(1))));
+        assert_eq!(balancer.pick(stable, &table, &leading), None, "one at a time");
+        let later = stable + TRANSFER_PAUSE;
+        assert_eq!(balancer.pick(later, &table, &leading), Some((key(1, 12), ReplicaId(11))));
+        // The first failed: it waits until it has been stable again.
+        assert_eq!(balancer.pick(later + TRANSFER_PAUSE, &table, &leading), None);
+        let again = later + STABLE + TRANSFER_PAUSE;
+        assert_eq!(balancer.pick(again, &table, &leading), Some((key(0, 2), ReplicaId(1))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn keeps_what_is_preferred_lagging_lost_or_of_a_new_term() {
+        let mut table = table(1);
+        let start = clock::now();
+        let pick =
+            |table: &RoutingTable, first: (LogKey, Leadership), then: (LogKey, Leadership)| {
+                let mut balancer = Balancer::default();
+                balancer.pick(start, table, &BTreeMap::from([first]));
+                balancer.pick(start + STABLE, table, &BTreeMap::from([then]))
+            };
+        let preferred = leads(key(0, 1), 1, &[2, 3]);
+        assert_eq!(pick(&table, preferred.clone(), preferred), None);
+        let lagging = leads(key(0, 2), 1, &[3]);
+        assert_eq!(pick(&table, lagging.clone(), lagging), None);
+        let foreign = leads(key(0, 99), 1, &[1]);
+        assert_eq!(pick(&table, foreign.clone(), foreign), None);
+        let (old, new) = (leads(key(0, 2), 1, &[1]), leads(key(0, 2), 2, &[1]));
+        assert_eq!(pick(&table, old.clone(), new), None);
+        assert_eq!(pick(&table, old.clone(), old.clone()), Some((key(0, 2), ReplicaId(1))));
+        table.lost.insert(ReplicaId(1));
+        assert_eq!(pick(&table, old.clone(), old), None, "2 is the first that is not lost");
+    }
+
+    /// Somebody waits for it: neither for the leadership to be stable nor for a pause.
+    #[tokio::test(start_paused = true)]
+    async fn what_an_operator_wants_is_due_at_once() {
+        let mut table = table(3);
+        let (mut balancer, now) = (Balancer::default(), clock::now());
+        let leading = [0, 1, 2].map(|shard| {
+            let other = u64::from(shard) * 10;
+            leads(key(shard, other + 1), 1, &[other + 2, other + 3])
+        });
+        let leading = BTreeMap::from(leading);
+        assert_eq!(balancer.pick(now, &table, &leading), None);
+        for shard in [0, 1] {
+            table.shards.get_mut(&ShardId(shard)).unwrap().replicas.swap(0, 2);
+        }
+        assert_eq!(balancer.pick(now, &table, &leading), Some((key(0, 1), ReplicaId(3))));
+        assert_eq!(balancer.pick(now, &table, &leading), Some((key(1, 11), ReplicaId(13))));
+        assert_eq!(balancer.pick(now, &table, &leading), None);
+        // In maintenance it leads nothing.
+        table.maintenance.insert(NodeId(1));
+        assert_eq!(balancer.pick(now, &table, &leading), Some((key(0, 1), ReplicaId(3))));
+        let rest = BTreeMap::from([leads(key(2, 21), 1, &[22, 23])]);
+        assert_eq!(balancer.pick(now, &table, &rest), Some((key(2, 21), ReplicaId(22))));
+    }
+}

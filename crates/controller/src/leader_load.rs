@@ -1,0 +1,336 @@
+//! Spreads the preferred leaders by load. The controller's leader decides, and `balance` transfers the leaderships.
+//!
+//! Every shift lowers the larger load of two nodes, so under a steady load the shifts end.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, LeaderShift, Reconfigure};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Level, NodeId, ShardId};
+use raftcache_service::hot_keys::{HotKeys, HotView};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::handle::Controller;
+use crate::timing::REPORT_TIMEOUT;
+
+/// The time that the rates of a `HotView` cover.
+const READING_INTERVAL: Duration = Duration::from_secs(3);
+const WINDOW_READINGS: u32 = 10;
+/// A shift must help in each of this many consecutive windows.
+const WINDOWS: usize = 4;
+/// A shifted leadership stays for this long.
+const COOLDOWN: Duration = Duration::from_secs(600);
+/// A busy node leads at least this many operations a second, and `BUSY_FACTOR` times the mean of all nodes.
+const BUSY_RATE_MIN: f64 = 1_000.0;
+const BUSY_FACTOR: f64 = 1.25;
+/// Both nodes must end below the busy node's load by this share of it.
+const GAIN_MIN: f64 = 0.1;
+
+/// Operations a second.
+type ShardRates = BTreeMap<ShardId, f64>;
+
+/// Runs until cancelled.
+pub async fn run(controller: Controller, hot_keys: Arc<HotKeys>, cancel: CancellationToken) {
+    if !controller.inner.settings.cluster.spread_by_load {
+        return;
+    }
+    let mut spreader = LoadSpreader::default();
+    let work = async {
+        loop {
+            sleep(READING_INTERVAL).await;
+            if !controller.replica().is_some_and(|replica| replica.is_leader()) {
+                spreader.forget_load();
+                continue;
+            }
+            let table = Arc::clone(&controller.inner.table.borrow());
+            if let Some(shift) = spreader.observe(now(), &table, &hot_keys.view()) {
+                propose_shift(&controller, shift).await;
+            }
+        }
+    };
+    cancel.run_until_cancelled(Box::pin(work)).await;
+}
+
+async fn propose_shift(controller: &Controller, shift: LeaderShift) {
+    let command = ClusterCommand::Reconfigure(Reconfigure::ShiftLeaders(shift));
+    match controller.propose(&command, now() + REPORT_TIMEOUT).await {
+        Ok(ClusterReply::Done { .. }) => {
+            for (shard, from, to) in shift.transfers() {
+                tracing::info!(
+                    shard = shard.0,
+                    from = from.0,
+                    to = to.0,
+                    "moving a leader to spread load"
+                );
+            }
+        }
+        outcome => tracing::info!(?shift, ?outcome, "leader move not confirmed; measuring again"),
+    }
+}
+
+/// Decides from the recent load. Pure.
+#[derive(Default)]
+struct LoadSpreader {
+    /// The unfinished window, and its number of readings.
+    current: (ShardRates, u32),
+    /// Newest first.
+    windows: VecDeque<ShardRates>,
+    cooling_until: BTreeMap<ShardId, Instant>,
+}
+
+impl LoadSpreader {
+    fn forget_load(&mut self) {
+        (self.current, self.windows) = Default::default();
+    }
+
+    /// Takes one reading, and returns the shift that is due.
+    fn observe(
+        &mut self,
+        now: Instant,
+        table: &RoutingTable,
+        view: &HotView,
+    ) -> Option<LeaderShift> {
+        if table.level < Level::TWO || !is_settled(table) || !view.missing_nodes.is_empty() {
+            self.forget_load();
+            return None;
+        }
+        let (rates, readings) = &mut self.current;
+        for (shard, rate) in &view.shards {
+            *rates.entry(*shard).or_default() += *rate as f64 / f64::from(WINDOW_READINGS);
+        }
+        *readings += 1;
+        if *readings < WINDOW_READINGS {
+            return None;
+        }
+        self.windows.truncate(WINDOWS - 1);
+        self.windows.push_front(std::mem::take(&mut self.current).0);
+        if self.windows.len() < WINDOWS {
+            return None;
+        }
+        self.cooling_until.retain(|_, until| now < *until);
+        let shift = self.best_shift(table)?;
+        self.cooling_until.extend(shift.transfers().map(|(shard, ..)| (shard, now + COOLDOWN)));
+        self.forget_load();
+        Some(shift)
+    }
+
+    /// The shift that gains most in its worst window. Of equal ones the first, so one transfer rather than two.
+    fn best_shift(&self, table: &RoutingTable) -> Option<LeaderShift> {
+        let loads = Vec::from_iter(self.windows.iter().map(|rates| WindowLoad::new(table, rates)));
+        let movable =
+            |node| table.preferred_on(node).filter(|shard| !self.cooling_until.contains_key(shard));
+        let nodes = || table.nodes.keys().copied();
+        let (mut best, mut best_gain) = (None, 0.0);
+        for from in nodes().filter(|node| loads.iter().all(|load| load.is_busy(*node))) {
+            let heavy =
+                movable(from).filter(|shard| loads.iter().all(|load| load.is_heavy(*shard, from)));
+            for (shard, to) in heavy.flat_map(|shard| nodes().map(move |to| (shard, to))) {
+                for back in std::iter::once(None).chain(movable(to).map(Some)) {
+                    let shift = LeaderShift { shard, from, to, back };
+                    let gain = loads.iter().map(|load| load.gain(shift)).fold(f64::MAX, f64::min);
+                    if gain > best_gain && shift.is_allowed(table) {
+                        (best, best_gain) = (Some(shift), gain);
+                    }
+                }
+            }
+        }
+        best
+    }
+}
+
+/// False while slots or replicas move, or a preferred leader may be unable to lead.
+fn is_settled(table: &RoutingTable) -> bool {
+    table.target.is_empty()
+        && table.migrations.is_empty()
+        && table.shards.values().all(|of| {
+            of.replacing.is_none()
+                && of
+                    .all()
+                    .all(|it| table.takes_replicas(it.node) && !table.lost.contains(&it.replica))
+        })
+}
+
+/// The rates of one window, added up by preferred leader.
+struct WindowLoad<'a> {
+    shards: &'a ShardRates,
+    nodes: BTreeMap<NodeId, f64>,
+}
+
+impl<'a> WindowLoad<'a> {
+    fn new(table: &RoutingTable, shards: &'a ShardRates) -> Self {
+        let load =
+            |node| table.preferred_on(node).filter_map(|shard| shards.get(&shard)).sum::<f64>();
+        WindowLoad { shards, nodes: table.nodes.keys().map(|node| (*node, load(*node))).collect() }
+    }
+
+    fn is_busy(&self, node: NodeId) -> bool {
+        let mean = self.nodes.values().sum::<f64>() / self.nodes.len() as f64;
+        self.nodes[&node] >= BUSY_RATE_MIN.max(mean * BUSY_FACTOR)
+    }
+
+    /// A shift gains at most its shard's rate. At most ten shards of a node pass, so the search does not try all pairs.
+    fn is_heavy(&self, shard: ShardId, node: NodeId) -> bool {
+        self.shards.get(&shard).is_some_and(|rate| *rate >= self.nodes[&node] * GAIN_MIN)
+    }
+
+    /// How far the larger load of the two nodes falls; 0 if that is too little.
+    fn gain(&self, shift: LeaderShift) -> f64 {
+        let rate = |shard| self.shards.get(&shard).copied().unwrap_or(0.0);
+        let moved = rate(shift.shard) - shift.back.map_or(0.0, rate);
+        let (from, to) = (self.nodes[&shift.from], self.nodes[&shift.to]);
+        let gain = moved.min(from - to - moved);
+        if gain >= from * GAIN_MIN { gain } else { 0.0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_base::runtime::random::Random;
+    use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
+    use raftcache_core::types::{Generation, ReplicaId};
+
+    use super::*;
+
+    const SKEWED: [u64; 6] = [3_000, 100, 200, 3_000, 100, 200];
+
+    /// Three nodes. Node `s % 3` leads shard `s` at first.
+    struct Scene {
+        table: RoutingTable,
+        view: HotView,
+        spreader: LoadSpreader,
+        time: Instant,
+    }
+
+    impl Scene {
+        fn new(shards: u16) -> Self {
+            let mut table = RoutingTable { level: Level::TWO, ..RoutingTable::default() };
+            let [peer_addr, grpc_addr, http_addr, zone, resp_addr] = [""; 5].map(str::to_owned);
+            let info = NodeInfo {
+                store_id: 1,
+                peer_addr,
+                grpc_addr,
+                http_addr,
+                zone,
+                resp_addr,
+                weight: 1,
+            };
+            table.nodes.extend((0..3).map(|node| (NodeId(node), info.clone())));
+            for shard in 0..shards {
+                let ids = (0..3).map(|at| u64::from(shard) * 10 + at);
+                let replicas =
+                    ids.map(|id| ReplicaPlacement { replica: ReplicaId(id), node: NodeId(id % 3) });
+                let placement = ShardPlacement::new(Generation(1), 0, 0, replicas.collect());
+                table.shards.insert(ShardId(shard), placement);
+            }
+            Scene {
+                table,
+                view: HotView::default(),
+                spreader: LoadSpreader::default(),
+                time: now(),
+            }
+        }
+
+        /// Applies the shifts, and returns them as (shard, new leader).
+        fn run(&mut self, seconds: u64, rates: &[u64]) -> Vec<(u16, u64)> {
+            self.view.shards = (0..).map(ShardId).zip(rates.iter().copied()).collect();
+            let mut moved = Vec::new();
+            for _ in 0..seconds / READING_INTERVAL.as_secs() {
+                self.time += READING_INTERVAL;
+                let shift = self.spreader.observe(self.time, &self.table, &self.view);
+                for (shard, _, to) in shift.into_iter().flat_map(LeaderShift::transfers) {
+                    let of = self.table.shards.get_mut(&shard).unwrap();
+                    of.replicas.sort_by_key(|placed| placed.node != to);
+                    moved.push((shard.0, to.0));
+                }
+            }
+            moved
+        }
+    }
+
+    #[test]
+    fn two_busy_shards_part_after_two_minutes_and_stay_apart() {
+        let mut scene = Scene::new(6);
+        assert_eq!(scene.run(117, &SKEWED), []);
+        assert_eq!(scene.run(3, &SKEWED), [(0, 1), (1, 0)]);
+        assert_eq!(scene.run(3_600, &SKEWED), []);
+        assert_eq!(scene.run(3_600, &[]), []);
+    }
+
+    #[test]
+    fn a_node_with_more_leaderships_takes_none_back() {
+        assert_eq!(Scene::new(4).run(3_600, &SKEWED[..4]), [(0, 1)]);
+    }
+
+    #[test]
+    fn low_even_or_indivisible_load_moves_nothing() {
+        let (low, single) = (SKEWED.map(|rate| rate / 7), [9_000, 0, 0, 500, 0, 0]);
+        let nearly_even = [1_200, 800, 1_000, 1_200, 800, 1_000];
+        for rates in [&low[..], &single, &nearly_even, &[9_000; 6], &[9_000; 4]] {
+            assert_eq!(Scene::new(rates.len() as u16).run(3_600, rates), [], "{rates:?}");
+        }
+    }
+
+    #[test]
+    fn only_shards_that_can_gain_are_searched() {
+        let table = Scene::new(1_024).table;
+        let mut rates: ShardRates = table.shards.keys().map(|shard| (*shard, 10.0)).collect();
+        rates.insert(ShardId(3), 500.0);
+        let (load, node) = (WindowLoad::new(&table, &rates), NodeId(0));
+        let heavy = table.preferred_on(node).filter(|shard| load.is_heavy(*shard, node));
+        assert_eq!(Vec::from_iter(heavy), [ShardId(3)]);
+    }
+
+    #[test]
+    fn bursts_move_nothing() {
+        let mut scene = Scene::new(6);
+        for _ in 0..10 {
+            assert_eq!(scene.run(90, &SKEWED), []);
+            assert_eq!(scene.run(30, &[500; 6]), []);
+        }
+    }
+
+    #[test]
+    fn a_moved_leadership_cools_down() {
+        let (mut scene, rates) = (Scene::new(6), [3_000, 0, 0, 0, 3_000, 0]);
+        scene.table.shards.get_mut(&ShardId(4)).unwrap().is_leader_pinned = true;
+        assert_eq!(scene.run(120, &SKEWED), [(0, 1), (1, 0)]);
+        assert_eq!(scene.run(597, &rates), []);
+        assert_eq!(scene.run(3, &rates), [(0, 0), (1, 1)]);
+    }
+
+    #[test]
+    fn operators_faults_and_level_one_prevent_shifts() {
+        let obstacles: [fn(&mut Scene); 7] = [
+            |it| it.table.level = Level::ONE,
+            |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
+            |it| it.table.maintenance.extend([NodeId(2)]),
+            |it| it.table.draining.extend([NodeId(2)]),
+            |it| it.table.lost.extend([ReplicaId(20)]),
+            |it| it.table.target.push(ShardId(0)),
+            |it| it.view.missing_nodes.push(NodeId(2)),
+        ];
+        for (at, obstacle) in obstacles.into_iter().enumerate() {
+            let mut scene = Scene::new(6);
+            obstacle(&mut scene);
+            assert_eq!(scene.run(600, &SKEWED), [], "{at}");
+        }
+    }
+
+    #[test]
+    fn any_steady_load_settles_with_even_numbers() {
+        let mut random = Random::new(1);
+        for shards in (2..14).cycle().take(48) {
+            let rates = Vec::from_iter((0..shards).map(|_| (random.bits() % 20).pow(3)));
+            let mut scene = Scene::new(shards);
+            scene.run(3_600, &rates);
+            assert_eq!(scene.run(1_200, &rates), [], "{rates:?}");
+            let mut leads = [0, 1, 2].map(|node| scene.table.preferred_on(NodeId(node)).count());
+            leads.sort_unstable();
+            assert!(leads[2] - leads[0] <= 1, "{rates:?}");
+        }
+    }
+}

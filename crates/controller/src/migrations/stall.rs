@@ -1,0 +1,151 @@
+//! Detects stalled migrations. Every node sees a stall in the routing table, so the alarm needs neither the source's
+//! leader nor the controller.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::table::{Phase, RoutingTable};
+use raftcache_core::types::MigrationId;
+
+/// Time without progress before the alarm: enough for some elections and some aborted migrations.
+const STALLED_AFTER: Duration = Duration::from_secs(30);
+/// A migration that has run this long is sending data: one whose target does not answer is aborted earlier.
+const SENDS_AFTER: Duration = Duration::from_secs(12);
+/// How many times a migration may have to send the source's data.
+const PASSES_MAX: u64 = 6;
+
+/// Why slots do not move, while that is so. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct MoveAlarm(Arc<Mutex<Option<String>>>);
+
+impl MoveAlarm {
+    /// The text of the alarm, if it is active.
+    pub fn get(&self) -> Option<String> {
+        self.0.lock().clone()
+    }
+}
+
+/// The number of slots committed to a target that does not serve them yet.
+fn unowned(table: &RoutingTable) -> usize {
+    let given = table
+        .migrations
+        .values()
+        .filter(|entry| entry.phase == Phase::Committed && !entry.target_ended);
+    given.map(|entry| entry.slots.len()).sum()
+}
+
+/// Follows the progress of moves.
+#[derive(Debug)]
+pub(super) struct StallWatch {
+    alarm: MoveAlarm,
+    /// Bytes a second at which a node sends slots.
+    rate: u64,
+    /// The number of slots left to move, and when it last changed.
+    left: (usize, Instant),
+    /// The oldest migration that runs, and since when.
+    running: Option<(MigrationId, Instant)>,
+}
+
+impl StallWatch {
+    pub(super) fn new(alarm: MoveAlarm, rate: u64) -> Self {
+        StallWatch { alarm, rate: rate.max(1), left: (0, now()), running: None }
+    }
+
+    /// Raises or ends the alarm.
+    pub(super) fn observe(&mut self, table: &RoutingTable) {
+        let left = table.slots_to_move().max(unowned(table));
+        if left != self.left.0 || left == 0 {
+            self.left = (left, now());
+            if self.alarm.0.lock().take().is_some() {
+                tracing::info!(left, "slots move again");
+            }
+        }
+        let running = table.migrations.iter().find(|(_, entry)| entry.phase == Phase::Running);
+        self.running = running
+            .map(|(id, _)| self.running.filter(|(entry, _)| entry == id).unwrap_or((*id, now())));
+        // One large slot gets extra time, in proportion to the source's quota.
+        let sends = running
+            .filter(|_| self.running.is_some_and(|(_, since)| since.elapsed() >= SENDS_AFTER));
+        let bytes = sends
+            .and_then(|(_, entry)| table.shards.get(&entry.from))
+            .map_or(0, |of| of.quota.bytes_max);
+        let allowed =
+            STALLED_AFTER + Duration::from_secs(PASSES_MAX.saturating_mul(bytes) / self.rate);
+        if self.left.1.elapsed() < allowed || self.alarm.0.lock().is_some() {
+            return;
+        }
+        let seconds = self.left.1.elapsed().as_secs();
+        tracing::warn!(left, seconds, "alarm: slots do not move; see raftcache migrations");
+        let text = format!(
+            "{left} slots are to move, and none has for over {seconds} s: see raftcache migrations"
+        );
+        *self.alarm.0.lock() = Some(text);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::cluster::table::{Migration, ShardPlacement};
+    use raftcache_core::types::{Generation, ShardId, SlotSet};
+    use tokio::time::advance;
+
+    use super::*;
+
+    const SOURCE_BYTES: u64 = 100;
+
+    /// So many slots are to go to shard 1, in this migration.
+    fn table(left: usize, running: Option<u64>) -> RoutingTable {
+        let migration =
+            |id| (MigrationId(id), Migration::new(ShardId(0), ShardId(1), SlotSet::all(), id));
+        RoutingTable {
+            slots: vec![ShardId(0); left],
+            target: vec![ShardId(1); left],
+            migrations: running.map(migration).into_iter().collect(),
+            shards: [(ShardId(0), ShardPlacement::new(Generation(1), SOURCE_BYTES, 0, Vec::new()))]
+                .into(),
+            ..RoutingTable::default()
+        }
+    }
+
+    /// The second in which the alarm is raised, if it is within 1,000.
+    async fn raised_at(watch: &mut StallWatch, table: impl Fn(u64) -> RoutingTable) -> Option<u64> {
+        for second in 0..1_000 {
+            watch.observe(&table(second));
+            if watch.alarm.get().is_some() {
+                return Some(second);
+            }
+            advance(Duration::from_secs(1)).await;
+        }
+        None
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_alarm_is_raised_without_progress_and_ends_with_it() {
+        let watch = &mut StallWatch::new(MoveAlarm::default(), SOURCE_BYTES / 10);
+        assert_eq!(raised_at(watch, |_| table(0, None)).await, None);
+        assert_eq!(raised_at(watch, |_| table(9, None)).await, Some(30), "none begins");
+        assert!(
+            watch
+                .alarm
+                .get()
+                .unwrap()
+                .starts_with("9 slots are to move, and none has for over 30 s")
+        );
+        assert_eq!(
+            raised_at(watch, |s| table(8, Some(s / 10))).await,
+            Some(30),
+            "each is given up"
+        );
+        assert_eq!(raised_at(watch, |_| table(7, Some(1))).await, Some(90), "one never ends");
+        let mut given = table(0, Some(2));
+        given.migrations.values_mut().for_each(|entry| entry.phase = Phase::Committed);
+        assert_eq!(
+            raised_at(watch, |_| given.clone()).await,
+            Some(30),
+            "the last slots are not served"
+        );
+        assert_eq!(raised_at(watch, |s| table(99 - s as usize / 20, Some(s))).await, None);
+    }
+}

@@ -1,0 +1,73 @@
+//! Operator commands: acknowledge alarms; drain, remove and replace nodes; change shards and leaders.
+
+use std::sync::Arc;
+
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::machine::{ChangeNode, ClusterCommand, NodeChange, Order};
+use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
+use raftcache_core::types::{Error, Level, Reason};
+
+use crate::handle::Controller;
+use crate::propose::epoch_of;
+
+impl Controller {
+    /// Acknowledges alarms. Returns those that are still active, once the local table reflects the change.
+    ///
+    /// # Errors
+    /// As `propose`; `InvalidArgument` if an alarm never existed, and then none is acknowledged.
+    pub async fn acknowledge(
+        &self,
+        which: AckAlarms,
+        deadline: Instant,
+    ) -> Result<Vec<Alarm>, Error> {
+        let table = self.propose_for_table(ClusterCommand::AckAlarms(which), deadline).await?;
+        Ok(table.alarms.active().to_vec())
+    }
+
+    /// Executes an operator's order. Returns the table that reflects it.
+    ///
+    /// # Errors
+    /// As `propose`; `InvalidArgument` if the order is invalid, and then nothing is changed.
+    pub async fn order(
+        &self,
+        mut order: Order,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        if let Order::ChangeNode(ChangeNode { node, change }) = &mut order
+            && let NodeChange::Replace { store_id, .. } = change
+            && *store_id == NO_STORE
+        {
+            // Resolve the store once for all attempts: a node that returns meanwhile keeps its new store.
+            *store_id = self.known_store_id(*node);
+            if self.runs_on(*node, *store_id).await {
+                let problem = format!(
+                    "{} runs, and has its data directory: stop it first if that shall be given up",
+                    node.0
+                );
+                return Err(Reason::InvalidArgument { field: "node", problem }.into());
+            }
+        }
+        if matches!(order, Order::AddShards(_) | Order::SplitShard(_)) {
+            return self.create_shards(order, deadline).await;
+        }
+        let table = Arc::clone(&self.inner.table.borrow());
+        if matches!(order, Order::SetEviction(_) | Order::SetHotKeys(_)) {
+            if table.shards.is_empty() {
+                return Err(Reason::NotReady.into());
+            }
+            table.level.allows(Level::TWO)?;
+        }
+        if let Order::SetEviction(change) = order {
+            return Box::pin(self.change_eviction(change, deadline)).await;
+        }
+        let proposed = self.propose_to_leader(&order.command(&table), deadline).await?;
+        // The only order that is not idempotent: a retry of an applied one is refused.
+        let is_doubtful = proposed.repeated && matches!(order, Order::RestartShard(_));
+        match epoch_of(proposed.reply) {
+            Ok(epoch) => self.wait_for_table(epoch, deadline).await,
+            Err(error) if is_doubtful => Err(Reason::Lost { detail: error.to_string() }.into()),
+            Err(error) => Err(error),
+        }
+    }
+}

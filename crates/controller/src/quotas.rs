@@ -1,0 +1,314 @@
+//! Gives each group on this node its quota, and reports the demand of the groups that this node leads
+//! (docs/adr/0016-quotas.md).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::machine::ClusterCommand;
+use raftcache_core::cluster::quota_policy::{
+    CacheLimit, Demand, QuotaPool, Supply, excess, may_grow, report_due,
+};
+use raftcache_core::cluster::table::{Phase, RoutingTable};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::{
+    Command, Error, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
+};
+use raftcache_raft::shard_group::{LimitPlan, ShardGroup};
+use raftcache_service::{Admin as _, Service, ShardUsage};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::handle::Controller;
+use crate::timing::REPORT_TIMEOUT;
+
+/// How often a leader checks its group when nothing wakes it.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+/// How often a shard above its quota polls the usage of the other shards.
+const TRIM_EVERY: Duration = Duration::from_millis(500);
+/// For this long after a migration its keys may be counted twice, and the source's quota is on its way to the target.
+const SETTLE: Duration = Duration::from_secs(2);
+/// A shard whose bytes have not changed for this long is idle.
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// Logical bytes that one log entry may evict: the group does nothing else meanwhile.
+const EVICTED_MAX: u64 = 1024 * 1024;
+
+/// Keeps the quotas of the groups of a node.
+pub struct Quotas {
+    controller: Controller,
+    service: Service<ShardGroup>,
+    /// The pool of the newest table, computed once for all groups. Held briefly, never across an await.
+    pool: Mutex<(Arc<RoutingTable>, QuotaPool)>,
+}
+
+/// The state that a shard's leader keeps between two checks.
+struct LeaderState {
+    /// The group's eviction counter at the last check.
+    evictions: u64,
+    /// See `Demand::evicts`.
+    evicts: bool,
+    /// The quota that the last report was about.
+    reported_quota: u64,
+    /// The shard's logical bytes, and when they last changed.
+    held: (u64, Instant),
+    /// Until this time the source of incoming slots may still offer their quota.
+    source_until: Instant,
+    /// Slots of the cluster that were left to move at the last check.
+    slots_to_move: usize,
+    /// The earliest time to evict down to the quota.
+    trim_at: Instant,
+    /// The usage of all shards at the last poll.
+    usage: ShardUsage,
+    /// The settings that the shard shall have, computed once for each table.
+    eviction: SetEviction,
+}
+
+impl LeaderState {
+    fn new(group: &ShardGroup) -> Self {
+        LeaderState {
+            evictions: group.replica().with_machine(Machine::removed).0,
+            evicts: false,
+            reported_quota: 0,
+            held: (0, now()),
+            source_until: now(),
+            slots_to_move: 0,
+            trim_at: now() + SETTLE,
+            usage: ShardUsage::default(),
+            eviction: SetEviction::default(),
+        }
+    }
+
+    /// Whether slots are arriving whose source will offer their quota once it has dropped them. False if this shard
+    /// evicts: in a full cache the source's own writes take that memory.
+    fn awaits_source(&mut self, table: &RoutingTable, shard: ShardId) -> bool {
+        let mut all = table.migrations.values();
+        if all
+            .any(|entry| entry.to == shard && entry.phase != Phase::Aborted && !entry.source_ended)
+        {
+            self.source_until = now() + CHECK_EVERY;
+        }
+        now() < self.source_until && !self.evicts && may_grow(table, &table.shards[&shard])
+    }
+}
+
+impl Quotas {
+    pub fn new(controller: Controller, service: Service<ShardGroup>) -> Self {
+        Quotas { controller, service, pool: Mutex::default() }
+    }
+
+    /// Runs until cancelled.
+    pub async fn run(self, cancel: CancellationToken) {
+        let registry = self.service.registry();
+        loop {
+            let seen = registry.change();
+            let groups = registry.all().into_iter();
+            let groups = groups.filter_map(|(id, group)| Some(self.keep(id.shard()?, group)));
+            let mut all: FuturesUnordered<_> = groups.collect();
+            tokio::select! {
+                biased;
+                () = cancel.cancelled() => return,
+                () = registry.changed(seen) => {}
+                Some(()) = all.next() => return,
+            }
+        }
+    }
+
+    /// Keeps the quota of one group until the node stops.
+    async fn keep(&self, shard: ShardId, group: ShardGroup) {
+        let (mut tables, mut leading) = (self.controller.table(), None);
+        loop {
+            let table = Arc::clone(&tables.borrow_and_update());
+            let (leader, key) = (group.replica().leader(), group.replica().key());
+            let leads = group.replica().is_leader();
+            leading.take_if(|_| !leads);
+            if table.placement_with(shard, key.replica).is_some() {
+                let supply = self.supply(&table, shard);
+                let mut state =
+                    leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));
+                let awaits = state.as_mut().is_some_and(|state| state.awaits_source(&table, shard));
+                // Also on a follower, so that it has the plan before its first write as leader.
+                group.quota().follow(plan(&table, shard, supply != Supply::None || awaits, &group));
+                if let Some(state) = state
+                    && let Err(error) = self.lead(&table, shard, supply, &group, state).await
+                {
+                    tracing::debug!(shard = shard.0, %error, "quota check failed; will retry");
+                    sleep(CHECK_EVERY).await;
+                }
+            }
+            tokio::select! {
+                biased;
+                changed = tables.changed() => if changed.is_err() { return },
+                _ = group.replica().leader_changed(leader) => {}
+                () = group.quota().demand_changed(), if leads => {}
+                () = sleep(CHECK_EVERY), if leads => {}
+            }
+        }
+    }
+
+    fn supply(&self, table: &Arc<RoutingTable>, shard: ShardId) -> Supply {
+        let mut pool = self.pool.lock();
+        if !Arc::ptr_eq(&pool.0, table) {
+            *pool = (Arc::clone(table), QuotaPool::of(table));
+        }
+        pool.1.supply(table, shard)
+    }
+
+    async fn lead(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        supply: Supply,
+        group: &ShardGroup,
+        state: &mut LeaderState,
+    ) -> Result<(), Error> {
+        if state.eviction.epoch != table.epoch {
+            state.eviction = table.eviction_of(shard);
+        }
+        // First, so that nothing is evicted by an outdated policy or size.
+        let overdraft = self.overdraft_at_change(table, shard, state.eviction, group).await;
+        let wanted = SetEviction { overdraft, ..state.eviction };
+        if !self.controller.apply_eviction(table, shard, wanted, group).await? {
+            return Ok(());
+        }
+        let quota = table.shards[&shard].quota.bytes_max;
+        let read = |machine: &Machine| (machine.stats(), machine.staged_bytes());
+        let (stats, staged_bytes) = group.replica().with_machine(read);
+        let evicted = std::mem::replace(&mut state.evictions, stats.evictions) != stats.evictions;
+        state.evicts = (state.evicts || evicted) && stats.bytes + table.quota_step() > quota;
+        let left = table.slots_to_move();
+        if std::mem::replace(&mut state.slots_to_move, left) != left || holds_keys_twice(table) {
+            state.trim_at = now() + SETTLE;
+        }
+        if state.held.0 != stats.bytes {
+            state.held = (stats.bytes, now());
+        }
+        let demand = Demand {
+            bytes: stats.bytes.max(group.quota().demand()),
+            staged_bytes,
+            evicts: state.evicts,
+            is_steady: quota != state.reported_quota || state.held.1.elapsed() >= IDLE_AFTER,
+        };
+        let report = report_due(table, shard, supply, demand);
+        if let Some(report) = report {
+            self.controller
+                .propose_for_table(ClusterCommand::ReportQuota(report), now() + REPORT_TIMEOUT)
+                .await?;
+        }
+        state.reported_quota = quota;
+        if stats.bytes <= quota && !is_overdrawn(group) {
+            state.usage = ShardUsage::default();
+        } else if now() >= state.trim_at && staged_bytes == 0 {
+            self.trim(shard, group, state).await?;
+        }
+        Ok(())
+    }
+
+    /// The overdraft that a change of the shard's settings leaves. Only an operator's change evicts at once.
+    async fn overdraft_at_change(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        wanted: SetEviction,
+        group: &ShardGroup,
+    ) -> Overdraft {
+        let (level, applied) =
+            group.replica().with_machine(|machine| (machine.level(), machine.eviction()));
+        if level < Level::THREE || (wanted.entries_max == 0 && wanted.shard_memory == 0) {
+            return Overdraft::NONE;
+        }
+        if applied.epoch >= table.eviction.epoch || !table.target.is_empty() {
+            return Overdraft::ANY;
+        }
+        match self.usage_at_rest().await {
+            Some((_, usage)) => overdraft_allowed(table, (shard, wanted), &usage, &BTreeSet::new()),
+            None => Overdraft::ANY,
+        }
+    }
+
+    /// The newest table and the usage of all shards; `None` if migrated keys may be counted twice.
+    async fn usage_at_rest(&self) -> Option<(Arc<RoutingTable>, ShardUsage)> {
+        let before = Arc::clone(&self.controller.table().borrow());
+        let usage = self.service.usage().await;
+        let table = Arc::clone(&self.controller.table().borrow());
+        (!holds_keys_twice(&before) && table.slots == before.slots).then_some((table, usage))
+    }
+
+    /// Evicts what the shard holds above its part of each limit, if the room is needed.
+    async fn trim(
+        &self,
+        shard: ShardId,
+        group: &ShardGroup,
+        state: &mut LeaderState,
+    ) -> Result<(), Error> {
+        let polled = self.usage_at_rest().await;
+        state.trim_at = now() + TRIM_EVERY;
+        let polled = polled.filter(|(table, _)| table.eviction.epoch <= state.eviction.epoch);
+        let Some((table, usage)) = polled else { return Ok(()) };
+        let evicting = usage.evicted_since(&state.usage).into_keys().collect();
+        state.usage = usage;
+        if is_overdrawn(group) && table.shards.contains_key(&shard) {
+            let overdraft =
+                overdraft_allowed(&table, (shard, state.eviction), &state.usage, &evicting);
+            let wanted = SetEviction { overdraft, ..state.eviction };
+            self.controller.apply_eviction(&table, shard, wanted, group).await?;
+            if group.replica().with_machine(Machine::has_unused_overdraft) {
+                let repay = Write::from(Command::SetEviction(wanted));
+                group.write(vec![repay], now() + REPORT_TIMEOUT).await?;
+            }
+        }
+        let held = state.usage.held(CacheLimit::Size);
+        let excess = excess(&table, CacheLimit::Size, shard, &held, &evicting);
+        let Some(bytes) = held.get(&shard).copied().filter(|_| excess > 0) else { return Ok(()) };
+        let least = group.replica().with_machine(Machine::bytes_max_least);
+        let wanted = (bytes - excess).max(least.next_multiple_of(table.quota_step()));
+        let mut bytes_max = group.replica().with_machine(Machine::bytes_max).min(bytes);
+        while bytes_max > wanted && !self.controller.has_newer_eviction(&table) {
+            bytes_max = bytes_max.saturating_sub(EVICTED_MAX).max(wanted);
+            let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
+            group.write(vec![limit], now() + REPORT_TIMEOUT).await?;
+        }
+        // No write asked for these evictions.
+        state.evictions = group.replica().with_machine(Machine::removed).0;
+        Ok(())
+    }
+}
+
+fn is_overdrawn(group: &ShardGroup) -> bool {
+    group.replica().with_machine(Machine::eviction).overdraft != Overdraft::NONE
+}
+
+/// The most that a shard may keep above the limits of `wanted`.
+fn overdraft_allowed(
+    table: &RoutingTable,
+    (shard, wanted): (ShardId, SetEviction),
+    usage: &ShardUsage,
+    evicting: &BTreeSet<ShardId>,
+) -> Overdraft {
+    let allowed = |limit, part: u64| {
+        let held = usage.held(limit);
+        match excess(table, limit, shard, &held, evicting) {
+            0 => u64::MAX,
+            excess => held[&shard].saturating_sub(excess + part),
+        }
+    };
+    Overdraft {
+        entries: allowed(CacheLimit::Entries, wanted.entries_max),
+        memory: allowed(CacheLimit::ShardMemory, wanted.shard_memory),
+    }
+}
+
+/// Whether a source still holds keys that another shard owns by now.
+fn holds_keys_twice(table: &RoutingTable) -> bool {
+    table.migrations.values().any(|entry| entry.phase == Phase::Committed && !entry.source_ended)
+}
+
+fn plan(table: &RoutingTable, shard: ShardId, may_grow: bool, group: &ShardGroup) -> LimitPlan {
+    let step = table.quota_step();
+    // Rounded to whole steps, or the limit would change with every lock.
+    let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
+    LimitPlan { bytes_max: table.shards[&shard].quota.bytes_max.max(least), step, may_grow }
+}

@@ -1,0 +1,240 @@
+//! Forces a new controller on this node, when a majority of the controller's replicas is permanently lost.
+//!
+//! An operator orders the recovery and names the nodes whose disks are gone. The new controller starts with one voter
+//! and adds the others by itself (`raftcache_core::cluster::machine::recovery`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Recover};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::cluster_record;
+use raftcache_core::types::ids::names;
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
+use tokio::time::{sleep, timeout_at};
+
+use crate::handle::Controller;
+use crate::propose::NO_OP;
+use crate::timing::{HELLO_TIMEOUT, POLL_INTERVAL, REPORT_TIMEOUT};
+
+/// How long to look for a leader of the old controller, if the deadline allows: much longer than an election.
+const LEADER_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+fn refused(field: &'static str, problem: String) -> Error {
+    Reason::InvalidArgument { field, problem }.into()
+}
+
+/// Checks that the loss of the nodes in `gone` needs a new controller, and allows one.
+fn check(
+    table: &RoutingTable,
+    node: NodeId,
+    gone: &BTreeSet<NodeId>,
+    accept_data_loss: bool,
+) -> Result<(), Error> {
+    if table.cluster_id == 0 {
+        let problem =
+            format!("cannot be given up: node {} knows no routing table, ask another one", node.0);
+        return Err(refused("gone", problem));
+    }
+    if let Some(unknown) = gone.iter().find(|id| !table.nodes.contains_key(id) || **id == node) {
+        return Err(refused("gone", format!("{} is no other node of the cluster", unknown.0)));
+    }
+    let left: Vec<String> = table
+        .controller
+        .iter()
+        .filter(|placed| !gone.contains(&placed.node) && !table.lost.contains(&placed.replica))
+        .map(|placed| placed.node.0.to_string())
+        .collect();
+    if left.len() > table.controller.len() / 2 {
+        let problem = format!(
+            "names no majority of the controller's nodes: start nodes {}, or name those whose disks are gone",
+            left.join(", ")
+        );
+        return Err(refused("gone", problem));
+    }
+    let lost = table.lost_with(gone);
+    if !lost.is_empty() && !accept_data_loss {
+        let nodes = gone.iter().map(|node| node.0.to_string()).collect::<Vec<_>>().join(", ");
+        let problem = format!(
+            "{} would have no majority without nodes {nodes} and start again empty; accept_data_loss allows it",
+            names(&lost)
+        );
+        return Err(refused("gone", problem));
+    }
+    Ok(())
+}
+
+impl Controller {
+    /// Forces a new controller on this node and returns the new routing table. Once the decision is saved, the recovery
+    /// continues by itself, also after a restart.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the nodes in `gone` are not a majority of the controller, if one of them answers with its
+    /// registered store, or if the controller has a leader; `DeadlineAfterPropose` if the recovery is not finished yet.
+    pub async fn recover(
+        &self,
+        gone: &BTreeSet<NodeId>,
+        accept_data_loss: bool,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let known = self.inner.recovery.borrow().clone();
+        let recover = match known {
+            Some(recover) => recover,
+            None => self.decide(gone, accept_data_loss, deadline).await?,
+        };
+        let mut tables = self.table();
+        let shown = tables.wait_for(|table| table.epoch >= recover.table.epoch);
+        match timeout_at(deadline, shown).await {
+            Ok(Ok(table)) => Ok(Arc::clone(&table)),
+            Ok(Err(_)) | Err(_) => Err(Reason::DeadlineAfterPropose.into()),
+        }
+    }
+
+    /// Checks the preconditions and saves the recovery command.
+    async fn decide(
+        &self,
+        gone: &BTreeSet<NodeId>,
+        accept_data_loss: bool,
+        deadline: Instant,
+    ) -> Result<Arc<Recover>, Error> {
+        let arrived = now();
+        let fetches = self.known_peers().into_iter().map(|peer| self.fetch(peer, Duration::ZERO));
+        // Peers that do not answer are assumed to have no newer table.
+        drop(join_all(fetches).await);
+        // A peer that restarted may have users but no table.
+        self.exchange_users(self.known_peers(), now() + HELLO_TIMEOUT).await;
+        self.users().check_arrival(arrived)?;
+        let table = Arc::clone(&self.inner.table.borrow());
+        check(&table, self.node(), gone, accept_data_loss)?;
+        let stores = gone.iter().map(|node| (*node, self.known_store_id(*node)));
+        let run = stores.map(async |(node, store)| self.runs_on(node, store).await.then_some(node));
+        if let Some(node) = join_all(run).await.into_iter().flatten().next() {
+            let problem = format!("node {} runs, and has its data directory", node.0);
+            return Err(refused("gone", problem));
+        }
+        // A no-op that probes for a leader: the leader of a formed controller answers with its epoch.
+        let left = deadline.saturating_duration_since(now());
+        let answer = self.propose(&NO_OP, now() + (left / 2).min(LEADER_PROBE_TIMEOUT)).await;
+        if matches!(answer, Ok(ClusterReply::Done { epoch }) if epoch > RoutingEpoch(0)) {
+            let problem = "cannot all be gone: the controller has a leader".to_owned();
+            return Err(refused("gone", problem));
+        }
+        // Random in each incarnation.
+        let seed = self.inner.settings.seed;
+        let table = RoutingTable::clone(&table).with_newer_users(self.users().newest());
+        let table = table.recovered(self.node(), seed.wrapping_add(self.node().0));
+        let recover = Recover { table, seed, gone: gone.clone() };
+        let command =
+            cluster_record::encode_command(&ClusterCommand::Recover(Box::new(recover.clone())));
+        // Persist, then start: the old replica is abandoned permanently.
+        self.inner
+            .founders
+            .save_recovery(Some(&command))
+            .map_err(|error| Error::from(Reason::StorageFailed { detail: error.to_string() }))?;
+        tracing::warn!(
+            epoch = recover.table.epoch.0,
+            ?gone,
+            "an operator forces a new controller on this node"
+        );
+        let recover = Arc::new(recover);
+        self.inner.recovery.send_replace(Some(Arc::clone(&recover)));
+        Ok(recover)
+    }
+
+    /// The first replica of the new controller, while a recovery is in progress here.
+    pub(crate) fn recovery_replica(&self) -> Option<ReplicaId> {
+        let recovery = self.inner.recovery.borrow();
+        recovery.as_ref()?.table.controller.first().map(|placed| placed.replica)
+    }
+
+    /// Proposes the recovered state to the new controller's replica, once it leads.
+    pub(crate) async fn run_recovery(&self) {
+        let mut recoveries = self.inner.recovery.subscribe();
+        let mut replicas = self.inner.replica.subscribe();
+        loop {
+            let recover = match recoveries.wait_for(Option::is_some).await {
+                Ok(found) => found.clone().expect("waited for it"),
+                Err(_) => return,
+            };
+            let replica = replicas.borrow_and_update().clone();
+            let forced =
+                replica.filter(|replica| Some(replica.key().replica) == self.recovery_replica());
+            if let Some(replica) = forced.filter(|replica| replica.is_leader()) {
+                let command = ClusterCommand::Recover(Box::new((*recover).clone()));
+                let command = cluster_record::encode_command(&command);
+                let reply = self.propose_here(&replica, command, now() + REPORT_TIMEOUT).await;
+                match reply.map(cluster_record::decode_reply) {
+                    Ok(Ok(ClusterReply::Done { epoch })) => {
+                        // Wait for the new table: by the old one, the abandoned replica would run here again.
+                        let mut tables = self.table();
+                        let shown = tables.wait_for(|table| table.epoch >= epoch);
+                        if matches!(timeout_at(now() + REPORT_TIMEOUT, shown).await, Ok(Ok(_))) {
+                            self.finish_recovery();
+                        }
+                    }
+                    other => tracing::warn!(?other, "the new controller is not ready; will retry"),
+                }
+            }
+            tokio::select! {
+                biased;
+                _ = recoveries.changed() => {}
+                _ = replicas.changed() => {}
+                () = sleep(POLL_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Ends the recovery: the new controller has its state in its log.
+    pub(crate) fn finish_recovery(&self) {
+        match self.inner.founders.save_recovery(None) {
+            Ok(()) => drop(self.inner.recovery.send_replace(None)),
+            // Retried later: the command is idempotent.
+            Err(error) => tracing::warn!(%error, "cannot record the end of the recovery"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
+    use raftcache_core::types::{Generation, ShardId};
+
+    use super::*;
+
+    #[test]
+    fn a_majority_must_be_named_of_other_nodes_that_exist() {
+        let info = |store_id| NodeInfo { store_id, ..NodeInfo::default() };
+        let placed = |id| ReplicaPlacement { replica: ReplicaId(id), node: NodeId(id) };
+        let mut table = RoutingTable {
+            nodes: (1..=4).map(|id| (NodeId(id), info(id.into()))).collect(),
+            controller: [1, 2, 3].map(placed).to_vec(),
+            ..RoutingTable::default()
+        };
+        let said = |table: &RoutingTable, gone: &[u64]| {
+            let gone = gone.iter().copied().map(NodeId).collect();
+            check(table, NodeId(1), &gone, false).map_err(|error| error.to_string())
+        };
+        assert!(said(&table, &[2, 3]).unwrap_err().contains("knows no routing table"));
+        table.cluster_id = 7;
+        assert_eq!(said(&table, &[2, 3]), Ok(()));
+        assert!(said(&table, &[2]).unwrap_err().contains("start nodes 1, 3"));
+        assert!(said(&table, &[2, 4]).unwrap_err().contains("no majority"));
+        assert!(said(&table, &[1, 2]).unwrap_err().contains("1 is no other node"));
+        assert!(said(&table, &[2, 9]).unwrap_err().contains("9 is no other node"));
+        table.lost.insert(ReplicaId(3));
+        assert_eq!(said(&table, &[2]), Ok(()));
+        let placement = ShardPlacement::new(Generation(1), 0, 0, [4, 5, 6].map(placed).to_vec());
+        table.shards.insert(ShardId(0), placement);
+        assert_eq!(said(&table, &[2, 4]), Ok(()));
+        table.lost.insert(ReplicaId(5));
+        assert!(
+            said(&table, &[2, 4])
+                .unwrap_err()
+                .contains("shard 0 would have no majority without nodes 2, 4")
+        );
+        assert_eq!(check(&table, NodeId(1), &[2, 4].map(NodeId).into(), true), Ok(()));
+    }
+}

@@ -1,0 +1,98 @@
+//! Loads, reads and flushes the scripts that the controller stores, from any node.
+
+use bytes::Bytes;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::transport::FrameKind;
+use raftcache_core::cluster::machine::{ClusterCommand, LoadScript};
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
+use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch};
+use raftcache_service::ScriptLookup;
+use tokio::time::timeout_at;
+
+use crate::handle::{Controller, internal};
+use crate::messages::{ScriptAnswer, decode, encode};
+use crate::propose::not_leader;
+
+impl Controller {
+    /// Stores a script. Returns the routing epoch at which it was stored.
+    ///
+    /// # Errors
+    /// As `propose`.
+    pub async fn load_script(
+        &self,
+        load: LoadScript,
+        deadline: Instant,
+    ) -> Result<RoutingEpoch, Error> {
+        self.propose_for_epoch(ClusterCommand::LoadScript(load), deadline).await
+    }
+
+    /// Drops all scripts, and waits until this node's table shows that.
+    ///
+    /// # Errors
+    /// As `propose`.
+    pub async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
+        self.propose_for_table(ClusterCommand::FlushScripts, deadline).await?;
+        Ok(())
+    }
+
+    /// Reads a script at the controller's leader, linearizably. Retries until `deadline`.
+    ///
+    /// # Errors
+    /// `ReadFailed` if no leader answers in time; `Stopping`.
+    pub async fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> Result<ScriptLookup, Error> {
+        let attempt = |node, until| self.read_script_at(node, sha, until);
+        let answered = self.call_leader(attempt, deadline).await.map_err(|error| {
+            if matches!(error.reason, Reason::DeadlineBeforePropose | Reason::DeadlineAfterPropose)
+            {
+                let detail = "the controller, which stores scripts, did not answer in time";
+                return Error::from(Reason::ReadFailed { detail: detail.to_owned() });
+            }
+            error
+        })?;
+        let ScriptAnswer { epoch, text } = decode(&answered.reply, "script answer")
+            .map_err(|refusal| internal(refusal.to_string()))?;
+        let source = text.map(ScriptSource::new);
+        if source.as_ref().is_some_and(|source| source.sha != sha) {
+            return Err(internal(format!("{} sent another script than {sha}", answered.leader)));
+        }
+        Ok(ScriptLookup { epoch, source })
+    }
+
+    /// One attempt at `node`, which answers only if it leads the controller.
+    async fn read_script_at(
+        &self,
+        node: NodeId,
+        sha: ScriptSha,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        if node == self.node() {
+            return self.read_script_here(sha, until).await;
+        }
+        self.forward(node, FrameKind::Script, Bytes::copy_from_slice(&sha.0), until).await
+    }
+
+    /// Reads a script from the local replica, once a majority has confirmed that it leads. Returns a `ScriptAnswer`.
+    pub(crate) async fn read_script_here(
+        &self,
+        sha: ScriptSha,
+        until: Instant,
+    ) -> Result<Bytes, Error> {
+        let replica = self.replica().ok_or_else(|| not_leader(None))?;
+        if !replica.is_leader() {
+            return Err(not_leader(replica.leader().map(|leader| leader.node)));
+        }
+        let permit = timeout_at(until, self.inner.script_reads.acquire()).await;
+        let _permit = permit.ok().and_then(Result::ok).ok_or(Reason::DeadlineBeforePropose)?;
+        Box::pin(replica.confirm(until)).await?;
+        replica.check_running()?;
+        let answer = replica.with_machine(|machine| ScriptAnswer {
+            epoch: machine.table().epoch,
+            text: machine.script(&sha).map(|source| source.text.clone()),
+        });
+        Ok(encode(&answer))
+    }
+}

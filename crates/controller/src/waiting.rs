@@ -1,0 +1,193 @@
+//! Explains what a starting node waits for, and which of its settings the cluster ignores.
+
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::text::units::size;
+use raftcache_core::types::Error;
+
+use crate::handle::Controller;
+use crate::join_state::JoinState;
+use crate::settings::Cluster;
+use crate::timing::WARN_EVERY;
+
+/// Shorter waits are not logged: the other nodes may start a moment later, or be electing a leader.
+const WARN_AFTER: Duration = Duration::from_secs(5);
+
+/// The stages of a start. Each has its own log timer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum StartupStage {
+    Forming,
+    Joining,
+    Placing,
+}
+
+/// Decides when to log a wait.
+#[derive(Debug, Default)]
+struct WaitLogTimer {
+    next: Option<(StartupStage, Instant)>,
+}
+
+impl WaitLogTimer {
+    /// Whether to log a wait in `stage` at `at`: after `WARN_AFTER`, then every `WARN_EVERY`.
+    fn due(&mut self, stage: Option<StartupStage>, at: Instant) -> bool {
+        let known = self.next.filter(|(known, _)| Some(*known) == stage);
+        let due = known.is_some_and(|(_, next)| at >= next);
+        self.next = match known {
+            Some((stage, _)) if due => Some((stage, at + WARN_EVERY)),
+            Some(known) => Some(known),
+            None => stage.map(|stage| (stage, at + WARN_AFTER)),
+        };
+        due
+    }
+}
+
+fn current_wait(join_state: &JoinState, table: &RoutingTable) -> Option<(StartupStage, String)> {
+    match join_state {
+        JoinState::Forming { waiting_for } => Some((StartupStage::Forming, waiting_for.clone())),
+        JoinState::Joining { waiting_for } => Some((StartupStage::Joining, waiting_for.clone())),
+        JoinState::Registered { .. } if table.slots.is_empty() => {
+            let (known, wanted) = (table.nodes.len(), table.formed.nodes_min);
+            Some((StartupStage::Placing, format!("{wanted} nodes to register: {known} have")))
+        }
+        JoinState::Registered { .. }
+        | JoinState::StoreLost { .. }
+        | JoinState::Failed { .. }
+        | JoinState::Refused { .. } => None,
+    }
+}
+
+/// Settings of this node that are ignored, because the cluster was formed with other values.
+fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
+    let (formed, eviction) = (table.formed, table.eviction);
+    let (own_size, formed_size) = (size::print(own.shard_size_max), size::print(formed.bytes_max));
+    let settings = [
+        ("cluster.expected_nodes", own.expected().to_string(), formed.nodes_min.to_string()),
+        ("cluster.shards", own.shards.to_string(), formed.shards.to_string()),
+        ("cluster.replicas", own.replicas.to_string(), formed.replicas.to_string()),
+        (
+            "cluster.linearizable_reads",
+            own.linearizable_reads.to_string(),
+            formed.reads.to_string(),
+        ),
+        (
+            "cluster.on_majority_loss",
+            own.on_majority_loss.to_string(),
+            formed.on_majority_loss.to_string(),
+        ),
+    ];
+    let own_memory =
+        if own.shard_memory_max == 0 { eviction.shard_memory } else { own.shard_memory_max };
+    let changeable = [
+        ("cluster.shard_size_max", own_size, formed_size),
+        ("cluster.shard_memory_max", size::print(own_memory), size::print(eviction.shard_memory)),
+        ("cluster.entries_max", own.entries_max.to_string(), eviction.entries_max.to_string()),
+        ("cluster.eviction", own.eviction.to_string(), eviction.policy.to_string()),
+    ];
+    // After an operator's change they differ on purpose.
+    let changeable = changeable.into_iter().filter(|_| eviction.epoch.0 == 0);
+    let differ = settings.into_iter().chain(changeable).filter(|(_, own, formed)| own != formed);
+    let text = |(key, own, formed)| {
+        format!("{key} is {own} here and is ignored: the cluster was formed with {formed}")
+    };
+    differ.map(text).collect()
+}
+
+impl Controller {
+    /// What this node still waits for before it takes part in the cluster.
+    pub fn waiting_for(&self) -> Option<String> {
+        let table = self.inner.table.borrow().clone();
+        current_wait(&self.inner.join_state.borrow(), &table).map(|(_, what)| what)
+    }
+
+    /// Settings of this node that the cluster does not use, each with both values.
+    pub fn ignored_settings(&self) -> Vec<String> {
+        let table = self.inner.table.borrow().clone();
+        if table.cluster_id == 0 {
+            return Vec::new();
+        }
+        ignored(&self.inner.settings.cluster, &table)
+    }
+
+    /// The message for a node whose incarnation the cluster refuses.
+    pub(crate) fn superseded(&self, known: u64) -> String {
+        format!(
+            "the cluster has seen start {known} of node {} and its data directory, and this is start {}: \
+             it is an old copy, or its process runs twice. Never restore a data directory: give the \
+             node the newest one",
+            self.node().0,
+            self.inner.settings.incarnation
+        )
+    }
+
+    /// The message for a node that cannot reach the controller to register.
+    pub(crate) fn no_controller(&self, error: &Error) -> String {
+        let formation = self.inner.formation.lock();
+        let foreign = formation.foreign_seeds();
+        let silent: Vec<String> =
+            formation.unanswered().into_iter().map(|(_, seed)| seed).collect();
+        let silent: Vec<&String> =
+            silent.iter().filter(|seed| foreign.iter().all(|(known, ..)| known != *seed)).collect();
+        let mut text = format!("the controller's leader, to register this node ({error})");
+        if !silent.is_empty() {
+            text += &format!("; seeds {silent:?} do not answer");
+        }
+        for (seed, peer, cluster_id) in foreign {
+            text += &format!("; seed {seed} is {peer} of another cluster, {cluster_id:032x}");
+        }
+        text
+    }
+
+    /// Logs what the node waits for: after 5 s, and then every 30 s.
+    pub(crate) async fn log_waits(&self) {
+        let (mut join_states, mut tables) = (self.join_state(), self.table());
+        let mut timer = WaitLogTimer::default();
+        loop {
+            let table = tables.borrow_and_update().clone();
+            let wait = current_wait(&join_states.borrow_and_update(), &table);
+            let at = now();
+            if timer.due(wait.as_ref().map(|(stage, _)| *stage), at)
+                && let Some((_, waiting_for)) = &wait
+            {
+                tracing::warn!(waiting_for, "the node waits");
+            }
+            let next = timer.next.map_or(at, |(_, next)| next);
+            tokio::select! {
+                biased;
+                changed = join_states.changed() => if changed.is_err() { return },
+                changed = tables.changed() => if changed.is_err() { return },
+                () = tokio::time::sleep_until(next), if wait.is_some() => {}
+            }
+        }
+    }
+
+    /// Logs the ignored settings once.
+    pub(crate) async fn log_ignored_settings(&self) {
+        let mut tables = self.table();
+        if tables.wait_for(|table| table.cluster_id != 0).await.is_err() {
+            return;
+        }
+        let ignored = self.ignored_settings();
+        if !ignored.is_empty() {
+            tracing::warn!("{}", ignored.join("; "));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_is_told_after_5_s_and_then_every_30_s() {
+        let (begin, mut timer) = (now(), WaitLogTimer::default());
+        let mut due = |stage, after| timer.due(stage, begin + Duration::from_secs(after));
+        let told: Vec<u64> = (0..100).filter(|s| due(Some(StartupStage::Forming), *s)).collect();
+        assert_eq!(told, [5, 35, 65, 95]);
+        assert!(!due(Some(StartupStage::Joining), 125), "another wait has just begun");
+        assert!(due(Some(StartupStage::Joining), 130) && !due(None, 131));
+        assert!(!due(Some(StartupStage::Joining), 140), "it began again");
+        assert!(due(Some(StartupStage::Joining), 145));
+    }
+}

@@ -1,0 +1,261 @@
+//! One set of commands, keys and channels. A request must pass one selector as a whole.
+
+use std::fmt;
+
+use super::denial::Access;
+use crate::redis::command_table;
+use crate::redis::pubsub::ChannelKind;
+use crate::redis::row::Row;
+use crate::text::glob;
+use crate::types::limits::RIGHTS_BYTES_MAX;
+
+/// The categories of Redis 7.0, in its order. Some have no command here.
+#[rustfmt::skip]
+pub const CATEGORIES: [&str; 21] = [
+    "@keyspace", "@read", "@write", "@set", "@sortedset", "@list", "@hash", "@string", "@bitmap", "@hyperloglog",
+    "@geo", "@stream", "@pubsub", "@admin", "@fast", "@slow", "@blocking", "@dangerous", "@connection",
+    "@transaction", "@scripting",
+];
+
+/// Commands of Valkey 9.1 that are not served. A rule for one is accepted but not stored, because a build of level 2
+/// would disable its user.
+#[rustfmt::skip]
+pub(super) const IGNORED_COMMANDS: &[&str] = &[
+    "client|capa", "client|import-source", "cluster|cancelslotmigrations", "cluster|flushslot",
+    "cluster|getslotmigrations", "cluster|migrateslots", "cluster|myshardid", "cluster|slot-stats", "cluster|syncslots",
+    "clusterscan", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len", "commandlog|reset", "waitaof",
+];
+
+/// The category of a name without its `@`, in any case.
+pub fn category(name: &[u8]) -> Option<&'static str> {
+    CATEGORIES.into_iter().find(|known| known.as_bytes()[1..].eq_ignore_ascii_case(name))
+}
+
+/// Why a rule is refused. The texts are those of Redis 7.0 where it has one. None repeats the rule.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RuleError {
+    #[error("Syntax error")]
+    Syntax,
+    #[error("Unknown command or category name in ACL")]
+    UnknownName,
+    #[error("Allowing first-arg of a subcommand is not supported")]
+    ArgumentOfSubcommand,
+    #[error(
+        "Adding a pattern after the * pattern (or the 'all{0}' flag) is not valid and does not have any effect. \
+         Try 'reset{0}' to start with an empty list of {1}"
+    )]
+    AfterAll(&'static str, &'static str),
+    #[error("Unmatched parenthesis in acl selector")]
+    Parenthesis,
+    #[error("A rule must be UTF-8 text without spaces or control characters")]
+    NotText,
+    #[error("The rules of a user may have at most {RIGHTS_BYTES_MAX} bytes")]
+    TooLong,
+    #[error(
+        "A user cannot be limited to databases: replace 'db=' and 'resetdbs' with key patterns"
+    )]
+    Databases,
+}
+
+/// What a `+` or `-` rule names.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Commands {
+    Category(&'static str),
+    /// A command with its subcommands, or one subcommand.
+    Named(String),
+    /// A command with this first argument, as in `select|1`.
+    WithArgument(&'static str, String),
+}
+
+impl Commands {
+    fn parse(name: &str, allows: bool) -> Result<Self, RuleError> {
+        if let Some(name) = name.strip_prefix('@') {
+            return category(name.as_bytes()).map(Commands::Category).ok_or(RuleError::UnknownName);
+        }
+        if command_table::is_acl_name(name) {
+            return Ok(Commands::Named(name.to_owned()));
+        }
+        let (command, argument) =
+            name.rsplit_once('|').filter(|_| allows).ok_or(RuleError::UnknownName)?;
+        match command_table::find(command.as_bytes()) {
+            Some(_) if argument.is_empty() => Err(RuleError::Syntax),
+            Some(row) if row.subcommands.is_empty() => {
+                Ok(Commands::WithArgument(row.name, argument.to_owned()))
+            }
+            None if command_table::is_acl_name(command) => Err(RuleError::ArgumentOfSubcommand),
+            _ => Err(RuleError::UnknownName),
+        }
+    }
+
+    fn include(&self, row: &Row, first_argument: Option<&[u8]>) -> bool {
+        match self {
+            Commands::Category(category) => row.is_in(category),
+            Commands::Named(name) => row
+                .name
+                .strip_prefix(name)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with('|')),
+            Commands::WithArgument(name, argument) => {
+                row.name == *name
+                    && first_argument
+                        .is_some_and(|first| first.eq_ignore_ascii_case(argument.as_bytes()))
+            }
+        }
+    }
+}
+
+/// By default it allows nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Selector {
+    /// Whether a command that no rule names is allowed.
+    all_commands: bool,
+    /// The last rule that names a command decides. So a category also covers the commands of later builds.
+    commands: Vec<(bool, Commands)>,
+    keys: Vec<(Access, String)>,
+    channels: Vec<String>,
+}
+
+impl Selector {
+    pub(super) fn apply(&mut self, rule: &str) -> Result<(), RuleError> {
+        if rule.contains(|c: char| c.is_whitespace() || c.is_control()) {
+            return Err(RuleError::NotText);
+        }
+        let lower = rule.to_ascii_lowercase();
+        match lower.as_str() {
+            "allcommands" | "+@all" => (self.all_commands, self.commands) = (true, Vec::new()),
+            "nocommands" | "-@all" => (self.all_commands, self.commands) = (false, Vec::new()),
+            "allkeys" | "~*" => self.keys = vec![(Access::BOTH, "*".to_owned())],
+            "resetkeys" => self.keys.clear(),
+            "allchannels" | "&*" => self.channels = vec!["*".to_owned()],
+            "resetchannels" => self.channels.clear(),
+            // Valkey saves it for every user without a limit. To ignore a limit would grant more than the rule does.
+            "alldbs" => {}
+            _ if lower == "resetdbs" || lower.starts_with("db=") => {
+                return Err(RuleError::Databases);
+            }
+            _ if rule.starts_with(['+', '-']) && IGNORED_COMMANDS.contains(&&lower[1..]) => {}
+            _ if rule.starts_with(['~', '%']) => self.add_keys(rule)?,
+            _ if rule.starts_with('&') => self.add_channels(&rule[1..])?,
+            _ if rule.starts_with(['+', '-']) => {
+                let allows = rule.starts_with('+');
+                let commands = Commands::parse(&lower[1..], allows)?;
+                self.commands.retain(|(_, earlier)| *earlier != commands);
+                self.commands.push((allows, commands));
+            }
+            _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, rule: &str) -> Result<(), RuleError> {
+        let (letters, pattern) = rule.split_once('~').ok_or(RuleError::Syntax)?;
+        let access = match letters.to_ascii_uppercase().as_str() {
+            "" | "%RW" | "%WR" => Access::BOTH,
+            "%R" => Access::READ,
+            "%W" => Access::WRITE,
+            _ => return Err(RuleError::Syntax),
+        };
+        if self.has_all_keys(Access::BOTH) {
+            return Err(RuleError::AfterAll("keys", "patterns"));
+        }
+        match self.keys.iter_mut().find(|(_, known)| known == pattern) {
+            Some((known, _)) if *known == access => {}
+            Some((known, _)) => *known = Access::BOTH,
+            None => self.keys.push((access, pattern.to_owned())),
+        }
+        // The text of a selector must parse again, and no pattern may follow `~*`.
+        if self.has_all_keys(Access::BOTH) { self.apply("~*") } else { Ok(()) }
+    }
+
+    fn add_channels(&mut self, pattern: &str) -> Result<(), RuleError> {
+        if self.has_all_channels() {
+            return Err(RuleError::AfterAll("channels", "channels"));
+        }
+        if !self.channels.iter().any(|known| known == pattern) {
+            self.channels.push(pattern.to_owned());
+        }
+        Ok(())
+    }
+
+    fn decide(&self, applies: impl Fn(&(bool, Commands)) -> bool) -> bool {
+        let last = self.commands.iter().rfind(|rule| applies(rule));
+        last.map_or(self.all_commands, |(allows, _)| *allows)
+    }
+
+    pub(super) fn has_command(&self, row: &Row, first_argument: Option<&[u8]>) -> bool {
+        self.decide(|(_, commands)| commands.include(row, first_argument))
+    }
+
+    /// Orders have the categories of Redis's `CLUSTER FAILOVER`, but only `+@admin` and `+@all` grant them.
+    pub(super) fn has_orders(&self) -> bool {
+        self.decide(|rule| {
+            matches!(
+                rule,
+                (_, Commands::Category("@admin"))
+                    | (false, Commands::Category("@dangerous" | "@slow"))
+            )
+        })
+    }
+
+    pub(super) fn has_key(&self, key: &[u8], needed: Access) -> bool {
+        let matches = |pattern: &str| pattern == "*" || glob::matches(pattern.as_bytes(), key).0;
+        self.keys.iter().any(|(access, pattern)| access.covers(needed) && matches(pattern))
+    }
+
+    pub(super) fn has_all_keys(&self, needed: Access) -> bool {
+        self.keys.iter().any(|(access, pattern)| access.covers(needed) && pattern == "*")
+    }
+
+    /// A pattern needs a rule with the same text, as in Redis.
+    pub(super) fn has_channel(&self, kind: ChannelKind, name: &[u8]) -> bool {
+        let allows = |rule: &String| match kind {
+            ChannelKind::Pattern => rule.as_bytes() == name,
+            ChannelKind::Plain | ChannelKind::Sharded => glob::matches(rule.as_bytes(), name).0,
+        };
+        self.has_all_channels() || self.channels.iter().any(allows)
+    }
+
+    pub(super) fn has_all_channels(&self) -> bool {
+        self.channels == ["*"]
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.all_commands && self.commands.is_empty() && self.has_all_keys(Access::BOTH)
+    }
+
+    /// The field `commands` of `ACL GETUSER`.
+    pub fn command_rules(&self) -> String {
+        let sign = |allows: bool| if allows { '+' } else { '-' };
+        let rules = self.commands.iter().map(|(allows, commands)| match commands {
+            Commands::Category(name) => format!(" {}{name}", sign(*allows)),
+            Commands::Named(name) => format!(" {}{name}", sign(*allows)),
+            Commands::WithArgument(name, argument) => format!(" +{name}|{argument}"),
+        });
+        format!("{}@all{}", sign(self.all_commands), rules.collect::<String>())
+    }
+
+    /// Its field `keys`.
+    pub fn key_rules(&self) -> String {
+        Vec::from_iter(
+            self.keys.iter().map(|(access, pattern)| format!("{}{pattern}", access.prefix())),
+        )
+        .join(" ")
+    }
+
+    /// Its field `channels`.
+    pub fn channel_rules(&self) -> String {
+        Vec::from_iter(self.channels.iter().map(|pattern| format!("&{pattern}"))).join(" ")
+    }
+}
+
+/// As in `ACL LIST`.
+impl fmt::Display for Selector {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let reset = if self.has_all_channels() { "" } else { "resetchannels" };
+        for rules in [&self.key_rules(), reset, &self.channel_rules()] {
+            if !rules.is_empty() {
+                write!(f, "{rules} ")?;
+            }
+        }
+        f.write_str(&self.command_rules())
+    }
+}

@@ -1,0 +1,240 @@
+//! Hashes. These are call rows: they check their arguments at apply, in the order of Redis 7.0.
+
+use bytes::Bytes;
+
+use super::arguments::{self, ScanOptions, scan_reply};
+use super::call::{Db, View};
+use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
+use super::parse::parse_i64;
+use super::picks;
+use super::row::Row;
+use super::row::access::{DELETE, INSERT, LENGTH, READ, READ_UPDATE, UPDATE};
+use crate::collection::{CollectionRef, HashMut, HashRef};
+use crate::text::decimal::ParsedFloat;
+use crate::types::limits::FLOAT_BYTES_MAX;
+use crate::types::{CollectionType, FlatShape, Level, RespValue};
+
+#[rustfmt::skip]
+pub(super) const ROWS: &[Row] = &[
+    Row::write("hset", -4, 100, Level::TWO, hset).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
+        .about("hash", "Set fields of a hash"),
+    Row::write("hmset", -4, 101, Level::TWO, hmset).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
+        .about("hash", "Set fields of a hash and reply OK"),
+    Row::write("hsetnx", 4, 102, Level::TWO, hsetnx).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
+        .about("hash", "Set a field of a hash if it is absent"),
+    Row::write("hdel", -3, 103, Level::TWO, hdel).flags(&["write", "fast"]).key(&[DELETE])
+        .about("hash", "Remove fields from a hash"),
+    Row::write("hincrby", 4, 104, Level::TWO, hincrby).flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
+        .about("hash", "Add an integer to a field of a hash"),
+    Row::write("hincrbyfloat", 4, 105, Level::TWO, hincrbyfloat).flags(&["write", "denyoom", "fast"])
+        .key(&[READ_UPDATE]).about("hash", "Add a decimal number to a field of a hash"),
+    Row::read("hget", 3, 106, Level::TWO, hget).flags(&["readonly", "fast"]).key(&[READ])
+        .about("hash", "Get one field of a hash"),
+    Row::read("hmget", -3, 107, Level::TWO, hmget).flags(&["readonly", "fast"]).key(&[READ])
+        .about("hash", "Get several fields of a hash"),
+    Row::read("hexists", 3, 108, Level::TWO, hexists).flags(&["readonly", "fast"]).key(&[LENGTH])
+        .about("hash", "Test whether a hash has a field"),
+    Row::read("hstrlen", 3, 109, Level::TWO, hstrlen).flags(&["readonly", "fast"]).key(&[LENGTH])
+        .about("hash", "Get the length of a field's value"),
+    Row::read("hlen", 2, 110, Level::TWO, hlen).flags(&["readonly", "fast"]).key(&[LENGTH])
+        .about("hash", "Count the fields of a hash"),
+    Row::read("hgetall", 2, 111, Level::TWO, hgetall).flags(&["readonly"]).key(&[READ])
+        .about("hash", "Get a whole hash"),
+    Row::read("hkeys", 2, 112, Level::TWO, hkeys).flags(&["readonly"]).key(&[READ])
+        .about("hash", "List the fields of a hash"),
+    Row::read("hvals", 2, 113, Level::TWO, hvals).flags(&["readonly"]).key(&[READ])
+        .about("hash", "List the values of a hash"),
+    Row::read("hrandfield", -2, 114, Level::TWO, hrandfield).flags(&["readonly"]).key(&[READ])
+        .about("hash", "Pick random fields of a hash"),
+    Row::read("hscan", -3, 115, Level::TWO, hscan).flags(&["readonly"]).key(&[READ])
+        .about("hash", "Read a hash page by page"),
+];
+
+/// The hash at `key`; empty if the key is absent.
+fn read<'a>(db: &'a dyn View, key: &[u8]) -> Result<HashRef<'a>, RespValue> {
+    Ok(db.collection(key, CollectionType::Hash)?.and_then(CollectionRef::hash).unwrap_or_default())
+}
+
+/// Changes the hash at `key`. Returns its length before and after.
+fn update(
+    db: &mut dyn Db,
+    key: &[u8],
+    change: &mut dyn FnMut(&mut HashMut<'_>),
+) -> Result<(usize, usize), RespValue> {
+    let mut lengths = (0, 0);
+    db.update(key, CollectionType::Hash, &mut |value| {
+        let before = value.view().len();
+        if let Some(mut hash) = value.hash_mut() {
+            change(&mut hash);
+        }
+        lengths = (before, value.view().len());
+        value.is_changed()
+    })?;
+    Ok(lengths)
+}
+
+fn set_field(db: &mut dyn Db, key: &[u8], field: &[u8], value: &[u8]) -> Result<(), RespValue> {
+    db.check_growth(key, 1, field.len() + value.len())?;
+    update(db, key, &mut |hash| {
+        hash.insert(field, value);
+    })?;
+    Ok(())
+}
+
+/// Sets `field value ...` for the command `name`. Returns the number of new fields.
+fn set_fields(db: &mut dyn Db, name: &str, key: &[u8], args: &[Bytes]) -> Result<usize, RespValue> {
+    let (pairs, []) = args.as_chunks::<2>() else {
+        return Err(RespValue::error(format!(
+            "ERR wrong number of arguments for '{name}' command"
+        )));
+    };
+    db.check_growth(key, pairs.len(), total_bytes(args))?;
+    let (before, after) = update(db, key, &mut |hash| {
+        for [field, value] in pairs {
+            hash.insert(field, value);
+        }
+    })?;
+    Ok(after - before)
+}
+
+/// `HSET key field value [field value ...]`.
+fn hset(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    set_fields(db, "hset", &keys[0], args).map(number)
+}
+
+/// `HMSET key field value [field value ...]`.
+fn hmset(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    set_fields(db, "hmset", &keys[0], args).map(|_| RespValue::OK)
+}
+
+/// `HSETNX key field value`.
+fn hsetnx(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let is_new = read(db, &keys[0])?.get(&args[0]).is_none();
+    if is_new {
+        set_field(db, &keys[0], &args[0], &args[1])?;
+    }
+    Ok(flag(is_new))
+}
+
+/// `HDEL key field [field ...]`.
+fn hdel(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let (before, after) = update(db, &keys[0], &mut |hash| {
+        for field in args {
+            hash.remove(field);
+        }
+    })?;
+    Ok(number(before - after))
+}
+
+/// `HINCRBY key field increment`.
+fn hincrby(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let delta = parse_i64(&args[1])?;
+    let old = read(db, &keys[0])?.get(&args[0]).map_or(Ok(0), parse_i64);
+    let old = old.map_err(|_| RespValue::error("ERR hash value is not an integer"))?;
+    let sum = old
+        .checked_add(delta)
+        .ok_or_else(|| RespValue::error("ERR increment or decrement would overflow"))?;
+    set_field(db, &keys[0], &args[0], sum.to_string().as_bytes())?;
+    Ok(RespValue::Integer(sum))
+}
+
+/// `HINCRBYFLOAT key field increment`. The sum is decimal, as that of `INCRBYFLOAT`.
+fn hincrbyfloat(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let parse = |text: &[u8], error: &str| {
+        let short = Some(text).filter(|text| text.len() <= FLOAT_BYTES_MAX);
+        short.and_then(ParsedFloat::parse).ok_or_else(|| RespValue::error(error))
+    };
+    let ParsedFloat::Finite(delta) = parse(&args[1], "ERR value is not a valid float")? else {
+        return Err(RespValue::error("ERR value is NaN or Infinity"));
+    };
+    let old = read(db, &keys[0])?.get(&args[0]).unwrap_or(b"0");
+    let not_finite = || RespValue::error("ERR increment would produce NaN or Infinity");
+    let ParsedFloat::Finite(old) = parse(old, "ERR hash value is not a float")? else {
+        return Err(not_finite());
+    };
+    let sum = old.sum(&delta).ok_or_else(not_finite)?;
+    let reply = db.bulk(sum.as_bytes())?;
+    set_field(db, &keys[0], &args[0], sum.as_bytes())?;
+    Ok(reply)
+}
+
+/// `HGET key field`.
+fn hget(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    optional(db, read(db, &keys[0])?.get(&args[0]))
+}
+
+/// `HMGET key field [field ...]`.
+fn hmget(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let hash = read(db, &keys[0])?;
+    let value = |field: &Bytes| match hash.get(field) {
+        Some(value) => db.bulk(value),
+        None => db.charge_reply(1, 0).map(|()| RespValue::Null),
+    };
+    args.iter().map(value).collect::<Result<_, _>>().map(RespValue::Array)
+}
+
+/// `HEXISTS key field`.
+fn hexists(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    Ok(flag(read(db, &keys[0])?.get(&args[0]).is_some()))
+}
+
+/// `HSTRLEN key field`.
+fn hstrlen(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    Ok(number(read(db, &keys[0])?.get(&args[0]).map_or(0, <[u8]>::len)))
+}
+
+/// `HLEN key`.
+fn hlen(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
+    Ok(number(read(db, &keys[0])?.len()))
+}
+
+/// `HGETALL key`.
+fn hgetall(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
+    let pairs = read(db, &keys[0])?.iter();
+    aggregate(db, FlatShape::Map, &mut pairs.flat_map(|(field, value)| [field, value]))
+}
+
+/// `HKEYS key`.
+fn hkeys(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
+    aggregate(db, FlatShape::Array, &mut read(db, &keys[0])?.iter().map(|(field, _)| field))
+}
+
+/// `HVALS key`.
+fn hvals(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
+    aggregate(db, FlatShape::Array, &mut read(db, &keys[0])?.iter().map(|(_, value)| value))
+}
+
+/// `HRANDFIELD key [count [WITHVALUES]]`.
+fn hrandfield(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    if args.is_empty() {
+        let hash = read(db, &keys[0])?;
+        return optional(db, hash.at(db.random_below(hash.len())).map(|(field, _)| field));
+    }
+    let (count, with_values) = picks::parse(args, "withvalues")?;
+    let hash = read(db, &keys[0])?;
+    let pairs = picks::ranks(picks::seed(db), hash.len(), count).map_while(|rank| hash.at(rank));
+    if with_values {
+        aggregate(db, FlatShape::Pairs, &mut pairs.flat_map(|(field, value)| [field, value]))
+    } else {
+        aggregate(db, FlatShape::Array, &mut pairs.map(|(field, _)| field))
+    }
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count]`.
+fn hscan(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let cursor = arguments::cursor(&args[0])?;
+    let (hash, mut items) = (read(db, &keys[0])?, Vec::new());
+    if hash.is_empty() {
+        return Ok(scan_reply(0, items));
+    }
+    let options = ScanOptions::parse(&args[1..])?;
+    let mut sizes =
+        hash.scan(cursor, options.count).1.map(|(field, value)| field.len() + value.len());
+    let (next, pairs) = hash.scan(cursor, options.count_within_budget(&mut sizes));
+    for (field, value) in pairs {
+        if is_scanned(db, &options, field)? {
+            items.extend([db.bulk(field)?, db.bulk(value)?]);
+        }
+    }
+    Ok(scan_reply(next, items))
+}

@@ -1,0 +1,60 @@
+//! Ids, commands (the log format), replies, errors and limits.
+
+pub mod cause;
+pub mod collection_type;
+pub mod commands;
+pub mod compression;
+pub mod database;
+pub mod deadline;
+pub mod double;
+pub mod error;
+pub mod eviction_policy;
+pub mod flat_reply;
+pub mod idempotency;
+pub mod ids;
+pub mod key_type;
+pub mod level;
+pub mod limits;
+pub mod operation;
+pub mod packed_resp;
+pub mod reply;
+pub mod reply_record;
+pub mod request;
+pub mod resp_value;
+pub mod script;
+pub mod section;
+pub mod slot_set;
+pub mod validate;
+pub mod waiting;
+pub mod wire;
+
+pub use cause::{Cause, KeyspaceEvent};
+pub use collection_type::CollectionType;
+pub use commands::{
+    Append, Call, CallEffect, CallOrigin, Command, Condition, CopyKey, Delete, Expire,
+    ExpireCondition, Expiry, FeedMode, Fill, FillAnswer, Flush, FlushTarget, FollowedSource, Get,
+    GetOrFill, GetRange, Increment, IncrementFloat, Inspect, Lock, Manifest, Migrate,
+    MigrationStep, OperationKind, Overdraft, Part, Query, RaiseVersions, RecordFeed, Renew,
+    Replicate, RestorePiece, Scan, Script, ScriptResult, Set, SetEviction, SetLevel, SetLimit,
+    SetRange, ShardRole, Size, Transaction, TransactionStep, Unlock, Value, ValueKind, Watch,
+};
+pub use database::{Database, KeyScope};
+pub use deadline::Deadline;
+pub use error::{Error, Outcome, Reason};
+pub use eviction_policy::EvictionPolicy;
+pub use flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
+pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
+pub use ids::{
+    Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,
+    ShardId, Slot, Version,
+};
+pub use key_type::{CollectionMeta, KeyType};
+pub use level::Level;
+pub use operation::{
+    Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
+};
+pub use packed_resp::PackedResp;
+pub use raftcache_common::slot;
+pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
+pub use resp_value::RespValue;
+pub use slot_set::SlotSet;

@@ -1,0 +1,176 @@
+//! The user of a gRPC or HTTP request, and what each RPC and route needs of it.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
+use raftcache_base::metrics::denials::Requester;
+use raftcache_core::acl::{Access, Denial, Rights};
+use raftcache_core::types::{Error, Reason};
+
+use crate::socket::activity::Activity;
+
+/// Most characters of an order in the log.
+const AUDITED_CHARS_MAX: usize = 1024;
+
+/// Who may call an RPC or a route.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Category {
+    /// Everybody. Only a user gets more than the status.
+    Probe,
+    /// Every user.
+    Connection,
+    /// Every user; each operation is then checked as its Redis command.
+    Data,
+    /// A user who may run `INFO`, or give orders.
+    Monitor,
+    /// As `Monitor`; everybody with `auth.open_metrics`.
+    Metrics,
+    /// A user with `@admin`, and with this access to all keys.
+    Admin(Option<Access>),
+}
+
+impl Category {
+    /// For what has no category: it fails closed.
+    pub const UNLISTED: Category = Category::Admin(Some(Access::BOTH));
+
+    fn check(self, rights: &Rights) -> Result<(), Denial> {
+        match self {
+            Category::Probe | Category::Connection | Category::Data => Ok(()),
+            Category::Monitor | Category::Metrics => {
+                rights.check_order(None).or_else(|_| rights.check_as("info", None))
+            }
+            Category::Admin(all_keys) => rights.check_order(all_keys),
+        }
+    }
+}
+
+/// The sender of a request.
+#[derive(Clone, Copy, Default)]
+pub struct Sender<'a> {
+    /// The header `authorization`; empty if there is none.
+    pub authorization: &'a [u8],
+    pub activity: Option<&'a Activity>,
+}
+
+impl Sender<'_> {
+    pub fn requester(self) -> Requester {
+        let address = self.activity.and_then(|activity| activity.client.address.get().copied());
+        Requester { context: "toplevel", address }
+    }
+
+    /// `None` if the cluster has no users. The header is then ignored: it may be meant for a proxy.
+    ///
+    /// # Errors
+    /// As `Authenticator::verify`.
+    pub async fn user(self, auth: &Authenticator) -> Result<Option<Arc<User>>, Error> {
+        let version = auth.version();
+        if version == 0 {
+            return Ok(None);
+        }
+        match self
+            .activity
+            .and_then(|activity| activity.client.remembered(self.authorization, version))
+        {
+            Some(user) => Ok(Some(user)),
+            None => Box::pin(self.log_in(auth, version)).await.map(Some),
+        }
+    }
+
+    async fn log_in(self, auth: &Authenticator, version: u64) -> Result<Arc<User>, Error> {
+        let of_connection = || self.activity.map(|activity| activity.client.credentials());
+        let credentials =
+            Credentials::of_header(self.authorization)?.or_else(of_connection).unwrap_or_default();
+        let user = auth.log_in(&credentials, self.requester()).await?;
+        if let Some(activity) = self.activity {
+            activity.client.remember(self.authorization, version, Arc::clone(&user));
+            // The check of a password is no queueing delay.
+            activity.has_read(0);
+        }
+        Ok(user)
+    }
+
+    /// Checks the sender's rights, and returns its user.
+    ///
+    /// # Errors
+    /// As `user`; `PermissionDenied`.
+    pub async fn authorize(
+        self,
+        auth: &Authenticator,
+        check: impl FnOnce(&Rights) -> Result<(), Denial>,
+    ) -> Result<Option<Arc<User>>, Error> {
+        let user = self.user(auth).await;
+        match &user {
+            Ok(Some(user)) => {
+                check(user.rights()).map_err(|denial| auth.deny(user, &denial, self.requester()))?
+            }
+            Err(Error { reason: Reason::Unauthenticated, .. }) => {
+                auth.denials().count_unauthenticated()
+            }
+            Ok(None) | Err(_) => {}
+        }
+        user
+    }
+
+    /// Checks that the sender may call an RPC or route of this category.
+    ///
+    /// # Errors
+    /// As `authorize`.
+    pub async fn admit(self, auth: &Authenticator, category: Category) -> Result<(), Error> {
+        if category == Category::Probe || (category == Category::Metrics && auth.has_open_metrics())
+        {
+            return Ok(());
+        }
+        self.authorize(auth, |rights| category.check(rights)).await.map(drop)
+    }
+
+    /// Logs an order with its user and address. The right is checked again: the body may have come much later than the
+    /// head.
+    ///
+    /// # Errors
+    /// As `authorize`.
+    pub async fn audit(
+        self,
+        auth: &Authenticator,
+        all_keys: Option<Access>,
+        order: String,
+    ) -> Result<(), Error> {
+        let user = self.authorize(auth, |rights| rights.check_order(all_keys)).await?;
+        audit(user.as_deref(), self.requester(), &order);
+        Ok(())
+    }
+}
+
+/// Logs an order or a change of users.
+pub fn audit(user: Option<&User>, from: Requester, order: &str) {
+    let order: String = order.chars().take(AUDITED_CHARS_MAX).collect();
+    let (user, from) =
+        (user.map_or(DEFAULT_USER, User::name), from.address.map(tracing::field::display));
+    tracing::info!(target: "raftcache::audit", user, from, order, "audit");
+}
+
+/// Whether the rights for an operation are still to be checked.
+#[derive(Clone, Copy)]
+pub enum Authorization<'a> {
+    /// They are, for the user of this `authorization` header.
+    Header(&'a [u8]),
+    /// They were checked from the row of a Redis command. `None` if the cluster has no users.
+    Checked(Option<&'a User>),
+}
+
+impl Default for Authorization<'_> {
+    fn default() -> Self {
+        Authorization::Header(&[])
+    }
+}
+
+impl Debug for Authorization<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("<hidden>")
+    }
+}
+
+/// The header `authorization`; empty if there is none.
+pub fn authorization(headers: &http::HeaderMap) -> &[u8] {
+    headers.get(http::header::AUTHORIZATION).map_or(&[], http::HeaderValue::as_bytes)
+}

@@ -1,0 +1,360 @@
+//! The wrapper around every call, for all protocols: deadline, metrics, tracing and panic recovery.
+
+use std::pin::pin;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
+use raftcache_base::auth::User;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::{Clock, Instant, SystemClock, now};
+use raftcache_base::runtime::task;
+use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
+use raftcache_client::shared::traceparent::Traceparent;
+use raftcache_core::acl::{Access, Rights};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::database::client_key;
+use raftcache_core::types::{
+    Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
+};
+use raftcache_service::{Demand, Execute, Operation, Request, Response, Shedder};
+use tracing::{Instrument as _, Span};
+
+use crate::FrontLimits;
+use crate::access::{Authorization, Sender};
+use crate::socket::activity::Activity;
+
+/// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
+/// true outcome.
+const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
+
+/// Estimated bytes of one failed result in a reply.
+const FAILURE_BYTES_MAX: usize = 256;
+
+/// An operation and the identity under which it may be retried.
+pub type Checked = (Operation, Option<CallerRequestId>);
+
+/// The service behind a front end, with the front end's limits and measurements.
+#[derive(Debug)]
+pub struct FrontEnd<S> {
+    pub service: Arc<S>,
+    pub limits: FrontLimits,
+    pub tracer: Arc<Tracer>,
+    shedder: Option<Arc<Shedder>>,
+    protocol: &'static str,
+    /// Histograms by operation and outcome, resolved when first needed.
+    seconds: Vec<[OnceLock<Histogram>; 4]>,
+    all_seconds: HistogramVec,
+    in_flight: IntGauge,
+    refused_on_connection: IntCounter,
+}
+
+/// The context of a call.
+#[derive(Clone, Copy, Debug)]
+pub struct Call<'a> {
+    pub arrived: Instant,
+    pub deadline: Instant,
+    /// The caller's W3C `traceparent`, if it sent one.
+    pub trace: Option<&'a str>,
+    /// The connection it came on, if that is known.
+    pub activity: Option<&'a Activity>,
+    pub authorization: Authorization<'a>,
+    /// The Redis command, where the caller sent one. Spans and the slow log show it instead of the kind of operation.
+    pub command: Option<&'static str>,
+    pub client: Option<&'a dyn NamedClient>,
+    /// See `Demand::continues`.
+    pub continues: bool,
+}
+
+/// A client that may have given itself a name.
+pub trait NamedClient: Sync + std::fmt::Debug {
+    fn name(&self) -> String;
+}
+
+impl<'a> Call<'a> {
+    /// The sender, if its rights are still to be checked.
+    pub fn unchecked_sender(&self) -> Option<Sender<'a>> {
+        match self.authorization {
+            Authorization::Header(authorization) => {
+                Some(Sender { authorization, activity: self.activity })
+            }
+            Authorization::Checked(_) => None,
+        }
+    }
+}
+
+const OUTCOMES: [&str; 4] = ["ok", "rejected", "unknown", "cancelled"];
+const OK: usize = 0;
+const CANCELLED: usize = 3;
+
+/// One call while it runs; counts it when dropped, also when the caller went away.
+struct Running<'a, S> {
+    front: &'a FrontEnd<S>,
+    call: &'a Call<'a>,
+    kind: OperationKind,
+    started: Instant,
+    has_ended: bool,
+    first_key: Option<KeyPrefix>,
+    operations: usize,
+    /// The user that a header proved.
+    authorized: Option<Arc<User>>,
+    timeline: Timeline,
+}
+
+impl<S> Drop for Running<'_, S> {
+    fn drop(&mut self) {
+        if !self.has_ended {
+            self.end(None);
+        }
+    }
+}
+
+impl<S> Running<'_, S> {
+    /// `result` is `None` if the caller went away.
+    fn end(&mut self, result: Option<&Result<Response, Error>>) {
+        self.has_ended = true;
+        let (front, ended) = (self.front, now());
+        front.in_flight.dec();
+        let outcome = match result {
+            None => CANCELLED,
+            Some(Ok(_)) => OK,
+            Some(Err(error)) => {
+                let name = error.outcome().name();
+                OUTCOMES.iter().position(|o| *o == name).expect("every outcome is listed")
+            }
+        };
+        let seconds = front.seconds[self.kind as usize][outcome].get_or_init(|| {
+            front.all_seconds.with_label_values(&[self.kind.name(), OUTCOMES[outcome]])
+        });
+        seconds.observe((ended - self.started).as_secs_f64());
+        let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
+        if is_slow || self.timeline.trace_id().is_some() {
+            self.record(OUTCOMES[outcome], result.and_then(first_error), ended, is_slow);
+        }
+    }
+
+    #[cold]
+    fn record(&self, outcome: &'static str, error: Option<&Error>, ended: Instant, is_slow: bool) {
+        let (call, tracer) = (self.call, &self.front.tracer);
+        let summary = RequestSummary {
+            protocol: self.front.protocol,
+            command: call.command.unwrap_or(self.kind.name()),
+            operations: self.operations,
+            client: call.activity.and_then(|activity| activity.client.address.get().copied()),
+            outcome: error.map_or(outcome, |error| error.outcome().name()),
+            error: error.map(|error| error.reason.name()),
+            arrived: call.arrived,
+            started: self.started,
+            ended,
+        };
+        tracer.end_request(&self.timeline, &summary);
+        if !is_slow {
+            return;
+        }
+        let user = match call.authorization {
+            Authorization::Checked(user) => user,
+            Authorization::Header(_) => self.authorized.as_deref(),
+        };
+        tracer.slow_log.push(SlowRequest {
+            summary,
+            time_ms: SystemClock.wall_ms(),
+            key: self.first_key.as_ref().map(KeyPrefix::render),
+            client_name: call.client.map(NamedClient::name).unwrap_or_default(),
+            user: user.map(|user| user.name().to_owned()),
+            trace_id: self.timeline.trace_id().or_else(|| call.trace.and_then(trace_id)),
+            last_wait: self.timeline.last,
+        });
+    }
+}
+
+impl<S: Execute> FrontEnd<S> {
+    pub fn new(
+        protocol: &'static str,
+        service: Arc<S>,
+        limits: FrontLimits,
+        metrics: &Metrics,
+    ) -> Self {
+        let seconds =
+            OperationKind::ALL.iter().map(|_| std::array::from_fn(|_| OnceLock::new())).collect();
+        let all_seconds = metrics.request_seconds.clone();
+        let refused = "connection_requests";
+        let refused_on_connection = metrics.refused.with_label_values(&[refused]);
+        let in_flight = metrics.in_flight.clone();
+        FrontEnd {
+            shedder: service.shedder(),
+            tracer: service.tracer(),
+            service,
+            limits,
+            protocol,
+            seconds,
+            all_seconds,
+            in_flight,
+            refused_on_connection,
+        }
+    }
+
+    /// The deadline of an operation that arrived at `arrived`, given the caller's time-out.
+    pub fn deadline(&self, arrived: Instant, requested: Option<Duration>) -> Instant {
+        let timeout = self.limits.timeout(requested);
+        arrived + timeout.saturating_sub((timeout / 8).min(ANSWER_MARGIN_MAX))
+    }
+
+    /// The reply budget of a gRPC call with `results` results: the largest message that its client accepts.
+    pub fn grpc_reply_budget(&self, activity: Option<&Activity>, results: usize) -> ReplyBudget {
+        let Some(activity) = activity else { return ReplyBudget::default() };
+        let bytes_max = self.limits.clients.grpc_reply_max;
+        let bytes_max = bytes_max.saturating_sub(results * FAILURE_BYTES_MAX);
+        activity.replies().budget(bytes_max).counted_twice()
+    }
+
+    /// The routing table, for hints in errors.
+    pub fn table(&self) -> Arc<RoutingTable> {
+        self.service.table()
+    }
+
+    /// Runs a checked operation, and charges its reply to `budget`. The caller keeps the budget until the reply is
+    /// sent.
+    ///
+    /// # Errors
+    /// The error of the check or the service; `DeadlineBeforePropose` if the deadline has passed;
+    /// `ResourceExhausted` if the connection has too many operations in flight, or it or the node holds too many
+    /// unsent reply bytes. A write is refused for these reasons before it starts, never after.
+    pub async fn run(
+        &self,
+        kind: OperationKind,
+        checked: Result<Checked, Error>,
+        call: Call<'_>,
+        budget: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        self.in_flight.inc();
+        let (started, operation) = (now(), checked.as_ref().ok().map(|(operation, _)| operation));
+        let mut running = Running {
+            front: self,
+            call: &call,
+            kind,
+            started,
+            has_ended: false,
+            first_key: operation
+                .and_then(Operation::first_key)
+                .map(|key| KeyPrefix::of(client_key(key))),
+            operations: operation.map_or(1, Operation::weight),
+            authorized: None,
+            timeline: self.tracer.begin(call.trace),
+        };
+        let result = {
+            let sampled = running.timeline.trace_id();
+            let execute = pin!(self.execute(
+                kind,
+                checked,
+                &call,
+                budget,
+                (started, sampled),
+                &mut running.authorized
+            ));
+            // A panic must cost neither the other streams of the connection nor the caller its answer.
+            task::guarded("request", running.timeline.follow(execute)).await
+        };
+        let result = result.unwrap_or_else(|| {
+            Err(Reason::Internal { detail: "the request's task panicked".to_owned() }.into())
+        });
+        running.end(Some(&result));
+        result
+    }
+
+    async fn execute(
+        &self,
+        kind: OperationKind,
+        checked: Result<Checked, Error>,
+        call: &Call<'_>,
+        budget: &ReplyBudget,
+        (started, sampled): (Instant, Option<u128>),
+        authorized: &mut Option<Arc<User>>,
+    ) -> Result<Response, Error> {
+        let Call { arrived, deadline, trace, activity, authorization, .. } = *call;
+        let held = activity.map(Activity::operation).transpose();
+        let _held = held.inspect_err(|_| self.refused_on_connection.inc())?;
+        let (operation, mut request_id) = checked?;
+        let auth = self.service.auth();
+        let user = match authorization {
+            Authorization::Checked(user) => user,
+            Authorization::Header(authorization) => {
+                let check = |rights: &Rights| rights.check_operation(&operation);
+                *authorized = Sender { authorization, activity }.authorize(auth, check).await?;
+                authorized.as_deref()
+            }
+        };
+        if let (Some(user), Some(request_id)) = (user, &mut request_id) {
+            request_id.id = user.scope(request_id.id);
+        }
+        // It may wait for a long time, and its user may lose the key meanwhile.
+        let waiting = matches!(operation, Operation::Shard(ShardOp::GetOrFill(_)))
+            .then(|| Box::new(operation.clone()));
+        budget.admit()?;
+        // The service checks again, so the time of a login need not count here.
+        if deadline <= started {
+            return Err(Reason::DeadlineBeforePropose.into());
+        }
+        if let Some(shedder) = &self.shedder {
+            let address = activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
+            let demand = Demand { operation: &operation, user, address, continues: call.continues };
+            shedder.admit(demand, now())?;
+        }
+        let (span, trace) = span(kind, sampled, trace);
+        let budget = budget.clone();
+        let request = Request { operation, request_id, arrived, deadline, trace, budget };
+        let execute = pin!(self.service.execute(request));
+        let mut response = if span.is_disabled() {
+            execute.await?
+        } else {
+            let result = execute.instrument(span.clone()).await;
+            let error = result.as_ref().err().map(tracing::field::display);
+            span.in_scope(|| tracing::debug!(error, "answered"));
+            result?
+        };
+        if let (Some(operation), Some(sender)) = (waiting, call.unchecked_sender()) {
+            sender.authorize(auth, |rights| rights.check_operation(&operation)).await?;
+        }
+        if let Some(user) = user {
+            hide_unreadable_keys(user.rights(), &mut response);
+        }
+        Ok(response)
+    }
+}
+
+/// Also if only a part of the request failed.
+fn first_error(result: &Result<Response, Error>) -> Option<&Error> {
+    match result {
+        Ok(Response::Multi(parts)) => parts.iter().find_map(|part| part.as_ref().err()),
+        other => other.as_ref().err(),
+    }
+}
+
+/// Filters the answers that list keys which the request did not name.
+fn hide_unreadable_keys(rights: &Rights, response: &mut Response) {
+    if let Response::Scanned { keys, .. }
+    | Response::Shard(ShardAnswer::Read { answer: Answer::Keys(Keys { keys, .. }), .. }) =
+        response
+    {
+        keys.retain(|key| rights.has_key(key, Access::READ));
+    }
+}
+
+/// A span with the caller's trace id, or one drawn here, and that id. Costs one branch while debug is off:
+/// then the id is 0, and no node follows the request.
+fn span(kind: OperationKind, sampled: Option<u128>, trace: Option<&str>) -> (Span, u128) {
+    let span =
+        tracing::debug_span!("request", operation = kind.name(), trace = tracing::field::Empty);
+    if span.is_disabled() {
+        return (span, 0);
+    }
+    let id = sampled
+        .or_else(|| trace.and_then(trace_id))
+        .unwrap_or_else(|| rand::random::<u128>().max(1));
+    span.record("trace", format!("{id:032x}"));
+    (span, id)
+}
+
+fn trace_id(traceparent: &str) -> Option<u128> {
+    Traceparent::parse(traceparent).map(|parsed| parsed.trace_id)
+}

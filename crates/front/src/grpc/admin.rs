@@ -1,0 +1,510 @@
+//! The gRPC front end for operators: `cache.AdminService`.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::BoxStream;
+use raftcache_client::pb;
+use raftcache_core::acl::Access;
+use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::types::{Error, Reason, Version};
+use raftcache_service::Admin;
+use raftcache_service::follow::SourceAccess;
+use serde::Serialize;
+use tokio_util::sync::CancellationToken;
+use tonic::{Request, Response, Status};
+
+use super::rpc_access::sender;
+use super::service::deadline;
+use super::{error_status, import};
+use crate::access::Category;
+use crate::alarm_ack::Ack;
+use crate::diagnosis::{DoctorPage, LogLevelOrder};
+use crate::eviction_page::{EvictionOrder, SHARD_MEMORY_METADATA};
+use crate::follow_page::{FollowPage, FollowStartOrder, FollowStopOrder, PromoteOrder};
+use crate::front_end::FrontEnd;
+use crate::hot_keys_page::{HotKeyOrder, HotKeysPage};
+use crate::http::page::{CheckPage, SlotsPage, StatusPage};
+use crate::orders::{
+    Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder, shard_id,
+};
+use crate::upgrade_page::{FinishOrder, UpgradePage};
+use crate::validate::invalid;
+
+/// Serves `cache.AdminService` by `S`.
+#[derive(Debug)]
+pub struct AdminGrpc<S> {
+    front: Arc<FrontEnd<S>>,
+    cancel: CancellationToken,
+}
+
+impl<S: Admin> AdminGrpc<S> {
+    /// Streams end when `cancel` is cancelled.
+    pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
+        AdminGrpc { front, cancel }
+    }
+
+    fn refused(&self, error: &Error) -> Status {
+        error_status::status(error, &self.front.table())
+    }
+
+    async fn audit<Q: Debug>(
+        &self,
+        request: &Request<Q>,
+        all_keys: Option<Access>,
+    ) -> Result<(), Status> {
+        self.audit_as(request, all_keys, format!("{:?}", request.get_ref())).await
+    }
+
+    async fn audit_as<Q>(
+        &self,
+        request: &Request<Q>,
+        all_keys: Option<Access>,
+        order: String,
+    ) -> Result<(), Status> {
+        let sender = sender(request.metadata().as_ref(), request.extensions());
+        sender
+            .audit(self.front.service.auth(), all_keys, order)
+            .await
+            .map_err(|error| self.refused(&error))
+    }
+
+    fn json(&self, page: Result<impl Serialize, Error>) -> Result<String, Status> {
+        let json = page.and_then(|page| {
+            serde_json::to_string(&page)
+                .map_err(|error| Reason::Internal { detail: error.to_string() }.into())
+        });
+        json.map_err(|error| self.refused(&error))
+    }
+
+    /// Streams chunks until their user loses the right to read all keys, or the node stops.
+    fn stream_keys<Q, A: Send + 'static>(
+        &self,
+        request: Request<Q>,
+        chunks: Result<BoxStream<'static, Result<Bytes, Error>>, Error>,
+        wrap: fn(Bytes) -> A,
+    ) -> Result<Response<BoxStream<'static, Result<A, Status>>>, Status> {
+        let (metadata, extensions, _) = request.into_parts();
+        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
+        let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
+            let call = Arc::clone(&call);
+            async move {
+                let (front, metadata, extensions) = &*call;
+                let category = Category::Admin(Some(Access::READ));
+                let admitted = sender(metadata.as_ref(), extensions)
+                    .admit(front.service.auth(), category)
+                    .await;
+                admitted
+                    .and(chunk)
+                    .map(wrap)
+                    .map_err(|error| error_status::status(&error, &front.table()))
+            }
+        });
+        // The reader of a backup notices the cut: it misses the last chunk.
+        Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
+    }
+
+    fn answer<A>(&self, message: A) -> Response<A> {
+        let mut response = Response::new(message);
+        error_status::put_epoch(response.metadata_mut(), self.front.table().epoch);
+        response
+    }
+}
+
+#[tonic::async_trait]
+impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
+    async fn alarm_list(
+        &self,
+        _request: Request<pb::AlarmListRequest>,
+    ) -> Result<Response<pb::AlarmListResponse>, Status> {
+        let alarms = self.front.table().alarms.active().iter().map(alarm).collect();
+        let move_stalled = self.front.service.status().move_stalled.unwrap_or_default();
+        Ok(self.answer(pb::AlarmListResponse { alarms, move_stalled }))
+    }
+
+    async fn alarm_ack(
+        &self,
+        request: Request<pb::AlarmAckRequest>,
+    ) -> Result<Response<pb::AlarmAckResponse>, Status> {
+        self.audit(&request, None).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let active = match (Ack { ids: message.ids, all: message.all }).checked() {
+            Ok(which) => self.front.service.acknowledge(which, deadline).await,
+            Err(error) => Err(error),
+        };
+        let active = active.map_err(|error| self.refused(&error))?;
+        let alarms = active.iter().map(alarm).collect();
+        let move_stalled = self.front.service.status().move_stalled.unwrap_or_default();
+        Ok(self.answer(pb::AlarmAckResponse { alarms, move_stalled }))
+    }
+
+    async fn node_change(
+        &self,
+        request: Request<pb::NodeChangeRequest>,
+    ) -> Result<Response<pb::NodeChangeResponse>, Status> {
+        use pb::node_change_request::Change as Wire;
+        self.audit(&request, None).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let change = match message.change() {
+            Wire::Drain => Change::Drain,
+            Wire::Join => Change::Join,
+            Wire::Maintenance => Change::Maintenance,
+            Wire::Remove => Change::Remove,
+            Wire::Replace => Change::Replace,
+            Wire::Unspecified => {
+                let error = invalid("change", "is missing, or not known to this node");
+                return Err(self.refused(&error));
+            }
+        };
+        let (node, dry_run) = (message.node_id, message.dry_run);
+        let accept_data_loss = message.accept_data_loss;
+        let order = NodeOrder { node, change, accept_data_loss, dry_run };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::NodeChangeResponse { json }))
+    }
+
+    async fn leader_transfer(
+        &self,
+        request: Request<pb::LeaderTransferRequest>,
+    ) -> Result<Response<pb::LeaderTransferResponse>, Status> {
+        self.audit(&request, None).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let order =
+            LeaderOrder { shard: message.shard_id.into(), node: message.node_id, dry_run: false };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::LeaderTransferResponse { json }))
+    }
+
+    async fn rebalance(
+        &self,
+        request: Request<pb::RebalanceRequest>,
+    ) -> Result<Response<pb::RebalanceResponse>, Status> {
+        self.audit(&request, None).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let order = RebalanceOrder { dry_run: message.dry_run };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::RebalanceResponse { json }))
+    }
+
+    async fn check(
+        &self,
+        request: Request<pb::CheckRequest>,
+    ) -> Result<Response<pb::CheckResponse>, Status> {
+        self.audit(&request, None).await?;
+        let json = self.json(Ok(CheckPage::of(&*self.front.service).await))?;
+        Ok(self.answer(pb::CheckResponse { json }))
+    }
+
+    async fn doctor(
+        &self,
+        request: Request<pb::DoctorRequest>,
+    ) -> Result<Response<pb::DoctorResponse>, Status> {
+        self.audit(&request, None).await?;
+        let json = self.json(Ok(DoctorPage::of(&*self.front.service).await))?;
+        Ok(self.answer(pb::DoctorResponse { json }))
+    }
+
+    async fn log_level(
+        &self,
+        request: Request<pb::LogLevelRequest>,
+    ) -> Result<Response<pb::LogLevelResponse>, Status> {
+        if request.get_ref().level.is_some() {
+            self.audit(&request, None).await?;
+        }
+        let pb::LogLevelRequest { level, duration } = request.into_inner();
+        let json = self.json(LogLevelOrder { level, duration }.perform(&*self.front.service))?;
+        Ok(self.answer(pb::LogLevelResponse { json }))
+    }
+
+    async fn upgrade_status(
+        &self,
+        request: Request<pb::UpgradeStatusRequest>,
+    ) -> Result<Response<pb::UpgradeStatusResponse>, Status> {
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(Ok(UpgradePage::of(&*self.front.service, deadline).await))?;
+        Ok(self.answer(pb::UpgradeStatusResponse { json }))
+    }
+
+    async fn upgrade_finish(
+        &self,
+        request: Request<pb::UpgradeFinishRequest>,
+    ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(FinishOrder {}.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::UpgradeFinishResponse { json }))
+    }
+
+    async fn eviction_set(
+        &self,
+        request: Request<pb::EvictionSetRequest>,
+    ) -> Result<Response<pb::EvictionSetResponse>, Status> {
+        let shard_memory = request.metadata().get(SHARD_MEMORY_METADATA);
+        let shard_memory =
+            shard_memory.map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned());
+        let more =
+            shard_memory.as_ref().map_or(String::new(), |text| format!(", shard_memory: {text:?}"));
+        self.audit_as(&request, None, format!("{:?}{more}", request.get_ref())).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
+        let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::EvictionSetResponse { json }))
+    }
+
+    async fn hot_keys(
+        &self,
+        request: Request<pb::HotKeysRequest>,
+    ) -> Result<Response<pb::HotKeysResponse>, Status> {
+        // Checks the right again: the message may have come much later than the head.
+        self.audit(&request, Some(Access::READ)).await?;
+        let json = self.json(Ok(HotKeysPage::of(&*self.front.service)))?;
+        Ok(self.answer(pb::HotKeysResponse { json }))
+    }
+
+    async fn hot_key_config_set(
+        &self,
+        request: Request<pb::HotKeyConfigSetRequest>,
+    ) -> Result<Response<pb::HotKeyConfigSetResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let given = request.into_inner();
+        let order = HotKeyOrder {
+            threshold_requests_per_second: given.threshold_requests_per_second,
+            threshold_percent: given.threshold_percent,
+            detection_window_seconds: given.detection_window_seconds,
+            mitigation_strategy: given.mitigation_strategy,
+            limit_requests_per_second: given.limit_requests_per_second,
+        };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::HotKeyConfigSetResponse { json }))
+    }
+
+    async fn controller_recover(
+        &self,
+        request: Request<pb::ControllerRecoverRequest>,
+    ) -> Result<Response<pb::ControllerRecoverResponse>, Status> {
+        self.audit(&request, None).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let accept_data_loss = message.accept_data_loss;
+        let order = RecoverOrder { gone: message.gone_node_ids, accept_data_loss };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::ControllerRecoverResponse { json }))
+    }
+
+    async fn shard_recover(
+        &self,
+        request: Request<pb::ShardRecoverRequest>,
+    ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
+        self.audit(&request, None).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
+        let replica = Some(replica_id).filter(|replica| *replica != 0);
+        let order = ShardOrder { shard: shard_id.into(), empty, replica, next, allow_eviction };
+        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::ShardRecoverResponse { json }))
+    }
+
+    async fn slots_change(
+        &self,
+        request: Request<pb::SlotsChangeRequest>,
+    ) -> Result<Response<pb::SlotsChangeResponse>, Status> {
+        use pb::slots_change_request::Change as Wire;
+        if request.get_ref().change.is_some() {
+            self.audit(&request, None).await?;
+        }
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let none = SlotsOrder { allow_eviction: message.allow_eviction, ..SlotsOrder::default() };
+        let order = match message.change {
+            None => none,
+            Some(Wire::AddShards(add)) => SlotsOrder { add: Some(add.into()), ..none },
+            Some(Wire::RemoveShard(shard)) => SlotsOrder { remove: Some(shard.into()), ..none },
+            Some(Wire::SplitShard(shard)) => SlotsOrder { split: Some(shard.into()), ..none },
+            Some(Wire::Stop(stop)) => SlotsOrder { stop, ..none },
+        };
+        let table = order.execute(&*self.front.service, deadline).await;
+        let table = table.map_err(|error| self.refused(&error))?;
+        let json = self.json(Ok(SlotsPage::new(&table)))?;
+        let planned = table.planned_slots().into_iter();
+        let planned_slots = planned.map(|(shard, slots)| (shard.0.into(), slots as u32)).collect();
+        Ok(self.answer(pb::SlotsChangeResponse { json, planned_slots }))
+    }
+
+    type BackupStream = BoxStream<'static, Result<pb::BackupChunk, Status>>;
+
+    async fn backup(
+        &self,
+        request: Request<pb::BackupRequest>,
+    ) -> Result<Response<Self::BackupStream>, Status> {
+        self.audit(&request, Some(Access::READ)).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let chunks = match shard_id(request.get_ref().shard_id.into()) {
+            Ok(shard) => self.front.service.back_up(shard, deadline).await,
+            Err(error) => Err(error),
+        };
+        self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })
+    }
+
+    type ReplicateStream = BoxStream<'static, Result<pb::ReplicateChunk, Status>>;
+
+    async fn replicate(
+        &self,
+        request: Request<pb::ReplicateRequest>,
+    ) -> Result<Response<Self::ReplicateStream>, Status> {
+        self.audit_as(&request, Some(Access::READ), "Replicate".to_owned()).await?;
+        let chunks = self.front.service.replicate(request.get_ref().request.clone());
+        self.stream_keys(request, chunks, |chunk| pb::ReplicateChunk { chunk })
+    }
+
+    async fn follow_start(
+        &self,
+        request: Request<pb::FollowStartRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        let request = request.map(start_order);
+        self.audit_as(&request, Some(Access::WRITE), request.get_ref().audited()).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(request.into_inner().perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn follow_status(
+        &self,
+        request: Request<pb::FollowStatusRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(Ok(FollowPage::gather_by(&*self.front.service, deadline).await))?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn follow_stop(
+        &self,
+        request: Request<pb::FollowStopRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(FollowStopOrder {}.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn follow_promote(
+        &self,
+        request: Request<pb::FollowPromoteRequest>,
+    ) -> Result<Response<pb::FollowResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let json = self.json(PromoteOrder {}.perform(&*self.front.service, deadline).await)?;
+        Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn versions_raise(
+        &self,
+        request: Request<pb::VersionsRaiseRequest>,
+    ) -> Result<Response<pb::VersionsRaiseResponse>, Status> {
+        self.audit(&request, Some(Access::WRITE)).await?;
+        let (_, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let raised = self.front.service.raise_versions(Version(message.above), deadline).await;
+        let above = raised.map_err(|error| self.refused(&error))?.0;
+        Ok(self.answer(pb::VersionsRaiseResponse { above }))
+    }
+
+    async fn restore_check(
+        &self,
+        request: Request<pb::RestoreCheckRequest>,
+    ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
+        let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let (metadata, extensions, message) = request.into_parts();
+        let (service, deadline) = (&self.front.service, deadline(&self.front, &extensions));
+        let database = import::database(&metadata, self.front.service.level());
+        let database = database.map_err(|error| self.refused(&error))?;
+        import::check_counts(&message).map_err(|error| self.refused(&error))?;
+        let mut answer = pb::RestoreCheckResponse::default();
+        if message.keys.is_empty() {
+            answer.json =
+                self.json(Ok(service.check_import(&message.slot_bytes, &message.slot_keys).await))?;
+        } else {
+            let keys = Vec::from_iter(message.keys.into_iter().map(|key| database.stored_key(key)));
+            let exist = service.exist(&keys, deadline).await;
+            answer.exist = exist.map_err(|error| self.refused(&error))?;
+        }
+        Ok(self.answer(answer))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<pb::RestoreRequest>,
+    ) -> Result<Response<pb::RestoreResponse>, Status> {
+        let order = format!("Restore of {} keys", request.get_ref().entries.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let (metadata, extensions, message) = request.into_parts();
+        let deadline = deadline(&self.front, &extensions);
+        let database = import::database(&metadata, self.front.service.level());
+        let import = database.and_then(|database| import::check(message, database));
+        let import = import.map_err(|error| self.refused(&error))?;
+        let imported = self.front.service.import(import, deadline).await;
+        Ok(self.answer(import::response(imported.map_err(|error| self.refused(&error))?)))
+    }
+
+    async fn restore_pieces(
+        &self,
+        request: Request<pb::RestoreRequest>,
+    ) -> Result<Response<pb::RestorePiecesResponse>, Status> {
+        let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let (metadata, extensions, message) = request.into_parts();
+        let import = import::check_pieces(message, &metadata, self.front.service.level());
+        let import = import.map_err(|error| self.refused(&error))?;
+        let imported = self.front.service.import(import, deadline(&self.front, &extensions)).await;
+        Ok(self.answer(import::pieces_response(imported.map_err(|error| self.refused(&error))?)))
+    }
+
+    async fn status(
+        &self,
+        _request: Request<pb::StatusRequest>,
+    ) -> Result<Response<pb::StatusResponse>, Status> {
+        let page = StatusPage::new(self.front.service.status(), &self.front.table());
+        Ok(self.answer(pb::StatusResponse { json: self.json(Ok(page))? }))
+    }
+}
+
+fn start_order(given: pb::FollowStartRequest) -> FollowStartOrder {
+    let pb::FollowStartRequest { tls, cacert, tls_server_name, user, .. } = given;
+    let [cert, key, password] =
+        [given.cert, given.key, given.password].map(|text| text.map(Into::into));
+    FollowStartOrder {
+        from: given.from,
+        rate: given.rate,
+        replace_keys: given.replace_keys,
+        accept_data_loss: given.accept_data_loss,
+        source: SourceAccess { tls, cacert, cert, key, tls_server_name, user, password },
+    }
+}
+
+fn alarm(alarm: &Alarm) -> pb::Alarm {
+    let replicas = alarm
+        .replicas
+        .iter()
+        .map(|replica| pb::AlarmReplica { replica_id: replica.replica.0, node_id: replica.node.0 });
+    pb::Alarm {
+        id: alarm.id,
+        kind: alarm.kind.tag().into(),
+        shard_id: alarm.shard.0.into(),
+        generation_before: alarm.generation_before.0,
+        generation: alarm.generation.0,
+        replicas: replicas.collect(),
+        first_unix_ms: alarm.first_unix_ms,
+        last_unix_ms: alarm.last_unix_ms,
+        count: alarm.count,
+        text: alarm.to_string(),
+    }
+}

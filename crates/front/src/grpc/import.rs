@@ -1,0 +1,177 @@
+//! The messages of `AdminService.Restore`, `RestorePieces` and `RestoreCheck`.
+
+use raftcache_client::pb;
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
+use raftcache_core::shard::pieces::CollectionPiece;
+use raftcache_core::types::database::DATABASES;
+use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind, compression};
+use raftcache_service::{Import, Imported};
+use tonic::metadata::MetadataMap;
+
+use crate::validate::invalid;
+
+/// The metadata key that names the database of a request's keys. A field would break programs that build the messages
+/// with struct literals.
+pub const DATABASE_METADATA: &str = "raftcache-database";
+
+/// The database of a request's keys; 0 unless its metadata names one.
+///
+/// # Errors
+/// `InvalidArgument` if there is no such database, `LevelTooLow` if a cluster at `level` lacks it.
+pub(super) fn database(metadata: &MetadataMap, level: Level) -> Result<Database, Error> {
+    let Some(given) = metadata.get(DATABASE_METADATA) else { return Ok(Database::ZERO) };
+    let number = given.to_str().ok().and_then(|text| text.parse::<u8>().ok());
+    let database = number.and_then(Database::new).ok_or_else(|| {
+        invalid(DATABASE_METADATA, format!("must be a number from 0 to {}", DATABASES - 1))
+    })?;
+    level.allows(database.level()).map(|()| database)
+}
+
+/// Checks a request as a whole. The service refuses a bad entry alone.
+///
+/// # Errors
+/// `InvalidArgument` with the field and its limit.
+pub(super) fn check(request: pb::RestoreRequest, database: Database) -> Result<Import, Error> {
+    let pb::RestoreRequest { entries, now_unix_ms } = request;
+    if entries.len() > TRANSACTION_OPERATIONS_MAX {
+        let problem = format!("are {}, at most {TRANSACTION_OPERATIONS_MAX}", entries.len());
+        return Err(invalid("entries", problem));
+    }
+    if now_unix_ms == 0 {
+        return Err(invalid("now_unix_ms", "is required"));
+    }
+    let entries = entries.into_iter().map(|message| entry(message, database));
+    Ok(Import { entries: entries.collect(), now_unix_ms })
+}
+
+/// # Errors
+/// `InvalidArgument` with the field and its limit.
+pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Error> {
+    let too_many = |field, count, most| Err(invalid(field, format!("are {count}, at most {most}")));
+    match (request.slot_bytes.len(), request.keys.len()) {
+        (1.., 1..) => Err(invalid("keys", "must be empty where slot_bytes are given")),
+        (slots, _) if slots > usize::from(SLOTS) => {
+            too_many("slot_bytes", slots, usize::from(SLOTS))
+        }
+        (_, 1..) if !request.slot_keys.is_empty() => {
+            Err(invalid("keys", "must be empty where slot_keys are given"))
+        }
+        _ if request.slot_keys.len() > usize::from(SLOTS) => {
+            too_many("slot_keys", request.slot_keys.len(), usize::from(SLOTS))
+        }
+        (_, keys) if keys > TRANSACTION_OPERATIONS_MAX => {
+            too_many("keys", keys, TRANSACTION_OPERATIONS_MAX)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// As `check`, for a request whose values are pieces of collections, or compressed strings.
+///
+/// # Errors
+/// Also `InvalidArgument` for a malformed piece, and `LevelTooLow` at level 1.
+pub(super) fn check_pieces(
+    request: pb::RestoreRequest,
+    metadata: &MetadataMap,
+    level: Level,
+) -> Result<Import, Error> {
+    level.allows(Level::TWO)?;
+    let mut import = check(request, database(metadata, level)?)?;
+    for (at, entry) in import.entries.iter_mut().enumerate() {
+        // The service checks the payload.
+        if compression::header(&entry.value.data).is_ok() {
+            entry.value.kind = entry.value.kind.compressed();
+            continue;
+        }
+        CollectionPiece::decode(entry.value.data.clone())
+            .and_then(|piece| piece.validate())
+            .map_err(|error| invalid("entries", format!("value {at} is no piece: {error}")))?;
+        entry.form = ExportedForm::Piece;
+    }
+    Ok(import)
+}
+
+pub(super) fn pieces_response(imported: Imported) -> pb::RestorePiecesResponse {
+    let (incomplete, next_pieces) = imported.incomplete.iter().copied().unzip();
+    pb::RestorePiecesResponse { counts: Some(response(imported)), incomplete, next_pieces }
+}
+
+fn entry(message: pb::RestoreEntry, database: Database) -> ExportedEntry {
+    let kind = if message.text { ValueKind::Text } else { ValueKind::Bytes };
+    let time = |at_ms: u64| (at_ms != 0).then_some(at_ms);
+    ExportedEntry {
+        key: database.stored_key(message.key),
+        value: Value { data: message.value, kind },
+        form: ExportedForm::String,
+        expire_at_ms: time(message.expire_at_ms),
+        stale_at_ms: time(message.stale_at_ms),
+        cost_ms: message.cost_ms,
+    }
+}
+
+pub(super) fn response(imported: Imported) -> pb::RestoreResponse {
+    let text = |error: Option<Error>| error.map(|error| error.to_string()).unwrap_or_default();
+    pb::RestoreResponse {
+        written: imported.written,
+        present: imported.present,
+        refused: imported.refused,
+        refusal: text(imported.refusal),
+        unfinished: imported.unfinished,
+        unfinished_because: text(imported.unfinished_because),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_cluster_of_level_2_restores_other_databases() {
+        let named = |text: &'static str, level| {
+            let mut metadata = MetadataMap::new();
+            metadata.insert(DATABASE_METADATA, text.parse().unwrap());
+            database(&metadata, level).map(Database::number)
+        };
+        assert_eq!(database(&MetadataMap::new(), Level::ONE), Ok(Database::ZERO));
+        assert_eq!((named("0", Level::ONE), named("15", Level::TWO)), (Ok(0), Ok(15)));
+        assert_eq!(named("1", Level::ONE).map(|_| ()), Level::ONE.allows(Level::TWO));
+        let refused = named("16", Level::TWO).unwrap_err().to_string();
+        assert_eq!(refused, "raftcache-database: must be a number from 0 to 15");
+    }
+
+    #[test]
+    fn pieces_need_level_2_and_a_valid_encoding() {
+        let refusal = |level| {
+            let entries = vec![pb::RestoreEntry { value: "\0text".into(), ..Default::default() }];
+            let request = pb::RestoreRequest { entries, now_unix_ms: 1 };
+            check_pieces(request, &MetadataMap::new(), level).unwrap_err().to_string()
+        };
+        assert!(refusal(Level::ONE).contains("raftcache upgrade finish"));
+        assert!(refusal(Level::TWO).starts_with("entries: value 0 is no piece"));
+    }
+
+    #[test]
+    fn a_bad_request_is_refused_by_field() {
+        let checked = |count, now_unix_ms| {
+            let entries = vec![pb::RestoreEntry::default(); count];
+            check(pb::RestoreRequest { entries, now_unix_ms }, Database::ZERO)
+                .map_err(|error| error.to_string())
+        };
+        assert_eq!(checked(1_024, 1).unwrap().entries.len(), 1_024);
+        assert_eq!(checked(1_025, 1).unwrap_err(), "entries: are 1025, at most 1024");
+        assert_eq!(checked(1, 0).unwrap_err(), "now_unix_ms: is required");
+        let counted = |slots, keys| {
+            let request = pb::RestoreCheckRequest {
+                slot_bytes: vec![0; slots],
+                slot_keys: vec![0; slots],
+                keys: vec!["k".into(); keys],
+            };
+            check_counts(&request).map_err(|error| error.to_string())
+        };
+        assert_eq!((counted(16_384, 0), counted(0, 1_024)), (Ok(()), Ok(())));
+        assert_eq!(counted(16_385, 0).unwrap_err(), "slot_bytes: are 16385, at most 16384");
+        assert_eq!(counted(0, 1_025).unwrap_err(), "keys: are 1025, at most 1024");
+        assert!(counted(1, 1).is_err());
+    }
+}

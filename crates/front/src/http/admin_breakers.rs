@@ -1,0 +1,42 @@
+//! `GET /admin/circuit-breakers` lists this node's circuit breakers.
+
+use axum::Json;
+use axum::extract::State;
+use raftcache_core::types::NodeId;
+use raftcache_core::types::database::split_stored_key;
+use raftcache_service::Admin;
+use raftcache_service::breakers::{
+    BreakerState, Breakers, ClusterBreaker, KeyBreaker, PeerBreaker,
+};
+use serde::{Deserialize, Serialize};
+
+use super::handler::Shared;
+use crate::hot_keys_page::escaped;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct BreakersPage {
+    pub node: NodeId,
+    pub cluster: ClusterBreaker,
+    pub peers: Vec<PeerBreaker>,
+    pub keys: Vec<KeyBreakerRow>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct KeyBreakerRow {
+    /// Safe to print on a terminal.
+    pub key: String,
+    pub database: u8,
+    pub access: String,
+    pub state: BreakerState,
+}
+
+fn row(KeyBreaker { stored_key, access, state }: KeyBreaker) -> KeyBreakerRow {
+    let (database, key) = split_stored_key(&stored_key);
+    KeyBreakerRow { key: escaped(key), database: database.number(), access: access.into(), state }
+}
+
+pub(super) async fn list<S: Admin>(State(http): Shared<S>) -> Json<BreakersPage> {
+    let Breakers { cluster, peers, keys } = http.front.service.breakers();
+    let keys = keys.into_iter().map(row).collect();
+    Json(BreakersPage { node: http.front.tracer.node, cluster, peers, keys })
+}

@@ -1,0 +1,12 @@
+//! `GET /admin/nodes` lists the nodes and their replicas. `admin_orders` changes them.
+
+use axum::extract::State;
+use axum::response::{IntoResponse, Response};
+use raftcache_service::Execute;
+
+use super::handler::Shared;
+use super::page::NodesPage;
+
+pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
+    axum::Json(NodesPage::new(&http.front.table())).into_response()
+}

@@ -1,0 +1,108 @@
+//! Operator commands (`front::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
+//! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction` and `/admin/check`.
+
+use axum::extract::{Request, State};
+use axum::http::request::Parts;
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::types::Error;
+use raftcache_service::{Admin, Execute};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::body::{json_or_empty, parsed};
+use super::handler::{Http, Shared, respond};
+use super::page::CheckPage;
+use super::path::Parameters;
+use super::problem::Problem;
+use super::request_head::RequestHead;
+use crate::eviction_page::{EvictionOrder, EvictionPage};
+use crate::follow_page::{FollowStopOrder, PromoteOrder};
+use crate::hot_keys_page::HotKeyOrder;
+use crate::orders::{LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder};
+use crate::upgrade_page::FinishOrder;
+
+/// Defines one handler for each order, from its name and body type.
+macro_rules! orders {
+    ($($name:ident: $order:ty;)*) => {$(
+        pub(super) async fn $name<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
+            let answer = match http.read_order::<$order>(request).await {
+                Ok((order, deadline)) => {
+                    http.done(order.perform(&*http.front.service, deadline).await)
+                }
+                Err(problem) => Err(problem),
+            };
+            respond(answer)
+        }
+    )*};
+}
+
+orders! {
+    change_node: NodeOrder;
+    transfer_leader: LeaderOrder;
+    rebalance: RebalanceOrder;
+    recover: RecoverOrder;
+    recover_shard: ShardOrder;
+    change_slots: SlotsOrder;
+    finish_upgrade: FinishOrder;
+    set_eviction: EvictionOrder;
+    set_hot_key_config: HotKeyOrder;
+    stop_following: FollowStopOrder;
+    promote: PromoteOrder;
+}
+
+pub(super) async fn eviction<S: Execute>(State(http): Shared<S>) -> Response {
+    axum::Json(EvictionPage::new(&http.front.table())).into_response()
+}
+
+pub(super) async fn check<S: Admin>(State(http): Shared<S>, head: Parts) -> Response {
+    match http.audit(&RequestHead::new(head), &[]).await {
+        Ok(()) => axum::Json(CheckPage::of(&*http.front.service).await).into_response(),
+        Err(problem) => problem.into_response(),
+    }
+}
+
+impl<S: Execute> Http<S> {
+    /// Reads the order in the body, and its deadline.
+    pub(super) async fn read_order<T: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<(T, Instant), Problem> {
+        let (order, head, body) = self.parse_order(request).await?;
+        self.audit(&head, &body).await?;
+        Ok((order, head.call(&self.front).map_err(|error| self.problem(&error))?.deadline))
+    }
+
+    /// The caller must audit the order.
+    pub(super) async fn parse_order<T: DeserializeOwned>(
+        &self,
+        request: Request,
+    ) -> Result<(T, RequestHead, Bytes), Problem> {
+        let (parts, body) = request.into_parts();
+        let head = RequestHead::new(parts);
+        let refused = |error| self.problem(&error);
+        Parameters::of(head.uri(), &[]).map_err(refused)?;
+        let body =
+            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
+        Ok((order, head, body))
+    }
+
+    pub(super) async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+        // Without white space, which could push the order out of the line.
+        let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
+        let order = format!("{} {} {body}", head.method(), head.uri().path());
+        head.sender()
+            .audit(self.front.service.auth(), None, order)
+            .await
+            .map_err(|error| self.problem(&error))
+    }
+
+    pub(super) fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {
+        match answer {
+            Ok(page) => Ok(axum::Json(page).into_response()),
+            Err(error) => Err(self.problem(&error)),
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! `GET /admin/slowlog` lists this node's slow requests. `DELETE` forgets them.
+
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse, Response};
+use raftcache_base::trace::SlowEntry;
+use raftcache_core::types::NodeId;
+use raftcache_service::Execute;
+use serde::{Deserialize, Serialize};
+
+use super::handler::Shared;
+use super::path::Parameters;
+use super::request_head::RequestHead;
+
+const COUNT_DEFAULT: usize = 128;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SlowLogPage {
+    pub node: NodeId,
+    /// -1 if the log is off.
+    pub threshold_us: i64,
+    /// Newest first.
+    pub entries: Vec<SlowLogRow>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SlowLogRow {
+    pub id: u64,
+    pub time_ms: u64,
+    pub duration_us: u32,
+    pub protocol: String,
+    pub command: String,
+    /// Bytes that are not UTF-8 are written as `\xff`.
+    pub key: Option<String>,
+    pub operations: usize,
+    pub client: String,
+    pub user: Option<String>,
+    pub outcome: String,
+    pub error: Option<String>,
+    pub forwarded_to: Option<NodeId>,
+    pub trace_id: Option<String>,
+    pub stages: Vec<StageRow>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StageRow {
+    pub name: String,
+    pub duration_us: u32,
+}
+
+fn row((id, request): SlowEntry) -> SlowLogRow {
+    let summary = request.summary;
+    let text = |key: &[u8]| {
+        key.utf8_chunks()
+            .map(|chunk| format!("{}{}", chunk.valid(), chunk.invalid().escape_ascii()))
+            .collect()
+    };
+    let stages = request
+        .stages()
+        .map(|(name, duration_us)| StageRow { name: name.to_owned(), duration_us })
+        .collect();
+    SlowLogRow {
+        id,
+        time_ms: request.time_ms,
+        duration_us: request.duration_us(),
+        protocol: summary.protocol.to_owned(),
+        command: summary.command.to_owned(),
+        key: request.key.as_deref().map(text),
+        operations: summary.operations,
+        client: summary.client.map(|client| client.to_string()).unwrap_or_default(),
+        outcome: summary.outcome.to_owned(),
+        error: summary.error.map(str::to_owned),
+        forwarded_to: request.forwarded_to(),
+        trace_id: request.trace_id.map(|id| format!("{id:032x}")),
+        user: request.user,
+        stages,
+    }
+}
+
+pub(super) async fn list<S: Execute>(State(http): Shared<S>, uri: Uri) -> Response {
+    let count = match Parameters::of(&uri, &["count"]).and_then(|given| given.number("count")) {
+        Ok(count) => count.unwrap_or(COUNT_DEFAULT),
+        Err(error) => return http.problem(&error).into_response(),
+    };
+    let (node, log) = (http.front.tracer.node, &http.front.tracer.slow_log);
+    let entries = log.newest(count).into_iter().map(row).collect();
+    axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response()
+}
+
+pub(super) async fn reset<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
+    if let Err(error) = Parameters::of(&head.uri, &[]) {
+        return http.problem(&error).into_response();
+    }
+    if let Err(problem) = http.audit(&RequestHead::new(head), &[]).await {
+        return problem.into_response();
+    }
+    http.front.tracer.slow_log.reset();
+    StatusCode::NO_CONTENT.into_response()
+}

@@ -1,0 +1,216 @@
+//! Reads request bodies within limits of size and time, for each body and in total (INV-8).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, header};
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use prometheus::IntCounter;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::Error;
+use serde::Deserialize;
+use tokio::time::timeout_at;
+
+use super::problem::{Problem, ProblemKind};
+use crate::front_limits::ClientLimits;
+use crate::validate::invalid;
+
+/// How much of a refused body is read on, and for how long.
+const SKIP_BYTES_MAX: usize = 16 * 1024 * 1024;
+const SKIP: Duration = Duration::from_secs(5);
+
+/// Longest part of a parser's message that is passed on: it may quote what was sent.
+const PARSER_MESSAGE_CHARS_MAX: usize = 200;
+
+const WHAT: &str = "bytes of HTTP bodies being read";
+
+/// The bodies that are being read.
+#[derive(Debug)]
+pub(super) struct Bodies {
+    /// Bytes of them that this node holds.
+    held: Arc<AtomicUsize>,
+    held_max: usize,
+    /// Longest wait for the next chunk.
+    piece: Duration,
+    /// Longest wait for the whole body.
+    whole: Duration,
+    refused_large: IntCounter,
+    refused_slow: IntCounter,
+    refused_held: IntCounter,
+}
+
+/// A share of `Bodies::held`; given back when dropped.
+struct BodyShare<'a> {
+    bodies: &'a Bodies,
+    bytes: usize,
+}
+
+impl BodyShare<'_> {
+    fn more(&mut self, bytes: usize) -> Result<(), Error> {
+        self.bytes += bytes;
+        let before = self.bodies.held.fetch_add(bytes, Ordering::Relaxed);
+        if before + bytes <= self.bodies.held_max {
+            return Ok(());
+        }
+        Err(Error::exhausted(WHAT, self.bodies.held_max))
+    }
+}
+
+impl Drop for BodyShare<'_> {
+    fn drop(&mut self) {
+        self.bodies.held.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Bodies {
+    pub(super) fn new(limits: &ClientLimits, metrics: &Metrics) -> Self {
+        let refused = |limit| metrics.refused.with_label_values(&[limit]);
+        Bodies {
+            held: metrics.budgets.used("http_bodies", limits.http_bodies_size_max),
+            held_max: limits.http_bodies_size_max,
+            piece: limits.stall_timeout,
+            whole: limits.deadline_max,
+            refused_large: refused("body_bytes"),
+            refused_slow: refused("body_time"),
+            refused_held: refused("bodies_bytes"),
+        }
+    }
+
+    /// Reads a body of at most `bytes_max` bytes to its end. One that comes in a single piece is not
+    /// copied.
+    pub(super) async fn read(
+        &self,
+        headers: &HeaderMap,
+        mut body: Body,
+        bytes_max: usize,
+    ) -> Result<Bytes, Problem> {
+        if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
+            let detail = "Content-Encoding is not supported; send the body as it is";
+            return Err(ProblemKind::UnsupportedMediaType.problem(detail));
+        }
+        if content_length(headers).is_some_and(|length| length > bytes_max as u64) {
+            self.skip(&mut body).await;
+            return Err(self.too_large(bytes_max));
+        }
+        let mut held = BodyShare { bodies: self, bytes: 0 };
+        let end = now() + self.whole;
+        let mut first = Bytes::new();
+        let mut all = BytesMut::new();
+        while let Some(piece) = self.piece(&mut body, end).await? {
+            if held.bytes + piece.len() > bytes_max {
+                drop(held);
+                self.skip(&mut body).await;
+                return Err(self.too_large(bytes_max));
+            }
+            held.more(piece.len()).map_err(|error| {
+                self.refused_held.inc();
+                Problem::of(&error, &RoutingTable::default())
+            })?;
+            if first.is_empty() && all.is_empty() {
+                first = piece;
+                continue;
+            }
+            if all.is_empty() {
+                all.extend_from_slice(&std::mem::take(&mut first));
+            }
+            all.extend_from_slice(&piece);
+        }
+        Ok(if all.is_empty() { first } else { all.freeze() })
+    }
+
+    /// Reads on past a body that is refused, and keeps nothing: a connection that is closed with unread
+    /// bytes is reset, and its client, or the proxy before it, may never see why.
+    async fn skip(&self, body: &mut Body) {
+        let end = now() + self.piece.min(SKIP);
+        let mut left = SKIP_BYTES_MAX;
+        while left > 0
+            && let Ok(Some(Ok(frame))) = timeout_at(end, body.frame()).await
+        {
+            left = left.saturating_sub(frame.data_ref().map_or(0, Bytes::len));
+        }
+    }
+
+    /// The next bytes, `None` at the end.
+    async fn piece(&self, body: &mut Body, end: Instant) -> Result<Option<Bytes>, Problem> {
+        loop {
+            let by = end.min(now() + self.piece);
+            let Ok(frame) = timeout_at(by, body.frame()).await else {
+                self.refused_slow.inc();
+                let (piece, whole) = (self.piece, self.whole);
+                let detail = format!("each piece within {piece:?}, and all of it within {whole:?}");
+                return Err(ProblemKind::BodyTooSlow.problem(detail));
+            };
+            match frame {
+                None => return Ok(None),
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) if !data.is_empty() => return Ok(Some(data)),
+                    // Trailers mean nothing here.
+                    Ok(_) | Err(_) => {}
+                },
+                Some(Err(error)) => return Err(ProblemKind::BodyBroken.problem(error.to_string())),
+            }
+        }
+    }
+
+    fn too_large(&self, bytes_max: usize) -> Problem {
+        self.refused_large.inc();
+        ProblemKind::BodyTooLarge.problem(format!("at most {bytes_max} bytes are allowed here"))
+    }
+}
+
+fn content_length(headers: &HeaderMap) -> Option<u64> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
+}
+
+/// Whether a body is JSON by its type: `application/json`, or one that ends in `+json`.
+pub(super) fn is_json(headers: &HeaderMap) -> bool {
+    let Some(kind) = media_type(headers) else { return false };
+    kind.eq_ignore_ascii_case("application/json")
+        || kind.len() > 5 && kind.as_bytes()[kind.len() - 5..].eq_ignore_ascii_case(b"+json")
+}
+
+/// The type of a body without its parameters.
+pub(super) fn media_type(headers: &HeaderMap) -> Option<&str> {
+    let kind = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
+    Some(kind.split(';').next().unwrap_or_default().trim())
+}
+
+/// A body that must be JSON.
+pub(super) fn not_json() -> Problem {
+    ProblemKind::UnsupportedMediaType.problem("Content-Type must be application/json")
+}
+
+/// A JSON body whose members may all be optional: no body, of whatever type, stands for `{}`.
+///
+/// # Errors
+/// If there is a body, and its type is not JSON.
+pub(super) fn json_or_empty<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<&'a [u8], Problem> {
+    if without_bom(body).is_empty() {
+        return Ok(b"{}");
+    }
+    if is_json(headers) { Ok(body) } else { Err(not_json()) }
+}
+
+/// Tools on Windows begin UTF-8 with a byte order mark; a parser of JSON may ignore it (RFC 8259, section 8.1).
+fn without_bom(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
+}
+
+/// A body that must be JSON of one shape.
+pub(super) fn parsed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> {
+    let body = without_bom(body);
+    // An array would be taken as the members in their order.
+    if !body.trim_ascii_start().starts_with(b"{") {
+        return Err(invalid("body", "is not a JSON object"));
+    }
+    serde_json::from_slice(body).map_err(|error| {
+        let text = error.to_string();
+        let words: String = text.chars().take(PARSER_MESSAGE_CHARS_MAX).collect();
+        invalid("body", format!("is not the JSON that is expected here: {words}"))
+    })
+}

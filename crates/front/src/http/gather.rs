@@ -1,0 +1,73 @@
+//! Fetches the nodes' status pages and merges them into the cluster's status.
+
+use futures_util::future::join_all;
+use raftcache_core::types::NodeId;
+use raftcache_service::NodeStatus;
+use serde::{Deserialize, Serialize};
+
+use super::page::{NodeSummary, StatusPage, TableSummary};
+
+/// Callers that ask the other nodes at the same time; the next is refused.
+pub(super) const GATHERS_MAX: usize = 8;
+
+/// The status of a cluster; the JSON of `raftcache status --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    /// Newest routing table that any node holds.
+    pub table: TableSummary,
+    /// One for each node of the table, by id.
+    pub nodes: Vec<NodeReport>,
+}
+
+/// A node's status, or why it is missing.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeReport {
+    pub node: NodeId,
+    pub status: Option<NodeStatus>,
+    pub error: Option<String>,
+}
+
+impl ClusterStatus {
+    /// Every node answered, is ready and accepts writes, and no alarm is active.
+    pub fn healthy(&self) -> bool {
+        self.table.alarms.is_empty()
+            && self.nodes.iter().all(|report| {
+                report.status.as_ref().is_some_and(|s| {
+                    s.ready && s.move_stalled.is_none() && s.refuses_writes.is_empty()
+                })
+            })
+    }
+}
+
+/// Fetches the status of every other node in one node's table, with `ask`. Failures are reported in the result.
+pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
+    first: StatusPage,
+    ask: impl Fn(NodeSummary) -> F,
+) -> ClusterStatus {
+    let peers = first.table.nodes.iter().filter(|node| node.node != first.status.node);
+    let others = join_all(peers.map(|node| {
+        let (id, page) = (node.node, ask(node.clone()));
+        async move { (id, page.await.map_err(|error| format!("{error:#}"))) }
+    }))
+    .await;
+    let mut table = first.table.clone();
+    let mut nodes =
+        vec![NodeReport { node: first.status.node, status: Some(first.status), error: None }];
+    for (node, page) in others {
+        nodes.push(match page {
+            Ok(page) if page.status.node != node => {
+                let error = format!("its address leads to node {} from here", page.status.node.0);
+                NodeReport { node, status: None, error: Some(error) }
+            }
+            Ok(page) => {
+                if page.table.epoch > table.epoch {
+                    table = page.table;
+                }
+                NodeReport { node, status: Some(page.status), error: None }
+            }
+            Err(error) => NodeReport { node, status: None, error: Some(error) },
+        });
+    }
+    nodes.sort_by_key(|report| report.node);
+    ClusterStatus { table, nodes }
+}

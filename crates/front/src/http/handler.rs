@@ -1,0 +1,135 @@
+//! The state and helpers that the HTTP handlers share.
+
+use std::io;
+use std::sync::Arc;
+
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+use prometheus::IntCounter;
+use raftcache_base::metrics::Metrics;
+use raftcache_core::types::{Error, OperationKind, ShardAnswer};
+use raftcache_service::{self as service, Execute};
+use serde::Serialize;
+use tokio::sync::Semaphore;
+
+use super::body::Bodies;
+use super::gather::GATHERS_MAX;
+use super::problem::{Problem, with_nosniff};
+use super::request_head::RequestHead;
+use super::scrape::Scrape;
+use crate::FrontLimits;
+use crate::front_end::{Checked, FrontEnd};
+
+pub(super) struct Http<S> {
+    pub(super) front: FrontEnd<S>,
+    pub(super) scrape: Scrape,
+    pub(super) bodies: Bodies,
+    /// How many may ask the whole cluster at the same time.
+    pub(super) gathers: Semaphore,
+    pub(super) refused_gathers: IntCounter,
+}
+
+pub(super) type Shared<S> = axum::extract::State<Arc<Http<S>>>;
+
+impl<S: Execute> Http<S> {
+    pub(super) fn new(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Self {
+        Http {
+            front: FrontEnd::new("http", service, limits, metrics),
+            scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
+            bodies: Bodies::new(&limits.clients, metrics),
+            gathers: Semaphore::new(GATHERS_MAX),
+            refused_gathers: metrics.refused.with_label_values(&["cluster_status"]),
+        }
+    }
+
+    pub(super) async fn run(
+        &self,
+        head: &RequestHead,
+        kind: OperationKind,
+        checked: Result<Checked, Error>,
+    ) -> Result<service::Response, Problem> {
+        let result = match head.call(&self.front) {
+            Ok(call) => self.front.run(kind, checked, call, &head.budget).await,
+            // Counted as any bad input is.
+            Err(error) => {
+                let call = head.call_by_default(&self.front);
+                self.front.run(kind, Err(error), call, &head.budget).await
+            }
+        };
+        result.map_err(|error| self.problem(&error))
+    }
+
+    /// Renders a JSON body, which may be several times as long as its values. The body is charged to the reply
+    /// budget before it is written. With `must`, it is sent even over the budget.
+    pub(super) fn json(
+        &self,
+        head: &RequestHead,
+        body: &impl Serialize,
+        must: bool,
+    ) -> Result<Response, Problem> {
+        let mut length = Length(0);
+        let written = serde_json::to_writer(&mut length, body);
+        let taken = match must {
+            true => {
+                head.budget.force_reserve(length.0);
+                Ok(())
+            }
+            false => head.budget.reserve(length.0),
+        };
+        taken.map_err(|error| self.problem(&error))?;
+        let mut text = Vec::with_capacity(length.0);
+        let written = written.and_then(|()| serde_json::to_writer(&mut text, body));
+        written.expect("strings, numbers and JSON are JSON");
+        Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
+    }
+
+    /// `run` for an operation of one key.
+    pub(super) async fn run_one(
+        &self,
+        head: &RequestHead,
+        kind: OperationKind,
+        checked: Result<Checked, Error>,
+    ) -> Result<ShardAnswer, Problem> {
+        let response = self.run(head, kind, checked).await?;
+        response.into_shard().map_err(|error| self.problem(&error))
+    }
+
+    /// Refuses an invalid request, and counts it as a call.
+    pub(super) async fn refused(
+        &self,
+        head: &RequestHead,
+        kind: OperationKind,
+        error: Error,
+    ) -> Problem {
+        match self.run(head, kind, Err(error)).await {
+            Err(problem) => problem,
+            Ok(_) => self.problem(&ShardAnswer::mismatch()),
+        }
+    }
+
+    pub(super) fn problem(&self, error: &Error) -> Problem {
+        Problem::of(error, &self.front.table())
+    }
+
+    pub(super) fn limits(&self) -> &FrontLimits {
+        &self.front.limits
+    }
+}
+
+/// Counts what is written.
+struct Length(usize);
+
+impl io::Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 += bytes.len();
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+pub(super) fn respond(result: Result<Response, Problem>) -> Response {
+    with_nosniff(result.unwrap_or_else(IntoResponse::into_response))
+}

@@ -1,0 +1,112 @@
+//! Runs the HTTP server.
+
+use std::sync::Arc;
+
+use axum::extract::{Request, State};
+use axum::http::{HeaderValue, Version, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use prometheus::IntCounter;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::task::spawn;
+use raftcache_service::{Admin, Execute};
+use tokio_util::sync::CancellationToken;
+
+use super::browser::{BrowserPolicy, is_browser, without_password_prompt};
+use super::http_options::HttpOptions;
+use super::problem::Problem;
+use super::route_access::{category, sender};
+use super::router;
+use crate::FrontLimits;
+use crate::access::Category;
+use crate::front_handle::{FrontHandle, grace, quiet_after};
+use crate::socket::listen::{ClientPort, Listener};
+use crate::socket::tracking::{ConnectionHandle, track_request};
+
+/// [`serve_http_with`] the default options.
+pub fn serve_http<S: Admin>(
+    listener: impl Into<ClientPort>,
+    service: Arc<S>,
+    limits: FrontLimits,
+    metrics: &Arc<Metrics>,
+    cancel: CancellationToken,
+) -> FrontHandle {
+    serve_http_with(&HttpOptions::default(), listener, service, limits, metrics, cancel)
+}
+
+/// Serves `/cache` and the admin pages on `listener` until `cancel` is cancelled. Then each connection closes after its
+/// next response, which announces that, or after `shutdown.quiet` of idleness. HTTP/1.1 has no other way to tell a
+/// client that a request in transit will not be served (RFC 9112, section 9.6).
+pub fn serve_http_with<S: Admin>(
+    options: &HttpOptions,
+    listener: impl Into<ClientPort>,
+    service: Arc<S>,
+    limits: FrontLimits,
+    metrics: &Arc<Metrics>,
+    cancel: CancellationToken,
+) -> FrontHandle {
+    let quiet = quiet_after(&cancel, &limits);
+    let listener =
+        Listener::new(listener.into(), "http", None, limits.clients, metrics, quiet.clone());
+    let gate = Gate {
+        service: Arc::clone(&service),
+        browsers: BrowserPolicy::new(options, sysinfo::System::host_name()),
+        refused: metrics.refused.with_label_values(&["browser"]),
+        cancel: cancel.clone(),
+    };
+    let gate = middleware::from_fn_with_state(Arc::new(gate), pass_gate::<S>);
+    let router =
+        router(service, limits, metrics).layer(gate).layer(middleware::from_fn(track_request));
+    let router = router.into_make_service_with_connect_info::<ConnectionHandle>();
+    spawn("http front end", async move {
+        let stopped = quiet.cancelled_owned();
+        let serve = axum::serve(listener, router).with_graceful_shutdown(stopped);
+        tokio::select! {
+            biased;
+            result = serve.into_future() => Ok(result?),
+            () = grace(&cancel, limits, "http") => Ok(()),
+        }
+    })
+}
+
+/// The state of `pass_gate`.
+struct Gate<S> {
+    service: Arc<S>,
+    browsers: BrowserPolicy,
+    refused: IntCounter,
+    cancel: CancellationToken,
+}
+
+/// Refuses the requests of web pages and of senders without the route's category. Tells a client of a stopping node that
+/// its connection ends behind this answer (HTTP/2 says so by itself). One layer does it all: each layer costs
+/// allocations for every request.
+async fn pass_gate<S: Execute>(
+    State(gate): State<Arc<Gate<S>>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let tells = request.version() <= Version::HTTP_11;
+    let mut answer = if is_browser(request.headers())
+        && let Err(problem) =
+            gate.browsers.check(request.method(), request.headers(), &gate.service.table())
+    {
+        gate.refused.inc();
+        problem.into_response()
+    } else if gate.service.auth().has_users() {
+        let (head, body) = request.into_parts();
+        let category = category(&head.method, head.uri.path()).unwrap_or(Category::UNLISTED);
+        match sender(&head).admit(gate.service.auth(), category).await {
+            Ok(()) => next.run(Request::from_parts(head, body)).await,
+            Err(error) => {
+                let refusal = Problem::of(&error, &gate.service.table()).into_response();
+                without_password_prompt(&head.headers, refusal)
+            }
+        }
+    } else {
+        next.run(request).await
+    };
+    if tells && gate.cancel.is_cancelled() {
+        answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    answer
+}

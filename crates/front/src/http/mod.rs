@@ -1,0 +1,144 @@
+//! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
+//!
+//! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`], [`keys`] or
+//! [`call_route`]. [`request_head`] and [`body`] read it, [`value`] and [`precondition`] translate it, and
+//! [`idempotency`] derives its request id. Errors are rendered as a [`problem`].
+
+mod admin_alarms;
+pub mod admin_breakers;
+mod admin_diagnosis;
+mod admin_follow;
+mod admin_hot_keys;
+mod admin_nodes;
+mod admin_orders;
+mod admin_placement;
+pub mod admin_slowlog;
+mod batch;
+mod batch_operation;
+mod batch_results;
+mod body;
+mod browser;
+mod cache;
+mod call_route;
+mod cluster_status;
+mod console;
+mod debug_pages;
+pub mod gather;
+mod handler;
+pub mod http_options;
+pub mod http_server;
+mod idempotency;
+mod json_version;
+mod keys;
+pub mod page;
+mod pages;
+mod path;
+mod precondition;
+pub mod problem;
+mod put;
+mod request_head;
+pub mod route_access;
+mod scrape;
+mod seconds;
+pub mod value;
+mod watch_route;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{Method, Uri, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use raftcache_base::metrics::Metrics;
+use raftcache_service::Admin;
+
+use self::handler::Http;
+use self::problem::{Problem, ProblemKind};
+use crate::FrontLimits;
+
+/// The OpenAPI 3.1 document, as it is served. Written by hand: it is read more often than the front end
+/// changes, and `tests/http` holds it to what is served.
+pub const OPENAPI: &str = include_str!("../../openapi.json");
+
+/// The front end to `service`, and its pages.
+pub fn router<S: Admin>(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Router {
+    let entry = || -> MethodRouter<Arc<Http<S>>> {
+        get(cache::get::<S>).put(put::put::<S>).delete(cache::delete::<S>)
+    };
+    Router::new()
+        .route("/cache", get(keys::scan::<S>).delete(keys::flush::<S>))
+        .route("/call", post(call_route::call::<S>))
+        .route("/watch", get(watch_route::watch::<S>))
+        .route("/admin/alarms", get(admin_alarms::list::<S>))
+        .route("/admin/alarms/ack", post(admin_alarms::ack::<S>))
+        .route("/admin/nodes", get(admin_nodes::list::<S>).post(admin_orders::change_node::<S>))
+        .route("/admin/eviction", get(admin_orders::eviction).post(admin_orders::set_eviction))
+        .route("/admin/follow", get(admin_follow::status::<S>))
+        .route("/admin/follow/start", post(admin_follow::start::<S>))
+        .route("/admin/follow/stop", post(admin_orders::stop_following::<S>))
+        .route("/admin/follow/promote", post(admin_orders::promote::<S>))
+        .route("/admin/hot-keys", get(admin_hot_keys::list::<S>))
+        .route("/admin/hot-key-config", get(admin_hot_keys::config).post(admin_hot_keys::set))
+        .route("/admin/circuit-breakers", get(admin_breakers::list::<S>))
+        .route("/admin/leaders", post(admin_orders::transfer_leader::<S>))
+        .route("/admin/rebalance", post(admin_orders::rebalance::<S>))
+        .route("/admin/check", post(admin_orders::check::<S>))
+        .route("/admin/controller/recover", post(admin_orders::recover::<S>))
+        .route("/admin/shards/recover", post(admin_orders::recover_shard::<S>))
+        .route("/admin/slowlog", get(admin_slowlog::list::<S>).delete(admin_slowlog::reset::<S>))
+        .route("/admin/slots", post(admin_orders::change_slots::<S>))
+        .route("/admin/placement", get(admin_placement::page::<S>))
+        .route("/admin/cluster/status", get(cluster_status::page::<S>))
+        .route("/admin/upgrade", get(cluster_status::upgrade::<S>))
+        .route("/admin/upgrade/finish", post(admin_orders::finish_upgrade::<S>))
+        .route("/admin/doctor", post(admin_diagnosis::doctor::<S>))
+        .route("/admin/log-level", get(admin_diagnosis::level).post(admin_diagnosis::set_level))
+        .route("/debug/pprof", get(debug_pages::index::<S>))
+        .route("/debug/pprof/", get(debug_pages::index::<S>))
+        .route("/debug/pprof/profile", get(debug_pages::profile::<S>))
+        .route("/debug/pprof/heap", get(debug_pages::heap::<S>))
+        .route("/debug/pprof/threads", get(debug_pages::threads::<S>))
+        .route("/health", get(pages::health::<S>))
+        .route("/live", get(pages::health::<S>))
+        .route("/ready", get(pages::ready::<S>))
+        .route("/metrics", get(pages::metrics_text::<S>))
+        .route("/status", get(pages::status::<S>))
+        .route("/", get(console::redirect))
+        .route("/console", get(console::page))
+        .route("/console/", get(console::redirect))
+        .route("/console/{file}", get(console::file))
+        .route("/openapi.json", get(openapi))
+        // Covers the routes above only. Those below are about keys, which have versions.
+        .route_layer(middleware::from_fn(unversioned))
+        // A key may have this name as well.
+        .route("/cache/batch", entry().post(batch::batch::<S>))
+        .route("/cache/{key}", entry())
+        .route("/cache/{key}/increment", post(cache::increment::<S>))
+        .fallback(no_such_path)
+        .method_not_allowed_fallback(method_not_allowed)
+        .with_state(Arc::new(Http::new(service, limits, metrics)))
+}
+
+/// Refuses a condition on a resource that has no version.
+async fn unversioned(request: Request, next: Next) -> Response {
+    match precondition::of_unversioned(request.method(), request.headers()) {
+        Ok(()) => next.run(request).await,
+        Err(problem) => problem.into_response(),
+    }
+}
+
+async fn openapi() -> Response {
+    ([(header::CONTENT_TYPE, "application/json")], OPENAPI).into_response()
+}
+
+async fn no_such_path(uri: Uri) -> Problem {
+    let path: String = uri.path().chars().take(200).collect();
+    ProblemKind::NoSuchPath.problem(format!("{path} is no path of this server; see /openapi.json"))
+}
+
+async fn method_not_allowed(method: Method, uri: Uri) -> Problem {
+    let path: String = uri.path().chars().take(200).collect();
+    ProblemKind::MethodNotAllowed.problem(format!("{method} is not allowed for {path}"))
+}

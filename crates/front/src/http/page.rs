@@ -1,0 +1,322 @@
+//! The JSON bodies of `GET /ready`, `GET /status` and the admin routes.
+
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::cluster::machine::preview::{NewLeader, plan};
+use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
+use raftcache_core::types::{
+    Error, Generation, MigrationId, NodeId, Reason, RoutingEpoch, ShardId,
+};
+use raftcache_service::{Admin, Execute, NodeStatus, Verified};
+use serde::{Deserialize, Serialize};
+
+use crate::eviction_page::EvictionPage;
+use crate::validate::invalid;
+
+/// Answer of `GET /status`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct StatusPage {
+    /// The answering node.
+    pub status: NodeStatus,
+    /// The routing table it holds.
+    pub table: TableSummary,
+}
+
+/// Answer of `GET /ready`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ReadyPage {
+    /// The node takes requests.
+    pub ready: bool,
+    /// Why the node is not ready; empty if it is.
+    pub not_ready_because: Vec<String>,
+    /// What an operator should know although it takes requests.
+    #[serde(default)]
+    pub warnings: Vec<String>,
+}
+
+/// A routing table without its 16384 slots.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct TableSummary {
+    /// Version of the table.
+    pub epoch: RoutingEpoch,
+    /// Name of the cluster in hexadecimal; all zero before it formed.
+    pub cluster_id: String,
+    /// Nodes by id.
+    pub nodes: Vec<NodeSummary>,
+    /// Shards by id.
+    pub shards: Vec<ShardSummary>,
+    /// Unacknowledged alarms, oldest first.
+    #[serde(default)]
+    pub alarms: Vec<Alarm>,
+    /// `None` from a build of level 1.
+    #[serde(default)]
+    pub eviction: Option<EvictionPage>,
+    /// The addresses of the source, if the cluster is a follower.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub follows: Vec<String>,
+}
+
+/// Answer of `GET /admin/alarms` and `POST /admin/alarms/ack`; the JSON of `raftcache alarm --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct AlarmsPage {
+    /// Unacknowledged alarms, oldest first.
+    pub alarms: Vec<Alarm>,
+    /// See `NodeStatus::move_stalled`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub move_stalled: Option<String>,
+    /// See `NodeStatus::refuses_writes`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub writes_refused: Vec<String>,
+}
+
+impl AlarmsPage {
+    /// The cluster's alarms, with those that one node raises by itself.
+    pub fn new(alarms: Vec<Alarm>, node: NodeStatus) -> Self {
+        AlarmsPage { alarms, move_stalled: node.move_stalled, writes_refused: node.refuses_writes }
+    }
+}
+
+/// A node of the table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodeSummary {
+    pub node: NodeId,
+    /// Address of its gRPC port.
+    pub grpc_addr: String,
+    /// Address of its HTTP port.
+    pub http_addr: String,
+    /// Address of its peer port.
+    pub peer_addr: String,
+    /// Failure domain.
+    pub zone: String,
+    /// Replicas of shards that it holds, those that join included.
+    #[serde(default)]
+    pub holds: usize,
+    /// The node has a controller replica, or one is joining.
+    #[serde(default)]
+    pub controller: bool,
+    #[serde(default)]
+    pub state: NodeState,
+}
+
+/// Whether a node takes replicas.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeState {
+    /// The node takes replicas.
+    #[default]
+    Member,
+    /// An operator drains it: its replicas go to other nodes.
+    Draining,
+    /// The node keeps its replicas, leads no shard and gets no new replica.
+    Maintenance,
+    /// The node has long been unreachable, or its data directory was given up. Its replicas move to other nodes, if
+    /// there are enough.
+    Silent,
+}
+
+/// Answer of `GET /admin/nodes` and `POST /admin/nodes`; the JSON of `raftcache node --json`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct NodesPage {
+    /// Nodes by id.
+    pub nodes: Vec<NodeSummary>,
+}
+
+impl NodesPage {
+    pub fn new(table: &RoutingTable) -> Self {
+        NodesPage { nodes: table.nodes.keys().map(|node| NodeSummary::new(*node, table)).collect() }
+    }
+}
+
+/// Answer of `POST /admin/leaders`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShardsPage {
+    /// Shards by id. The first replica of each is the one that should lead.
+    pub shards: Vec<ShardSummary>,
+}
+
+/// Answer of `POST /admin/rebalance`, and of `POST /admin/nodes` with `dry_run`: what happens from now on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MovesPage {
+    /// Replicas that move, in order.
+    pub moves: Vec<MoveSummary>,
+    /// Logical bytes of these replicas. A shard of which the answering node has no replica counts as the others do on
+    /// average.
+    pub bytes: u64,
+    /// Seconds that it takes to send them one after the other, at `raft.snapshot_rate_max`, rounded up.
+    pub seconds: u64,
+    /// Shards that other nodes are to lead.
+    pub leaders: Vec<NewLeader>,
+    /// Shards that start again empty.
+    pub emptied: Vec<ShardId>,
+}
+
+/// Answer of `POST /admin/slots`: the progress of slot migrations.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct SlotsPage {
+    /// Number of shards, including those being removed.
+    pub shards: usize,
+    /// Slots still to migrate.
+    pub left: usize,
+    /// Migrations in progress.
+    pub migrations: Vec<MigrationSummary>,
+}
+
+/// Slots that go from one shard to another.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MigrationSummary {
+    pub migration: MigrationId,
+    pub from: ShardId,
+    pub to: ShardId,
+    /// The slots, for example `0-99 7000`.
+    pub slots: String,
+    /// `running`, `committed` or `aborted`.
+    pub phase: Phase,
+}
+
+/// A replica that goes to another node, or gets a successor where it is.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct MoveSummary {
+    /// Its shard; null for the controller.
+    pub shard: Option<ShardId>,
+    /// The source node.
+    pub from: NodeId,
+    /// The target node.
+    pub to: NodeId,
+    /// Its logical bytes, if they are known.
+    pub bytes: Option<u64>,
+}
+
+/// Answer of `POST /admin/check`.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct CheckPage {
+    /// The node that verified its replicas.
+    pub node: NodeId,
+    /// Its replicas of shards.
+    pub replicas: Vec<Verified>,
+}
+
+impl CheckPage {
+    /// Verifies the replicas of the node behind `service`.
+    pub async fn of(service: &impl Admin) -> Self {
+        CheckPage { node: service.status().node, replicas: service.verify().await }
+    }
+}
+
+/// The error of a dry run. The state machine begins `problem` with the field.
+pub fn refused_plan(problem: &str) -> Error {
+    match problem.split_once(": ") {
+        Some(("shard", problem)) => invalid("shard", problem),
+        Some(("shards", problem)) => invalid("shards", problem),
+        Some(("node", problem)) => invalid("node", problem),
+        _ => invalid("node", problem),
+    }
+}
+
+impl MovesPage {
+    /// The moves that would follow from `order` alone, by this node's routing table.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if the order cannot be; `NotReady` before the cluster has formed.
+    pub fn planned(service: &impl Execute, order: Option<Order>) -> Result<Self, Error> {
+        let (table, status) = (service.table(), service.status());
+        if table.cluster_id == 0 {
+            return Err(Reason::NotReady.into());
+        }
+        let plan = plan(&table, order).map_err(|problem| refused_plan(&problem))?;
+        let moves = plan.moves.iter().map(|next| {
+            let here = status.replicas.iter().find(|replica| replica.group == next.group);
+            let (shard, bytes) = (next.group.shard(), here.map(|replica| replica.bytes));
+            MoveSummary { shard, from: next.from, to: next.to, bytes }
+        });
+        let moves: Vec<MoveSummary> = moves.collect();
+        let known: Vec<u64> = moves.iter().filter_map(|next| next.bytes).collect();
+        let average = known.iter().sum::<u64>().checked_div(known.len() as u64).unwrap_or(0);
+        let bytes = average * moves.len() as u64;
+        Ok(MovesPage {
+            moves,
+            bytes,
+            seconds: bytes.div_ceil(status.snapshot_rate_max.max(1)),
+            leaders: plan.leaders,
+            emptied: plan.emptied.into_iter().collect(),
+        })
+    }
+}
+
+/// A shard of the table.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShardSummary {
+    pub shard: ShardId,
+    /// How often its group started empty.
+    pub generation: Generation,
+    /// Slots it owns.
+    pub slots: usize,
+    pub replicas: Vec<ReplicaPlacement>,
+}
+
+impl ShardsPage {
+    pub fn new(table: &RoutingTable) -> Self {
+        let shards = table.shards.iter().map(|(shard, placement)| ShardSummary {
+            shard: *shard,
+            generation: placement.generation,
+            slots: table.slots.iter().filter(|owner| *owner == shard).count(),
+            replicas: placement.replicas.clone(),
+        });
+        ShardsPage { shards: shards.collect() }
+    }
+}
+
+impl SlotsPage {
+    pub fn new(table: &RoutingTable) -> Self {
+        let migrations = table.migrations.iter().map(|(id, known)| MigrationSummary {
+            migration: *id,
+            from: known.from,
+            to: known.to,
+            slots: known.slots.to_string(),
+            phase: known.phase,
+        });
+        let (shards, left) = (table.shards.len(), table.slots_to_move());
+        SlotsPage { shards, left, migrations: migrations.collect() }
+    }
+}
+
+impl StatusPage {
+    pub fn new(status: NodeStatus, table: &RoutingTable) -> Self {
+        StatusPage { status, table: TableSummary::new(table) }
+    }
+}
+
+impl TableSummary {
+    pub fn new(table: &RoutingTable) -> Self {
+        TableSummary {
+            epoch: table.epoch,
+            cluster_id: format!("{:032x}", table.cluster_id),
+            nodes: NodesPage::new(table).nodes,
+            shards: ShardsPage::new(table).shards,
+            alarms: table.alarms.active().to_vec(),
+            eviction: Some(EvictionPage::new(table)),
+            follows: table.follow.addrs.clone(),
+        }
+    }
+}
+
+impl NodeSummary {
+    fn new(node: NodeId, table: &RoutingTable) -> Self {
+        let info = &table.nodes[&node];
+        let state = match () {
+            () if table.draining.contains(&node) => NodeState::Draining,
+            () if table.maintenance.contains(&node) => NodeState::Maintenance,
+            () if table.silent.contains(&node) => NodeState::Silent,
+            () => NodeState::Member,
+        };
+        NodeSummary {
+            node,
+            state,
+            holds: table.held_by(node),
+            controller: table.controller_group().all().any(|placed| placed.node == node),
+            grpc_addr: info.grpc_addr.clone(),
+            http_addr: info.http_addr.clone(),
+            peer_addr: info.peer_addr.clone(),
+            zone: info.zone.clone(),
+        }
+    }
+}

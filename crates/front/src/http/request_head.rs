@@ -1,0 +1,132 @@
+//! The head of a request: its connection, time-out, read consistency and trace.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::ConnectInfo;
+use axum::http::HeaderMap;
+use axum::http::request::Parts;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_core::types::{Consistency, Error};
+use raftcache_service::Execute;
+
+use super::path::Parameters;
+use super::{route_access, seconds};
+use crate::access::{Authorization, Sender, authorization};
+use crate::front_end::{Call, FrontEnd};
+use crate::socket::activity::Activity;
+use crate::socket::tracking::ConnectionHandle;
+use crate::validate::{self, invalid};
+
+/// How long the caller waits: seconds with fractions.
+const REQUEST_TIMEOUT: &str = "request-timeout";
+
+/// A query parameter of every read.
+pub(super) const CONSISTENCY: &str = "consistency";
+/// With `consistency=bounded`.
+pub(super) const MAX_STALENESS: &str = "max_staleness";
+
+pub(super) struct RequestHead {
+    parts: Parts,
+    handle: Option<ConnectionHandle>,
+    pub(super) budget: ReplyBudget,
+}
+
+impl RequestHead {
+    pub(super) fn new(parts: Parts) -> Self {
+        let handle =
+            parts.extensions.get::<ConnectInfo<ConnectionHandle>>().map(|info| info.0.clone());
+        let budget = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
+        RequestHead { parts, handle, budget }
+    }
+
+    pub(super) fn headers(&self) -> &HeaderMap {
+        &self.parts.headers
+    }
+
+    pub(super) fn sender(&self) -> Sender<'_> {
+        route_access::sender(&self.parts)
+    }
+
+    pub(super) fn activity(&self) -> Option<Arc<Activity>> {
+        self.handle.clone().map(|handle| handle.0)
+    }
+
+    pub(super) fn method(&self) -> &axum::http::Method {
+        &self.parts.method
+    }
+
+    pub(super) fn uri(&self) -> &axum::http::Uri {
+        &self.parts.uri
+    }
+
+    /// The call of an operation whose body, if it has one, was read.
+    ///
+    /// # Errors
+    /// If the header that gives its time is malformed.
+    pub(super) fn call<S: Execute>(&self, front: &FrontEnd<S>) -> Result<Call<'_>, Error> {
+        let timeout = self.timeout()?;
+        Ok(self.call_within(front, timeout))
+    }
+
+    /// As `call`, with the default time-out.
+    pub(super) fn call_by_default<S: Execute>(&self, front: &FrontEnd<S>) -> Call<'_> {
+        self.call_within(front, None)
+    }
+
+    fn call_within<S: Execute>(&self, front: &FrontEnd<S>, timeout: Option<Duration>) -> Call<'_> {
+        // Queueing starts when the last byte was read. The time to send the body is the client's own.
+        let arrived = self.handle.as_ref().map_or_else(now, |handle| handle.0.read_at());
+        Call {
+            arrived,
+            deadline: front.deadline(arrived, timeout),
+            trace: self.text("traceparent"),
+            command: None,
+            client: None,
+            continues: false,
+            authorization: Authorization::Header(authorization(self.headers())),
+            activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
+        }
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.parts.headers.get(name)?.to_str().ok()
+    }
+
+    fn timeout(&self) -> Result<Option<Duration>, Error> {
+        let Some(header) = self.parts.headers.get(REQUEST_TIMEOUT) else { return Ok(None) };
+        let text = header.to_str().map_err(|_| invalid(REQUEST_TIMEOUT, "is not ASCII"))?;
+        seconds::duration(REQUEST_TIMEOUT, text.trim()).map(Some)
+    }
+}
+
+/// Parses the consistency of a read.
+///
+/// # Errors
+/// If it is unknown, or `max_staleness` is missing or out of place.
+pub(super) fn consistency(parameters: &Parameters) -> Result<Consistency, Error> {
+    consistency_of(parameters.text(CONSISTENCY)?, parameters.text(MAX_STALENESS)?)
+}
+
+pub(super) fn consistency_of(
+    wanted: Option<&str>,
+    staleness: Option<&str>,
+) -> Result<Consistency, Error> {
+    let staleness = staleness.map(|text| seconds::duration(MAX_STALENESS, text)).transpose()?;
+    match (wanted.unwrap_or("linearizable"), staleness) {
+        ("bounded", Some(time)) => {
+            Ok(Consistency::Bounded { staleness_ms_max: validate::millis_up(time) })
+        }
+        ("bounded", None) => Err(invalid(MAX_STALENESS, "is required for bounded")),
+        (_, Some(_)) => Err(invalid(MAX_STALENESS, "is only allowed with bounded")),
+        ("linearizable", None) => Ok(Consistency::Linearizable),
+        ("quorum", None) => Ok(Consistency::Quorum),
+        ("lease", None) => Ok(Consistency::Lease),
+        ("stale", None) => Ok(Consistency::Stale),
+        _ => Err(invalid(
+            CONSISTENCY,
+            "is unknown; linearizable, quorum, lease, bounded and stale are allowed",
+        )),
+    }
+}

@@ -1,0 +1,58 @@
+//! The category of each route.
+
+use axum::extract::ConnectInfo;
+use axum::http::Method;
+use axum::http::request::Parts;
+use raftcache_core::acl::Access;
+
+use crate::access::{Category, Sender, authorization};
+use crate::socket::tracking::ConnectionHandle;
+
+pub fn category(method: &Method, path: &str) -> Option<Category> {
+    let reads = matches!(*method, Method::GET | Method::HEAD);
+    Some(match path {
+        _ if path.starts_with("/cache/") => Category::Data,
+        "/cache" | "/call" | "/watch" => Category::Data,
+        "/health" | "/live" | "/ready" => Category::Probe,
+        "/" | "/console" => Category::Probe,
+        _ if path.starts_with("/console/") => Category::Probe,
+        "/openapi.json" => Category::Connection,
+        "/metrics" => Category::Metrics,
+        "/status"
+        | "/admin/alarms"
+        | "/admin/nodes"
+        | "/admin/cluster/status"
+        | "/admin/eviction"
+        | "/admin/hot-key-config"
+        | "/admin/follow"
+        | "/admin/placement"
+        | "/admin/upgrade"
+            if reads =>
+        {
+            Category::Monitor
+        }
+        "/admin/alarms/ack"
+        | "/admin/nodes"
+        | "/admin/eviction"
+        | "/admin/hot-key-config"
+        | "/admin/leaders"
+        | "/admin/rebalance"
+        | "/admin/check"
+        | "/admin/slots"
+        | "/admin/slowlog"
+        | "/admin/controller/recover"
+        | "/admin/shards/recover"
+        | "/admin/upgrade/finish" => Category::Admin(None),
+        "/admin/circuit-breakers" | "/admin/hot-keys" => Category::Admin(Some(Access::READ)),
+        "/admin/follow/start" => Category::Admin(Some(Access::WRITE)),
+        "/admin/follow/stop" | "/admin/follow/promote" => Category::Admin(None),
+        "/admin/doctor" | "/admin/log-level" => Category::Admin(None),
+        _ if path.starts_with("/debug/pprof") => Category::Admin(None),
+        _ => return None,
+    })
+}
+
+pub(super) fn sender(head: &Parts) -> Sender<'_> {
+    let activity = head.extensions.get::<ConnectInfo<ConnectionHandle>>().map(|info| &*info.0.0);
+    Sender { authorization: authorization(&head.headers), activity }
+}

@@ -1,0 +1,152 @@
+//! `GET /metrics`: refreshes the gauges and renders all metrics.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use prometheus::{IntGaugeVec, TextEncoder};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::legacy::{self, MetricsOptions};
+use raftcache_base::metrics::node_counters::NodeCounters;
+use raftcache_base::runtime::task;
+use raftcache_core::cluster::machine::alarms::AlarmKind;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_service::breakers::{BreakerState, Breakers};
+use raftcache_service::follow::{FeederState, FeederStatus};
+use raftcache_service::{NodeStatus, ReplicaStatus};
+
+/// Renders the metrics of a node.
+#[derive(Debug)]
+pub struct Scrape {
+    /// Held while gauges are refreshed and rendered, so that no scrape sees another's half-done
+    /// work. Std-like: nothing awaits under it.
+    metrics: Mutex<Arc<Metrics>>,
+    options: MetricsOptions,
+}
+
+impl Scrape {
+    pub fn new(metrics: Arc<Metrics>, options: MetricsOptions) -> Self {
+        Scrape { metrics: Mutex::new(metrics), options }
+    }
+
+    pub fn counters(&self) -> NodeCounters {
+        NodeCounters::read(&self.metrics.lock())
+    }
+
+    pub fn count_breakers(&self, breakers: &Breakers) {
+        let metrics = self.metrics.lock();
+        for state in BreakerState::ALL {
+            for (kind, count) in [
+                ("cluster", usize::from(breakers.cluster.state == state)),
+                ("peer", breakers.peers.iter().filter(|peer| peer.state == state).count()),
+                ("key", breakers.keys.iter().filter(|key| key.state == state).count()),
+            ] {
+                let gauge = metrics.circuit_breakers.with_label_values(&[kind, state.name()]);
+                gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
+            }
+        }
+    }
+
+    /// The metrics in the text format of Prometheus, with `status` in the gauges of replicas and
+    /// `table` in those of the cluster.
+    ///
+    /// # Errors
+    /// If a metric cannot be encoded, which is a fault of this program.
+    pub fn render(
+        &self,
+        status: &NodeStatus,
+        table: &RoutingTable,
+    ) -> Result<String, prometheus::Error> {
+        let metrics = self.metrics.lock();
+        metrics.panics.inc_by(task::panics().saturating_sub(metrics.panics.get()));
+        metrics.reset_groups();
+        for counted in [
+            &metrics.shard_bytes,
+            &metrics.shard_unspillable,
+            &metrics.shard_plain_bytes,
+            &metrics.shard_max_bytes,
+            &metrics.shard_keys,
+            &metrics.shard_voter,
+            &metrics.shard_follower_lag,
+            &metrics.shard_generation,
+        ] {
+            counted.reset();
+        }
+        metrics.node_ready.set(i64::from(status.ready));
+        let connected = i64::try_from(status.peers_connected).unwrap_or(i64::MAX);
+        metrics.peers_connected.set(connected);
+        metrics.cluster_level.set(status.levels.level.0.into());
+        metrics.build_level.set(status.levels.level_max.0.into());
+        metrics.upgrade_pending.set(status.levels.upgrade_pending.into());
+        metrics.evictions.reset();
+        metrics.expirations.reset();
+        for replica in &status.replicas {
+            refresh(&metrics, replica);
+        }
+        refresh_cluster(&metrics, table);
+        refresh_feeders(&metrics, &status.feeders);
+        metrics.table.refresh(table, status.node, &status.durability);
+        let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
+        stalled.set(i64::from(status.move_stalled.is_some()));
+        let refused = metrics.alarms_active.with_label_values(&["writes_refused"]);
+        refused.set(i64::from(!status.refuses_writes.is_empty()));
+        let mut families = metrics.gather();
+        if self.options.legacy_names {
+            legacy::add_names(&mut families);
+        }
+        TextEncoder::new().encode_to_string(&families)
+    }
+}
+
+fn refresh_cluster(metrics: &Metrics, table: &RoutingTable) {
+    for (shard, placement) in &table.shards {
+        let gauge = metrics.shard_generation.with_label_values(&[&shard.0.to_string()]);
+        gauge.set(i64::from(placement.generation.0));
+    }
+    for kind in AlarmKind::ALL {
+        let count = i64::try_from(table.alarms.count(kind)).unwrap_or(i64::MAX);
+        metrics.alarms_active.with_label_values(&[kind.name()]).set(count);
+    }
+}
+
+fn refresh_feeders(metrics: &Metrics, feeders: &[FeederStatus]) {
+    for state in FeederState::REPORTED {
+        let count = feeders.iter().map(|of| i64::from(of.state == state)).sum();
+        metrics.follow.shards.with_label_values(&[state.name()]).set(count);
+    }
+    metrics.follow.lag.reset();
+    for (shard, lag_ms) in feeders.iter().filter_map(|of| Some((of.shard, of.lag_ms?))) {
+        let lag = Duration::from_millis(lag_ms).as_secs_f64();
+        metrics.follow.lag.with_label_values(&[shard.0.to_string()]).set(lag);
+    }
+}
+
+fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
+    let (group, labels) = metrics.group(replica.group);
+    let set = |gauges: &IntGaugeVec, value: u64| {
+        gauges.with_label_values(&labels).set(i64::try_from(value).unwrap_or(i64::MAX));
+    };
+    set(&group.leader, u64::from(replica.role == "leader"));
+    set(&group.has_quorum, u64::from(replica.has_quorum));
+    set(&group.term, replica.term);
+    set(&group.applied, replica.applied_index);
+    set(&group.lag, replica.last_index.saturating_sub(replica.applied_index));
+    set(&group.log_bytes, replica.log_bytes);
+    if let Some(age_ms) = replica.quorum_age_ms {
+        let age = Duration::from_millis(age_ms).as_secs_f64();
+        group.quorum_age.with_label_values(&labels).set(age);
+    }
+    if replica.group.shard().is_some() {
+        set(&metrics.shard_bytes, replica.bytes);
+        set(&metrics.shard_unspillable, replica.unspillable_bytes);
+        set(&metrics.shard_plain_bytes, replica.bytes + replica.saved_bytes);
+        set(&metrics.shard_keys, replica.keys);
+        set(&metrics.shard_max_bytes, replica.bytes_max);
+        set(&metrics.shard_voter, u64::from(!matches!(&*replica.role, "learner" | "stopped")));
+        if let Some(lag) = replica.follower_lag {
+            set(&metrics.shard_follower_lag, lag);
+        }
+        metrics.evictions.with_label_values(&labels).inc_by(replica.evictions);
+        metrics.expirations.with_label_values(&labels).inc_by(replica.expirations);
+    }
+}

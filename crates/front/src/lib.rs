@@ -1,0 +1,35 @@
+//! L7: the front ends. They check and translate, and hold no semantics: `service::Execute` decides.
+//!
+//! [`grpc`], [`http`] and [`resp`] each serve connections of [`socket`]. They share [`front_end`], which gives an
+//! operation its deadline, metrics and trace, [`access`], which finds its user, and [`validate`], which checks input.
+//!
+//! Internal to raftcache: any version may change any item.
+#![forbid(unsafe_code)]
+
+pub mod access;
+mod acl_commands;
+pub mod alarm_ack;
+pub mod diagnosis;
+pub mod eviction_page;
+pub mod follow_page;
+pub mod front_end;
+pub mod front_handle;
+pub mod front_limits;
+pub mod generic_call;
+pub mod grpc;
+pub mod hot_keys_page;
+pub mod http;
+pub mod orders;
+mod publishing;
+pub mod resp;
+pub mod script_commands;
+pub mod socket;
+pub mod upgrade_page;
+pub mod validate;
+mod watch_session;
+
+pub use front_handle::FrontHandle;
+pub use front_limits::FrontLimits;
+pub use grpc::grpc_server::serve_grpc;
+pub use http::http_server::{serve_http, serve_http_with};
+pub use resp::resp_server::{RespListeners, serve_resp};

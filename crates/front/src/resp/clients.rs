@@ -1,0 +1,530 @@
+//! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftcache_base::auth::{Authenticator, DEFAULT_USER, User};
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::acl::Access;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::types::{Database, RespValue};
+use tokio::sync::oneshot;
+use tokio_util::sync::CancellationToken;
+
+use super::invalidations::Invalidations;
+use super::pause::Pause;
+use super::rate::Rate;
+use super::usage::Usage;
+use crate::front_end::NamedClient;
+
+/// The clients of one front end.
+#[derive(Debug)]
+pub(super) struct Clients {
+    /// Ids are never reused.
+    last_id: AtomicU64,
+    /// parking_lot: held while a list is written, never across an await.
+    by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// Commands read since the start.
+    pub(super) commands: AtomicU64,
+    pub(super) rate: Rate,
+    pub(super) pause: Pause,
+    /// Command statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
+    /// disconnecting client is counted exactly once.
+    departed: Mutex<Usage>,
+    started: Instant,
+    /// Forty hexadecimal digits, drawn at the start.
+    pub(super) run_id: String,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Endpoints {
+    pub(super) peer: SocketAddr,
+    /// `None` if the connection was gone before it could be asked.
+    pub(super) local: Option<SocketAddr>,
+    /// File descriptor.
+    pub(super) fd: i32,
+}
+
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) id: u64,
+    endpoints: Endpoints,
+    since: Instant,
+    /// Milliseconds from `since` to its last command.
+    active_ms: AtomicU64,
+    /// Cancelled by `CLIENT KILL`, when the node stops, and when the connection has ended.
+    pub(super) closing: CancellationToken,
+    pub(super) invalidations: Invalidations,
+    /// parking_lot: held for a copy, never across an await.
+    state: Mutex<ClientState>,
+    /// Takes the reply of `CLIENT UNBLOCK` while the client waits in a blocking command. parking_lot: as `state`.
+    unblock: Mutex<Option<oneshot::Sender<RespValue>>>,
+}
+
+/// One wait of a blocking command, as other clients see it.
+pub(super) struct BlockedClient {
+    client: Arc<Client>,
+    reply: Option<oneshot::Receiver<RespValue>>,
+}
+
+impl BlockedClient {
+    pub(super) fn new(client: &Arc<Client>) -> Self {
+        BlockedClient { client: Arc::clone(client), reply: None }
+    }
+
+    /// From now on the client counts as blocked, and can be unblocked.
+    pub(super) fn show(&mut self) {
+        if self.reply.is_none() {
+            let (sender, receiver) = oneshot::channel();
+            (*self.client.unblock.lock(), self.reply) = (Some(sender), Some(receiver));
+        }
+    }
+
+    /// The reply that `CLIENT UNBLOCK` chose. Only `end` may follow it.
+    pub(super) async fn unblocked(&mut self) -> RespValue {
+        match &mut self.reply {
+            Some(reply) => reply.await.expect("only `end` drops the sender unused"),
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Returns the reply of a `CLIENT UNBLOCK` that `unblocked` has not returned.
+    pub(super) fn end(self) -> Option<RespValue> {
+        self.client.unblock.lock().take();
+        self.reply?.try_recv().ok()
+    }
+}
+
+/// The sizes of a connection's buffers as last reported, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct BufferSizes {
+    /// Read and not yet parsed.
+    pub(super) input: usize,
+    /// Free capacity of the input buffer.
+    pub(super) input_free: usize,
+    /// Arguments of a partly read command.
+    pub(super) arguments: usize,
+    /// Commands that wait for `EXEC`.
+    pub(super) queued: usize,
+    /// Replies not yet written.
+    pub(super) output: usize,
+    /// Capacity of the output buffer.
+    pub(super) output_capacity: usize,
+}
+
+/// `CLIENT TRACKING`, as other commands report it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TrackingState {
+    /// `None` if tracking is off; 0 without `REDIRECT`.
+    pub(super) redirect: Option<u64>,
+    pub(super) is_broadcast: bool,
+    pub(super) has_broken_redirect: bool,
+}
+
+impl TrackingState {
+    pub(super) fn redirect_id(self) -> i64 {
+        self.redirect.map_or(-1, u64::cast_signed)
+    }
+}
+
+/// The state of a client that `CLIENT LIST` and `INFO` report.
+#[derive(Clone, Debug, Default)]
+pub(super) struct ClientState {
+    pub(super) name: String,
+    /// `None` before the client has authenticated.
+    pub(super) user: Option<Arc<User>>,
+    pub(super) library: String,
+    pub(super) library_version: String,
+    pub(super) protocol: Protocol,
+    pub(super) database: Database,
+    pub(super) readonly: bool,
+    /// Blocked by `CLIENT PAUSE`.
+    pub(super) blocked: bool,
+    /// Their number, by `ChannelKind`.
+    pub(super) subscriptions: [usize; 3],
+    pub(super) tracking: TrackingState,
+    /// Set by `CLIENT NO-EVICT ON`.
+    pub(super) no_evict: bool,
+    /// Commands queued behind `MULTI`; `None` outside of it.
+    pub(super) queued: Option<usize>,
+    /// Empty before the first command, and after an unknown one.
+    pub(super) last_command: &'static str,
+    pub(super) usage: Usage,
+    buffers: BufferSizes,
+    /// The peak of `BufferSizes::output`.
+    output_peak: usize,
+}
+
+/// Keeps a client in the registry until dropped.
+#[derive(Debug)]
+pub(super) struct Registration {
+    clients: Arc<Clients>,
+    pub(super) client: Arc<Client>,
+}
+
+/// The `TYPE` of `CLIENT LIST` and `CLIENT KILL`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ClientType {
+    Normal,
+    PubSub,
+    /// No client has it: no node replicates over this protocol.
+    Replication,
+}
+
+/// Selects clients.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Filter {
+    pub(super) ids: Option<BTreeSet<u64>>,
+    /// `ip:port` of the client.
+    pub(super) peer: Option<String>,
+    /// `ip:port` that it connected to.
+    pub(super) local: Option<String>,
+    pub(super) user: Option<String>,
+    pub(super) kind: Option<ClientType>,
+}
+
+impl NamedClient for Client {
+    fn name(&self) -> String {
+        self.state.lock().name.clone()
+    }
+}
+
+impl ClientState {
+    fn kind(&self) -> ClientType {
+        if self.subscriptions == [0; 3] { ClientType::Normal } else { ClientType::PubSub }
+    }
+
+    fn user_name(&self) -> &str {
+        self.user.as_deref().map_or(DEFAULT_USER, User::name)
+    }
+
+    fn hold(&mut self, buffers: BufferSizes) {
+        self.buffers = buffers;
+        self.output_peak = self.output_peak.max(buffers.output);
+    }
+}
+
+impl Filter {
+    fn matches(&self, client: &Client) -> bool {
+        let Endpoints { peer, local, .. } = client.endpoints;
+        let is = |wanted: &Option<String>, address: Option<SocketAddr>| {
+            wanted.as_ref().is_none_or(|wanted| address.is_some_and(|a| a.to_string() == *wanted))
+        };
+        self.kind.is_none_or(|kind| kind == client.state.lock().kind())
+            && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
+            && self.user.as_ref().is_none_or(|user| user == client.state.lock().user_name())
+            && is(&self.peer, Some(peer))
+            && is(&self.local, local)
+    }
+}
+
+impl Default for Clients {
+    fn default() -> Self {
+        let (high, low) = (rand::random::<u128>(), rand::random::<u32>());
+        Clients {
+            last_id: AtomicU64::new(0),
+            by_id: Mutex::default(),
+            commands: AtomicU64::new(0),
+            rate: Rate::default(),
+            pause: Pause::default(),
+            departed: Mutex::default(),
+            started: now(),
+            run_id: format!("{high:032x}{low:08x}"),
+        }
+    }
+}
+
+impl Clients {
+    /// Registers a new client. `stop` is cancelled when the node stops.
+    pub(super) fn add(
+        self: &Arc<Self>,
+        endpoints: Endpoints,
+        stop: &CancellationToken,
+    ) -> Registration {
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let client = Arc::new(Client {
+            id,
+            endpoints,
+            since: now(),
+            active_ms: AtomicU64::new(0),
+            closing: stop.child_token(),
+            invalidations: Invalidations::default(),
+            state: Mutex::default(),
+            unblock: Mutex::default(),
+        });
+        self.by_id.lock().insert(id, Arc::clone(&client));
+        Registration { clients: Arc::clone(self), client }
+    }
+
+    pub(super) fn find(&self, id: u64) -> Option<Arc<Client>> {
+        self.by_id.lock().get(&id).cloned()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.by_id.lock().len()
+    }
+
+    /// Connections accepted since the start.
+    pub(super) fn total(&self) -> u64 {
+        self.last_id.load(Ordering::Relaxed)
+    }
+
+    /// Milliseconds since the front end was opened.
+    pub(super) fn uptime_ms(&self) -> u64 {
+        millis(now() - self.started)
+    }
+
+    /// The clients that match, except those that are being closed.
+    fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
+        let clients = self.by_id.lock();
+        let open = clients.values().filter(|client| !client.closing.is_cancelled());
+        open.filter(|client| filter.matches(client)).cloned().collect()
+    }
+
+    /// One line a client.
+    pub(super) fn list(&self, filter: &Filter) -> String {
+        self.matching(filter).iter().map(|client| client.line()).collect()
+    }
+
+    /// Closes the matching connections, except `own`. Returns their number, and whether `own` matches.
+    pub(super) fn kill(&self, filter: &Filter, own: u64) -> (usize, bool) {
+        let (own_client, others): (Vec<_>, Vec<_>) =
+            self.matching(filter).into_iter().partition(|client| client.id == own);
+        others.iter().for_each(|client| client.closing.cancel());
+        (others.len(), !own_client.is_empty())
+    }
+
+    /// Clients that wait in a blocking command or for the end of a pause.
+    pub(super) fn blocked(&self) -> usize {
+        let waiting = self.by_id.lock().values().filter(|client| client.is_waiting()).count();
+        waiting + self.pause.waiting()
+    }
+
+    /// Ends a client's blocking command with `reply`. False if it does not wait, or its pop has begun.
+    pub(super) fn unblock(&self, id: u64, reply: RespValue) -> bool {
+        let Some(client) = self.find(id) else { return false };
+        // Sent under the lock, so that `BlockedClient::end` finds either the sender or the reply.
+        let mut unblock = client.unblock.lock();
+        unblock.take().is_some_and(|sender| sender.send(reply).is_ok())
+    }
+
+    /// Command statistics of all clients since the start.
+    pub(super) fn usage(&self) -> Usage {
+        let departed = self.departed.lock();
+        let mut usage = departed.clone();
+        for client in self.by_id.lock().values() {
+            usage.take(&mut client.state().usage);
+        }
+        usage
+    }
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+impl Client {
+    pub(super) fn address(&self) -> SocketAddr {
+        self.endpoints.peer
+    }
+
+    /// The user as of the last command.
+    pub(super) fn user(&self) -> Option<Arc<User>> {
+        self.state.lock().user.clone()
+    }
+
+    /// The same user with the rules that it has now.
+    pub(super) fn current_user(&self, auth: &Authenticator) -> Option<Arc<User>> {
+        auth.user(self.user()?.name().as_bytes())
+    }
+
+    /// Whether the client may learn that this key has changed.
+    pub(super) fn may_read(&self, auth: &Authenticator, key: &[u8]) -> bool {
+        !auth.has_users()
+            || self.current_user(auth).is_some_and(|user| user.rights().has_key(key, Access::READ))
+    }
+
+    /// The protocol, and whether the client is a subscriber.
+    pub(super) fn push_mode(&self) -> (Protocol, bool) {
+        let state = self.state.lock();
+        (state.protocol, state.kind() == ClientType::PubSub)
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.unblock.lock().is_some()
+    }
+
+    pub(super) fn update(&self, change: impl FnOnce(&mut ClientState)) {
+        change(&mut self.state.lock());
+    }
+
+    pub(super) fn state(&self) -> ClientState {
+        self.state.lock().clone()
+    }
+
+    pub(super) fn set_buffers(&self, buffers: BufferSizes) {
+        self.update(|state| state.hold(buffers));
+    }
+
+    /// Records the reply bytes that the client must read before its connection continues.
+    pub(super) fn set_output_bytes(&self, output: usize) {
+        self.update(|state| {
+            let output_capacity = state.buffers.output_capacity.max(output);
+            state.hold(BufferSizes { output, output_capacity, ..state.buffers });
+        });
+    }
+
+    /// The client's line in `CLIENT LIST`, with the fields of Redis 7.0 in their order: client libraries refuse
+    /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
+    pub(super) fn line(&self) -> String {
+        let state = self.state();
+        let [sub, psub, ssub] = state.subscriptions;
+        let marks = [
+            (state.kind() == ClientType::PubSub, 'P'),
+            (state.queued.is_some(), 'x'),
+            (state.blocked || self.is_waiting(), 'b'),
+            (state.tracking.redirect.is_some(), 't'),
+            (state.tracking.has_broken_redirect, 'R'),
+            (state.tracking.is_broadcast, 'B'),
+            (state.readonly, 'r'),
+            (state.no_evict, 'e'),
+        ];
+        let marks: String = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
+        let flags = if marks.is_empty() { "N" } else { marks.as_str() };
+        let command = if state.last_command.is_empty() { "NULL" } else { state.last_command };
+        let multi = state.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
+        let Endpoints { peer, local, fd } = self.endpoints;
+        let local = local.map(|local| local.to_string()).unwrap_or_default();
+        let age_ms = millis(now() - self.since);
+        let idle_ms = age_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed));
+        let BufferSizes { input, input_free, arguments, queued, output, output_capacity } =
+            state.buffers;
+        let all = size_of::<Client>() + input + input_free + arguments + queued + output_capacity;
+        let (id, events) = (self.id, if output > 0 { "rw" } else { "r" });
+        let mut line = String::new();
+        // Writing into a string cannot fail. Replies are no list of buffers here: that is empty.
+        let _ = write!(
+            line,
+            "id={id} addr={peer} laddr={local} fd={fd} name={} age={} idle={} flags={flags} db={} sub={sub} \
+             psub={psub} ssub={ssub} multi={multi} qbuf={input} qbuf-free={input_free} argv-mem={arguments} \
+             multi-mem={queued} rbs={output_capacity} rbp={} obl={output} oll=0 omem=0 tot-mem={all} \
+             events={events} cmd={command} user={} redir={} resp={}",
+            state.name,
+            age_ms / 1_000,
+            idle_ms / 1_000,
+            state.database,
+            state.output_peak,
+            state.user_name(),
+            state.tracking.redirect_id(),
+            state.protocol.number(),
+        );
+        for (name, value) in [("lib-name", state.library), ("lib-ver", state.library_version)] {
+            if !value.is_empty() {
+                let _ = write!(line, " {name}={value}");
+            }
+        }
+        line.push('\n');
+        line
+    }
+}
+
+impl Registration {
+    /// Records that commands arrived `at` this time: resets the client's idle time, and feeds the rate.
+    pub(super) fn received(&self, commands: usize, at: Instant) {
+        self.client.active_ms.store(millis(at - self.client.since), Ordering::Relaxed);
+        self.clients.rate.add(commands, millis(at - self.clients.started));
+    }
+
+    /// Counts dispatched commands, and shows the last one in `CLIENT LIST`.
+    pub(super) fn dispatched(&self, commands: u64, last: &'static str) {
+        self.clients.commands.fetch_add(commands, Ordering::Relaxed);
+        self.client.update(|state| state.last_command = last);
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.client.closing.cancel();
+        let mut departed = self.clients.departed.lock();
+        self.clients.by_id.lock().remove(&self.client.id);
+        self.client.update(|state| departed.take(&mut state.usage));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoints(port: u16) -> Endpoints {
+        let local = Some(([127, 0, 0, 1], 7001).into());
+        Endpoints { peer: ([127, 0, 0, 1], port).into(), local, fd: 9 }
+    }
+
+    /// go-redis refuses a name that it does not know, redis-py misses those that it reads as numbers.
+    #[tokio::test]
+    async fn a_line_has_the_fields_of_redis_in_their_order() {
+        let clients = Arc::<Clients>::default();
+        let registration = clients.add(endpoints(1), &CancellationToken::new());
+        let names = |line: &str| -> Vec<String> {
+            let fields = line.trim_end().split(' ').map(|field| field.split_once('=').unwrap().0);
+            fields.map(str::to_owned).collect()
+        };
+        let of_redis = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem \
+                        multi-mem rbs rbp obl oll omem tot-mem events cmd user redir resp";
+        assert_eq!(names(&registration.client.line()), of_redis.split(' ').collect::<Vec<_>>());
+        registration.client.update(|state| state.library = "lib".to_owned());
+        assert!(registration.client.line().ends_with(" resp=2 lib-name=lib\n"));
+        assert!(
+            registration.client.line().contains(" addr=127.0.0.1:1 laddr=127.0.0.1:7001 fd=9 ")
+        );
+        let line = registration.client.line();
+        assert!(line.contains(" flags=N ") && line.contains(" cmd=NULL "), "{line}");
+        registration.client.update(|state| {
+            state.queued = Some(0);
+            state.no_evict = true;
+        });
+        assert!(registration.client.line().contains(" flags=xe "));
+    }
+
+    #[tokio::test]
+    async fn filters_choose_and_who_was_killed_is_gone_at_once() {
+        let (clients, stop) = (Arc::<Clients>::default(), CancellationToken::new());
+        let registration: Vec<Registration> =
+            (1..=4).map(|port| clients.add(endpoints(port), &stop)).collect();
+        let ids = |filter: &Filter| -> Vec<u64> {
+            clients.matching(filter).iter().map(|client| client.id).collect()
+        };
+        let peer = |text: &str| Filter { peer: Some(text.to_owned()), ..Filter::default() };
+        let of =
+            |ids: &[u64]| Filter { ids: Some(ids.iter().copied().collect()), ..Filter::default() };
+        assert_eq!(ids(&Filter::default()), [1, 2, 3, 4]);
+        assert!(ids(&Filter { kind: Some(ClientType::PubSub), ..Filter::default() }).is_empty());
+        assert_eq!(ids(&of(&[9, 3, 1])), [1, 3]);
+        assert_eq!(ids(&peer("127.0.0.1:2")), [2]);
+        assert!(ids(&peer("127.0.0.1:20")).is_empty());
+        assert_eq!(clients.kill(&of(&[1, 2, 9]), 2), (1, true));
+        assert!(
+            registration[0].client.closing.is_cancelled()
+                && !registration[1].client.closing.is_cancelled()
+        );
+        assert_eq!(ids(&Filter::default()), [2, 3, 4]);
+        stop.cancel();
+        assert!(registration[1].client.closing.is_cancelled());
+    }
+
+    #[tokio::test]
+    async fn what_clients_called_is_known_when_they_have_left() {
+        let (clients, stop) = (Arc::<Clients>::default(), CancellationToken::new());
+        for port in 1..=3 {
+            let registration = clients.add(endpoints(port), &stop);
+            registration.client.update(|state| state.usage.of("get").calls += 1);
+            assert_eq!(clients.usage().sorted()[0].1.calls, u64::from(port));
+        }
+        assert_eq!(clients.usage().sorted()[0].1.calls, 3);
+    }
+}

@@ -1,0 +1,240 @@
+//! Dispatches one command: replies at once, plans it, queues it after `MULTI`, or refuses it.
+
+use bytes::Bytes;
+use raftcache_core::codec::resp::parse::{OverLimit, Parsed};
+use raftcache_core::redis::blocking_command::BlockingCommand;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::{Context, Plan};
+use raftcache_core::redis::row::{KeyPositions, Row, Run};
+use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::Consistency;
+use raftcache_core::types::Level;
+use raftcache_core::types::RespValue;
+use raftcache_service::Execute;
+
+use super::action::Action;
+use super::session::{Session, detach};
+use super::shared::Resp;
+use super::{redirect, server};
+use crate::FrontLimits;
+
+/// Looks up and checks one command, and returns the action that it needs. Call `Session::end_burst` before the next
+/// wait.
+pub(super) fn dispatch<S: Execute>(
+    resp: &Resp<S>,
+    session: &mut Session,
+    request: &Parsed,
+) -> Action {
+    session.burst.commands += 1;
+    session.command = "";
+    let args = match request {
+        Parsed::Arguments(args) => &args[..],
+        Parsed::Refused(refusal) => {
+            resp.metrics.refused.with_label_values(&["resp_command"]).inc();
+            return refuse(session, over_limit(&resp.front.limits, refusal));
+        }
+    };
+    let command = match command_table::resolve(args) {
+        Some(Ok(command)) => command,
+        Some(Err(error)) => return refuse_malformed(session, args, error),
+        None => {
+            // A cross-protocol request from a web page: close the connection, as Redis does.
+            let http = |name: &Bytes| {
+                name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+            };
+            session.close_after_reply |= args.first().is_some_and(http);
+            session.last_command = "";
+            return refuse(session, command_table::unknown(args));
+        }
+    };
+    session.last_command = command.name;
+    let denied =
+        session.login.check(resp.front.service.auth(), command, args, session.queue.is_some());
+    let denied = denied.or_else(|| session.check_subscribed_mode(command));
+    if let Some(error) = denied.or_else(|| redirect::check(resp, session, command, args)) {
+        session.usage.of(command.name).rejected += 1;
+        if redirect::is_exec(command) {
+            session.discard();
+        }
+        return refuse(session, error);
+    }
+    session.command = command.name;
+    if session.queue.is_some() && !is_immediate(command) {
+        return queue(resp, session, command, args);
+    }
+    if command.blocks
+        && let Some(blocking) = BlockingCommand::parse(command, args, &context(resp, session, true))
+    {
+        session.usage.of(command.name).calls += 1;
+        return Action::Block(blocking, command, args.to_vec());
+    }
+    call(resp, session, command, args)
+}
+
+/// Calls a checked command, outside `MULTI` or from `EXEC`.
+pub(super) fn call<S: Execute>(
+    resp: &Resp<S>,
+    session: &mut Session,
+    command: &'static Row,
+    args: &[Bytes],
+) -> Action {
+    session.usage.of(command.name).calls += 1;
+    if let Run::Server(server_command) = command.run {
+        // The command may show the counts.
+        session.end_burst();
+        return server::run(resp, session, (command, server_command), args.to_vec());
+    }
+    if let Some(tracking) = &mut session.tracking {
+        tracking.on_command(command, args, resp.front.limits.commands.key_max);
+    }
+    let context = context(resp, session, command.writes);
+    // A plan is large, so it is checked where it lies.
+    let mut planned = command.plan(args, &context);
+    if let Ok(plan) = &mut planned {
+        // Refused here, or the service would refuse every command that is joined with this one.
+        let needed = plan.level();
+        if needed > Level::ONE
+            && let Err(error) = resp.front.service.level().allows(needed)
+        {
+            return Action::Reply(error_reply(&error));
+        }
+        if resp.is_cluster_port {
+            plan.restrict_to_slots(|| redirect::own_slots(resp));
+        }
+    }
+    match planned {
+        Ok(plan) => Action::Plan(plan, context.consistency),
+        Err(error) => Action::Reply(error),
+    }
+}
+
+/// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
+/// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current. Nor is a tracked read: the
+/// invalidation of a stale value may have passed already.
+pub(super) fn context<'a, S>(
+    resp: &'a Resp<S>,
+    session: &mut Session,
+    writes: bool,
+) -> Context<'a> {
+    let limits = &resp.front.limits;
+    let consistency = match writes || !session.readonly || session.tracking.is_some() {
+        true => Consistency::Linearizable,
+        false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
+    };
+    Context {
+        limits: &limits.commands,
+        now_ms: *session.burst.wall_ms.get_or_insert_with(|| resp.clock.wall_ms()),
+        consistency,
+        database: session.database,
+    }
+}
+
+/// Whether a command writes, publishes, or runs a script that may.
+pub(super) fn may_write(command: &Row) -> bool {
+    command.writes
+        || matches!(command.run, Run::Server(ServerCommand::Publish(_)))
+        || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
+}
+
+/// Commands that a connection between `MULTI` and `EXEC` does not queue.
+fn is_immediate(command: &Row) -> bool {
+    use ServerCommand::{Discard, Exec, Multi, Quit, Reset, Watch};
+    matches!(command.run, Run::Server(Multi | Exec | Discard | Watch | Quit | Reset))
+}
+
+fn refuse(session: &mut Session, error: RespValue) -> Action {
+    session.mark_dirty();
+    Action::Reply(error)
+}
+
+/// Refuses a known command with a wrong arity or an unknown subcommand. A malformed `EXEC` still discards its
+/// transaction, as in Redis.
+fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> Action {
+    let container = args.first().and_then(|name| command_table::find(name));
+    // None where there is no such subcommand: nothing is counted then.
+    let command = container.and_then(|container| container.named(args).ok());
+    let name = command.map_or("", |command| command.name);
+    session.last_command = name;
+    if command.is_some() {
+        session.usage.of(name).rejected += 1;
+    }
+    match error {
+        RespValue::Error(text) if name == "exec" => {
+            session.queue = None;
+            session.unwatch();
+            let why = text.strip_prefix("ERR ").unwrap_or(&text);
+            Action::error(format!("EXECABORT Transaction discarded because of: {why}"))
+        }
+        error => refuse(session, error),
+    }
+}
+
+/// The error for a command over a limit. It names the limit.
+fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
+    let (of_command, of_data) = (&limits.resp.command, &limits.commands);
+    RespValue::error(match refusal {
+        OverLimit::ArgumentCount { count } => {
+            let max = of_command.arguments_max;
+            format!(
+                "ERR command: has {count} words; at most {max} are allowed (resp.command.arguments_max)"
+            )
+        }
+        OverLimit::RequestSize => {
+            let max = of_command.request_max;
+            format!(
+                "ERR command: has more bytes than the {max} that are allowed (resp.command.request_max)"
+            )
+        }
+        OverLimit::ArgumentSize { command, at, bytes } => {
+            let command = command_table::find(command).filter(|_| *at > 0);
+            let has_keys = command.is_some_and(|c| c.key_positions != KeyPositions::None);
+            let (field, max, key) = match command {
+                Some(command) if command.has_key_at(*at) => ("key", of_data.key_max, ""),
+                Some(_) if has_keys => ("value", of_data.value_max, ""),
+                _ => ("word", of_command.bulk_max, " (resp.command.bulk_max)"),
+            };
+            format!("ERR {field}: has {bytes} bytes; at most {max} are allowed{key}")
+        }
+    })
+}
+
+/// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
+fn queue<S: Execute>(
+    resp: &Resp<S>,
+    session: &mut Session,
+    command: &'static Row,
+    args: &[Bytes],
+) -> Action {
+    let limits = &resp.front.limits.commands;
+    let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
+    let plan = command.plan(args, &context(resp, session, command.writes));
+    let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
+    let refused = match &plan {
+        Ok(Plan::Operation { .. } | Plan::Procedure(_)) => Some(format!(
+            "ERR '{}' cannot be part of a transaction here: it is no operation on keys of one shard",
+            command.name
+        )),
+        _ if !command.in_multi => Some("ERR Command not allowed inside a transaction".to_owned()),
+        _ if queue.requests.len() >= limits.transaction_operations_max => {
+            let max = limits.transaction_operations_max;
+            Some(format!("ERR a transaction has at most {max} commands"))
+        }
+        _ if queue.bytes + bytes > limits.transaction_size_max => {
+            let max = limits.transaction_size_max;
+            Some(format!("ERR a transaction has at most {max} bytes"))
+        }
+        _ => None,
+    };
+    if let Some(text) = refused {
+        session.command = "";
+        session.usage.of(command.name).rejected += 1;
+        return refuse(session, RespValue::error(text));
+    }
+    queue.bytes += bytes;
+    queue.writes |= may_write(command);
+    queue.requests.push((command, args.iter().cloned().map(detach).collect()));
+    session.publish_queued();
+    Action::Reply(RespValue::Simple("QUEUED"))
+}

@@ -1,0 +1,137 @@
+//! The user of a Redis connection.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_base::auth::{Authenticator, Credentials, User};
+use raftcache_base::metrics::denials::Requester;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::row::Row;
+use raftcache_core::types::{Error, Reason, RespValue};
+use raftcache_service::Execute;
+
+use super::clients::Client;
+use crate::socket::activity::Activity;
+
+/// No version of the users: the next command checks the credentials again.
+const STALE: u64 = u64::MAX;
+
+pub(super) struct Login {
+    client: Arc<Client>,
+    /// Of the last `AUTH` that succeeded. They are checked again whenever the users change.
+    credentials: Option<Credentials>,
+    users_version: u64,
+    /// `None` if the cluster has no users.
+    user: Result<Option<Arc<User>>, Error>,
+}
+
+impl Login {
+    pub(super) fn new(client: Arc<Client>) -> Self {
+        Login {
+            client,
+            credentials: None,
+            users_version: STALE,
+            user: Err(Reason::Unauthenticated.into()),
+        }
+    }
+
+    pub(super) fn user(&self) -> Option<&User> {
+        self.user.as_ref().ok()?.as_deref()
+    }
+
+    /// The `Authenticator::version` that `user` belongs to.
+    pub(super) fn users_version(&self) -> u64 {
+        self.users_version
+    }
+
+    pub(super) fn is_stranger(&self) -> bool {
+        self.user.is_err()
+    }
+
+    /// Why the connection may run nothing but `AUTH` and its kin.
+    pub(super) fn refusal(&self) -> Option<RespValue> {
+        self.user.as_ref().err().map(error_reply)
+    }
+
+    pub(super) fn requester(&self, in_multi: bool) -> Requester {
+        Requester {
+            context: if in_multi { "multi" } else { "toplevel" },
+            address: Some(self.client.address()),
+        }
+    }
+
+    /// If not, `renew` must come before the next command.
+    #[inline]
+    pub(super) fn is_current(&self, auth: &Authenticator) -> bool {
+        self.users_version == auth.version()
+    }
+
+    /// Refuses a command that has waited since its check, if a starting node has meanwhile received users that it missed.
+    pub(super) fn check_not_outdated(&self, service: &impl Execute) -> Result<(), Error> {
+        service.check_users_version(self.users_version)
+    }
+
+    /// Checks the credentials again if the users have changed.
+    pub(super) async fn renew(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
+        if !self.is_current(auth) {
+            Box::pin(self.verify(auth, activity)).await;
+        }
+    }
+
+    async fn verify(&mut self, auth: &Authenticator, activity: Option<&Activity>) {
+        let version = auth.version();
+        let of_connection = || activity.map(|activity| activity.client.credentials());
+        match auth
+            .verify(&self.credentials.clone().or_else(of_connection).unwrap_or_default())
+            .await
+        {
+            Ok(user) => self.set(version, Ok(user)),
+            Err(error) if error.retryable() => self.set(STALE, Err(error)),
+            Err(_) => self.set(version, Err(Reason::Unauthenticated.into())),
+        }
+    }
+
+    /// `AUTH`. After a failure the connection keeps its user.
+    pub(super) async fn log_in(
+        &mut self,
+        auth: &Authenticator,
+        credentials: Credentials,
+    ) -> Result<(), Error> {
+        let version = auth.version();
+        let user = auth.log_in(&credentials, self.requester(false)).await?;
+        self.credentials = Some(credentials);
+        self.set(version, Ok(user));
+        Ok(())
+    }
+
+    fn set(&mut self, version: u64, user: Result<Arc<User>, Error>) {
+        self.client.update(|state| state.user = user.as_ref().ok().cloned());
+        (self.users_version, self.user) =
+            (version, user.map(|user| (version != 0).then_some(user)));
+    }
+
+    /// The error reply if the connection may not run this command.
+    #[inline]
+    pub(super) fn check(
+        &self,
+        auth: &Authenticator,
+        row: &'static Row,
+        args: &[Bytes],
+        in_multi: bool,
+    ) -> Option<RespValue> {
+        match &self.user {
+            Ok(None) => None,
+            Ok(Some(user)) => {
+                let denial = user.rights().check(row, args).err()?;
+                Some(error_reply(&auth.deny(user, &denial, self.requester(in_multi))))
+            }
+            Err(_) if row.has_flag("no_auth") => None,
+            Err(error) => {
+                if error.reason == Reason::Unauthenticated {
+                    auth.denials().count_unauthenticated();
+                }
+                Some(error_reply(error))
+            }
+        }
+    }
+}

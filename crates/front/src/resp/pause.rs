@@ -1,0 +1,194 @@
+//! `CLIENT PAUSE`: blocks all commands, or all writes, of this node's Redis clients.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::watch;
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::command_table;
+
+use super::dispatch::may_write;
+use super::session::Session;
+
+/// Caps a pause, so that its end is a valid `Instant`.
+const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct Paused {
+    until: Instant,
+    /// Reads are paused too.
+    all: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Pause {
+    paused: watch::Sender<Option<Paused>>,
+    /// Whether a pause may be active; saves each batch of commands a lock. Changed under the lock of `paused`.
+    any: AtomicBool,
+    waiting: AtomicUsize,
+}
+
+impl Default for Pause {
+    fn default() -> Self {
+        let paused = watch::Sender::new(None);
+        Pause { paused, any: AtomicBool::new(false), waiting: AtomicUsize::new(0) }
+    }
+}
+
+/// A client that waits: shown as blocked and counted, until dropped.
+struct Waiting<'a> {
+    count: &'a AtomicUsize,
+    session: &'a Session,
+}
+
+impl<'a> Waiting<'a> {
+    fn new(count: &'a AtomicUsize, session: &'a Session, command: &'static str) -> Self {
+        session.registration.client.update(|state| {
+            state.blocked = true;
+            state.last_command = command;
+        });
+        count.fetch_add(1, Ordering::Relaxed);
+        Waiting { count, session }
+    }
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.session.registration.client.update(|state| state.blocked = false);
+        self.count.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl Pause {
+    /// Starts a pause. Overlapping pauses merge into the later end and the wider scope.
+    pub(super) fn begin(&self, length: Duration, all: bool) {
+        let at = now();
+        let until = at + length.min(LONGEST);
+        self.paused.send_if_modified(|paused| {
+            self.any.store(true, Ordering::Relaxed);
+            let before = paused.filter(|before| before.until > at);
+            *paused = Some(match before {
+                Some(before) => Paused { until: until.max(before.until), all: all || before.all },
+                None => Paused { until, all },
+            });
+            true
+        });
+    }
+
+    pub(super) fn end(&self) {
+        self.paused.send_if_modified(|paused| {
+            self.any.store(false, Ordering::Relaxed);
+            paused.take().is_some()
+        });
+    }
+
+    /// Clears an expired pause.
+    fn forget_past(&self) {
+        self.paused.send_if_modified(|paused| {
+            if paused.take_if(|paused| paused.until <= now()).is_some() {
+                self.any.store(false, Ordering::Relaxed);
+            }
+            // Waiters have their own timers.
+            false
+        });
+    }
+
+    /// Whether a pause may be active. The commands of a batch are then checked one by one.
+    pub(super) fn is_on(&self) -> bool {
+        self.any.load(Ordering::Relaxed)
+    }
+
+    /// Clients that wait.
+    pub(super) fn waiting(&self) -> usize {
+        self.waiting.load(Ordering::Relaxed)
+    }
+
+    /// Waits until no pause blocks `request`.
+    pub(super) async fn pass(&self, session: &Session, request: &Parsed) {
+        if !self.is_on() {
+            return;
+        }
+        let Some((command, writes)) = kind(session, request) else { return };
+        if self.holds_until(writes).is_some() {
+            let _waiting = Waiting::new(&self.waiting, session, command);
+            self.ended(writes).await;
+        }
+    }
+
+    /// The end of the pause that blocks a write, or a read, now.
+    pub(super) fn holds_until(&self, writes: bool) -> Option<Instant> {
+        let Paused { until, all } = (*self.paused.borrow())?;
+        if until <= now() {
+            self.forget_past();
+            return None;
+        }
+        (all || writes).then_some(until)
+    }
+
+    /// Waits until no pause blocks a write, or a read.
+    pub(super) async fn ended(&self, writes: bool) {
+        let mut paused = self.paused.subscribe();
+        while let Some(until) = self.holds_until(writes) {
+            // Another pause, its end, or the end of this one. The sender lives as long as the node.
+            let _ = tokio::time::timeout_at(until, paused.changed()).await;
+        }
+    }
+}
+
+/// The command of a request, and whether it writes, or will once it is executed; `None` if no pause concerns it:
+/// it is refused in any case, or ends the pause.
+fn kind(session: &Session, request: &Parsed) -> Option<(&'static str, bool)> {
+    let Parsed::Arguments(args) = request else { return None };
+    let command = command_table::resolve(args)?.ok()?;
+    let writes = match command.name {
+        "client|unpause" => return None,
+        "exec" => session.queue.as_ref().is_some_and(|queue| queue.writes),
+        _ => may_write(command),
+    };
+    Some((command.name, writes))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::FrontLimits;
+    use crate::resp::tests::{front, session};
+
+    fn request(line: &'static str) -> Parsed {
+        Parsed::Arguments(line.split(' ').map(|word| word.as_bytes().into()).collect())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn clients_wait_for_the_later_end_and_some_do_not_wait() {
+        let resp = front(FrontLimits::default());
+        let (session, pause) = (session(&resp), &resp.clients.pause);
+        let (get, set) = (request("GET k"), request("SET k v"));
+        let began = now();
+        pause.pass(&session, &set).await;
+        pause.begin(Duration::from_millis(400), false);
+        pause.begin(Duration::from_millis(100), false);
+        assert!(pause.pass(&session, &get).now_or_never().is_some(), "it does not write");
+        assert!(pause.pass(&session, &request("SET k")).now_or_never().is_some(), "it is refused");
+        pause.pass(&session, &set).await;
+        assert_eq!(now() - began, Duration::from_millis(400));
+        assert!(!pause.is_on(), "it ran out: commands go together again");
+
+        pause.begin(Duration::MAX, true);
+        assert!(pause.pass(&session, &get).now_or_never().is_none());
+        let unpause = request("CLIENT UNPAUSE");
+        assert!(pause.pass(&session, &unpause).now_or_never().is_some(), "it ends the pause");
+        let mut waits = Box::pin(pause.pass(&session, &get));
+        assert!(futures_util::poll!(waits.as_mut()).is_pending());
+        assert_eq!(pause.waiting(), 1);
+        let line = session.registration.client.line();
+        assert!(line.contains(" flags=b ") && line.contains(" cmd=get "), "{line}");
+        pause.end();
+        waits.await;
+        assert_eq!(pause.waiting(), 0);
+        assert!(session.registration.client.line().contains(" flags=N "));
+        assert_eq!(now() - began, Duration::from_millis(400));
+    }
+}

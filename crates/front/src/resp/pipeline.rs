@@ -1,0 +1,407 @@
+//! Executes the commands that arrived together as one batch.
+//!
+//! The steps of consecutive commands become one request, which the service splits by shard. The steps of one shard
+//! run in order, and in one Raft entry if any of them writes. A command that is its own operation, or must see the
+//! earlier effects (`EXEC`, `WATCH`), waits for the commands before it. Replies keep the order of the commands.
+
+mod block;
+mod channels;
+mod feed_commands;
+mod flush;
+mod pop_delivery;
+mod request;
+
+use std::collections::VecDeque;
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_base::auth::Credentials;
+use raftcache_base::reply_budget::HeldReplyBytes;
+use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::Plan;
+use raftcache_core::redis::row::Row;
+use raftcache_core::redis::scripts::ScriptPlan;
+use raftcache_core::types::RespValue;
+use raftcache_core::types::{Consistency, TransactionStep};
+use raftcache_service::{Execute, Response};
+
+use super::action::{Action, SessionChange};
+use super::pending::{PendingReply, unexpected_reply};
+use super::reply_sink::ReplySink;
+use super::session::Session;
+use super::shared::Resp;
+use super::transaction::{self, Exec};
+use super::{dispatch, procedure, server};
+use crate::access::Authorization;
+use crate::front_end::Call;
+use crate::socket::activity::Activity;
+use crate::{access, acl_commands, publishing, script_commands};
+
+pub(super) struct Pipeline<'a, S, O> {
+    resp: &'a Resp<S>,
+    session: &'a mut Session,
+    sink: &'a mut O,
+    activity: Option<&'a Activity>,
+    /// How long the current request has waited for the node. Time spent on this connection's own commands does not
+    /// count.
+    waited: Duration,
+    /// Of the commands in `queue`, in their order.
+    steps: Vec<TransactionStep>,
+    /// The consistency of the reads in `steps`; `None` without reads.
+    reads: Option<Consistency>,
+    /// Commands whose replies are not encoded yet.
+    queue: VecDeque<QueuedReply>,
+    /// Charges the results that wait for earlier ones. Once they are encoded, the sink counts them.
+    held: Option<HeldReplyBytes>,
+    /// The next request is a later part of an admitted command.
+    continues: bool,
+}
+
+/// The reply to a dispatched command, not yet encoded.
+struct QueuedReply {
+    reply: PendingReply,
+    /// The connection's protocol when the command was dispatched.
+    protocol: Protocol,
+    /// Suppressed by `CLIENT REPLY`.
+    silent: bool,
+    /// Empty if the command was refused.
+    command: &'static str,
+}
+
+impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
+    pub(super) fn new(
+        resp: &'a Resp<S>,
+        session: &'a mut Session,
+        sink: &'a mut O,
+        activity: Option<&'a Activity>,
+        waited: Duration,
+    ) -> Self {
+        let (steps, reads, queue) = (Vec::new(), None, VecDeque::new());
+        Pipeline {
+            resp,
+            session,
+            sink,
+            activity,
+            waited,
+            steps,
+            reads,
+            queue,
+            held: None,
+            continues: false,
+        }
+    }
+
+    /// Executes the commands in order. Returns early if the output must drain first, or a command may have paused
+    /// the others.
+    pub(super) async fn run(&mut self, requests: &mut VecDeque<Parsed>) {
+        let output_bytes_max = self.resp.front.limits.resp.output_size_max;
+        let auth = self.resp.front.service.auth();
+        self.steps.reserve_exact(requests.len());
+        self.queue.reserve_exact(requests.len());
+        while let Some(request) = requests.front() {
+            if !self.session.login.is_current(auth) {
+                Box::pin(self.renew_login()).await;
+            }
+            self.session.begin();
+            let waiting = self.dispatch(request);
+            requests.pop_front();
+            if let Some(action) = waiting {
+                self.perform(*action, requests).await;
+            }
+            self.session.end();
+            if self.session.close_after_reply {
+                requests.clear();
+            }
+            // A reply that waits for no step is encoded at once, so that its bytes are counted.
+            if self.steps.is_empty() {
+                self.flush().await;
+                self.settle_tracking();
+            }
+            let yields = std::mem::take(&mut self.session.yields);
+            let has_budget =
+                || self.activity.is_none_or(|activity| activity.replies().has_capacity());
+            if yields
+                || self.sink.len() > output_bytes_max
+                || !(self.sink.len() == 0 || has_budget())
+            {
+                break;
+            }
+        }
+        self.flush().await;
+        self.settle_tracking();
+    }
+
+    /// The replies of all started commands are in the output.
+    #[inline]
+    fn settle_tracking(&mut self) {
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.settle(self.resp.front.service.auth());
+        }
+    }
+
+    /// Dispatches a command, and adds it to the batch if that needs no wait. Otherwise returns its action.
+    fn dispatch(&mut self, request: &Parsed) -> Option<Box<Action>> {
+        match dispatch::dispatch(self.resp, self.session, request) {
+            Action::Plan(Plan::Step { step, render }, consistency)
+                if self.try_join(std::slice::from_ref(&step), consistency) =>
+            {
+                self.steps.push(step);
+                self.enqueue(PendingReply::One(render));
+                None
+            }
+            action => Some(Box::new(action)),
+        }
+    }
+
+    async fn perform(&mut self, action: Action, requests: &mut VecDeque<Parsed>) {
+        let reply = match action {
+            Action::Reply(value) => {
+                if is_long(&value) {
+                    // Encoded at once, so that a thousand of them are not held at the same time.
+                    self.flush().await;
+                }
+                PendingReply::Ready(value)
+            }
+            Action::Plan(plan, consistency) => self.plan(plan, consistency).await,
+            Action::Block(command, row, args) => {
+                PendingReply::Ready(Box::pin(self.block(command, row, &args)).await)
+            }
+            Action::Switch(switch) => {
+                self.flush().await;
+                PendingReply::Ready(switch(self.session))
+            }
+            Action::LogIn(credentials, then) => {
+                PendingReply::Ready(Box::pin(self.log_in(*credentials, then)).await)
+            }
+            Action::Acl(row, args) => PendingReply::Ready(Box::pin(self.acl(row, &args)).await),
+            Action::SetEviction(change) => {
+                PendingReply::Ready(Box::pin(self.set_eviction(change)).await)
+            }
+            Action::Watch(keys) => {
+                self.flush().await;
+                PendingReply::Ready(Box::pin(self.watch(keys)).await)
+            }
+            Action::Exec => PendingReply::Ready(Box::pin(self.exec()).await),
+            Action::PubSub(action) => return Box::pin(self.pubsub(action, requests)).await,
+            Action::Info(args) => {
+                self.flush().await;
+                PendingReply::Ready(server::info(self.resp, &args))
+            }
+            Action::Sleep(time) => {
+                self.flush().await;
+                self.sink.write_during(tokio::time::sleep(time)).await;
+                self.waited = Duration::ZERO;
+                PendingReply::Ready(RespValue::OK)
+            }
+        };
+        self.enqueue(reply);
+    }
+
+    #[inline]
+    fn enqueue(&mut self, reply: PendingReply) {
+        let (protocol, silent) = (self.session.protocol, self.session.is_silent());
+        let command = self.session.command;
+        self.queue.push_back(QueuedReply { reply, protocol, silent, command });
+    }
+
+    async fn renew_login(&mut self) {
+        self.flush().await;
+        self.session.login.renew(self.resp.front.service.auth(), self.activity).await;
+    }
+
+    /// Finishes the earlier commands. Returns the error reply if that has outdated the check of the current one.
+    async fn wait_for_earlier(&mut self) -> Option<RespValue> {
+        self.flush().await;
+        self.session
+            .login
+            .check_not_outdated(&*self.resp.front.service)
+            .err()
+            .map(|error| error_reply(&error))
+    }
+
+    async fn log_in(&mut self, credentials: Credentials, then: SessionChange) -> RespValue {
+        self.flush().await;
+        // Failures are slow, and a connection that is closed must not work through a pipeline of them.
+        self.session.yields = true;
+        let log_in = self.session.login.log_in(self.resp.front.service.auth(), credentials);
+        match self.sink.write_during(log_in).await {
+            Ok(()) => then(self.session),
+            Err(error) => error_reply(&error),
+        }
+    }
+
+    async fn acl(&mut self, row: &Row, args: &[Bytes]) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
+        let (login, deadline) = (&self.session.login, self.call().deadline);
+        let run = acl_commands::run(
+            &*self.resp.front.service,
+            row,
+            args,
+            (login.user(), login.requester(false)),
+            deadline,
+        );
+        self.waited = Duration::ZERO;
+        self.sink.write_during(run).await.unwrap_or_else(|error| error_reply(&error))
+    }
+
+    async fn set_eviction(&mut self, change: EvictionChange) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
+        let (login, deadline) = (&self.session.login, self.call().deadline);
+        access::audit(login.user(), login.requester(false), &format!("CONFIG SET {change:?}"));
+        let run = self.resp.front.service.change_eviction(change, deadline);
+        self.waited = Duration::ZERO;
+        self.sink
+            .write_during(run)
+            .await
+            .map_or_else(|error| error_reply(&error), |_| RespValue::OK)
+    }
+
+    async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {
+        let operations_max = self.resp.front.limits.commands.transaction_operations_max;
+        match transaction::watch(self.session, keys, operations_max) {
+            Ok((keys, operation)) => {
+                let read = self.execute(operation).await;
+                transaction::watched(self.session, keys, read)
+            }
+            Err(refused) => refused,
+        }
+    }
+
+    async fn exec(&mut self) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            self.session.discard();
+            return refused;
+        }
+        let database = self.session.database;
+        let reply = self.exec_queued().await;
+        // Planning has run any `SELECT` of the transaction. It stays only if the transaction was applied.
+        if !matches!(reply, RespValue::Array(_)) {
+            self.session.select(database);
+        }
+        reply
+    }
+
+    async fn exec_queued(&mut self) -> RespValue {
+        let deadline = self.call().deadline;
+        let planned = {
+            let plan = pin!(Exec::of(self.resp, self.session, deadline));
+            self.sink.write_during(plan).await
+        };
+        let mut exec = match planned {
+            Ok(exec) => exec,
+            Err(refused) => return refused,
+        };
+        if !exec.messages.is_empty()
+            && let Err(refused) = self.admit_pubsub(&exec.messages).await
+        {
+            return refused;
+        }
+        let answered = match exec.operation.take() {
+            Some(operation) => Some(self.execute(operation).await),
+            None => None,
+        };
+        let finish = pin!(exec.finish(&*self.resp.front.service, answered, self.session));
+        self.sink.write_during(finish).await
+    }
+
+    /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
+    async fn plan(&mut self, plan: Plan, consistency: Consistency) -> PendingReply {
+        match plan {
+            Plan::Reply(value) => PendingReply::Ready(value),
+            Plan::Script(script) => PendingReply::Ready(Box::pin(self.script(script)).await),
+            Plan::Step { step, render } => {
+                self.set_read_consistency(std::slice::from_ref(&step), consistency).await;
+                self.steps.push(step);
+                PendingReply::One(render)
+            }
+            Plan::Steps { steps, render } => {
+                self.set_read_consistency(&steps, consistency).await;
+                let count = steps.len();
+                self.steps.extend(steps);
+                PendingReply::All(render, count)
+            }
+            Plan::Operation { operation, render } => {
+                self.flush().await;
+                PendingReply::Ready(render(self.execute(operation).await))
+            }
+            Plan::Procedure(procedure) => {
+                if let Some(refused) = self.wait_for_earlier().await {
+                    return PendingReply::Ready(refused);
+                }
+                let authorization = Authorization::Checked(self.session.login.user());
+                let client = Some(&*self.session.registration.client as _);
+                let (call, budget) =
+                    (Call { authorization, client, ..self.call() }, self.reply_budget(usize::MAX));
+                let run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
+                let done = self.sink.write_during(run).await;
+                self.waited = Duration::ZERO;
+                PendingReply::Ready(done)
+            }
+        }
+    }
+
+    /// A script runs alone: its limits must not fail other commands, and its retry must not pass them.
+    async fn script(&mut self, mut script: ScriptPlan) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.on_script(&mut script, self.resp.front.service.level());
+        }
+        let (context, deadline) =
+            (dispatch::context(self.resp, self.session, true), self.call().deadline);
+        let (service, user) = (&*self.resp.front.service, self.session.login.user());
+        let resolved = {
+            let resolve = pin!(script_commands::resolve(service, script, user, &context, deadline));
+            self.sink.write_during(resolve).await
+        };
+        match resolved {
+            Ok(Plan::Step { step, render }) => {
+                let operation = self.join_steps(vec![step]);
+                let reply = render(self.execute(operation).await.and_then(Response::into_shard));
+                if let Some(tracking) = &self.session.tracking {
+                    tracking.on_script_reply(&reply, service.auth());
+                }
+                self.sink.write_during(publishing::finish_script(service.broker(), reply)).await
+            }
+            Ok(Plan::Reply(reply)) => reply,
+            other => unexpected_reply(other),
+        }
+    }
+
+    /// A request has one read consistency, so the batch is flushed before a read with another.
+    async fn set_read_consistency(&mut self, steps: &[TransactionStep], consistency: Consistency) {
+        while !self.try_join(steps, consistency) {
+            self.flush().await;
+        }
+    }
+
+    /// Whether the steps may join the batch. If so, their reads set its consistency.
+    fn try_join(&mut self, steps: &[TransactionStep], consistency: Consistency) -> bool {
+        steps.iter().all(|step| step.write().is_some())
+            || *self.reads.get_or_insert(consistency) == consistency
+    }
+}
+
+fn is_long(value: &RespValue) -> bool {
+    match value {
+        RespValue::Array(items) | RespValue::Set(items) | RespValue::Push(items) => {
+            items.len() > 16
+        }
+        RespValue::Map(items) => items.len() > 16,
+        RespValue::Bulk(text) => text.len() > 4096,
+        RespValue::Verbatim(_, text) => text.len() > 4096,
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests;

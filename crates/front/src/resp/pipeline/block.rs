@@ -1,0 +1,153 @@
+//! A blocking command on a Redis connection. A pop that has begun is answered, unless its client leaves.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_base::reply_budget::is_over_budget;
+use raftcache_base::runtime::clock::now;
+use raftcache_core::redis::blocking_command::BlockingCommand;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::row::Row;
+use raftcache_core::types::{Error, Reason, RespValue};
+use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
+use raftcache_service::{Execute, Operation};
+
+use super::Pipeline;
+use crate::resp::clients::BlockedClient;
+use crate::resp::reply_sink::ReplySink;
+use crate::resp::session::ReplyMode;
+
+impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
+    pub(super) async fn block(
+        &mut self,
+        command: BlockingCommand,
+        row: &'static Row,
+        args: &[Bytes],
+    ) -> RespValue {
+        if let Some(refused) = self.wait_for_earlier().await {
+            return refused;
+        }
+        // A pause or a kill may come during the wait, and concerns the next command.
+        self.session.yields = true;
+        let mut waiter =
+            match Waiter::new(&*self.resp.front.service, command, WaitOptions::default()) {
+                Ok(waiter) => waiter,
+                Err(error) => return error_reply(&error),
+            };
+        loop {
+            self.settle_tracking();
+            let (began, mut blocked) =
+                (now(), BlockedClient::new(&self.session.registration.client));
+            let turn = self.wait_for_turn(&mut waiter, &mut blocked, row, args).await;
+            self.session.usage.exclude(now() - began);
+            self.waited = Duration::ZERO;
+            // A `CLIENT UNBLOCK` that has replied 1 wins over the turn.
+            let operation = match blocked.end().map_or(turn, Err) {
+                Ok(operation) => operation,
+                Err(reply) => return reply,
+            };
+            if let Some(tracking) = &mut self.session.tracking {
+                tracking.on_command(row, args, self.resp.front.limits.commands.key_max);
+            }
+            if let Some(result) = self.take_turn(&mut waiter, *operation).await.transpose() {
+                return result.unwrap_or_else(|error| error_reply(&error));
+            }
+        }
+    }
+
+    /// Returns the operation to run at once, or else the reply that ends the command.
+    async fn wait_for_turn(
+        &mut self,
+        waiter: &mut Waiter,
+        blocked: &mut BlockedClient,
+        row: &'static Row,
+        args: &[Bytes],
+    ) -> Result<Box<Operation>, RespValue> {
+        let resp = self.resp;
+        let pause = &resp.clients.pause;
+        loop {
+            let step = self.unless_interrupted(blocked, waiter.next()).await?;
+            self.check_rights_again(row, args).await?;
+            match step.map_err(|error| error_reply(&error))? {
+                WaitStep::TimedOut => return Err(RespValue::NullArray),
+                WaitStep::Blocked => blocked.show(),
+                WaitStep::Run(..) if pause.holds_until(row.writes).is_some() => {
+                    waiter.step_aside();
+                    blocked.show();
+                    let paused = async {
+                        tokio::select! {
+                            biased;
+                            () = pause.ended(row.writes) => {}
+                            () = waiter.timed_out() => {}
+                        }
+                    };
+                    self.unless_interrupted(blocked, paused).await?;
+                }
+                // The last look at the socket: a client that has left pops nothing.
+                WaitStep::Run(operation, _) => {
+                    return self.unless_interrupted(blocked, std::future::ready(operation)).await;
+                }
+            }
+        }
+    }
+
+    /// After a change of the users, checks the command, and the subscriptions whose pushes are held back until then.
+    async fn check_rights_again(
+        &mut self,
+        row: &'static Row,
+        args: &[Bytes],
+    ) -> Result<(), RespValue> {
+        let (auth, session) = (self.resp.front.service.auth(), &mut *self.session);
+        if session.subscriptions.is_none() && session.login.is_current(auth) {
+            return Ok(());
+        }
+        session.login.renew(auth, self.activity).await;
+        if let Some(subscriptions) = &session.subscriptions {
+            subscriptions.check_rights(&mut session.login, auth, self.activity).await;
+        }
+        session.login.check(auth, row, args, false).map_or(Ok(()), Err)
+    }
+
+    /// Awaits `wait`, and writes the earlier replies meanwhile. The error is the reply to an interrupted command.
+    async fn unless_interrupted<T>(
+        &mut self,
+        blocked: &mut BlockedClient,
+        wait: impl Future<Output = T>,
+    ) -> Result<T, RespValue> {
+        tokio::select! {
+            biased;
+            () = self.sink.closed() => {}
+            () = self.session.registration.client.closing.cancelled() => {
+                if self.resp.cancel.is_cancelled() {
+                    return Err(error_reply(&Reason::Stopping.into()));
+                }
+            }
+            reply = blocked.unblocked() => return Err(reply),
+            done = wait => return Ok(done),
+        }
+        self.drop_client();
+        Err(RespValue::NullArray)
+    }
+
+    /// The client has left or was killed. It gets no reply, and its later commands are dropped.
+    pub(super) fn drop_client(&mut self) {
+        (self.session.replies, self.session.close_after_reply) = (ReplyMode::None, true);
+    }
+
+    async fn take_turn(
+        &mut self,
+        waiter: &mut Waiter,
+        operation: Operation,
+    ) -> Result<Option<RespValue>, Error> {
+        // The longest deadline, because the client has asked to wait.
+        let mut deadline = Some(now() + self.resp.front.limits.clients.deadline_max);
+        let (budget, has_output) = (self.reply_budget(usize::MAX), self.sink.len() > 0);
+        match Box::pin(self.execute_until(operation, &mut deadline, &budget)).await {
+            Err(error) if has_output && is_over_budget(&error) => {
+                waiter.step_aside();
+                if self.drain(0).await { Ok(None) } else { Err(error) }
+            }
+            result => waiter.finish(result.inspect_err(|error| budget.refused(error))),
+        }
+    }
+}

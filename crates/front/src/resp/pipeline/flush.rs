@@ -1,0 +1,157 @@
+//! Executes the batched steps of a pipeline in parts, and encodes their replies in order.
+//!
+//! A value is charged to the reply budget before it is read. If the budget is exhausted, the connection waits until
+//! its client has read the earlier replies, and retries. A command is refused only if it still does not fit.
+
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
+use raftcache_service::{Execute, Multi, Operation, Response, Shedder};
+
+use super::{Pipeline, QueuedReply};
+use crate::resp::parts::{Part, StepBatch};
+use crate::resp::pending::missing_result;
+use crate::resp::reply_sink::ReplySink;
+
+impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
+    /// Executes the batched steps and encodes the replies. Each part gets a new deadline unless it continues a
+    /// command, so a command has one deadline however many parts it takes.
+    pub(super) async fn flush(&mut self) {
+        self.session.end_burst();
+        let steps = std::mem::take(&mut self.steps);
+        let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
+        let limits = &self.resp.front.limits;
+        let output_bytes_max = limits.resp.output_size_max;
+        let (mut deadline, mut shed) = (None, None);
+        loop {
+            self.encode_ready(&mut work);
+            let Some(mut part) = work.next_part(&limits.commands, self.session.value_replies_max)
+            else {
+                break;
+            };
+            if self.sink.len() > output_bytes_max {
+                // Even if draining fails, dispatched commands are answered.
+                self.drain(output_bytes_max).await;
+                deadline = None;
+            }
+            deadline = deadline.filter(|_| part.continues);
+            let (budget, is_alone) = self.budget_of(&part, &work);
+            let count = part.steps.len();
+            let operation = self.join_steps(std::mem::take(&mut part.steps));
+            // A command is shed whole or not at all.
+            let response = match shed.filter(|_| part.continues) {
+                Some(refusal) => Err(refusal),
+                None => {
+                    self.continues = part.continues;
+                    self.execute_until(operation, &mut deadline, &budget).await
+                }
+            };
+            shed = response.as_ref().err().filter(|error| Shedder::is_refusal(error)).cloned();
+            let left_out = work.record(&part, step_results(response, count));
+            self.resize_parts(&part, left_out.is_none());
+            if let Some(error) = left_out {
+                deadline = None;
+                Box::pin(self.prepare_retry(&mut work, (budget, is_alone), &error)).await;
+            }
+        }
+        self.reads = None;
+    }
+
+    /// The reply budget of a part, and whether its command has the output to itself. One that shares it with other
+    /// replies is limited to `resp.output_size_max`.
+    fn budget_of(&self, part: &Part, work: &StepBatch) -> (ReplyBudget, bool) {
+        let limits = &self.resp.front.limits;
+        let is_alone = part.value_replies <= 1 && self.sink.len() == 0;
+        let bytes_max = match is_alone {
+            true => limits.commands.reads_reply_size_max.saturating_sub(work.held_bytes()),
+            false => limits.resp.output_size_max,
+        };
+        (self.reply_budget(bytes_max), is_alone)
+    }
+
+    /// Parts double while their replies fit the budget, and halve when they do not.
+    fn resize_parts(&mut self, part: &Part, has_fitted: bool) {
+        let value_replies_max = &mut self.session.value_replies_max;
+        if !has_fitted {
+            *value_replies_max = (part.value_replies / 2).max(1);
+        } else if part.value_replies == *value_replies_max {
+            *value_replies_max = value_replies_max.saturating_mul(2);
+        }
+    }
+
+    /// A reply did not fit. Waits until the client has read the earlier ones, or fails the command if there are none.
+    async fn prepare_retry(
+        &mut self,
+        work: &mut StepBatch,
+        (budget, is_alone): (ReplyBudget, bool),
+        error: &Error,
+    ) {
+        self.encode_ready(work);
+        if is_alone {
+            budget.refused(error);
+            return work.fail_first(1, error);
+        }
+        // Hold no budget while waiting for the client.
+        drop(budget);
+        if !self.drain(0).await {
+            // The node stops, or nobody reads the answers any more.
+            work.fail_first(usize::MAX, &Reason::Stopping.into());
+        }
+    }
+
+    /// Encodes the finished replies at the front of the queue.
+    fn encode_ready(&mut self, work: &mut StepBatch) {
+        while let Some(queued) = self.queue.front() {
+            let Some(mut results) = work.take_first(queued.reply.steps()) else { break };
+            let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front()
+            else {
+                break;
+            };
+            let value = reply.render(&mut results);
+            if let Some(tracking) = &mut self.session.tracking {
+                tracking.on_reply(command, &value);
+            }
+            if !command.is_empty() && matches!(value, RespValue::Error(_)) {
+                self.session.usage.of(command).failed += 1;
+            }
+            if !silent {
+                self.sink.put(value, protocol);
+            }
+        }
+        self.sink.charge();
+        match (&self.held, work.held_bytes()) {
+            (Some(held), bytes) => held.resize(bytes),
+            (None, 0) => {}
+            (None, bytes) => {
+                self.held = self.activity.map(|activity| activity.replies().hold(bytes))
+            }
+        }
+    }
+
+    pub(super) fn join_steps(&self, mut steps: Vec<TransactionStep>) -> Operation {
+        let consistency = self.reads.unwrap_or_default();
+        match (steps.pop(), steps.is_empty()) {
+            (Some(TransactionStep::Write(command)), true) => command.into(),
+            (Some(TransactionStep::Read(query)), true) => {
+                ShardOp::Read { query, consistency }.into()
+            }
+            (last, _) => {
+                steps.extend(last);
+                let watches = Vec::new();
+                Operation::Multi(Multi { steps, atomic: false, watches, consistency })
+            }
+        }
+    }
+}
+
+/// One result for each of `count` steps.
+fn step_results(
+    response: Result<Response, Error>,
+    count: usize,
+) -> Vec<Result<ShardAnswer, Error>> {
+    match response {
+        Ok(Response::Multi(all)) if count > 1 => all,
+        Ok(Response::Shard(one)) if count == 1 => vec![Ok(one)],
+        Ok(_) => (0..count).map(|_| Err(missing_result())).collect(),
+        Err(error) => (0..count).map(|_| Err(error.clone())).collect(),
+    }
+}

@@ -1,0 +1,53 @@
+//! Watches the socket while a request with pops runs (docs/adr/0029-blocking.md).
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::runtime::clock::now;
+use raftcache_core::redis::command_table::row_of;
+use raftcache_core::types::{Command, ShardOp, Write};
+use raftcache_service::Operation;
+
+use crate::resp::reply_sink::ReplySink;
+
+/// A client that half-closes does so at once, and still wants its pops. One whose input ends later than this into a
+/// request has given up.
+const HALF_CLOSE_GRACE: Duration = Duration::from_millis(250);
+
+pub(super) fn is_blocking(operation: &Operation) -> bool {
+    let Operation::Shard(ShardOp::Write(Write { command: Command::Call(call), .. })) = operation
+    else {
+        return false;
+    };
+    row_of(call.id).is_some_and(|row| row.blocks)
+}
+
+/// Awaits `request`. `None` if the client of a blocking command has left: as in Redis, a half-close counts as that.
+pub(super) async fn deliver<F: Future<Output: Send> + Send>(
+    sink: &mut impl ReplySink,
+    mut request: Pin<&mut F>,
+    delivery: Delivery,
+    is_blocking: bool,
+) -> Option<F::Output> {
+    let grace_ends = now() + HALF_CLOSE_GRACE;
+    tokio::select! {
+        biased;
+        () = sink.closed() => {}
+        result = request.as_mut() => {
+            delivery.confirm();
+            return Some(result);
+        }
+    }
+    if is_blocking {
+        return None;
+    }
+    if now() >= grace_ends {
+        delivery.stop_attempts();
+    }
+    let result = sink.write_during(request).await;
+    if delivery.has_pops() {
+        sink.confirm_unless_reset(delivery);
+    }
+    Some(result)
+}

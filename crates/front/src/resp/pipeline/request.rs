@@ -1,0 +1,126 @@
+//! One request of a pipeline to the service: its deadline and its reply budget.
+
+use std::time::Duration;
+
+use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::redis::pops::delivers_elements;
+use raftcache_core::types::{Error, Reason};
+use raftcache_service::{Execute, Operation, Response};
+
+use super::Pipeline;
+use super::pop_delivery::{deliver, is_blocking};
+use crate::access::Authorization;
+use crate::front_end::Call;
+use crate::resp::reply_sink::ReplySink;
+
+impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
+    /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
+    /// its own reservation.
+    pub(super) fn reply_budget(&self, bytes_max: usize) -> ReplyBudget {
+        let budget = self.activity.map(|activity| activity.replies().budget(bytes_max).waiting());
+        budget.unwrap_or_default()
+    }
+
+    /// Waits until at most `bytes_max` bytes of replies are unwritten.
+    pub(super) async fn drain(&mut self, bytes_max: usize) -> bool {
+        self.session.registration.client.set_output_bytes(self.sink.len());
+        let drained =
+            self.sink.drain_to(bytes_max, &self.session.registration.client.closing).await;
+        // Later commands have waited for their own client, not for the node.
+        self.waited = Duration::ZERO;
+        drained
+    }
+
+    /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
+    pub(super) async fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
+        let budget = self.reply_budget(usize::MAX);
+        if self.sink.len() > 0 {
+            let again = operation.clone();
+            match self.execute_until(operation, &mut None, &budget).await {
+                Err(error) if is_over_budget(&error) => {
+                    self.drain(0).await;
+                }
+                done => return done,
+            }
+            return self.execute_alone(again, &budget).await;
+        }
+        self.execute_alone(operation, &budget).await
+    }
+
+    async fn execute_alone(
+        &mut self,
+        operation: Operation,
+        budget: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        let done = self.execute_until(operation, &mut None, budget).await;
+        done.inspect_err(|error| budget.refused(error))
+    }
+
+    /// Sets `deadline` if there is none yet.
+    pub(super) async fn execute_until(
+        &mut self,
+        operation: Operation,
+        deadline: &mut Option<Instant>,
+        budget: &ReplyBudget,
+    ) -> Result<Response, Error> {
+        let continues = std::mem::take(&mut self.continues);
+        self.session.login.check_not_outdated(&*self.resp.front.service)?;
+        let kind = operation.kind();
+        let authorization = Authorization::Checked(self.session.login.user());
+        let client = Some(&*self.session.registration.client as _);
+        let mut call = Call { authorization, client, continues, ..self.call() };
+        call.deadline = *deadline.get_or_insert(call.deadline);
+        // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
+        let pops = delivers_elements(&operation) && !self.has_silent_reply();
+        let is_blocking = pops && self.queue.is_empty() && is_blocking(&operation);
+        let (delivery, own) = pops.then(|| Delivery::new(budget)).unzip();
+        let result = {
+            let budget = own.as_ref().unwrap_or(budget);
+            // Pinned here: it takes kilobytes, and would be copied at each call that it is handed to.
+            let run =
+                std::pin::pin!(self.resp.front.run(kind, Ok((operation, None)), call, budget));
+            match delivery {
+                Some(delivery) => deliver(self.sink, run, delivery, is_blocking).await,
+                None => Some(self.sink.write_during(run).await),
+            }
+        };
+        self.session.has_unsent_pop |= pops;
+        // Later commands have waited for this one, not for the node.
+        self.waited = Duration::ZERO;
+        result.unwrap_or_else(|| {
+            self.drop_client();
+            Err(Reason::Lost { detail: "the client has left".to_owned() }.into())
+        })
+    }
+
+    fn has_silent_reply(&self) -> bool {
+        self.session.is_silent() || self.queue.iter().any(|queued| queued.silent)
+    }
+
+    /// The queue holds the commands of a batch. It is empty while a command runs alone.
+    fn command_name(&self) -> &'static str {
+        match self.queue.front() {
+            None => self.session.command,
+            Some(only) if self.queue.len() == 1 => only.command,
+            Some(_) => "pipeline",
+        }
+    }
+
+    pub(super) fn call(&self) -> Call<'a> {
+        let at = now();
+        let arrived = at.checked_sub(self.waited).unwrap_or(at);
+        let deadline = self.resp.front.deadline(arrived, None);
+        Call {
+            arrived,
+            deadline,
+            trace: None,
+            command: Some(self.command_name()),
+            client: None,
+            continues: false,
+            activity: self.activity,
+            authorization: Authorization::default(),
+        }
+    }
+}

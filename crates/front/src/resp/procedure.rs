@@ -1,0 +1,133 @@
+//! Commands that take several operations one after the other.
+
+use bytes::Bytes;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::now;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::Procedure;
+use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
+use raftcache_core::types::RespValue;
+use raftcache_core::types::limits::SCAN_KEYS_MAX;
+use raftcache_core::types::{
+    Consistency, Error, KeyScope, OperationKind, SLOTS, ShardAnswer, Slot,
+};
+use raftcache_service::{Execute, Operation, Response, ScanRequest};
+
+use super::shared::Resp;
+use crate::front_end::{Call, FrontEnd};
+use crate::validate;
+
+/// What a key counts for in an answer of `KEYS` besides its bytes.
+const KEY_OVERHEAD_BYTES: usize = 32;
+
+/// Keys among which `RANDOMKEY` chooses: those that follow a random position. A single one would come
+/// up as often as the gap before it is wide.
+const RANDOM_AMONG: u32 = 16;
+
+/// Runs a procedure until it finishes or the call's deadline passes.
+pub(super) async fn run<S: Execute>(
+    procedure: Procedure,
+    resp: &Resp<S>,
+    call: Call<'_>,
+    budget: &ReplyBudget,
+) -> RespValue {
+    let done = match procedure {
+        Procedure::Keys { scope, pattern, consistency } => {
+            keys(resp, (call, budget), scope, pattern, consistency).await
+        }
+        Procedure::RandomKey { scope, consistency } => {
+            random_key(&resp.front, (call, budget), scope, consistency).await
+        }
+    };
+    done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
+}
+
+async fn keys<S: Execute>(
+    resp: &Resp<S>,
+    (mut call, budget): (Call<'_>, &ReplyBudget),
+    scope: KeyScope,
+    pattern: Option<Bytes>,
+    consistency: Consistency,
+) -> Result<RespValue, Error> {
+    let (mut found, mut bytes, mut cursor) = (Vec::new(), 0, 0);
+    loop {
+        let pattern = pattern.clone();
+        let scan = ScanRequest {
+            scope: scope.clone(),
+            cursor,
+            count: SCAN_KEYS_MAX,
+            key_type: None,
+            pattern,
+            consistency,
+        };
+        let (next, keys) = scanned(&resp.front, (&mut call, budget), scan).await?;
+        bytes += keys.iter().map(|key| key.len() + KEY_OVERHEAD_BYTES).sum::<usize>();
+        let bytes_max = resp.front.limits.resp.keys_size_max;
+        if bytes > bytes_max {
+            resp.metrics.refused.with_label_values(&["resp_keys"]).inc();
+            let most = format!(
+                "matches more than {bytes_max} bytes of keys (resp.keys_size_max); use SCAN"
+            );
+            return Err(validate::invalid("pattern", most));
+        }
+        found.extend(keys);
+        if next == 0 {
+            break;
+        }
+        cursor = next;
+    }
+    // A key may be found twice when slots move meanwhile, and KEYS answers each once.
+    found.sort_unstable();
+    found.dedup();
+    Ok(RespValue::Array(found.into_iter().map(RespValue::Bulk).collect()))
+}
+
+/// Begins at a random position and goes round once, so that it finds a key if there is one.
+async fn random_key<S: Execute>(
+    front: &FrontEnd<S>,
+    (mut call, budget): (Call<'_>, &ReplyBudget),
+    scope: KeyScope,
+    consistency: Consistency,
+) -> Result<RespValue, Error> {
+    let slot = Slot(rand::random_range(0..SLOTS));
+    let position = rand::random_range(slot_position(slot)..=slot_position_last(slot));
+    let mut cursor = u64::from(position);
+    let mut rounds = usize::from(cursor == 0);
+    let mut count = RANDOM_AMONG;
+    while rounds < 2 {
+        let scan = ScanRequest {
+            scope: scope.clone(),
+            cursor,
+            count,
+            key_type: None,
+            pattern: None,
+            consistency,
+        };
+        let (next, mut keys) = scanned(front, (&mut call, budget), scan).await?;
+        if !keys.is_empty() {
+            let key = keys.swap_remove(rand::random_range(0..keys.len()));
+            return Ok(RespValue::Bulk(key));
+        }
+        cursor = next;
+        // Most keys may be those of other users or databases.
+        count = SCAN_KEYS_MAX.min(2 * count);
+        rounds += usize::from(next == 0);
+    }
+    Ok(RespValue::Null)
+}
+
+async fn scanned<S: Execute>(
+    front: &FrontEnd<S>,
+    (call, budget): (&mut Call<'_>, &ReplyBudget),
+    scan: ScanRequest,
+) -> Result<(u64, Vec<Bytes>), Error> {
+    let checked = Ok((Operation::Scan(scan), None));
+    let scanned = front.run(OperationKind::Scan, checked, *call, budget).await;
+    // The next scan has waited for this one, not for the node. The deadline stays.
+    call.arrived = now();
+    call.continues = true;
+    match scanned? {
+        Response::Scanned { cursor, keys } => Ok((cursor, keys)),
+        _ => Err(ShardAnswer::mismatch()),
+    }
+}

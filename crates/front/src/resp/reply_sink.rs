@@ -1,0 +1,39 @@
+//! The output side of a connection, as the pipeline sees it.
+
+use bytes::Bytes;
+use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::types::RespValue;
+use tokio_util::sync::CancellationToken;
+
+pub(super) trait ReplySink: Send {
+    /// Bytes not yet written.
+    fn len(&self) -> usize;
+
+    /// Appends a reply. Call `charge` before the next await.
+    fn put(&mut self, value: RespValue, protocol: Protocol);
+
+    /// Appends a push from a `PushQueue`.
+    fn put_push(&mut self, body: Bytes, protocol: Protocol);
+
+    /// Counts the unwritten bytes against the reply budget.
+    fn charge(&self);
+
+    /// Awaits `work`, and writes buffered replies meanwhile.
+    fn write_during<F: Future + Send>(&mut self, work: F) -> impl Future<Output = F::Output> + Send
+    where
+        F::Output: Send;
+
+    /// Returns once the client has closed its side, and writes buffered replies meanwhile.
+    fn closed(&mut self) -> impl Future<Output = ()> + Send;
+
+    /// After `closed`: confirms the pops in the next replies once the client proves to be still reading.
+    fn confirm_unless_reset(&mut self, delivery: Delivery);
+
+    /// Waits until at most `bytes_max` are unwritten. Returns false if the client is gone or `closing` is cancelled.
+    fn drain_to(
+        &mut self,
+        bytes_max: usize,
+        closing: &CancellationToken,
+    ) -> impl Future<Output = bool> + Send;
+}

@@ -1,0 +1,113 @@
+//! Runs the server for Redis clients: one task a connection.
+
+use std::sync::Arc;
+
+use futures_util::future::join_all;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::SystemClock;
+use raftcache_base::runtime::task::spawn;
+use raftcache_core::types::NodeId;
+use raftcache_service::Execute;
+use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::budget::BufferBudget;
+use super::change_relay::ChangeRelay;
+use super::clients::Clients;
+use super::connection::RespConnection;
+use super::shared::Resp;
+use crate::front_end::FrontEnd;
+use crate::front_handle::quiet_after;
+use crate::socket::listen::{ClientPort, Listener};
+use crate::{FrontHandle, FrontLimits};
+
+/// A node's sockets for Redis clients. They share their limits, budgets and list of clients.
+#[derive(Debug)]
+pub struct RespListeners {
+    /// `listen.resp`.
+    pub plain: ClientPort,
+    /// `listen.resp_cluster`.
+    pub cluster: Option<ClientPort>,
+}
+
+impl From<TcpListener> for RespListeners {
+    fn from(plain: TcpListener) -> Self {
+        RespListeners { plain: plain.into(), cluster: None }
+    }
+}
+
+/// Serves Redis clients on `listeners` until `cancel` is cancelled. Then each connection answers the commands
+/// it is working on, refuses those that are on their way, and ends; those that come in within
+/// `shutdown.quiet` as well. The task ends with the last of them or when the grace has passed.
+pub fn serve_resp<S: Execute>(
+    listeners: impl Into<RespListeners>,
+    service: Arc<S>,
+    limits: FrontLimits,
+    node: NodeId,
+    metrics: &Arc<Metrics>,
+    cancel: CancellationToken,
+) -> FrontHandle {
+    let RespListeners { plain, cluster } = listeners.into();
+    let quiet = quiet_after(&cancel, &limits);
+    let clients = Arc::<Clients>::default();
+    let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
+    let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
+    let state_of = |port: &ClientPort, is_cluster_port: bool| {
+        Arc::new(Resp {
+            front: FrontEnd::new("resp", Arc::clone(&service), limits, metrics),
+            node,
+            clients: Arc::clone(&clients),
+            budget: Arc::clone(&budget),
+            relay: Arc::clone(&relay),
+            metrics: Arc::clone(metrics),
+            clock: Arc::new(SystemClock),
+            port: port.socket.local_addr().map_or(0, |address| address.port()),
+            is_cluster_port,
+            cancel: cancel.clone(),
+        })
+    };
+    let resp = state_of(&plain, false);
+    let plain =
+        Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
+    let cluster = cluster.map(|socket| (state_of(&socket, true), plain.sharing_limits(socket)));
+    let ports: Vec<_> = std::iter::once((resp, plain)).chain(cluster).collect();
+    spawn("resp front end", async move {
+        let connections = TaskTracker::new();
+        drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
+        let mut accepting = Vec::new();
+        for (resp, listener) in ports {
+            accepting.push(accept(resp, listener, &connections, &quiet));
+        }
+        join_all(accepting).await;
+        connections.close();
+        let grace = limits.shutdown.drain;
+        if tokio::time::timeout(grace, connections.wait()).await.is_err() {
+            let open = connections.len();
+            tracing::warn!(
+                protocol = "resp",
+                open,
+                "stopped with connections that take no answers"
+            );
+        }
+        Ok(())
+    })
+}
+
+/// Accepts the connections of one port, and closes the port when `quiet` is cancelled.
+async fn accept<S: Execute>(
+    resp: Arc<Resp<S>>,
+    mut listener: Listener,
+    connections: &TaskTracker,
+    quiet: &CancellationToken,
+) {
+    loop {
+        let (socket, address) = tokio::select! {
+            biased;
+            () = quiet.cancelled() => break,
+            accepted = listener.next() => accepted,
+        };
+        let connected = RespConnection::new(Arc::clone(&resp), socket, address);
+        drop(spawn("resp connection", connections.track_future(connected.serve())));
+    }
+}

@@ -1,0 +1,85 @@
+//! `CLIENT TRACKING`, `CACHING` and `TRACKINGINFO`.
+
+use bytes::Bytes;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::parse::{is, syntax_error};
+use raftcache_core::types::{Level, Reason, RespValue};
+use raftcache_service::Execute;
+
+use crate::resp::action::{Action, PubSubAction};
+use crate::resp::session::Session;
+use crate::resp::shared::Resp;
+use crate::resp::tracking::{Tracking, TrackingMode, TrackingOptions};
+
+pub(super) fn switch<S>(resp: &Resp<S>, session: &Session, args: &[Bytes]) -> Action {
+    let current = session.tracking.as_ref().map(|tracking| &tracking.options);
+    match TrackingOptions::parse(args, current, &resp.clients) {
+        Ok(Some(options)) => Action::PubSub(PubSubAction::Track(Box::new(options))),
+        Ok(None) => Action::Switch(Box::new(|session| {
+            session.tracking = None;
+            RespValue::OK
+        })),
+        Err(error) => Action::Reply(error),
+    }
+}
+
+pub(in crate::resp) fn enable_tracking<S: Execute>(
+    resp: &Resp<S>,
+    session: &mut Session,
+    options: TrackingOptions,
+) -> RespValue {
+    let (service, client) = (&resp.front.service, &session.registration.client);
+    if !service.has_current_users() {
+        return error_reply(&Reason::NotReady.into());
+    }
+    let enable = |()| Tracking::enable(&mut session.tracking, &resp.relay, client, options);
+    let enabled = service.level().allows(Level::TWO).and_then(enable);
+    enabled.map_or_else(|error| error_reply(&error), |()| RespValue::OK)
+}
+
+pub(super) fn caching(session: &mut Session, answer: &Bytes) -> RespValue {
+    let Some(tracking) = &mut session.tracking else {
+        return RespValue::error(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or \
+             OPTOUT mode enabled",
+        );
+    };
+    let (answer, name, mode) = match answer {
+        _ if is(answer, "yes") => ("YES", "OPTIN", TrackingMode::OptIn),
+        _ if is(answer, "no") => ("NO", "OPTOUT", TrackingMode::OptOut),
+        _ => return syntax_error(),
+    };
+    if tracking.options.mode != mode {
+        return RespValue::error(format!(
+            "ERR CLIENT CACHING {answer} is only valid when tracking is enabled in {name} mode."
+        ));
+    }
+    tracking.is_caching_set = true;
+    RespValue::OK
+}
+
+pub(super) fn info(session: &Session) -> RespValue {
+    let state = session.registration.client.state().tracking;
+    let (mut flags, mut prefixes) = (vec!["off"], Vec::new());
+    if let Some(tracking) = &session.tracking {
+        flags = match (tracking.options.mode, tracking.is_caching_set) {
+            (TrackingMode::AllReads, _) => vec!["on"],
+            (TrackingMode::Broadcast, _) => vec!["on", "bcast"],
+            (TrackingMode::OptIn, false) => vec!["on", "optin"],
+            (TrackingMode::OptIn, true) => vec!["on", "optin", "caching-yes"],
+            (TrackingMode::OptOut, false) => vec!["on", "optout"],
+            (TrackingMode::OptOut, true) => vec!["on", "optout", "caching-no"],
+        };
+        flags.extend(tracking.options.no_loop.then_some("noloop"));
+        flags.extend(state.has_broken_redirect.then_some("broken_redirect"));
+        prefixes.extend(tracking.options.prefixes.iter().cloned().map(RespValue::Bulk));
+    }
+    RespValue::Map(vec![
+        (
+            RespValue::text("flags"),
+            RespValue::Set(flags.into_iter().map(RespValue::text).collect()),
+        ),
+        (RespValue::text("redirect"), RespValue::Integer(state.redirect_id())),
+        (RespValue::text("prefixes"), RespValue::Array(prefixes)),
+    ])
+}

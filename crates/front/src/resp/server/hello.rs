@@ -1,0 +1,139 @@
+//! `PING`, `HELLO`, `AUTH`, `SELECT` and `READONLY`.
+
+use bytes::Bytes;
+use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER};
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::parse::printable;
+use raftcache_core::redis::parse::{self, is, parse_i64, syntax_error};
+use raftcache_core::types::{Level, RespValue};
+
+use super::client::set_name;
+use crate::resp::action::Action;
+use crate::resp::session::Session;
+
+/// The version of Redis whose behaviour clients may expect.
+pub(super) const REDIS_VERSION: &str = "7.0.15";
+/// The version in the reply to `HELLO 3`. redis-py refuses client-side caching with a lower one.
+const RESP3_HELLO_VERSION: &str = "7.4.0";
+
+pub(super) fn ping(session: &Session, args: &[Bytes]) -> RespValue {
+    match args {
+        [_] | [_, _] if session.is_in_subscribed_mode() => {
+            let text = args.get(1).cloned().unwrap_or_default();
+            RespValue::Array(vec![RespValue::text("pong"), RespValue::Bulk(text)])
+        }
+        [_] => RespValue::Simple("PONG"),
+        [_, text] => RespValue::Bulk(text.clone()),
+        _ => RespValue::error("ERR wrong number of arguments for 'ping' command"),
+    }
+}
+
+/// `AUTH [user] password`.
+pub(super) fn auth(auth: &Authenticator, args: &[Bytes]) -> Action {
+    let default = DEFAULT_USER.as_bytes();
+    let credentials = match args {
+        [_, _] if auth.user(default).is_some_and(|user| user.is_open()) => {
+            return Action::error(
+                "ERR AUTH <password> called without any password configured for the default user. Are \
+                 you sure your configuration is correct?",
+            );
+        }
+        [_, password] => Credentials::password(default, password),
+        [_, user, password] => Credentials::password(user, password),
+        _ => return Action::Reply(syntax_error()),
+    };
+    Action::LogIn(Box::new(credentials), Box::new(|_| RespValue::OK))
+}
+
+/// `SELECT database`, in a cluster at this level.
+pub(super) fn select(args: &[Bytes], level: Level) -> Action {
+    let database = args.get(1).ok_or_else(syntax_error).and_then(|arg| parse::database(arg));
+    let allowed = database.and_then(|database| {
+        level.allows(database.level()).map(|()| database).map_err(|error| error_reply(&error))
+    });
+    match allowed {
+        Ok(database) => Action::Switch(Box::new(move |session| {
+            session.select(database);
+            RespValue::OK
+        })),
+        Err(error) => Action::Reply(error),
+    }
+}
+
+/// `READONLY` and `READWRITE`.
+pub(super) fn set_readonly(readonly: bool) -> Action {
+    Action::Switch(Box::new(move |session| {
+        session.readonly = readonly;
+        session.registration.client.update(|state| state.readonly = readonly);
+        RespValue::OK
+    }))
+}
+
+/// `HELLO [version [AUTH user password] [SETNAME name]]`. After an error, protocol and name are unchanged.
+pub(super) fn hello(session: &mut Session, args: &[Bytes], role: &'static str) -> Action {
+    let mut protocol = session.protocol;
+    if let Some(version) = args.get(1) {
+        protocol = match parse_i64(version) {
+            Ok(2) => Protocol::Resp2,
+            Ok(3) => Protocol::Resp3,
+            Ok(_) => return Action::error("NOPROTO unsupported protocol version"),
+            Err(_) => {
+                return Action::error("ERR Protocol version is not an integer or out of range");
+            }
+        };
+    }
+    let mut rest = args.get(2..).unwrap_or_default();
+    let (mut name, mut credentials) = (None, None);
+    loop {
+        rest = match rest {
+            [] => break,
+            [arg, user, password, after @ ..] if is(arg, "auth") => {
+                credentials = Some(Box::new(Credentials::password(user, password)));
+                after
+            }
+            [arg, given, after @ ..] if is(arg, "setname") => {
+                name = Some(given.clone());
+                after
+            }
+            [arg, ..] => {
+                let arg = printable(arg);
+                return Action::error(format!("ERR Syntax error in HELLO option '{arg}'"));
+            }
+        };
+    }
+    match credentials {
+        Some(credentials) => Action::LogIn(
+            credentials,
+            Box::new(move |session| greet(session, protocol, name, role)),
+        ),
+        None => Action::Reply(
+            session.login.refusal().unwrap_or_else(|| greet(session, protocol, name, role)),
+        ),
+    }
+}
+
+fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>, role: &str) -> RespValue {
+    if let Some(name) = &name
+        && let error @ RespValue::Error(_) = set_name(session, name)
+    {
+        return error;
+    }
+    session.protocol = protocol;
+    if let Some(subscriptions) = &session.subscriptions {
+        subscriptions.feed.set_protocol(protocol);
+    }
+    session.registration.client.update(|state| state.protocol = protocol);
+    let id = i64::try_from(session.registration.client.id).unwrap_or(i64::MAX);
+    let version = if protocol == Protocol::Resp3 { RESP3_HELLO_VERSION } else { REDIS_VERSION };
+    let pair = |key: &str, value| (RespValue::text(key), value);
+    RespValue::Map(vec![
+        pair("server", RespValue::text("redis")),
+        pair("version", RespValue::text(version)),
+        pair("proto", RespValue::Integer(protocol.number())),
+        pair("id", RespValue::Integer(id)),
+        pair("mode", RespValue::text("cluster")),
+        pair("role", RespValue::text(role)),
+        pair("modules", RespValue::Array(Vec::new())),
+    ])
+}

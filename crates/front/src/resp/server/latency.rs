@@ -1,0 +1,45 @@
+//! `LATENCY`, as in a Redis with default settings: commands have histograms, and the monitor of events is off.
+
+use bytes::Bytes;
+use raftcache_core::redis::parse::is;
+use raftcache_core::redis::row::Row;
+use raftcache_core::types::RespValue;
+
+use crate::resp::shared::Resp;
+use crate::resp::usage::Calls;
+
+/// More than there are commands. Bounds the comparisons of one call.
+const NAMES_MAX: usize = 1_024;
+
+pub(super) fn run<S>(resp: &Resp<S>, command: &Row, args: &[Bytes]) -> RespValue {
+    match command.name {
+        "latency|histogram" => histograms(resp, args.get(2..).unwrap_or_default()),
+        "latency|history" | "latency|latest" => RespValue::Array(Vec::new()),
+        "latency|reset" => RespValue::Integer(0),
+        name => RespValue::error(format!("ERR '{name}' is not served here")),
+    }
+}
+
+/// No name selects all commands, and a container selects its subcommands.
+fn histograms<S>(resp: &Resp<S>, names: &[Bytes]) -> RespValue {
+    let count = names.len();
+    if count > NAMES_MAX {
+        return RespValue::error(format!("ERR {count} commands; at most {NAMES_MAX} are allowed"));
+    }
+    let is_selected = |command: &str| {
+        let container = command.split('|').next().unwrap_or_default();
+        names.is_empty() || names.iter().any(|name| is(name, command) || is(name, container))
+    };
+    let used = resp.clients.usage().sorted().into_iter();
+    let used = used.filter(|(name, calls)| calls.calls > 0 && is_selected(name));
+    RespValue::Map(used.map(|(name, calls)| (RespValue::text(name), histogram(&calls))).collect())
+}
+
+fn histogram(calls: &Calls) -> RespValue {
+    let integer = |value: u64| RespValue::Integer(i64::try_from(value).unwrap_or(i64::MAX));
+    let buckets = calls.cumulative().map(|(bound_us, count)| (integer(bound_us), integer(count)));
+    RespValue::Map(vec![
+        (RespValue::text("calls"), integer(calls.calls)),
+        (RespValue::text("histogram_usec"), RespValue::Map(buckets.collect())),
+    ])
+}

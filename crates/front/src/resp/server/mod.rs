@@ -1,0 +1,97 @@
+//! Commands of the connection, the server and the cluster.
+
+mod client;
+mod client_tracking;
+mod cluster;
+mod command;
+mod config;
+mod hello;
+mod help;
+mod info;
+mod latency;
+mod maxmemory;
+mod replication_role;
+mod slowlog;
+mod time;
+
+use bytes::Bytes;
+pub(super) use client_tracking::enable_tracking;
+pub(super) use info::info;
+use raftcache_core::redis::pubsub::ChannelMessage;
+use raftcache_core::redis::row::Row;
+use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::types::RespValue;
+use raftcache_service::Execute;
+
+use super::action::{Action, PubSubAction};
+use super::session::Session;
+use super::shared::Resp;
+
+/// Runs a connection, server or cluster command.
+pub(super) fn run<S: Execute>(
+    resp: &Resp<S>,
+    session: &mut Session,
+    (command, server_command): (&'static Row, ServerCommand),
+    args: Vec<Bytes>,
+) -> Action {
+    match server_command {
+        ServerCommand::Help => Action::Reply(help::of(command)),
+        ServerCommand::Ping => Action::Reply(hello::ping(session, &args)),
+        ServerCommand::Echo => {
+            Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
+        }
+        ServerCommand::Hello => {
+            hello::hello(session, &args, replication_role::hello_role(&resp.front.table()))
+        }
+        ServerCommand::Role => {
+            Action::Reply(replication_role::role(&resp.front.service.status(), &resp.front.table()))
+        }
+        ServerCommand::Auth => hello::auth(resp.front.service.auth(), &args),
+        ServerCommand::Acl => Action::Acl(command, args),
+        ServerCommand::Select => hello::select(&args, resp.front.service.level()),
+        ServerCommand::Asking => Action::Reply(RespValue::OK),
+        ServerCommand::Quit => {
+            session.close_after_reply = true;
+            Action::Reply(RespValue::OK)
+        }
+        ServerCommand::Reset => Action::Switch(Box::new(|session| {
+            session.reset();
+            RespValue::Simple("RESET")
+        })),
+        ServerCommand::ReadOnly => hello::set_readonly(true),
+        ServerCommand::ReadWrite => hello::set_readonly(false),
+        ServerCommand::Multi => Action::Reply(session.multi()),
+        ServerCommand::Exec => Action::Exec,
+        ServerCommand::Discard => Action::Reply(session.discard()),
+        ServerCommand::Watch if session.queue.is_some() => {
+            Action::error("ERR WATCH inside MULTI is not allowed")
+        }
+        ServerCommand::Watch => Action::Watch(
+            args.into_iter().skip(1).map(|key| session.database.stored_key(key)).collect(),
+        ),
+        ServerCommand::Unwatch => Action::Reply(session.unwatch()),
+        ServerCommand::Publish(kind) => {
+            match ChannelMessage::parse(kind, &args, &resp.front.limits.commands) {
+                Ok(message) => Action::PubSub(PubSubAction::Publish(Box::new(message))),
+                Err(error) => Action::Reply(error),
+            }
+        }
+        ServerCommand::Subscribe(kind) => {
+            Action::PubSub(PubSubAction::Subscribe(kind, args[1..].to_vec()))
+        }
+        ServerCommand::Unsubscribe(kind) => {
+            Action::PubSub(PubSubAction::Unsubscribe(kind, args[1..].to_vec()))
+        }
+        ServerCommand::PubSub => Action::PubSub(PubSubAction::Inspect(args)),
+        ServerCommand::Client => client::run(resp, session, command, &args),
+        ServerCommand::Cluster => cluster::run(resp, session, command, &args),
+        ServerCommand::Command => Action::Reply(command::run(command, &args)),
+        ServerCommand::Config => config::run(resp, session, command, &args),
+        ServerCommand::Info => Action::Info(args),
+        ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
+        ServerCommand::SlowLog => slowlog::run(&resp.front.tracer, command, args),
+        ServerCommand::Time => Action::Reply(time::time(resp)),
+        ServerCommand::Wait => Action::Reply(time::wait(resp, &args)),
+        ServerCommand::Debug => time::debug(resp, &args),
+    }
+}

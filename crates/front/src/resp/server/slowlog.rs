@@ -1,0 +1,105 @@
+//! `SLOWLOG`, and its two settings in `CONFIG`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_base::trace::{SLOW_ENTRIES_MAX, SlowEntry, SlowLog, Tracer};
+use raftcache_core::redis::parse::{is, parse_i64};
+use raftcache_core::redis::row::Row;
+use raftcache_core::types::RespValue;
+
+use crate::access::audit;
+use crate::resp::action::Action;
+
+pub(super) const THRESHOLD: &str = "slowlog-log-slower-than";
+pub(super) const ENTRIES_MAX: &str = "slowlog-max-len";
+const COUNT_DEFAULT: usize = 10;
+
+/// Runs after the earlier commands of the pipeline, which may enter the log.
+pub(super) fn run(tracer: &Arc<Tracer>, command: &'static Row, args: Vec<Bytes>) -> Action {
+    let tracer = Arc::clone(tracer);
+    Action::Switch(Box::new(move |session| match command.name {
+        "slowlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
+        "slowlog|reset" => {
+            audit(session.login.user(), session.login.requester(false), "SLOWLOG RESET");
+            tracer.slow_log.reset();
+            RespValue::OK
+        }
+        _ => get(&tracer.slow_log, args.get(2..).unwrap_or_default()),
+    }))
+}
+
+fn get(log: &SlowLog, args: &[Bytes]) -> RespValue {
+    let count = match args {
+        [] => COUNT_DEFAULT,
+        [count] => match parse_i64(count) {
+            Ok(count @ -1..) => usize::try_from(count).unwrap_or(usize::MAX),
+            _ => return RespValue::error("ERR count should be greater than or equal to -1"),
+        },
+        _ => {
+            return RespValue::error(
+                "ERR unknown subcommand or wrong number of arguments for 'GET'. Try SLOWLOG HELP.",
+            );
+        }
+    };
+    RespValue::Array(log.newest(count).into_iter().map(render).collect())
+}
+
+/// Clients parse exactly the six fields of Redis. So the details are a last argument of the command.
+fn render((id, request): SlowEntry) -> RespValue {
+    let (summary, duration_us) = (request.summary, request.duration_us());
+    let mut details = vec![summary.protocol.to_owned(), summary.outcome.to_owned()];
+    details.extend(summary.error.map(|reason| format!("error={reason}")));
+    details.extend((summary.operations > 1).then(|| format!("operations={}", summary.operations)));
+    details.extend(request.forwarded_to().map(|node| format!("forwarded_to={}", node.0)));
+    details.extend(request.stages().map(|(name, us)| format!("{name}={us}us")));
+    details.extend(request.trace_id.map(|id| format!("trace_id={id:032x}")));
+    let mut args: Vec<_> =
+        summary.command.split('|').map(|word| RespValue::text(word.to_ascii_uppercase())).collect();
+    args.extend(request.key.map(|key| RespValue::Bulk(key.into())));
+    args.push(RespValue::text(format!("({})", details.join(" "))));
+    RespValue::Array(vec![
+        RespValue::Integer(id.cast_signed()),
+        RespValue::Integer((request.time_ms / 1_000).cast_signed()),
+        RespValue::Integer(duration_us.into()),
+        RespValue::Array(args),
+        RespValue::text(summary.client.map(|client| client.to_string()).unwrap_or_default()),
+        RespValue::Bulk(request.client_name.into()),
+    ])
+}
+
+pub(super) fn is_setting(name: &[u8]) -> bool {
+    is(name, THRESHOLD) || is(name, ENTRIES_MAX)
+}
+
+/// Sets all pairs or none. Each name must be one of the two settings.
+pub(super) fn configure(log: &SlowLog, pairs: &[[Bytes; 2]]) -> RespValue {
+    let (mut threshold_us, mut entries_max) = (None, None);
+    for [name, value] in pairs {
+        let (name, setting, range) = match is(name, THRESHOLD) {
+            true => (THRESHOLD, &mut threshold_us, -1..=i64::MAX),
+            false => (ENTRIES_MAX, &mut entries_max, 0..=SLOW_ENTRIES_MAX as i64),
+        };
+        let problem = match parse_i64(value) {
+            _ if setting.is_some() => "duplicate parameter".to_owned(),
+            Ok(number) if range.contains(&number) => {
+                *setting = Some(number);
+                continue;
+            }
+            Ok(_) => {
+                format!("argument must be between {} and {} inclusive", range.start(), range.end())
+            }
+            Err(_) => "argument couldn't be parsed into an integer".to_owned(),
+        };
+        return RespValue::error(format!(
+            "ERR CONFIG SET failed (possibly related to argument '{name}') - {problem}"
+        ));
+    }
+    if let Some(threshold_us) = threshold_us {
+        log.set_threshold_us(threshold_us);
+    }
+    if let Some(entries_max) = entries_max {
+        log.set_entries_max(entries_max as usize);
+    }
+    RespValue::OK
+}

@@ -1,0 +1,293 @@
+//! The state of one Redis connection: its modes, its transaction and its watches.
+//!
+//! This is not a session for request ids. RESP has none, so a client that reconnects cannot name an earlier
+//! request. The node's own retries carry ids from its pool (`service::request_ids`); an id per connection would
+//! only add another limit.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::types::RespValue;
+use raftcache_core::types::{Database, ShardId, Watch};
+
+use super::clients::Registration;
+use super::login::Login;
+use super::resp_options::Redirect;
+use super::subscriptions::Subscriptions;
+use super::tracking::Tracking;
+use super::usage::Usage;
+
+pub(super) struct Session {
+    pub(super) registration: Registration,
+    pub(super) login: Login,
+    pub(super) protocol: Protocol,
+    pub(super) database: Database,
+    /// Reads may be answered by any replica, as old as the configuration allows.
+    pub(super) readonly: bool,
+    /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
+    pub(super) redirect: Redirect,
+    redirect_default: Redirect,
+    /// The client has asked for the cluster's slot map.
+    pub(super) asked_slots: bool,
+    /// Between `MULTI` and `EXEC`.
+    pub(super) queue: Option<MultiState>,
+    /// Keys that must not change until `EXEC`.
+    pub(super) watches: Vec<Watch>,
+    pub(super) failed_watches: FailedWatches,
+    /// `None` without a subscription.
+    pub(super) subscriptions: Option<Box<Subscriptions>>,
+    /// `None` unless `CLIENT TRACKING` is on.
+    pub(super) tracking: Option<Box<Tracking>>,
+    pub(super) replies: ReplyMode,
+    /// Set by `QUIT`, and by a `CLIENT KILL` of this connection.
+    pub(super) close_after_reply: bool,
+    /// The output may hold the reply of a pop, and so the only copy of an element.
+    pub(super) has_unsent_pop: bool,
+    /// Most value-returning commands in one request. It doubles while their replies fit the budget.
+    pub(super) value_replies_max: usize,
+    /// Ends the batch after this command, because a pause may block the next.
+    pub(super) yields: bool,
+    /// The table name of the command dispatched last; empty if it was refused.
+    pub(super) command: &'static str,
+    /// Command statistics not yet published to the client registry.
+    pub(super) usage: Usage,
+    /// The last command as `CLIENT LIST` shows it: also one that was refused.
+    pub(super) last_command: &'static str,
+    pub(super) burst: Burst,
+}
+
+/// What is looked up or counted once for commands that are dispatched without a wait between them.
+#[derive(Default)]
+pub(super) struct Burst {
+    pub(super) commands: u64,
+    pub(super) wall_ms: Option<u64>,
+    /// Decides only about redirects. The service routes by its own.
+    pub(super) table: Option<Arc<RoutingTable>>,
+    /// Shards whose commands were found to need no redirect.
+    pub(super) own_shards: Vec<ShardId>,
+}
+
+/// Small, because the sizes of the values are unknown at first.
+const VALUE_REPLIES_INITIAL: usize = 32;
+
+/// Commands that wait for `EXEC`.
+#[derive(Debug, Default)]
+pub(super) struct MultiState {
+    pub(super) requests: Vec<(&'static Row, Vec<Bytes>)>,
+    /// Bytes that their arguments take.
+    pub(super) bytes: usize,
+    /// A command was refused, so `EXEC` will abort.
+    pub(super) dirty: bool,
+    /// One of them writes.
+    pub(super) writes: bool,
+}
+
+/// The keys whose `WATCH` failed. A client may have pipelined its transaction, so `EXEC` aborts while there are any.
+#[derive(Debug, Default)]
+pub(super) struct FailedWatches {
+    /// A later `WATCH` that succeeds removes its keys.
+    pub(super) keys: Vec<Bytes>,
+    /// There were more keys than can be watched.
+    pub(super) has_overflowed: bool,
+}
+
+/// Arguments below this are copied when they are kept, bytes.
+const OWNED_BYTES_MAX: usize = 16 * 1024;
+
+/// Copies a short argument that is kept, so that it does not pin the whole read buffer.
+pub(super) fn detach(argument: Bytes) -> Bytes {
+    if argument.len() < OWNED_BYTES_MAX { Bytes::copy_from_slice(&argument) } else { argument }
+}
+
+/// Which replies the client wants (`CLIENT REPLY`).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ReplyMode {
+    All,
+    /// All but that of the next command.
+    SkipNext,
+    /// All but that of this command.
+    Skip,
+    None,
+}
+
+impl Session {
+    /// Bytes of what is queued and watched.
+    pub(super) fn held_bytes(&self) -> usize {
+        let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
+        let watched = |watch: &Watch| size_of::<Watch>() + watch.key.len();
+        let failed = self.failed_watches.keys.iter().map(|key| size_of::<Bytes>() + key.len());
+        queued + failed.sum::<usize>() + self.watches.iter().map(watched).sum::<usize>()
+    }
+
+    pub(super) fn new(registration: Registration, redirect: Redirect) -> Self {
+        Session {
+            login: Login::new(Arc::clone(&registration.client)),
+            registration,
+            protocol: Protocol::default(),
+            database: Database::ZERO,
+            readonly: false,
+            redirect,
+            redirect_default: redirect,
+            asked_slots: false,
+            queue: None,
+            watches: Vec::new(),
+            failed_watches: FailedWatches::default(),
+            subscriptions: None,
+            tracking: None,
+            replies: ReplyMode::All,
+            close_after_reply: false,
+            has_unsent_pop: false,
+            value_replies_max: VALUE_REPLIES_INITIAL,
+            yields: false,
+            command: "",
+            usage: Usage::default(),
+            last_command: "",
+            burst: Burst::default(),
+        }
+    }
+
+    /// Publishes what the burst counted, and forgets what it looked up.
+    pub(super) fn end_burst(&mut self) {
+        let Burst { commands, wall_ms, table, own_shards } = &mut self.burst;
+        if *commands > 0 {
+            self.registration.dispatched(*commands, self.last_command);
+        }
+        (*commands, *wall_ms, *table) = (0, None, None);
+        own_shards.clear();
+    }
+
+    /// `RESET`. The client stays registered.
+    pub(super) fn reset(&mut self) {
+        self.login = Login::new(Arc::clone(&self.registration.client));
+        self.protocol = Protocol::default();
+        self.select(Database::ZERO);
+        self.readonly = false;
+        self.redirect = self.redirect_default;
+        self.asked_slots = false;
+        self.subscriptions = None;
+        self.tracking = None;
+        self.queue = None;
+        self.watches = Vec::new();
+        self.failed_watches = FailedWatches::default();
+        self.replies = ReplyMode::All;
+        self.registration.client.update(|state| {
+            state.name.clear();
+            state.protocol = Protocol::default();
+            state.readonly = false;
+            state.queued = None;
+        });
+    }
+
+    /// Publishes the number of subscriptions to `CLIENT LIST`, and leaves the subscribed mode after the last.
+    pub(super) fn subscriptions_changed(&mut self) {
+        match self.subscriptions.as_deref().map(Subscriptions::counts) {
+            None | Some([0, 0, 0]) => self.subscriptions = None,
+            Some(counts) => self.registration.client.update(|state| state.subscriptions = counts),
+        }
+    }
+
+    /// In RESP2 a client cannot tell a reply from a message, so a subscriber has only a few commands.
+    pub(super) fn is_in_subscribed_mode(&self) -> bool {
+        self.subscriptions.is_some() && self.protocol == Protocol::Resp2
+    }
+
+    /// The error reply if the subscribed mode forbids this command.
+    #[inline]
+    pub(super) fn check_subscribed_mode(&self, command: &Row) -> Option<RespValue> {
+        use ServerCommand::{Ping, Quit, Reset, Subscribe, Unsubscribe};
+        let is_forbidden = self.is_in_subscribed_mode()
+            && !matches!(
+                command.run,
+                Run::Server(Subscribe(_) | Unsubscribe(_) | Ping | Quit | Reset)
+            );
+        is_forbidden.then(|| {
+            RespValue::error(format!(
+                "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+                 allowed in this context",
+                command.name
+            ))
+        })
+    }
+
+    /// `SELECT`.
+    pub(super) fn select(&mut self, database: Database) {
+        self.database = database;
+        self.registration.client.update(|state| state.database = database);
+    }
+
+    /// Whether the client gets `MOVED` for keys that another node leads.
+    pub(super) fn is_redirected(&self) -> bool {
+        match self.redirect {
+            Redirect::Moved => true,
+            Redirect::Forward => false,
+            Redirect::Auto => self.asked_slots,
+        }
+    }
+
+    /// Marks the open transaction dirty after a refused command, so that `EXEC` aborts.
+    pub(super) fn mark_dirty(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.dirty = true;
+        }
+    }
+
+    /// Publishes the length of the `MULTI` queue to `CLIENT LIST`.
+    pub(super) fn publish_queued(&self) {
+        let queued = self.queue.as_ref().map(|queue| queue.requests.len());
+        self.registration.client.update(|state| state.queued = queued);
+    }
+
+    /// `MULTI`.
+    pub(super) fn multi(&mut self) -> RespValue {
+        if self.queue.is_some() {
+            return RespValue::error("ERR MULTI calls can not be nested");
+        }
+        self.queue = Some(MultiState::default());
+        self.publish_queued();
+        RespValue::OK
+    }
+
+    /// `DISCARD`.
+    pub(super) fn discard(&mut self) -> RespValue {
+        if self.queue.take().is_none() {
+            return RespValue::error("ERR DISCARD without MULTI");
+        }
+        self.unwatch()
+    }
+
+    /// `UNWATCH`.
+    pub(super) fn unwatch(&mut self) -> RespValue {
+        self.watches = Vec::new();
+        self.failed_watches = FailedWatches::default();
+        self.publish_queued();
+        RespValue::OK
+    }
+
+    /// Starts a command. Returns true if its reply is suppressed.
+    pub(super) fn begin(&mut self) -> bool {
+        if self.replies == ReplyMode::SkipNext {
+            self.replies = ReplyMode::Skip;
+        }
+        self.is_silent()
+    }
+
+    /// Whether `CLIENT REPLY` suppresses the current command's reply.
+    pub(super) fn is_silent(&self) -> bool {
+        self.replies != ReplyMode::All
+    }
+
+    /// Ends the current command.
+    pub(super) fn end(&mut self) {
+        if let Some(tracking) = &mut self.tracking {
+            tracking.is_caching_set &=
+                self.queue.is_some() || self.last_command.starts_with("client|");
+        }
+        if self.replies == ReplyMode::Skip {
+            self.replies = ReplyMode::All;
+        }
+    }
+}

@@ -1,0 +1,27 @@
+//! The state that the Redis connections of one port share. Both ports have the same clients, budget and relay.
+
+use std::sync::Arc;
+
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::SharedClock;
+use raftcache_core::types::NodeId;
+use tokio_util::sync::CancellationToken;
+
+use super::budget::BufferBudget;
+use super::change_relay::ChangeRelay;
+use super::clients::Clients;
+use crate::front_end::FrontEnd;
+
+pub(super) struct Resp<S> {
+    pub(super) front: FrontEnd<S>,
+    pub(super) node: NodeId,
+    pub(super) clients: Arc<Clients>,
+    pub(super) budget: Arc<BufferBudget>,
+    pub(super) relay: Arc<ChangeRelay>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) clock: SharedClock,
+    pub(super) port: u16,
+    /// The port is `listen.resp_cluster`, where the node acts as a master of Redis Cluster.
+    pub(super) is_cluster_port: bool,
+    pub(super) cancel: CancellationToken,
+}

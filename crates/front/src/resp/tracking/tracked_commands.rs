@@ -1,0 +1,191 @@
+//! Follows the commands of a connection that tracks.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_base::auth::Authenticator;
+use raftcache_core::redis::parse::is;
+use raftcache_core::redis::row::Row;
+use raftcache_core::redis::script_reads::attached_reads;
+use raftcache_core::redis::scripts::ScriptPlan;
+use raftcache_core::types::{Error, Level, RespValue};
+
+use super::{TrackingMode, TrackingOptions};
+use crate::resp::change_relay::{ChangeRelay, FeedDemand, FeedNeed};
+use crate::resp::clients::{Client, TrackingState};
+
+/// Tracking ends when this is dropped.
+pub struct Tracking {
+    demand: FeedDemand,
+    client: Arc<Client>,
+    pub options: TrackingOptions,
+    /// `CLIENT CACHING` applies to the next command or transaction.
+    pub is_caching_set: bool,
+    has_commands_in_flight: bool,
+    has_flushed: bool,
+    /// The keys of the writes in flight.
+    written: Vec<Bytes>,
+    /// `NOLOOP`: the writes whose replies are to come, in order, and those of their keys that the table counts.
+    unanswered: VecDeque<(&'static str, Vec<Bytes>)>,
+    /// `NOLOOP`: the changes that replies have proved.
+    own_changes: BTreeMap<Bytes, i64>,
+}
+
+/// Whether a reply proves that the command changed each of its keys.
+fn proves_change(command: &str, reply: &RespValue) -> bool {
+    match command {
+        "set" | "setex" | "psetex" | "mset" => *reply == RespValue::OK,
+        "hmset" => matches!(reply, RespValue::Simple(_) | RespValue::Status(_)),
+        "incr" | "decr" | "incrby" | "decrby" | "hset" | "hincrby" | "lpush" | "rpush" => {
+            matches!(reply, RespValue::Integer(_))
+        }
+        "del" | "unlink" | "setnx" | "hsetnx" | "hdel" | "sadd" | "srem" | "zadd" | "zrem" => {
+            matches!(reply, RespValue::Integer(1..))
+        }
+        _ => false,
+    }
+}
+
+/// Whether `proves_change` does not hold for these arguments.
+fn is_ambiguous(command: &str, args: &[Bytes]) -> bool {
+    match command {
+        // With a deadline in the past, it leaves an absent key unchanged.
+        "set" => args[3..].iter().any(|option| is(option, "exat") || is(option, "pxat")),
+        "del" | "unlink" => args.len() > 2,
+        _ => false,
+    }
+}
+
+impl Tracking {
+    /// `CLIENT TRACKING ON`.
+    pub(in crate::resp) fn enable(
+        current: &mut Option<Box<Tracking>>,
+        relay: &Arc<ChangeRelay>,
+        client: &Arc<Client>,
+        options: TrackingOptions,
+    ) -> Result<(), Error> {
+        relay.tracked.lock().enable(client, &options)?;
+        let shown = TrackingState {
+            redirect: Some(options.redirect.as_ref().map_or(0, |target| target.id)),
+            is_broadcast: options.mode == TrackingMode::Broadcast,
+            has_broken_redirect: false,
+        };
+        client.update(|state| state.tracking = shown);
+        let tracking = current.get_or_insert_with(|| {
+            Box::new(Tracking {
+                demand: relay.demand(FeedNeed::Always),
+                client: Arc::clone(client),
+                options: TrackingOptions::default(),
+                is_caching_set: false,
+                has_commands_in_flight: false,
+                has_flushed: false,
+                written: Vec::new(),
+                unanswered: VecDeque::new(),
+                own_changes: BTreeMap::new(),
+            })
+        });
+        tracking.options = options;
+        Ok(())
+    }
+
+    fn tracks_reads(&self) -> bool {
+        match self.options.mode {
+            TrackingMode::AllReads | TrackingMode::Broadcast => true,
+            TrackingMode::OptIn => self.is_caching_set,
+            TrackingMode::OptOut => !self.is_caching_set,
+        }
+    }
+
+    /// Makes a script report the keys that it reads. Call this before it starts.
+    pub fn on_script(&mut self, plan: &mut ScriptPlan, level: Level) {
+        if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) = plan
+            && level >= Level::THREE
+            && self.tracks_reads()
+        {
+            script.reports_reads = true;
+            self.has_commands_in_flight = true;
+            self.demand.relay.tracked.lock().begin_script(self.client.id);
+        }
+    }
+
+    /// Call this before the reply's messages are detached.
+    pub fn on_script_reply(&self, reply: &RespValue, auth: &Authenticator) {
+        if !matches!(reply, RespValue::Error(_)) {
+            self.demand.relay.tracked.lock().end_script(
+                self.client.id,
+                attached_reads(reply),
+                auth,
+            );
+        }
+    }
+
+    /// Call this before a data command starts. A script counts as a read of its declared keys.
+    #[inline(never)]
+    pub fn on_command(&mut self, row: &Row, args: &[Bytes], key_bytes_max: usize) {
+        let keys = row.keys_of(args).filter(|key| key.len() <= key_bytes_max);
+        let (tracked, id) = (&self.demand.relay.tracked, self.client.id);
+        self.has_commands_in_flight = true;
+        if !row.writes {
+            if self.tracks_reads() {
+                let mut table = tracked.lock();
+                keys.for_each(|key| table.begin_read(id, key));
+            }
+            return;
+        }
+        self.has_flushed |= matches!(row.name, "flushdb" | "flushall");
+        let first = self.written.len();
+        self.written.extend(keys.cloned());
+        if self.options.no_loop {
+            let mut counted = self.written[first..].to_vec();
+            counted.sort_unstable();
+            counted.dedup();
+            let (mut table, is_ambiguous) = (tracked.lock(), is_ambiguous(row.name, args));
+            counted.retain(|key| !is_ambiguous && table.begin_own_write(id, key));
+            for key in &counted {
+                self.own_changes.entry(key.clone()).or_default();
+            }
+            self.unanswered.push_back((row.name, counted));
+        }
+    }
+
+    /// Call this for all replies in order, or for none until `settle`.
+    #[inline(never)]
+    pub fn on_reply(&mut self, command: &str, reply: &RespValue) {
+        if self.unanswered.front().is_some_and(|(name, _)| *name == command)
+            && *reply != RespValue::Simple("QUEUED")
+            && let Some((_, keys)) = self.unanswered.pop_front()
+            && proves_change(command, reply)
+        {
+            keys.into_iter().for_each(|key| *self.own_changes.entry(key).or_default() += 1);
+        }
+    }
+
+    /// Call this when the replies of all started commands are in the output. Their writes invalidate at once, ahead of the
+    /// feed, so that a client never finds its own overwritten value in its cache.
+    #[inline(never)]
+    pub fn settle(&mut self, auth: &Authenticator) {
+        if !std::mem::take(&mut self.has_commands_in_flight) {
+            return;
+        }
+        let (mut table, id) = (self.demand.relay.tracked.lock(), self.client.id);
+        self.unanswered.clear();
+        for (key, changes) in std::mem::take(&mut self.own_changes) {
+            table.end_own_writes(id, &key, changes, auth);
+        }
+        for key in std::mem::take(&mut self.written) {
+            table.invalidate_readers(&key, |other| other != id || !self.options.no_loop);
+        }
+        table.settle(id);
+        if std::mem::take(&mut self.has_flushed) {
+            table.reset_all();
+        }
+    }
+}
+
+impl Drop for Tracking {
+    fn drop(&mut self) {
+        self.demand.relay.tracked.lock().disable(self.client.id);
+        self.client.update(|state| state.tracking = TrackingState::default());
+    }
+}

@@ -1,0 +1,253 @@
+//! `WATCH` and `EXEC` (<https://redis.io/docs/latest/develop/interact/transactions/>).
+//!
+//! `WATCH` reads a key's version. `EXEC` sends the queued commands as one atomic request, which is applied only if
+//! every watched key still has its version. Versions only grow, so a key that was changed and changed back counts
+//! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
+//! the versions of later removals. All keys belong to one shard.
+
+use bytes::Bytes;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::plan::Plan;
+use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
+use raftcache_core::types::RespValue;
+use raftcache_core::types::{
+    Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
+};
+use raftcache_service::{Execute, Multi, Operation, Response};
+
+use super::action::{Action, PubSubAction};
+use super::dispatch;
+use super::pending::{PendingReply, unexpected_reply};
+use super::server::enable_tracking;
+use super::session::{Session, detach};
+use super::shared::Resp;
+use crate::publishing::count_reply;
+use crate::script_commands;
+
+/// Returns the keys not yet watched, and the operation that reads their versions. They count as failed until `watched`
+/// has the versions.
+///
+/// # Errors
+/// The reply, if they are too many.
+pub(super) fn watch(
+    session: &mut Session,
+    keys: Vec<Bytes>,
+    operations_max: usize,
+) -> Result<(Vec<Bytes>, Operation), RespValue> {
+    let mut new: Vec<Bytes> = Vec::new();
+    for key in keys {
+        // A key that is watched already keeps its version.
+        let known = session.watches.iter().any(|watch| watch.key == key);
+        if !known && !new.contains(&key) {
+            new.push(detach(key));
+        }
+        if session.watches.len() + new.len() > operations_max {
+            session.failed_watches.has_overflowed = true;
+            let text = format!("ERR at most {operations_max} keys can be watched");
+            return Err(RespValue::error(text));
+        }
+    }
+    let failed = &mut session.failed_watches;
+    failed.keys.retain(|key| !new.contains(key));
+    match failed.keys.len() + new.len() > operations_max {
+        true => failed.has_overflowed = true,
+        false => failed.keys.extend_from_slice(&new),
+    }
+    let inspect = |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
+    let steps = new.iter().map(inspect).collect();
+    let multi = Multi { steps, consistency: Consistency::Linearizable, ..Multi::default() };
+    Ok((new, Operation::Multi(multi)))
+}
+
+/// Remembers the versions that these keys have.
+pub(super) fn watched(
+    session: &mut Session,
+    keys: Vec<Bytes>,
+    read: Result<Response, Error>,
+) -> RespValue {
+    let results = match read {
+        Ok(Response::Multi(results)) => results,
+        other => return unexpected_reply(other),
+    };
+    let mut watches = Vec::with_capacity(keys.len());
+    for (key, result) in keys.into_iter().zip(results) {
+        match result {
+            Ok(ShardAnswer::Read { answer: Answer::Meta(Some(meta)), .. }) => {
+                watches.push(Watch::of(key, Some(meta.version)));
+            }
+            Ok(ShardAnswer::Read { answer: Answer::Meta(None), freshness }) => {
+                watches.push(Watch::absent_since(key, freshness.version));
+            }
+            other => return unexpected_reply(other),
+        }
+    }
+    session.failed_watches.keys.retain(|key| watches.iter().all(|watch| watch.key != key));
+    session.watches.extend(watches);
+    session.publish_queued();
+    RespValue::OK
+}
+
+/// A transaction that is ready to execute.
+pub(super) struct Exec {
+    /// One atomic request; `None` if no key is asked for or watched.
+    pub(super) operation: Option<Operation>,
+    /// The commands, in their order, by their names.
+    commands: Vec<(&'static str, PendingReply)>,
+    /// Of its `PUBLISH` commands.
+    pub(super) messages: Vec<ChannelMessage>,
+    /// The places of those commands.
+    publishers: Vec<usize>,
+}
+
+impl Exec {
+    /// Takes what was queued and watched.
+    ///
+    /// # Errors
+    /// The reply, if there is nothing to execute or something of it was refused before.
+    pub(super) async fn of<S: Execute>(
+        resp: &Resp<S>,
+        session: &mut Session,
+        deadline: Instant,
+    ) -> Result<Self, RespValue> {
+        let Some(queue) = session.queue.take() else {
+            return Err(RespValue::error("ERR EXEC without MULTI"));
+        };
+        let watches = std::mem::take(&mut session.watches);
+        let failed = std::mem::take(&mut session.failed_watches);
+        if queue.dirty || failed.has_overflowed || !failed.keys.is_empty() {
+            session.publish_queued();
+            let text = "EXECABORT Transaction discarded because of previous errors.";
+            return Err(RespValue::error(text));
+        }
+        // The user's rights may have changed since the commands were queued.
+        let auth = resp.front.service.auth();
+        if let Some(denied) =
+            queue.requests.iter().find_map(|(row, args)| session.login.check(auth, row, args, true))
+        {
+            session.publish_queued();
+            return Err(denied);
+        }
+        let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
+        let (mut messages, mut publishers) = (Vec::new(), Vec::new());
+        for (row, args) in queue.requests {
+            let action = match dispatch::call(resp, session, row, &args) {
+                Action::Plan(Plan::Script(mut script), consistency) => {
+                    if let Some(tracking) = &mut session.tracking {
+                        tracking.on_script(&mut script, resp.front.service.level());
+                    }
+                    let context = dispatch::context(resp, session, true);
+                    // If the store does not answer, the transaction must not run without its script.
+                    let (service, user) = (&*resp.front.service, session.login.user());
+                    let plan =
+                        script_commands::resolve(service, script, user, &context, deadline).await;
+                    let plan = plan.inspect_err(|_| session.publish_queued());
+                    Action::Plan(plan.map_err(|error| error_reply(&error))?, consistency)
+                }
+                Action::PubSub(PubSubAction::Publish(message)) => {
+                    messages.push(*message);
+                    publishers.push(commands.len());
+                    // `finish` puts the number of receivers here.
+                    Action::Reply(RespValue::Null)
+                }
+                Action::PubSub(PubSubAction::Track(options)) => {
+                    Action::Reply(enable_tracking(resp, session, *options))
+                }
+                action => action,
+            };
+            commands.push((row.name, pending(session, action, &mut steps)));
+        }
+        // Not before: `CLIENT INFO` among them tells of the transaction.
+        session.publish_queued();
+        let asks = !steps.is_empty() || !watches.is_empty();
+        let consistency = Consistency::Linearizable;
+        let multi = Multi { steps, atomic: true, watches, consistency };
+        Ok(Exec {
+            operation: asks.then_some(Operation::Multi(multi)),
+            commands,
+            messages,
+            publishers,
+        })
+    }
+
+    /// Renders the reply of `EXEC`, and counts the commands that failed. Publishes the messages of a transaction that
+    /// is known to have committed. `answered` is `None` if no request was needed.
+    pub(super) async fn finish(
+        self,
+        service: &impl Execute,
+        answered: Option<Result<Response, Error>>,
+        session: &mut Session,
+    ) -> RespValue {
+        let results = match answered {
+            None => Vec::new(),
+            Some(Ok(Response::Multi(results))) => results,
+            Some(Ok(Response::Shard(ShardAnswer::Written(Reply::Aborted { .. })))) => {
+                return RespValue::NullArray;
+            }
+            Some(other) => return unexpected_reply(other),
+        };
+        let mut results = results.into_iter();
+        let mut queued = self.publishers.into_iter().zip(self.messages).peekable();
+        let (mut values, mut messages, mut places) =
+            (Vec::with_capacity(self.commands.len()), Vec::new(), Vec::new());
+        // After a switch, tracking has seen only some of the commands.
+        let has_switched = self.commands.iter().any(|(name, _)| *name == "client|tracking");
+        for (name, command) in self.commands {
+            if let Some((place, message)) = queued.next_if(|(place, _)| *place == values.len()) {
+                places.push((place, messages.len()));
+                messages.push(message);
+            }
+            let value = command.render(&mut results);
+            if let Some(tracking) = session.tracking.as_ref().filter(|_| name.starts_with("eval")) {
+                tracking.on_script_reply(&value, service.auth());
+            }
+            let value = detach_messages(value, &mut messages);
+            if let Some(tracking) = session.tracking.as_mut().filter(|_| !has_switched) {
+                tracking.on_reply(name, &value);
+            }
+            session.usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
+            values.push(value);
+        }
+        if let Some(broker) = service.broker().filter(|_| !messages.is_empty()) {
+            let counts = broker.publish(&messages).await;
+            for (place, message) in places {
+                values[place] = count_reply(counts[message]);
+            }
+        }
+        RespValue::Array(values)
+    }
+}
+
+/// Appends the steps of a queued command to `steps`.
+fn pending(
+    session: &mut Session,
+    action: Action,
+    steps: &mut Vec<TransactionStep>,
+) -> PendingReply {
+    match action {
+        Action::Reply(value) | Action::Plan(Plan::Reply(value), _) => PendingReply::Ready(value),
+        Action::Switch(switch) => PendingReply::Ready(switch(session)),
+        Action::Plan(Plan::Step { step, render }, _) => {
+            steps.push(step);
+            PendingReply::One(render)
+        }
+        Action::Plan(Plan::Steps { steps: more, render }, _) => {
+            let count = more.len();
+            steps.extend(more);
+            PendingReply::All(render, count)
+        }
+        // Not queued in the first place.
+        Action::Plan(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_), _)
+        | Action::Block(..)
+        | Action::LogIn(..)
+        | Action::Acl(..)
+        | Action::SetEviction(_)
+        | Action::Watch(_)
+        | Action::Exec
+        | Action::PubSub(_)
+        | Action::Info(_)
+        | Action::Sleep(_) => PendingReply::Ready(RespValue::error(
+            "ERR the command cannot be part of a transaction here",
+        )),
+    }
+}

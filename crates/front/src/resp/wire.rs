@@ -1,0 +1,311 @@
+//! A connection's socket with its input and output buffers.
+
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_base::reply_budget::HeldReplyBytes;
+use raftcache_base::reply_budget::delivery::Delivery;
+use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
+use raftcache_core::types::RespValue;
+use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
+use tokio_util::sync::CancellationToken;
+
+use super::clients::Client;
+use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
+use super::push_feed::PushFeed;
+use super::reply_sink::ReplySink;
+use super::reset_probe::ResetProbe;
+use crate::socket::connection::Connection;
+
+/// How much a connection is read on after the last answer.
+const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
+
+pub(super) struct Wire {
+    socket: Connection,
+    client: Arc<Client>,
+    /// Read and not yet parsed.
+    pub(super) input: InputBuffer,
+    /// Not yet written.
+    pub(super) output: Output,
+    /// Charges `output` to the node's reply budget.
+    held: HeldReplyBytes,
+    /// Set while the connection receives pushes.
+    pub(super) pushes: Option<Arc<PushFeed>>,
+    /// The start of `output` that `held` leaves out. Many connections share a long push, and it has its own budget.
+    pushed_bytes: usize,
+    /// A write failed while a command was executing: the client is gone.
+    failed: Option<io::Error>,
+    /// Holds the output back while it has popped elements for a client that may be gone.
+    probe: Option<Box<ResetProbe>>,
+    /// Something was written since the last flush.
+    dirty: bool,
+}
+
+/// What a wait ended with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Event {
+    /// More was read.
+    Read,
+    /// End of input.
+    End,
+    /// The output has drained enough for the connection to continue.
+    Drained,
+}
+
+impl Wire {
+    pub(super) fn new(socket: Connection, client: Arc<Client>) -> Self {
+        let held = socket.handle().0.replies().hold(0);
+        Wire {
+            socket,
+            client,
+            input: InputBuffer::new(),
+            output: Output::default(),
+            held,
+            pushes: None,
+            pushed_bytes: 0,
+            failed: None,
+            probe: None,
+            dirty: false,
+        }
+    }
+
+    /// Waits for input, and writes replies meanwhile. Reads nothing while more than `output_bytes_max` are
+    /// unwritten (backpressure).
+    pub(super) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
+        let full = self.output.len() > output_bytes_max;
+        let waited = !self.output.is_empty();
+        poll_fn(|cx| {
+            let wrote = self.poll_write_pushes(cx)?;
+            if full {
+                let drained = wrote.is_ready() || self.output.len() <= output_bytes_max;
+                return if drained { Poll::Ready(Ok(Event::Drained)) } else { Poll::Pending };
+            }
+            match self.poll_read(cx) {
+                // Everything was taken: the connection is idle from now on.
+                Poll::Pending if waited && wrote.is_ready() => Poll::Ready(Ok(Event::Drained)),
+                read => read,
+            }
+        })
+        .await
+    }
+
+    /// Fails if the client went away while something was worked on.
+    pub(super) fn check(&mut self) -> io::Result<()> {
+        self.failed.take().map_or(Ok(()), Err)
+    }
+
+    /// Writes all that waits.
+    pub(super) async fn drain(&mut self) -> io::Result<()> {
+        poll_fn(|cx| self.poll_write(cx)?.map(Ok)).await
+    }
+
+    /// Writes all that waits, and tells the client that nothing follows.
+    pub(super) async fn close(&mut self) -> io::Result<()> {
+        self.drain().await?;
+        poll_fn(|cx| Pin::new(&mut self.socket).poll_shutdown(cx)).await
+    }
+
+    /// After `close`, discards input until the client closes too, or for `timeout`. A socket that is closed with
+    /// unread bytes resets the connection, and the client loses the replies that it has not read.
+    pub(super) async fn linger(&mut self, timeout: Duration) {
+        self.input = InputBuffer::new();
+        let mut left = LINGER_BYTES_MAX;
+        let read_on = async {
+            while left > 0 && matches!(poll_fn(|cx| self.poll_read(cx)).await, Ok(Event::Read)) {
+                left = left.saturating_sub(self.input.len());
+                self.input.bytes.clear();
+            }
+        };
+        // Whoever still sends then has had the time to read.
+        let _ = tokio::time::timeout(timeout, read_on).await;
+    }
+
+    /// Ready when nothing waits to be written.
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        let written = self.poll_write_output(cx);
+        self.charge();
+        written
+    }
+
+    /// Appends the invalidations that wait. Returns whether there were any.
+    #[inline]
+    pub(super) fn put_invalidations(&mut self) -> bool {
+        let has_any = self.client.invalidations.has_any();
+        if has_any {
+            let (protocol, is_subscriber) = self.client.push_mode();
+            let batch = self.client.invalidations.take();
+            batch.render(protocol, is_subscriber, |push| self.output.put(push, protocol));
+            self.charge();
+        }
+        has_any
+    }
+
+    /// As `poll_write`, and refills an empty output with invalidations. They do not wait for a slow command.
+    #[inline]
+    fn poll_write_invalidations(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        let written = self.poll_write(cx)?;
+        if written.is_ready() && self.put_invalidations() {
+            self.poll_write(cx)
+        } else {
+            Ok(written)
+        }
+    }
+
+    /// As `poll_write`, and refills an empty output with pushes. Only waits between replies use it.
+    fn poll_write_pushes(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        let written = self.poll_write_invalidations(cx)?;
+        let Some(feed) = self.pushes.clone().filter(|_| written.is_ready()) else {
+            return Ok(written);
+        };
+        feed.queue.wake_on_push(cx.waker());
+        if feed.put_some(feed.queue.waiting(), self) == 0 {
+            return Ok(written);
+        }
+        self.pushed_bytes = self.output.len();
+        let written = self.poll_write(cx)?;
+        // One refill a poll, so that input is still read under a flood of pushes.
+        if written.is_ready() && feed.queue.mark_written() {
+            cx.waker().wake_by_ref();
+        }
+        Ok(written)
+    }
+
+    fn poll_write_output(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
+        if let Some(probe) = &mut self.probe
+            && !self.output.is_empty()
+        {
+            let before = self.output.len();
+            let probed = probe.poll(cx, &mut self.socket, &mut self.output);
+            self.pushed_bytes = self.pushed_bytes.saturating_sub(before - self.output.len());
+            if probed?.is_pending() {
+                return Ok(Poll::Pending);
+            }
+            (self.probe, self.dirty) = (None, true);
+        }
+        while !self.output.is_empty() {
+            let socket = Pin::new(&mut self.socket);
+            let written = if let Some(all) = self.output.contiguous() {
+                socket.poll_write(cx, all)
+            } else {
+                let mut slices = [IoSlice::new(&[]); SLICES_MAX];
+                let count = self.output.slices(&mut slices);
+                socket.poll_write_vectored(cx, &slices[..count])
+            };
+            match written {
+                Poll::Ready(Ok(0)) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(Ok(written)) => {
+                    self.output.advance(written);
+                    self.pushed_bytes = self.pushed_bytes.saturating_sub(written);
+                    self.dirty = true;
+                }
+                Poll::Ready(Err(error)) => return Err(error),
+                Poll::Pending => return Ok(Poll::Pending),
+            }
+        }
+        if self.dirty {
+            match Pin::new(&mut self.socket).poll_flush(cx) {
+                Poll::Ready(flushed) => flushed?,
+                Poll::Pending => return Ok(Poll::Pending),
+            }
+            self.dirty = false;
+        }
+        Ok(Poll::Ready(()))
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Event>> {
+        let room = self.input.make_room();
+        let read = pin!(self.socket.read_buf(&mut self.input.bytes)).poll(cx);
+        if read.is_pending() {
+            self.input.shrink();
+        }
+        let read = ready!(read)?;
+        if read == 0 {
+            return Poll::Ready(Ok(Event::End));
+        }
+        self.input.on_read(read, room);
+        Poll::Ready(Ok(Event::Read))
+    }
+}
+
+impl ReplySink for Wire {
+    fn len(&self) -> usize {
+        self.output.len()
+    }
+
+    fn put(&mut self, value: RespValue, protocol: Protocol) {
+        self.output.put(value, protocol);
+    }
+
+    fn put_push(&mut self, body: Bytes, protocol: Protocol) {
+        self.output.put_push(body, protocol);
+    }
+
+    fn charge(&self) {
+        self.held.resize(match self.pushed_bytes {
+            0 => self.output.len() + self.output.retained_bytes(),
+            pushed => self.output.len() - pushed,
+        });
+    }
+
+    async fn write_during<F: Future + Send>(&mut self, work: F) -> F::Output
+    where
+        F::Output: Send,
+    {
+        let mut work = pin!(work);
+        poll_fn(|cx| {
+            let has_output = !self.output.is_empty() || self.dirty;
+            if (has_output || self.client.invalidations.has_any()) && self.failed.is_none() {
+                // A pending write does not matter here: only `work` is awaited.
+                self.failed = self.poll_write_invalidations(cx).err();
+            }
+            work.as_mut().poll(cx)
+        })
+        .await
+    }
+
+    /// Also returns if a write fails. Buffers up to `READ_BYTES_MAX` of input meanwhile.
+    async fn closed(&mut self) {
+        poll_fn(|cx| {
+            if let Err(error) = self.poll_write_pushes(cx) {
+                self.failed = Some(error);
+                return Poll::Ready(());
+            }
+            while self.input.len() < READ_BYTES_MAX {
+                match ready!(self.poll_read(cx)) {
+                    Ok(Event::End) => return Poll::Ready(()),
+                    Ok(Event::Read | Event::Drained) => {}
+                    Err(error) => {
+                        self.failed = Some(error);
+                        return Poll::Ready(());
+                    }
+                }
+            }
+            Poll::Pending
+        })
+        .await;
+    }
+
+    fn confirm_unless_reset(&mut self, delivery: Delivery) {
+        self.probe.get_or_insert_default().add(delivery);
+    }
+
+    async fn drain_to(&mut self, bytes_max: usize, closing: &CancellationToken) -> bool {
+        if self.failed.is_some() {
+            return false;
+        }
+        let written = poll_fn(|cx| {
+            let all = self.poll_write(cx)?.is_ready();
+            if all || self.output.len() <= bytes_max { Poll::Ready(Ok(())) } else { Poll::Pending }
+        });
+        match closing.run_until_cancelled(written).await {
+            Some(written) => self.failed = written.err(),
+            None => return false,
+        }
+        self.failed.is_none()
+    }
+}

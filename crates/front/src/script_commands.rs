@@ -1,0 +1,93 @@
+//! The script commands that need the store of scripts, for all front ends.
+
+use raftcache_base::auth::User;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::redis::plan::{Context, Plan};
+use raftcache_core::redis::scripts::{self, NO_SCRIPT, ScriptPlan};
+use raftcache_core::types::script::ScriptSource;
+use raftcache_core::types::{Error, Reason, RespValue, Script};
+use raftcache_service::Execute;
+use tokio::sync::{Semaphore, oneshot};
+
+/// Scripts that a process compiles at a time for `SCRIPT LOAD`: a compiler cannot be interrupted.
+static COMPILERS: Semaphore = Semaphore::const_new(2);
+
+/// Gives the plan that runs a script with its user's rights, or the reply of a `SCRIPT` subcommand.
+///
+/// # Errors
+/// The store cannot be reached by the deadline.
+pub async fn resolve<S: Execute>(
+    service: &S,
+    plan: ScriptPlan,
+    user: Option<&User>,
+    context: &Context<'_>,
+    deadline: Instant,
+) -> Result<Plan, Error> {
+    let no_script = || RespValue::error(NO_SCRIPT);
+    let run = |mut script: Box<Script>| {
+        script.user = user.and_then(User::for_scripts);
+        scripts::run(script, context).unwrap_or_else(Plan::Reply)
+    };
+    Ok(Plan::Reply(match plan {
+        ScriptPlan::Eval(script) => {
+            service.cache_script(&script.source);
+            return Ok(run(script));
+        }
+        ScriptPlan::EvalSha(mut script) => {
+            let found = match service.cached_script(&script.source.sha) {
+                Some(source) => Some(source),
+                None => Box::pin(service.find_script(script.source.sha, deadline)).await?,
+            };
+            let Some(source) = found else { return Ok(Plan::Reply(no_script())) };
+            script.source = source;
+            return Ok(run(script));
+        }
+        ScriptPlan::Load(source) => Box::pin(load(service, source, deadline)).await?,
+        ScriptPlan::Exists(digests) => {
+            let mut replies = Vec::with_capacity(digests.len());
+            for sha in digests {
+                let exists = match sha {
+                    Some(sha) => Box::pin(service.find_script(sha, deadline)).await?.is_some(),
+                    None => false,
+                };
+                replies.push(RespValue::Integer(exists.into()));
+            }
+            RespValue::Array(replies)
+        }
+        ScriptPlan::Show(sha) => {
+            let found = Box::pin(service.find_script(sha, deadline)).await?;
+            found.map_or_else(no_script, |source| RespValue::Bulk(source.text))
+        }
+        ScriptPlan::Flush => {
+            Box::pin(service.flush_scripts(deadline)).await.map(|()| RespValue::OK)?
+        }
+    }))
+}
+
+/// Loads a script if it compiles.
+async fn load<S: Execute>(
+    service: &S,
+    source: ScriptSource,
+    deadline: Instant,
+) -> Result<RespValue, Error> {
+    let compiled = tokio::time::timeout_at(deadline, compile(source.clone())).await;
+    if let Some(error) = compiled.map_err(|_| Reason::DeadlineBeforePropose)?? {
+        return Ok(error);
+    }
+    let name = RespValue::text(source.sha.to_string());
+    service.load_script(source, deadline).await.map(|()| name)
+}
+
+/// The error reply if the script does not compile. The compiler needs a thread with a large stack.
+async fn compile(source: ScriptSource) -> Result<Option<RespValue>, Error> {
+    let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
+    let permit = COMPILERS.acquire().await.map_err(|error| failed(error.to_string()))?;
+    let (sender, receiver) = oneshot::channel();
+    let thread = std::thread::Builder::new().name("script-compiler".to_owned());
+    let started = thread.stack_size(raftcache_script::STACK_BYTES).spawn(move || {
+        // The caller may be gone.
+        drop((sender.send(raftcache_script::check(&source).err()), permit));
+    });
+    started.map_err(|error| failed(format!("no thread for the compiler: {error}")))?;
+    receiver.await.map_err(|_| failed("the compiler failed".to_owned()))
+}

@@ -1,0 +1,255 @@
+//! A client's socket, which records its activity and enforces its time-outs.
+
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use prometheus::{IntCounterVec, IntGauge};
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::tls::{MaybeTls, TLS_PREFIX};
+use raftcache_client::shared::cork::Corked;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use tonic::transport::server::Connected;
+
+use super::activity::{Activity, CloseReason};
+use super::limiter::ConnectionPermit;
+use super::tracking::ConnectionHandle;
+use super::wrong_transport::refuse_tls;
+
+/// A client's connection. Dropping it releases its permit.
+pub struct Connection {
+    socket: Corked<MaybeTls>,
+    activity: Arc<Activity>,
+    /// Fires when the next verdict is due.
+    timer: Pin<Box<Sleep>>,
+    check_us: u64,
+    /// Since when the socket has taken nothing of what was to be written.
+    blocked_us: Option<u64>,
+    /// Until the first byte: a stopping node waits for no first request.
+    silent: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    /// Most bytes that one read returns.
+    pub(super) read_bytes_max: usize,
+    open: IntGauge,
+    /// Until the connection is counted: a server may read again after the end.
+    closed: Option<IntCounterVec>,
+    _permit: ConnectionPermit,
+}
+
+impl Connection {
+    /// A connection accepted now.
+    pub(super) fn new(
+        socket: MaybeTls,
+        activity: Arc<Activity>,
+        open: IntGauge,
+        closed: IntCounterVec,
+        cancel: CancellationToken,
+        permit: ConnectionPermit,
+    ) -> Self {
+        open.inc();
+        // A connection just accepted is due later.
+        let check_us = activity.verdict(0, None).unwrap_or(0);
+        let timer = Box::pin(tokio::time::sleep_until(activity.at(check_us)));
+        let silent = Some(Box::pin(cancel.cancelled_owned()));
+        let blocked_us = None;
+        Connection {
+            socket: Corked::new(socket),
+            activity,
+            timer,
+            check_us,
+            blocked_us,
+            silent,
+            read_bytes_max: usize::MAX,
+            open,
+            closed: Some(closed),
+            _permit: permit,
+        }
+    }
+
+    pub fn handle(&self) -> ConnectionHandle {
+        ConnectionHandle(Arc::clone(&self.activity))
+    }
+
+    /// The address that the client connected to, if the connection is still there.
+    pub fn local_address(&self) -> Option<SocketAddr> {
+        self.socket.as_ref().tcp().local_addr().ok()
+    }
+
+    /// The connection's file descriptor.
+    pub fn descriptor(&self) -> i32 {
+        self.socket.as_ref().tcp().as_raw_fd()
+    }
+
+    #[inline]
+    fn poll_socket(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if buf.remaining() <= self.read_bytes_max {
+            return Pin::new(&mut self.socket).poll_read(cx, buf);
+        }
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(self.read_bytes_max));
+        ready!(Pin::new(&mut self.socket).poll_read(cx, &mut part))?;
+        let read = part.filled().len();
+        buf.advance(read);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Ready when the connection is to be closed; otherwise the task is woken when it may be.
+    fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<CloseReason> {
+        loop {
+            ready!(self.timer.as_mut().poll(cx));
+            match self.activity.verdict(self.activity.now_us(), self.blocked_us) {
+                Ok(check_us) => self.check_at(check_us),
+                Err(why) => return Poll::Ready(why),
+            }
+        }
+    }
+
+    fn check_at(&mut self, check_us: u64) {
+        self.check_us = check_us;
+        let at: Instant = self.activity.at(check_us);
+        self.timer.as_mut().reset(at);
+    }
+
+    /// Schedules the next check for `check_us` at the latest.
+    fn check_by(&mut self, check_us: u64) {
+        if self.check_us > check_us {
+            self.check_at(check_us);
+        }
+    }
+
+    fn count(&mut self, why: CloseReason) {
+        let Some(closed) = self.closed.take() else { return };
+        closed.with_label_values(&[why.name()]).inc();
+        tracing::debug!(why = why.name(), "connection closed");
+    }
+
+    /// Enforces the time-outs while a read or write would block.
+    fn poll_blocked(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let why = ready!(self.poll_timeout(cx));
+        self.count(why);
+        match why {
+            // Nothing read and no error: end of file.
+            CloseReason::Handshake | CloseReason::Idle | CloseReason::Reclaimed => {
+                Poll::Ready(Ok(()))
+            }
+            CloseReason::Stalled => Poll::Ready(Err(io::ErrorKind::TimedOut.into())),
+        }
+    }
+
+    /// Notes whether the socket takes what is written.
+    fn written<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        wrote: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        if wrote.is_ready() {
+            self.blocked_us = None;
+            return wrote;
+        }
+        if self.blocked_us.is_none() {
+            let now_us = self.activity.now_us();
+            self.blocked_us = Some(now_us);
+            // A verdict cannot be due yet, but must be before the stall has lasted too long.
+            if let Ok(check_us) = self.activity.verdict(now_us, self.blocked_us) {
+                self.check_by(check_us);
+            }
+        }
+        match ready!(self.poll_blocked(cx)) {
+            Ok(()) => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
+            Err(error) => Poll::Ready(Err(error)),
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.open.dec();
+    }
+}
+
+impl Connected for Connection {
+    type ConnectInfo = ConnectionHandle;
+
+    fn connect_info(&self) -> ConnectionHandle {
+        self.handle()
+    }
+}
+
+impl AsyncRead for Connection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let this = &mut *self;
+        if this.activity.is_reclaimed() {
+            // End of file. The listener has counted it.
+            return Poll::Ready(Ok(()));
+        }
+        let before = buf.filled().len();
+        if let Poll::Ready(read) = this.poll_socket(cx, buf) {
+            if this.silent.is_some() {
+                this.silent = None;
+                if let MaybeTls::Plain(socket) = this.socket.as_ref()
+                    && buf.filled()[before..].starts_with(&TLS_PREFIX)
+                {
+                    buf.set_filled(before);
+                    return Poll::Ready(Err(refuse_tls(socket)));
+                }
+            }
+            let (now_us, stall_us) = this.activity.has_read(buf.filled().len() - before);
+            // It may be a request, whose answer must be taken.
+            this.check_by(now_us.saturating_add(stall_us));
+            return Poll::Ready(read);
+        }
+        if let Some(silent) = &mut this.silent
+            && silent.as_mut().poll(cx).is_ready()
+        {
+            this.silent = None;
+            return Poll::Ready(Ok(()));
+        }
+        this.activity.wake_on_reclaim(cx.waker());
+        if this.activity.is_reclaimed() {
+            return Poll::Ready(Ok(()));
+        }
+        this.poll_blocked(cx)
+    }
+}
+
+impl AsyncWrite for Connection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        data: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let wrote = Pin::new(&mut self.socket).poll_write(cx, data);
+        self.written(cx, wrote)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let wrote = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
+        self.written(cx, wrote)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.socket.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut self.socket).poll_flush(cx);
+        // A flush of plain TCP always succeeds, so it shows no progress of the client.
+        if self.socket.as_ref().is_tls() { self.written(cx, flushed) } else { flushed }
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let closed = Pin::new(&mut self.socket).poll_shutdown(cx);
+        self.written(cx, closed)
+    }
+}

@@ -1,0 +1,11 @@
+//! Client connections of every protocol: connection limits, time-outs and the accounting of unsent replies.
+
+pub mod activity;
+mod client_handshake;
+pub mod client_identity;
+pub(crate) mod connection;
+mod limiter;
+pub mod listen;
+pub mod timeout;
+pub mod tracking;
+mod wrong_transport;

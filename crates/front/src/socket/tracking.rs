@@ -1,0 +1,212 @@
+//! Reports requests and replies to their connection's `Activity`: a tower layer for gRPC, and a middleware for
+//! HTTP.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use axum::extract::connect_info::ConnectInfo;
+use axum::middleware::Next;
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
+use http_body::{Body, Frame, SizeHint};
+use raftcache_base::reply_budget::{HeldReplyBytes, ReplyBudget};
+use tower_layer::Layer;
+use tower_service::Service;
+
+use super::activity::Activity;
+
+/// The connection that a request came on; an extension of each request.
+#[derive(Clone, Debug)]
+pub struct ConnectionHandle(pub Arc<Activity>);
+
+/// One request, until its answer was handed over.
+#[derive(Debug)]
+struct RequestGuard(Arc<Activity>);
+
+impl RequestGuard {
+    fn begin(activity: Arc<Activity>) -> Self {
+        activity.request_began();
+        RequestGuard(activity)
+    }
+}
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        self.0.request_ended();
+    }
+}
+
+/// A response body that reports whether its client reads it. A server polls for the next frame only when the client
+/// can take one, so the time between two polls is spent waiting for the client. Each frame is charged to the
+/// connection's reply budget until its last byte is written.
+#[derive(Debug)]
+pub struct TrackedBody<B> {
+    body: B,
+    /// A piece, or at first the head, waits to be taken.
+    offered: bool,
+    /// `None`: nobody knows on which connection it travels.
+    request_guard: Option<RequestGuard>,
+    /// The reservation for the values in the next frame, if there is one.
+    budget: Option<ReplyBudget>,
+}
+
+/// Unsent bytes with their charge to the reply budget.
+struct CountedBytes {
+    bytes: Bytes,
+    _held: HeldReplyBytes,
+}
+
+impl AsRef<[u8]> for CountedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// Wraps `bytes` so that `held` is released when the last of them is written or dropped.
+fn counted(bytes: Bytes, held: HeldReplyBytes) -> Bytes {
+    Bytes::from_owner(CountedBytes { bytes, _held: held })
+}
+
+impl<B> TrackedBody<B> {
+    fn new(body: B, request_guard: Option<RequestGuard>, budget: Option<ReplyBudget>) -> Self {
+        let mut answer = TrackedBody { body, offered: false, request_guard, budget };
+        answer.offer();
+        answer
+    }
+
+    fn offer(&mut self) {
+        if let Some(request_guard) = &self.request_guard {
+            request_guard.0.offered();
+            self.offered = true;
+        }
+    }
+
+    fn take(&mut self) {
+        if let Some(request_guard) = &self.request_guard
+            && std::mem::take(&mut self.offered)
+        {
+            request_guard.0.taken();
+        }
+    }
+
+    /// Counts a piece until it is gone.
+    fn count(&mut self, chunk: Bytes) -> Bytes {
+        let Some(request_guard) = &self.request_guard else { return chunk };
+        let held = request_guard.0.replies().hold(chunk.len());
+        // The frame has replaced the values that it encodes.
+        drop(self.budget.take());
+        counted(chunk, held)
+    }
+}
+
+impl<B> Drop for TrackedBody<B> {
+    fn drop(&mut self) {
+        self.take();
+    }
+}
+
+impl<B: Body<Data = Bytes> + Unpin> Body for TrackedBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        self.take();
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let Poll::Ready(Some(Ok(frame))) = polled else { return polled };
+        self.offer();
+        Poll::Ready(Some(Ok(frame.map_data(|chunk| self.count(chunk)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Puts [`Tracked`] around a service.
+#[derive(Clone, Copy, Debug)]
+pub struct TrackingLayer;
+
+impl<S> Layer<S> for TrackingLayer {
+    type Service = Tracked<S>;
+
+    fn layer(&self, inner: S) -> Tracked<S> {
+        Tracked { inner }
+    }
+}
+
+/// Tells the connection of each request when it begins and ends.
+#[derive(Clone, Debug)]
+pub struct Tracked<S> {
+    inner: S,
+}
+
+impl<S, Q, A> Service<http::Request<Q>> for Tracked<S>
+where
+    S: Service<http::Request<Q>, Response = http::Response<A>>,
+    S::Future: Send + 'static,
+    S::Error: 'static,
+{
+    type Response = http::Response<TrackedBody<A>>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: http::Request<Q>) -> Self::Future {
+        let handle = request.extensions().get::<ConnectionHandle>().cloned();
+        let request_guard = handle.map(|handle| RequestGuard::begin(handle.0));
+        let answer = self.inner.call(request);
+        async move {
+            let mut answer = answer.await?;
+            let budget = answer.extensions_mut().remove::<ReplyBudget>();
+            Ok(answer.map(|body| TrackedBody::new(body, request_guard, budget)))
+        }
+        .boxed()
+    }
+}
+
+/// The axum counterpart of [`Tracked`]. The request carries its reply budget as an extension.
+pub async fn track_request(
+    ConnectInfo(handle): ConnectInfo<ConnectionHandle>,
+    mut request: axum::extract::Request,
+    next: Next,
+) -> axum::response::Response {
+    let budget = handle.0.replies().budget(usize::MAX);
+    request.extensions_mut().insert(budget.clone());
+    let request_guard = RequestGuard::begin(handle.0);
+    let answer = next.run(request).await;
+    answer.map(|body| {
+        axum::body::Body::new(TrackedBody::new(body, Some(request_guard), Some(budget)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_base::metrics::Metrics;
+    use raftcache_base::reply_budget::NodeReplyBudget;
+
+    use super::*;
+
+    #[test]
+    fn what_is_on_the_way_is_counted_until_its_last_byte_is_gone() {
+        let share = NodeReplyBudget::new(1 << 20, 1 << 20, &Metrics::new()).share();
+        let whole = || share.budget(1 << 20).reserve((1 << 20) - 1_024);
+        let mut bytes = counted(Bytes::from_static(b"answer"), share.hold(2_048));
+        let first = bytes.split_to(3);
+        drop(bytes);
+        assert_eq!(&first[..], b"ans");
+        whole().unwrap_err();
+        drop(first);
+        whole().unwrap();
+    }
+}

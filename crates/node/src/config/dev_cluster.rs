@@ -1,0 +1,149 @@
+//! The nodes of `raftcache dev`: a whole cluster on this machine, in one process.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use raftcache_base::diagnostics::DebugOptions;
+use raftcache_controller::Cluster;
+use raftcache_core::types::limits;
+use raftcache_storage::tier::TierSettings;
+
+use super::{Config, Durability, Listen, Node, Problem, Wal};
+
+/// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
+const RESP_CLUSTER_OFFSET: u16 = 100;
+
+/// The options of `raftcache dev`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DevOptions {
+    /// Nodes, 1..=64.
+    pub nodes: u16,
+    /// Shards, 1..=1024.
+    pub shards: u16,
+    pub durability: Durability,
+    /// Parent of the nodes' directories `node1`, `node2`, ...
+    pub data_dir: PathBuf,
+    /// gRPC port of the first node; each next one has 2 more.
+    pub grpc_port: u16,
+    /// HTTP port of the first node; each next one has 2 more.
+    pub http_port: u16,
+    /// Port for Redis clients of the first node; each next one has 1 more.
+    pub resp_port: u16,
+    /// Port for Redis Cluster clients of the first node; each next one has 1 more. `None` follows `resp_port`, so that
+    /// a second cluster with other Redis ports needs no further flag.
+    pub resp_cluster_port: Option<u16>,
+    /// Peer port of the first node; each next one has 1 more.
+    pub peer_port: u16,
+    /// Logical bytes a shard may hold.
+    pub shard_size_max: u64,
+    /// Whether logs that `durability` would not use are moved aside.
+    pub discard_logs: bool,
+    /// `tier.memory_max` of a tier in each node's directory; `None` for no tier.
+    pub tier_memory: Option<u64>,
+}
+
+impl DevOptions {
+    /// Three nodes in memory on the usual ports, data below `data_dir`.
+    pub fn new(data_dir: PathBuf) -> Self {
+        DevOptions {
+            nodes: 3,
+            shards: limits::SHARDS_DEFAULT,
+            durability: Durability::Memory,
+            data_dir,
+            grpc_port: 8080,
+            http_port: 8081,
+            resp_port: 7001,
+            resp_cluster_port: None,
+            peer_port: 9001,
+            shard_size_max: limits::SHARD_BYTES_MAX_DEFAULT,
+            discard_logs: false,
+            tier_memory: None,
+        }
+    }
+
+    /// One configuration for each node, validated together.
+    pub fn configs(&self) -> Result<Vec<Config>, super::Error> {
+        let problem = |flag: &str, problem| {
+            let (key, from) = (flag.to_owned(), String::new());
+            super::Error(vec![Problem { key, problem, from }])
+        };
+        if !(1..=64).contains(&self.nodes) {
+            return Err(problem("--nodes", format!("is {}, but 1 to 64 are allowed", self.nodes)));
+        }
+        let address = |key, first: u16, step: u16, i: u16| {
+            let port = first.checked_add(step * i).ok_or_else(|| {
+                problem(key, format!("is {first}, which leaves no room for {} ports", self.nodes))
+            })?;
+            Ok(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port))
+        };
+        let resp_cluster_port =
+            self.resp_cluster_port.unwrap_or(self.resp_port.saturating_add(RESP_CLUSTER_OFFSET));
+        let mut listens = Vec::new();
+        for i in 0..self.nodes {
+            listens.push(Listen {
+                grpc: address("--grpc-port", self.grpc_port, 2, i)?,
+                http: address("--http-port", self.http_port, 2, i)?,
+                resp: address("--resp-port", self.resp_port, 1, i)?,
+                resp_cluster: match address("--resp-cluster-port", resp_cluster_port, 1, i) {
+                    Err(_) if self.resp_cluster_port.is_none() => None,
+                    address => Some(address?),
+                },
+                peer: address("--peer-port", self.peer_port, 1, i)?,
+            });
+        }
+        let mut taken = std::collections::BTreeSet::new();
+        for address in listens.iter().flat_map(|l| [l.grpc, l.http, l.resp, l.peer]) {
+            if !taken.insert(address) {
+                return Err(problem("--grpc-port", format!("and others want {address} twice")));
+            }
+        }
+        // The default must not refuse flags that were valid before it existed.
+        let is_usable =
+            |listen: &Listen| listen.resp_cluster.is_some_and(|address| !taken.contains(&address));
+        if self.resp_cluster_port.is_none() && !listens.iter().all(is_usable) {
+            listens.iter_mut().for_each(|listen| listen.resp_cluster = None);
+        }
+        for address in listens.iter().filter_map(|listen| listen.resp_cluster) {
+            if !taken.insert(address) {
+                let twice = format!("and others want {address} twice");
+                return Err(problem("--resp-cluster-port", twice));
+            }
+        }
+        let seeds: Vec<String> = listens.iter().map(|listen| listen.peer.to_string()).collect();
+        let configs: Vec<Config> =
+            (1..).zip(listens).map(|(id, listen)| self.config(id, listen, &seeds)).collect();
+        for config in &configs {
+            config.validate()?;
+        }
+        Ok(configs)
+    }
+
+    fn config(&self, id: u64, listen: Listen, seeds: &[String]) -> Config {
+        Config {
+            node: Node {
+                id,
+                zone: format!("dev{id}"),
+                data_dir: self.data_dir.join(format!("node{id}")),
+            },
+            listen,
+            cluster: Cluster {
+                seeds: seeds.to_vec(),
+                expected_nodes: self.nodes,
+                shards: self.shards,
+                // With fewer than three nodes use one replica: two are no safer.
+                replicas: if self.nodes < 3 { 1 } else { 3 },
+                shard_size_max: self.shard_size_max,
+                ..Cluster::default()
+            },
+            durability: self.durability,
+            wal: Wal { discard_logs: self.discard_logs, ..Wal::default() },
+            tier: self.tier_memory.map_or_else(TierSettings::default, |memory_max| TierSettings {
+                dir: self.data_dir.join(format!("node{id}/tier")),
+                memory_max,
+                ..TierSettings::default()
+            }),
+            debug: DebugOptions { profiling: true },
+            ..Config::default()
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! Reads the configuration file as editors save it: UTF-8 or UTF-16, with any line ends.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use raftcache_core::text::units::size;
+use toml::Table;
+
+use super::keys::{flat, is_secret};
+use super::{Config, spelling};
+
+/// Far above any configuration. Bounds the read of a device or a log that was named by mistake.
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+/// Characters that word processors and web pages insert, each with a hint.
+const LOOKALIKES: [(&[char], &str); 2] = [
+    (&['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}'], "typographic quotes: write \""),
+    (
+        &['\u{a0}', '\u{202f}', '\u{200b}', '\u{feff}'],
+        "an invisible character: type the line again",
+    ),
+];
+
+/// The table in a file.
+///
+/// # Errors
+/// The problem, phrased to follow the file's name.
+pub(super) fn read(path: &Path) -> Result<Table, String> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| format!("cannot be read: {error}"))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(format!("is larger than {}", size::print(FILE_BYTES_MAX)));
+    }
+    let (text, is_exact) = decode(&bytes);
+    let text = text.replace("\r\n", "\n").replace('\r', "\n");
+    let table: Table = text.parse().map_err(|error| not_toml(&text, &error))?;
+    // Another encoding does no harm in a comment. In a value it would change a name or a path.
+    let is_damaged = |value: &toml::Value| value.to_string().contains(char::REPLACEMENT_CHARACTER);
+    match flat(table.clone()).into_iter().find(|(_, value)| !is_exact && is_damaged(value)) {
+        Some((key, _)) => {
+            Err(format!("is not UTF-8 in the value of {key}: save the file as UTF-8"))
+        }
+        None => Ok(table),
+    }
+}
+
+/// The text, and whether every byte could be decoded.
+fn decode(bytes: &[u8]) -> (String, bool) {
+    type Unit = fn([u8; 2]) -> u16;
+    let (body, unit): (&[u8], Unit) = match bytes {
+        [0xff, 0xfe, body @ ..] => (body, u16::from_le_bytes),
+        [0xfe, 0xff, body @ ..] => (body, u16::from_be_bytes),
+        // Without a byte order mark: TOML starts with ASCII, and has no NUL.
+        [_, 0, ..] => (bytes, u16::from_le_bytes),
+        [0, _, ..] => (bytes, u16::from_be_bytes),
+        _ => return (String::from_utf8_lossy(bytes).into_owned(), str::from_utf8(bytes).is_ok()),
+    };
+    let (pairs, odd) = body.as_chunks::<2>();
+    let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
+    let mut text = String::from_utf16_lossy(&units);
+    text.extend(odd.iter().map(|_| char::REPLACEMENT_CHARACTER));
+    let is_exact = !text.contains(char::REPLACEMENT_CHARACTER);
+    (text, is_exact)
+}
+
+/// The parser's message with the place in the file, and the cause if it is hard to see there.
+fn not_toml(text: &str, error: &toml::de::Error) -> String {
+    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let mut lines = text.trim_start_matches('\u{feff}').lines();
+    let line = lines.nth(before.matches('\n').count()).unwrap_or_default();
+    let cause = LOOKALIKES.iter().find(|(chars, _)| line.contains(*chars));
+    let cause = cause.map_or(String::new(), |(_, cause)| format!("\nthe line has {cause}"));
+    if is_printable(line) {
+        return format!("is not TOML: {}{cause}", error.to_string().trim_end());
+    }
+    let row = before.matches('\n').count() + 1;
+    let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+    format!("is not TOML: line {row}, column {column}: {}{cause}", error.message().trim_end())
+}
+
+/// Whether the line sets one known key that is no secret. Any other line may hold a password.
+fn is_printable(line: &str) -> bool {
+    let Some((name, value)) = line.split_once('=') else { return false };
+    let ending = format!(".{}", spelling::key(name.trim()));
+    let is_it = |key: &String| !is_secret(key) && format!(".{key}").ends_with(&ending);
+    !value.contains(['=', '#']) && Config::default().values().keys().any(is_it)
+}

@@ -1,0 +1,109 @@
+//! Dispatches frames from peers.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use raftcache_base::metrics::node_counters::NodeCounters;
+use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
+use raftcache_controller::Controller;
+use raftcache_core::types::{GroupId, NodeId};
+use raftcache_raft::shard_group::ShardGroup;
+use raftcache_service::{Execute as _, NodeStatus, Registry, Service};
+
+use crate::host::Host;
+
+/// Routes each frame to a replica, the service or the controller.
+pub struct PeerHandler {
+    pub(crate) registry: Registry<ShardGroup>,
+    pub(crate) service: Service<ShardGroup>,
+    pub(crate) controller: Controller,
+    pub(crate) host: std::sync::Arc<Host>,
+}
+
+impl Handler for PeerHandler {
+    fn cluster_id(&self) -> u128 {
+        self.controller.cluster_id()
+    }
+
+    fn handle(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        match kind {
+            FrameKind::Append
+            | FrameKind::Vote
+            | FrameKind::PreVote
+            | FrameKind::TransferLeader
+            | FrameKind::Confirm
+            | FrameKind::Applied
+            | FrameKind::Snapshot => self.raft(from, group, kind, payload),
+            FrameKind::Forward => {
+                let service = self.service.clone();
+                Box::pin(async move { service.handle_forward(from, group, payload).await })
+            }
+            FrameKind::Hello
+            | FrameKind::Control
+            | FrameKind::Table
+            | FrameKind::Level
+            | FrameKind::Script
+            | FrameKind::FollowSecret
+            | FrameKind::Users => {
+                let controller = self.controller.clone();
+                Box::pin(async move { controller.handle(from, kind, payload).await })
+            }
+            FrameKind::Relay => self.host.relay.serve(self, from, group, payload),
+            FrameKind::LowSpace => {
+                Box::pin(std::future::ready(self.host.peer_space.receive(from, payload)))
+            }
+            FrameKind::Clock => {
+                let answer = self.host.cluster_clock.answer();
+                Box::pin(async move { Ok(answer) })
+            }
+            FrameKind::WaitCheck | FrameKind::WaitNotices => {
+                let waiters = self.service.waiters().expect("a node's service has waiters");
+                Box::pin(waiters.handle(from, group, kind, payload))
+            }
+            FrameKind::Feed => Box::pin(self.service.feed_hub().handle(group, payload)),
+            FrameKind::HotKeys => {
+                let report = self.service.hot_keys().report();
+                Box::pin(async move { Ok(report) })
+            }
+            FrameKind::Publish | FrameKind::Census => {
+                let broker = self.service.broker().cloned().expect("a node's service has a broker");
+                Box::pin(broker.handle(from, kind, payload))
+            }
+            FrameKind::Status => {
+                let counters = (payload == NodeStatus::WITH_COUNTERS)
+                    .then(|| NodeCounters::read(&self.host.metrics));
+                let status = serde_json::to_vec(&self.service.status().with_counters(counters));
+                Box::pin(async move {
+                    status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))
+                })
+            }
+        }
+    }
+}
+
+impl PeerHandler {
+    fn raft(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        let absent = move || PeerRefusal(format!("{group} does not run here"));
+        if group == GroupId::CONTROLLER {
+            let replica = self.host.controller_replica();
+            return Box::pin(async move {
+                replica.ok_or_else(absent)?.handle(from, kind, payload).await
+            });
+        }
+        let group = self.registry.get(group);
+        Box::pin(
+            async move { group.ok_or_else(absent)?.replica().handle(from, kind, payload).await },
+        )
+    }
+}

@@ -1,0 +1,231 @@
+//! The host's implementation of the controller's interfaces: run replicas, report leaderships.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_controller::balance::Leadership;
+use raftcache_controller::{ControllerHost, HostError, ReplicaHost};
+use raftcache_core::cluster::membership::{MembershipStep, Replacement};
+use raftcache_core::cluster::reconcile::StartReplica;
+use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId};
+use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::lost_replicas::LostReplica;
+use raftcache_raft::replica::{Replica, StartError, members};
+use raftcache_raft::state_machine::StateMachine;
+
+use crate::host::{Host, disk_failed};
+
+/// A follower that lacks no more entries than this may be handed the leadership.
+const CAUGHT_UP_ENTRIES_MAX: u64 = 64;
+
+impl ReplicaHost for Host {
+    fn start_replica(&self, start: StartReplica) -> BoxFuture<'_, Result<(), HostError>> {
+        Box::pin(async move { self.start(&start).await })
+    }
+
+    fn stop_replica(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
+        Box::pin(self.stop(key))
+    }
+
+    fn set_aside(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
+        Box::pin(self.end_replica(key, true))
+    }
+
+    fn delete(&self, key: LogKey) -> BoxFuture<'_, Result<(), HostError>> {
+        Box::pin(self.end_replica(key, false))
+    }
+
+    fn may_start(&self) -> bool {
+        !self.durable() || self.storage.health.stall().is_none()
+    }
+
+    fn present(&self) -> BoxFuture<'_, Result<BTreeSet<LogKey>, HostError>> {
+        Box::pin(Host::present(self))
+    }
+
+    fn found_lost(&self) -> BTreeSet<LogKey> {
+        self.shortened.subscribe().borrow().keys().copied().collect()
+    }
+
+    fn forget_lost(&self, key: LogKey) {
+        self.shortened.forget(key);
+    }
+
+    fn running(&self) -> BTreeSet<LogKey> {
+        self.registry.all().into_iter().map(|(_, group)| group.replica().key()).collect()
+    }
+
+    fn initialize(
+        &self,
+        key: LogKey,
+        members: Vec<(ReplicaId, NodeId)>,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            match self.registry.get(key.group) {
+                Some(group) if group.replica().key() == key => {
+                    group.replica().initialize(&members).await
+                }
+                _ => Err(Reason::NotReady.into()),
+            }
+        })
+    }
+
+    fn replace(
+        &self,
+        key: LogKey,
+        replacement: Replacement,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<MembershipStep, members::Error>> {
+        Box::pin(async move {
+            if let Some(replica) = self.controller_replica().filter(|own| own.key() == key) {
+                return replica.replace(&replacement, deadline).await;
+            }
+            match self.registry.get(key.group) {
+                Some(group) if group.replica().key() == key => {
+                    group.replica().replace(&replacement, deadline).await
+                }
+                _ => Err(members::Error::NotLeader),
+            }
+        })
+    }
+
+    fn voters_found(&self, key: LogKey) -> BoxFuture<'_, Option<Vec<BTreeSet<ReplicaId>>>> {
+        Box::pin(async move {
+            let group = self.registry.get(key.group)?;
+            let replica = group.replica();
+            if replica.key() == key { replica.voters_found().await } else { None }
+        })
+    }
+
+    fn stale_leader_max(&self) -> Duration {
+        self.settings.no_quorum_after().max(self.settings.restart_guard())
+    }
+
+    fn leading(&self) -> BTreeMap<LogKey, Leadership> {
+        let controller = self.controller_replica().and_then(|replica| leadership(&replica));
+        let groups = self.registry.all().into_iter();
+        groups.filter_map(|(_, group)| leadership(group.replica())).chain(controller).collect()
+    }
+
+    fn hand_over(
+        &self,
+        key: LogKey,
+        to: ReplicaId,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            if let Some(replica) = self.controller_replica().filter(|own| own.key() == key) {
+                return replica.hand_over_to(Some(to), deadline).await;
+            }
+            match self.registry.get(key.group) {
+                Some(group) if group.replica().key() == key => {
+                    group.replica().hand_over_to(Some(to), deadline).await
+                }
+                _ => Ok(()),
+            }
+        })
+    }
+}
+
+/// A replica's view of its group, if it is the leader.
+fn leadership<M: StateMachine>(replica: &Replica<M>) -> Option<(LogKey, Leadership)> {
+    let leader = replica.leader().filter(|_| replica.is_leader())?;
+    let behind = replica.voters_behind().into_iter();
+    let caught_up = behind.filter(|(_, lag)| *lag <= CAUGHT_UP_ENTRIES_MAX);
+    let caught_up = caught_up.map(|(id, _)| id).collect();
+    let unheard = replica.unheard();
+    Some((replica.key(), Leadership { term: leader.term, caught_up, unheard }))
+}
+
+/// The host as the controller sees it.
+pub(crate) struct ControlHost(pub(crate) Arc<Host>);
+
+impl ControllerHost for ControlHost {
+    fn last_replica(&self, founder: Option<ReplicaId>) -> BoxFuture<'static, Option<ReplicaId>> {
+        let host = Arc::clone(&self.0);
+        Box::pin(async move { host.last_controller(founder).await })
+    }
+
+    fn open(
+        &self,
+        replica: ReplicaId,
+    ) -> BoxFuture<'static, Result<Replica<ClusterStateMachine>, HostError>> {
+        let host = Arc::clone(&self.0);
+        Box::pin(async move { host.open_controller(replica).await })
+    }
+
+    fn disk_failed(&self) -> BoxFuture<'static, ()> {
+        let host = Arc::clone(&self.0);
+        Box::pin(async move {
+            let storage = host.control_storage.lock().clone();
+            let failed = async {
+                match storage {
+                    Some(storage) => storage.over().await,
+                    None => std::future::pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = failed => {}
+                () = host.controller_shortened() => {}
+            }
+        })
+    }
+
+    fn close(&self) {
+        *self.0.controller.lock() = None;
+    }
+
+    fn delete(&self, moved: BTreeSet<ReplicaId>) -> BoxFuture<'static, Result<(), HostError>> {
+        let host = Arc::clone(&self.0);
+        Box::pin(async move { host.delete_controller(moved).await })
+    }
+}
+
+impl Host {
+    async fn open_controller(
+        &self,
+        replica: ReplicaId,
+    ) -> Result<Replica<ClusterStateMachine>, HostError> {
+        let mut health = self.storage.health.watch();
+        // Cannot fail: the host keeps the sender alive.
+        let _still_open = health.wait_for(|health| health.stall.is_none()).await.is_ok();
+        let key = LogKey { group: GroupId::CONTROLLER, replica };
+        if self.is_shortened(key) {
+            return Err(HostError::LogLost(key));
+        }
+        let deps = self.deps(Some(&self.storage.control_wal), &self.control_files)?;
+        let storage = deps.storage.clone();
+        *self.control_storage.lock() = Some(storage.clone());
+        // The same guard as for shards: a founder whose log is gone must not vote (INV-2).
+        let ran = self.ran_before(key).await;
+        let machine = ClusterStateMachine::default();
+        let replica = Replica::start(key, self.node, machine, ran, deps).await;
+        let is_lost = |error: &StartError| match error {
+            StartError::LogLost(_) => true,
+            StartError::Wal(error) => error.is_damage() && !storage.is_over(),
+            // It might be readable after a restart, but the other replicas hold the same state.
+            StartError::Recovery(_) | StartError::SnapshotDamaged(_) => !storage.is_over(),
+            StartError::Settings(_) => false,
+        };
+        if let Err(error) = &replica
+            && is_lost(error)
+        {
+            self.shortened.report(key, LostReplica { node: self.node, why: error.to_string() });
+            return Err(HostError::LogLost(key));
+        }
+        let replica = replica.map_err(|error| match error {
+            error if storage.is_over() => disk_failed(&error),
+            error => Error::from(Reason::Internal { detail: error.to_string() }),
+        })?;
+        if let Err(error) = self.remember_started(key, &storage).await {
+            replica.shutdown().await;
+            return Err(error.into());
+        }
+        *self.controller.lock() = Some(replica.clone());
+        Ok(replica)
+    }
+}

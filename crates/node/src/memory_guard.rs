@@ -1,0 +1,168 @@
+//! Watches the process's memory use. Above the limit the node refuses writes that need more, before the kernel kills
+//! it.
+//!
+//! The guard evicts nothing: a shard's contents are replicated, and its limit changes only through the log.
+
+use std::fs::read_to_string;
+use std::time::Duration;
+
+use raftcache_base::metrics::Metrics;
+use raftcache_core::text::units::size;
+use raftcache_raft::shard_group::ShardGroup;
+use raftcache_service::Service;
+use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+
+/// A node under full write load grows by a few MiB in this time.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Share of a container's memory that the process may use: the kernel counts its sockets as well.
+const CONTAINER_PERCENT: u64 = 85;
+/// Share of a machine's memory that the process may use.
+const MACHINE_PERCENT: u64 = 80;
+
+/// The process's memory limit: as configured, else a share of its container's or machine's memory. 0 if unknown.
+pub(crate) fn limit(process_max: u64) -> u64 {
+    if process_max > 0 {
+        return process_max;
+    }
+    let mut system = System::new();
+    system.refresh_memory();
+    let machine = system.total_memory();
+    let own = sysinfo::get_current_pid().ok();
+    let container = own.and_then(|pid| {
+        let own = [pid];
+        let (only, nothing) = (ProcessesToUpdate::Some(&own), ProcessRefreshKind::nothing());
+        system.refresh_processes_specifics(only, false, nothing);
+        system.process(pid)?.cgroup_limits()
+    });
+    // Inside a container that sees no other cgroup, the root cgroup's limit applies.
+    let limits = [container, system.cgroup_limits()];
+    let least = limits.into_iter().flatten().map(|limits| limits.total_memory).min();
+    share(machine, least)
+}
+
+fn share(machine: u64, container: Option<u64>) -> u64 {
+    match container.filter(|bytes| *bytes < machine) {
+        Some(bytes) => bytes / 100 * CONTAINER_PERCENT,
+        None => machine / 100 * MACHINE_PERCENT,
+    }
+}
+
+/// Lowers the buffer budgets so that most of the process's memory is left for the shards.
+pub(crate) fn fitted(config: &Config) -> Config {
+    let mut config = config.clone();
+    let limit = limit(config.memory.process_max);
+    if limit == 0 {
+        return config;
+    }
+    let fit = |key: &str, bytes: &mut usize, share: u64| {
+        let most = usize::try_from(limit / share).unwrap_or(usize::MAX);
+        if *bytes > most {
+            let unit_bits = if most < 1 << 20 { 10 } else { 20 };
+            let to = size::print(most as u64 >> unit_bits << unit_bits);
+            tracing::info!(key, to, "setting lowered to fit the memory limit");
+            *bytes = most;
+        }
+    };
+    // With a tier, the values always fill their share.
+    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 8) };
+    fit("clients.replies_size_max", &mut config.clients.replies_size_max, replies_share);
+    fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
+    fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
+    fit("resp.pubsub_size_max", &mut config.resp.pubsub_size_max, 16);
+    fit("feed.buffers_size_max", &mut config.feed.buffers_size_max, 16);
+    let rings = u64::from(config.cluster.shards).max(1);
+    fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, rings_share * rings);
+    fit("admission.requests_size_max", &mut config.admission.requests_size_max, 8);
+    config
+}
+
+/// Resident bytes that the kernel cannot reclaim, so without mapped files.
+pub fn resident_bytes() -> Option<u64> {
+    parse_resident_bytes(&read_to_string("/proc/self/status").ok()?)
+}
+
+fn parse_resident_bytes(status: &str) -> Option<u64> {
+    let field = |name: &str| {
+        let value = status.lines().find_map(|line| line.strip_prefix(name))?;
+        value.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    Some((field("RssAnon:")? + field("RssShmem:")?) * 1024)
+}
+
+/// Compares the memory use with the limit until cancelled.
+pub(crate) async fn run(
+    service: Service<ShardGroup>,
+    metrics: std::sync::Arc<Metrics>,
+    (taken, limit): (fn() -> Option<u64>, u64),
+    cancel: CancellationToken,
+) {
+    let used = metrics.budgets.used("process", usize::try_from(limit).unwrap_or(usize::MAX));
+    let mut full = false;
+    while let Some(bytes) = taken().filter(|_| limit > 0) {
+        used.store(
+            usize::try_from(bytes).unwrap_or(usize::MAX),
+            std::sync::atomic::Ordering::Relaxed,
+        );
+        if (bytes > limit) != full {
+            full = !full;
+            service.admission().set_memory_exceeded(full.then_some(limit));
+            let (taken, limit) = (size::print(bytes >> 20 << 20), size::print(limit >> 20 << 20));
+            match full {
+                true => tracing::warn!(
+                    taken,
+                    limit,
+                    "writes are refused: the process takes more than memory.process_max"
+                ),
+                false => tracing::info!(taken, limit, "writes are accepted again"),
+            }
+        }
+        if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
+            return;
+        }
+    }
+    cancel.cancelled().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_is_a_share_of_the_container_or_else_of_the_machine() {
+        const GIB: u64 = 1 << 30;
+        assert_eq!(limit(5), 5);
+        assert!(limit(0) > 0, "this machine says how much it has");
+        assert_eq!(share(100 * GIB, Some(GIB)), GIB / 100 * CONTAINER_PERCENT);
+        // No limit reads as all that the machine has.
+        assert_eq!(share(100 * GIB, Some(100 * GIB)), GIB * MACHINE_PERCENT);
+        assert_eq!(share(100 * GIB, None), GIB * MACHINE_PERCENT);
+    }
+
+    #[test]
+    fn budgets_are_shares_of_what_the_process_may_take() {
+        let mut config = Config::default();
+        config.memory.process_max = 64 << 30;
+        assert_eq!(fitted(&config), config, "there is enough");
+        config.memory.process_max = 400 << 20;
+        let fitted = fitted(&config);
+        assert_eq!(fitted.clients.replies_size_max, 100 << 20);
+        assert_eq!(fitted.resp.buffers_size_max, 25 << 20);
+        (config.tier.dir, config.cluster.shards) = ("/tier".into(), 5);
+        let tiered = super::fitted(&config);
+        assert_eq!(tiered.clients.replies_size_max, 50 << 20);
+        assert_eq!(tiered.raft.feed_ring_size, 2560 << 10);
+    }
+
+    #[test]
+    fn what_is_taken_is_read_from_the_kernel() {
+        let status =
+            "VmRSS:\t 900 kB\nRssAnon:\t     500 kB\nRssFile:\t 300 kB\nRssShmem:\t 100 kB\n";
+        assert_eq!(parse_resident_bytes(status), Some(600 * 1024));
+        assert_eq!(parse_resident_bytes("VmRSS: 1 kB"), None);
+        assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));
+    }
+}

@@ -1,0 +1,133 @@
+//! The service's access to the controller, to other clusters, and to the replicas that this node set aside.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use raftcache_base::auth::{KnownUsers, UserChange};
+use raftcache_base::runtime::clock::Instant;
+use raftcache_controller::Controller;
+use raftcache_core::cluster::follow_config::FollowOrder;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::machine::{LoadScript, Order};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::script::ScriptSha;
+use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
+use raftcache_service::follow::SourceDialer;
+use raftcache_service::{ClusterControl, ScriptLookup, Survivor};
+
+use crate::host::Host;
+
+pub(crate) struct NodeControl {
+    pub(crate) controller: Controller,
+    pub(crate) host: Arc<Host>,
+    pub(crate) dialer: Arc<dyn SourceDialer>,
+}
+
+impl ClusterControl for NodeControl {
+    fn acknowledge(
+        &self,
+        which: AckAlarms,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Vec<Alarm>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.acknowledge(which, deadline).await }.boxed()
+    }
+
+    fn order(
+        &self,
+        order: Order,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.order(order, deadline).await }.boxed()
+    }
+
+    fn recover(
+        &self,
+        gone: BTreeSet<NodeId>,
+        accept_data_loss: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.recover(&gone, accept_data_loss, deadline).await }.boxed()
+    }
+
+    fn finish_upgrade(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.finish_upgrade(deadline).await }.boxed()
+    }
+
+    fn survivor(
+        &self,
+        shard: ShardId,
+        replica: Option<ReplicaId>,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Survivor, Error>> {
+        let host = Arc::clone(&self.host);
+        async move { host.survivor(shard, replica, deadline).await }.boxed()
+    }
+
+    fn load_script(
+        &self,
+        load: LoadScript,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<RoutingEpoch, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.load_script(load, deadline).await }.boxed()
+    }
+
+    fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.find_script(sha, deadline).await }.boxed()
+    }
+
+    fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
+        let controller = self.controller.clone();
+        async move { controller.flush_scripts(deadline).await }.boxed()
+    }
+
+    fn change_follow(
+        &self,
+        order: FollowOrder,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<(), Error>> {
+        let controller = self.controller.clone();
+        async move { controller.change_follow(order, deadline).await.map(drop) }.boxed()
+    }
+
+    fn follow_secret(
+        &self,
+        epoch: RoutingEpoch,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Bytes, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.follow_secret(epoch, deadline).await }.boxed()
+    }
+
+    fn dialer(&self) -> Result<&dyn SourceDialer, Error> {
+        Ok(&*self.dialer)
+    }
+
+    fn users(&self) -> Arc<KnownUsers> {
+        Arc::clone(self.controller.users())
+    }
+
+    fn change_users(
+        &self,
+        change: UserChange,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<usize, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.change_users(&change, deadline).await }.boxed()
+    }
+}

@@ -1,0 +1,252 @@
+//! A node with its front ends, from start to graceful stop.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use raftcache_base::diagnostics::profiler::{self, ProfilerResources};
+use raftcache_base::runtime::task;
+use raftcache_base::runtime::task::spawn;
+use raftcache_base::tls::ClientProtocol;
+use raftcache_base::trace::Exporter;
+use raftcache_base::transport::peer_security::PeerSecurity;
+use raftcache_base::transport::server::PeerService;
+use raftcache_base::transport::tcp_peer::TcpTransport;
+use raftcache_controller::JoinState;
+use raftcache_core::types::NodeId;
+use raftcache_front::front_handle::Shutdown;
+use raftcache_front::socket::listen::ClientPort;
+use raftcache_front::{
+    FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
+};
+use raftcache_service::Execute;
+use tokio::net::{TcpListener, TcpSocket};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::Config;
+use crate::core::Node;
+use crate::environment::{DataDir, Environment};
+use crate::open_files::BACKLOG;
+use crate::{cpu_guard, memory_guard};
+
+const NO_THREAD: &str = "cannot start the thread for TLS handshakes";
+
+/// A node whose front ends are open.
+pub struct RunningNode {
+    node: Node,
+    data: DataDir,
+    grpc: FrontHandle,
+    http: FrontHandle,
+    resp: FrontHandle,
+    /// The peer server, the reload of certificates, the CPU guard and the export of traces; `peers_cancel` ends them.
+    tasks: Vec<tokio::task::JoinHandle<Option<()>>>,
+    fronts_cancel: CancellationToken,
+    peers_cancel: CancellationToken,
+    times: Shutdown,
+}
+
+/// Opens the environment, with a transport that proves this node to its peers.
+async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerSecurity>)> {
+    let opened = task::spawn_blocking(move || {
+        // First, so that a bad certificate leaves the data directory unchanged.
+        let security = Arc::new(config.load_security()?);
+        let (environment, data) = Environment::open(&config)?;
+        if config.debug.profiling {
+            let limit = memory_guard::limit(config.memory.process_max);
+            let free = move || Some(limit.saturating_sub(memory_guard::resident_bytes()?));
+            let scratch_dir = config.node.data_dir.join("profiler.tmp");
+            profiler::provide(ProfilerResources { scratch_dir, free_memory: Box::new(free) });
+        }
+        let (id, metrics) = (NodeId(config.node.id), Arc::clone(&environment.metrics));
+        let transport = TcpTransport::secured(id, metrics, config.peer, Arc::clone(&security));
+        Ok((Environment { transport, ..environment }, data, security))
+    });
+    opened.await?
+}
+
+/// Opens the data directory and the front ends, and starts the node.
+pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
+    let config = &memory_guard::fitted(config);
+    let (environment, data, security) = open(config.clone()).await?;
+    let listen = &config.listen;
+    let peer = Port::bind("listen.peer", listen.peer)?.listen()?;
+    let grpc = Port::bind("listen.grpc", listen.grpc)?;
+    let http = Port::bind("listen.http", listen.http)?;
+    let resp = Port::bind("listen.resp", listen.resp)?;
+    let resp_cluster = listen.resp_cluster.map(|at| Port::bind("listen.resp_cluster", at));
+    let resp_cluster = resp_cluster.transpose()?;
+    let metrics = Arc::clone(&environment.metrics);
+    let exporter = Exporter::new(&config.tracing, config.node.id, &config.node.zone, &metrics)
+        .map_err(|problem| anyhow::anyhow!("tracing.endpoint: {problem}"))?;
+    let node = Node::start(config, environment).await?;
+    let (fronts_cancel, peers_cancel) = (CancellationToken::new(), CancellationToken::new());
+    let (id, options, cancel) = (NodeId(config.node.id), config.peer.clone(), peers_cancel.clone());
+    let peers = PeerService::new(id, node.handler(), Arc::clone(&metrics), options, cancel);
+    let open = |port: Port, protocol| {
+        ClientPort::new(port.listen()?, protocol, security.certificates.as_ref(), &metrics)
+            .context(NO_THREAD)
+    };
+    let ports = || {
+        let cluster = resp_cluster.map(|port| open(port, ClientProtocol::Resp)).transpose()?;
+        anyhow::Ok((
+            open(grpc, ClientProtocol::Grpc)?,
+            open(http, ClientProtocol::Http)?,
+            RespListeners { plain: open(resp, ClientProtocol::Resp)?, cluster },
+            peers.secured(Arc::clone(&security)).context(NO_THREAD)?,
+        ))
+    };
+    let (grpc, http, resp, peers) = match ports() {
+        Ok(ports) => ports,
+        // Another process has started to listen on the address since the bind.
+        Err(error) => {
+            node.stop().await;
+            return Err(error);
+        }
+    };
+    let mut tasks = vec![peers.serve(peer)];
+    tasks.extend(security.certificates.clone().map(|certificates| {
+        let watch = certificates.watch(Arc::clone(&metrics));
+        spawn("certificate reload", peers_cancel.clone().run_until_cancelled_owned(watch).map(drop))
+    }));
+    let service = Arc::new(node.service().clone());
+    tasks.extend(exporter.map(|exporter| {
+        spawn("trace export", exporter.run(service.tracer(), peers_cancel.clone()))
+    }));
+    if let Some(shedder) = service.shedder().filter(|_| config.admission.cpu_threshold > 0) {
+        let guard = cpu_guard::run(shedder, config.admission, peers_cancel.clone());
+        tasks.push(spawn("CPU guard", guard));
+    }
+    let front = front_limits(config);
+    let grpc = serve_grpc(grpc, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
+    let http = serve_http_with(
+        &config.http,
+        http,
+        Arc::clone(&service),
+        front,
+        &metrics,
+        fronts_cancel.clone(),
+    );
+    let resp = serve_resp(resp, service, front, id, &metrics, fronts_cancel.clone());
+    let times = config.shutdown;
+    Ok(RunningNode { node, data, grpc, http, resp, tasks, fronts_cancel, peers_cancel, times })
+}
+
+fn front_limits(config: &Config) -> FrontLimits {
+    FrontLimits {
+        commands: config.limits,
+        clients: config.clients,
+        resp: config.resp,
+        shutdown: config.shutdown,
+        metrics: config.metrics,
+        debug: config.debug,
+    }
+}
+
+/// Runs one node until `cancel`, then stops it gracefully.
+pub async fn run(config: Config, cancel: CancellationToken) -> anyhow::Result<()> {
+    let served = start(&config).await?;
+    tracing::info!(
+            version = env!("CARGO_PKG_VERSION"),
+    build = raftcache_base::runtime::build_id::build_id(),
+            grpc = %config.listen.grpc,
+            http = %config.listen.http,
+            resp = %config.listen.resp,
+            resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
+            peer = %config.listen.peer,
+            durability = ?config.durability,
+            "node started"
+        );
+    let refused = tokio::select! {
+        biased;
+        () = cancel.cancelled() => None,
+        problem = served.refused() => Some(problem),
+    };
+    served.stop().await?;
+    match refused {
+        Some(problem) => anyhow::bail!(problem),
+        None => Ok(()),
+    }
+}
+
+impl RunningNode {
+    /// Resolves with the reason once the node can never join its cluster.
+    async fn refused(&self) -> String {
+        let mut join_state = self.node.controller().join_state();
+        loop {
+            if let JoinState::Refused { problem } = &*join_state.borrow_and_update() {
+                return problem.clone();
+            }
+            if join_state.changed().await.is_err() {
+                // The controller was stopped on purpose.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    /// True once the node serves requests; otherwise why not.
+    pub fn readiness(&self) -> (bool, Vec<String>) {
+        let status = self.node.service().status();
+        (status.ready, status.not_ready_because)
+    }
+
+    /// The node behind the front ends.
+    pub fn node(&self) -> &Node {
+        &self.node
+    }
+
+    /// Stops together with all other nodes of the cluster, so without transferring leaderships.
+    pub async fn stop_with_all(mut self) -> anyhow::Result<()> {
+        let none = Duration::ZERO;
+        self.times = Shutdown { unready: none, heal_timeout: none, hand_over: none, ..self.times };
+        self.stop().await
+    }
+
+    /// Leaves gracefully: not ready, leaderships handed over, requests finished, logs flushed.
+    pub async fn stop(self) -> anyhow::Result<()> {
+        self.node.leave(self.times).await;
+        self.fronts_cancel.cancel();
+        let fronts = [(self.grpc, "gRPC"), (self.http, "HTTP"), (self.resp, "RESP")];
+        for (front, name) in fronts {
+            if let Ok(Some(Err(error))) = front.await {
+                tracing::warn!(%error, protocol = name, "front end did not close cleanly");
+            }
+        }
+        self.node.stop().await;
+        self.peers_cancel.cancel();
+        // A panicked task has been logged by its guard.
+        join_all(self.tasks).await;
+        let data = self.data;
+        task::spawn_blocking(move || data.close()).await?
+    }
+}
+
+/// A bound socket that does not listen yet. While the node reads its logs, clients are refused and try another node
+/// instead of waiting.
+struct Port {
+    key: &'static str,
+    address: SocketAddr,
+    socket: TcpSocket,
+}
+
+impl Port {
+    fn bind(key: &'static str, address: SocketAddr) -> anyhow::Result<Port> {
+        let socket = || -> io::Result<TcpSocket> {
+            let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            // Connections of the previous process may still be in TIME_WAIT.
+            socket.set_reuseaddr(true)?;
+            socket.bind(address)?;
+            Ok(socket)
+        };
+        let socket = socket().with_context(|| format!("{key}: cannot listen on {address}"))?;
+        Ok(Port { key, address, socket })
+    }
+
+    fn listen(self) -> anyhow::Result<TcpListener> {
+        let Port { key, address, socket } = self;
+        socket.listen(BACKLOG).with_context(|| format!("{key}: cannot listen on {address}"))
+    }
+}

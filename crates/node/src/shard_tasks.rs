@@ -1,0 +1,36 @@
+//! The background tasks that look after the shards.
+
+use std::sync::Arc;
+
+use raftcache_base::runtime::task;
+use raftcache_controller::{
+    Controller, Migrations, MoveAlarm, Quotas, leader_load, shard_levels, shard_roles,
+};
+use raftcache_raft::shard_group::ShardGroup;
+use raftcache_service::Service;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+/// Moves slots and memory from shard to shard, raises their levels, finds their hot keys, and spreads their leaders.
+pub(crate) fn balance_shards(
+    controller: &Controller,
+    service: &Service<ShardGroup>,
+    move_alarm: MoveAlarm,
+    cancel: &CancellationToken,
+) -> [JoinHandle<Option<()>>; 6] {
+    let migrations = Migrations::new(controller.clone(), service.clone());
+    let hot_keys = Arc::clone(service.hot_keys());
+    let leaders = leader_load::run(controller.clone(), Arc::clone(&hot_keys), cancel.clone());
+    let quotas = Quotas::new(controller.clone(), service.clone());
+    [
+        task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
+        task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
+        task::spawn("leader load", leaders),
+        task::spawn("roles", shard_roles::run(controller.clone(), service.clone(), cancel.clone())),
+        task::spawn("quotas", quotas.run(cancel.clone())),
+        task::spawn(
+            "levels",
+            shard_levels::run(controller.clone(), service.clone(), cancel.clone()),
+        ),
+    ]
+}

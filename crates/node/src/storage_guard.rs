@@ -1,0 +1,181 @@
+//! Watches the node's disk: transfers leaderships while space is low, stops the durable replicas when the disk fails,
+//! and restarts them when it accepts writes again.
+//!
+//! That restart takes the crash recovery path: the logs are opened and checked, and the replicas recover under their
+//! old ids and do not vote for one election time-out. See `docs/adr/0003-crash-only-storage.md`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_base::runtime::backoff::Backoff;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_storage::disk::offload;
+use raftcache_storage::health::{LowSpace, TIER_STALL};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::host::Host;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Polls between two measurements of disk usage.
+const POLLS_PER_MEASUREMENT: u32 = 10;
+/// Polls with low space before leaderships are transferred. By then the peers have reported whether their disks are
+/// full too, and those get none.
+const POLLS_BEFORE_SHEDDING: u32 = 2;
+/// Time-out for all leadership transfers of one poll.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Between attempts to use a failed disk.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+/// The backoff is not reset for a disk that fails again within this time.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
+const TIER_PAUSE_MIN: Duration = Duration::from_secs(1);
+const TIER_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Longer than a restart takes to fill the tier again.
+const TIER_PAUSE_RESET_AFTER: Duration = Duration::from_secs(3_600);
+
+/// Slows the restarts that a failing tier causes. The data disk is healthy then, so nothing else delays them.
+#[derive(Default)]
+struct TierPauses {
+    last: Option<(Instant, Duration)>,
+}
+
+impl TierPauses {
+    fn after_failure(&mut self, at: Instant) -> Duration {
+        let pause = match self.last {
+            Some((last, pause)) if at < last + TIER_PAUSE_RESET_AFTER => {
+                (pause * 2).clamp(TIER_PAUSE_MIN, TIER_PAUSE_MAX)
+            }
+            Some(_) | None => Duration::ZERO,
+        };
+        self.last = Some((at, pause));
+        pause
+    }
+}
+
+/// Runs until cancelled.
+pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
+    let mut health = host.storage.health.watch();
+    let (mut polls, mut low_polls) = (0u32, 0u32);
+    let (mut backoff, mut healed): (Backoff, Option<Instant>) = (BACKOFF, None);
+    let mut tier_pauses = TierPauses::default();
+    loop {
+        if let Some(stall) = host.storage.health.stall() {
+            let pause = (stall.what == TIER_STALL).then(|| tier_pauses.after_failure(now()));
+            if healed.is_none_or(|at| now() >= at + BACKOFF_RESET_AFTER) {
+                backoff.reset();
+            }
+            if cancel.run_until_cancelled(restart(&host, pause, &mut backoff)).await.is_none() {
+                return;
+            }
+            (low_polls, healed) = (0, Some(now()));
+        }
+        let measure = polls.is_multiple_of(POLLS_PER_MEASUREMENT);
+        polls = polls.wrapping_add(1);
+        let low = check_space(&host, measure).await;
+        low_polls = if low.is_some() { low_polls.saturating_add(1) } else { 0 };
+        let shed = report_pressure(&host, low, low_polls > POLLS_BEFORE_SHEDDING);
+        if cancel.run_until_cancelled(shed).await.is_none() {
+            return;
+        }
+        tokio::select! {
+            biased;
+            () = cancel.cancelled() => return,
+            // The sender lives as long as the host.
+            _ = health.wait_for(|health| health.stall.is_some()) => {}
+            () = sleep(POLL_INTERVAL) => {}
+        }
+    }
+}
+
+/// Checks the free space; with `measure`, also updates the usage metrics.
+async fn check_space(host: &Arc<Host>, measure: bool) -> Option<LowSpace> {
+    let at = Arc::clone(host);
+    let free_bytes = offload(&host.storage.disk, move || {
+        let storage = &at.storage;
+        let measured = match measure {
+            true => storage.measure(&at.metrics, [&at.shard_files, &at.control_files]),
+            false => Ok(()),
+        };
+        if let Err(error) = measured {
+            tracing::warn!(%error, "cannot measure the disk usage of the logs");
+        }
+        storage.free_bytes()
+    });
+    match free_bytes.await {
+        Ok(free) => host.storage.health.see_disk_pressure(free, host.storage.reserve_bytes),
+        Err(error) => {
+            tracing::warn!(%error, "cannot tell how much space the disk has");
+            None
+        }
+    }
+}
+
+/// Reports the disk pressure to the durable replicas. In-memory replicas depend only on the tier.
+async fn report_pressure(host: &Host, low: Option<LowSpace>, shed: bool) {
+    let reserve = low.map(|low| low.reserve_bytes);
+    let deadline = now() + TRANSFER_TIMEOUT;
+    let groups = if host.durable() { host.registry.all() } else { Vec::new() };
+    let replicas = groups.iter().map(|(_, group)| group.replica());
+    let report_to = |replica| {
+        raftcache_raft::replica::Replica::see_disk_pressure(replica, reserve, shed, deadline)
+    };
+    join_all(replicas.map(report_to)).await;
+    if let Some(replica) = host.controller_replica() {
+        replica.see_disk_pressure(reserve, shed, deadline).await;
+    }
+    let groups = host.registry.all();
+    join_all(groups.iter().map(|(_, group)| group.replica().see_tier_pressure(deadline))).await;
+}
+
+/// Stops everything durable, waits until the disk can be used, and opens the logs again. The driver
+/// and the controller then start the replicas.
+async fn restart(host: &Arc<Host>, pause: Option<Duration>, backoff: &mut Backoff) {
+    let storage = &host.storage;
+    let stopped = if host.durable() { host.stop_all(false).await } else { 0 };
+    let stopped = stopped + usize::from(host.control_storage.lock().is_some());
+    host.stalled.store(stopped, Ordering::Relaxed);
+    tracing::warn!(stopped, "durable replicas stopped until the disk can be used again");
+    if let Some(pause) = pause {
+        sleep(pause).await;
+    }
+    loop {
+        sleep(backoff.pause()).await;
+        let at = Arc::clone(host);
+        let tried = offload(&storage.disk, move || {
+            at.storage.close();
+            at.storage.try_heal().and_then(|()| at.sweep().map_err(|error| error.to_string()))
+        });
+        match tried.await {
+            Ok(()) => break,
+            Err(why) => storage.health.update_stall_reason(why),
+        }
+        check_space(host, false).await;
+    }
+    host.stalled.store(0, Ordering::Relaxed);
+    storage.health.mark_recovered();
+}
+
+impl Host {
+    /// Removes half-written snapshots of replicas that do not run. Blocks on the device.
+    fn sweep(&self) -> Result<(), raftcache_storage::snapshot_files::Error> {
+        if self.durable() {
+            self.shard_files.sweep()?;
+        }
+        self.control_files.sweep()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_grow_while_the_tier_keeps_failing() {
+        let (mut pauses, start) = (TierPauses::default(), now());
+        let seconds = [0, 5, 10, 15, 20, 25, 30, 35, 90, 150]
+            .map(|minute| pauses.after_failure(start + Duration::from_secs(60 * minute)).as_secs());
+        assert_eq!(seconds, [0, 1, 2, 4, 8, 16, 32, 60, 60, 0]);
+    }
+}

@@ -1,0 +1,560 @@
+//! The batcher of a group: makes one Raft entry of all queued writes and hands each reply back.
+//!
+//! Writes that arrive while an entry is in flight wait for it and share the next one: an entry costs the same whether
+//! it carries one operation or hundreds. Several entries are in flight only if the backlog does not fit one. Writes
+//! that waited too long in a standing queue are refused (`raftcache_core::time::queue_delay`).
+//!
+//! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
+
+pub(crate) mod limit;
+mod retry_horizon;
+mod script_entry;
+mod take;
+mod ticks;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+#[cfg(test)]
+use std::sync::atomic::AtomicU8;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesOrdered;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::claim::Claim;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
+use raftcache_base::trace::{self, EntryTimes, Stage, WaitKind};
+use raftcache_core::codec::log_record::{encode_batch, write_bytes};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::time::queue_delay::DelayLimits;
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::{Batch, Command, Error, Reason, Reply, SetLimit, Write, positions};
+use tokio::sync::{Notify, mpsc, oneshot};
+
+use self::limit::{Decision, LimitGate, QuotaLink};
+use self::script_entry::ScriptOrder;
+use self::take::Taken;
+use crate::delay::{DelayWatch, refusal};
+use crate::log_clock::Stamp;
+use crate::replica::{Replica, WriteResult};
+use crate::script_runner::ScriptRunner;
+use crate::state_machine::Applied;
+use crate::touches::Touches;
+
+/// Turns of the scheduler an entry waits at most for operations that are about to be queued.
+const GATHER_TURNS_MAX: usize = 4;
+/// Name of this queue's delay limit in refusals.
+const DELAY: &str = "milliseconds of queueing at the shard";
+
+/// Most touches in an entry that carries nothing else.
+const TOUCHES_ALONE_MAX: usize = 256;
+
+type UnitResult = Result<Vec<Reply>, Error>;
+type UnitSender = oneshot::Sender<Result<(Vec<Reply>, Option<EntryTimes>), Error>>;
+
+struct QueuedUnit {
+    writes: Vec<Write>,
+    /// Most versions that the writes may assign. The limits of batch and queue count these.
+    positions: usize,
+    bytes: usize,
+    /// Logical bytes that the writes add to the shard at most, once `LimitGate` has looked at them.
+    growth: u64,
+    has_scripts: bool,
+    queued_at: Instant,
+    /// Marked as sent when the unit is proposed.
+    claim: Claim,
+    reply: UnitSender,
+}
+
+/// Queue in front of a batcher. Cheap to share.
+#[derive(Debug)]
+pub struct BatchQueue {
+    tx: mpsc::Sender<QueuedUnit>,
+    queued: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
+    /// Operations admitted while there is a standing queue; `usize::MAX` otherwise.
+    capacity: Arc<AtomicUsize>,
+    /// A caller was refused because of `capacity`.
+    refused_at_capacity: Arc<AtomicBool>,
+    /// A reader asks to advance log time, without waiting for it.
+    tick: Arc<Notify>,
+    limit: usize,
+    bytes_limit: usize,
+    delay: DelayLimits,
+    #[cfg(test)]
+    panics: Arc<AtomicU8>,
+}
+
+impl BatchQueue {
+    /// Queues writes as one unit and waits for their replies.
+    pub fn write(&self, writes: Vec<Write>, deadline: Instant) -> impl Future<Output = UnitResult> {
+        self.enqueue(writes, false, deadline)
+    }
+
+    /// As `write`; the caller says whether any of the writes has a script.
+    pub(crate) async fn enqueue(
+        &self,
+        writes: Vec<Write>,
+        has_scripts: bool,
+        deadline: Instant,
+    ) -> UnitResult {
+        let queued_at = now();
+        if queued_at >= deadline {
+            return Err(Reason::DeadlineBeforePropose.into());
+        }
+        let count = positions(&writes);
+        if count == 0 {
+            // Nothing to propose: the batcher would make no entry that could answer it.
+            return Ok(Vec::new());
+        }
+        let bytes: usize = writes.iter().map(write_bytes).sum();
+        // Ticks skip the limits: reads depend on them, and at most one is queued at a time.
+        if !is_tick(&writes) {
+            self.check_capacity(count)?;
+        }
+        let claim = Claim::default();
+        let (reply, answer) = oneshot::channel();
+        let unit = QueuedUnit {
+            writes,
+            positions: count,
+            bytes,
+            growth: 0,
+            has_scripts,
+            queued_at,
+            claim: claim.clone(),
+            reply,
+        };
+        self.queued.fetch_add(count, Ordering::Relaxed);
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if let Err(error) = self.tx.try_send(unit) {
+            self.queued.fetch_sub(count, Ordering::Relaxed);
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            return Err(match error {
+                mpsc::error::TrySendError::Full(_) => self.full(),
+                mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
+            });
+        }
+        let untimed = match tokio::time::timeout_at(deadline, answer).await {
+            Ok(Ok(Ok((replies, Some(times))))) => {
+                trace::report(queued_at, WaitKind::Entry(times));
+                return Ok(replies);
+            }
+            Ok(Ok(result)) => result.map(|(replies, _)| replies),
+            // The batcher was dropped, or panicked, with the write in hand.
+            Ok(Err(_)) if claim.is_sent() => {
+                Err(Reason::Lost { detail: "the batcher stopped".to_owned() }.into())
+            }
+            Ok(Err(_)) => Err(Reason::Stopping.into()),
+            Err(_) if claim.give_up() || is_disabled(Safeguard::UnknownAfterPropose) => {
+                Err(Reason::DeadlineBeforePropose.into())
+            }
+            Err(_) => Err(Reason::DeadlineAfterPropose.into()),
+        };
+        let stage = if claim.is_sent() { Stage::Replicate } else { Stage::BatchWait };
+        trace::report_stage(queued_at, stage);
+        untimed
+    }
+}
+
+impl BatchQueue {
+    /// Refuses a unit that would exceed a limit or wait too long.
+    fn check_capacity(&self, count: usize) -> Result<(), Error> {
+        let queued = self.queued.load(Ordering::Relaxed);
+        if queued + count > self.limit {
+            return Err(self.full());
+        }
+        if queued >= self.capacity.load(Ordering::Relaxed) {
+            self.refused_at_capacity.store(true, Ordering::Relaxed);
+            return Err(refusal(DELAY, self.delay));
+        }
+        if self.queued_bytes.load(Ordering::Relaxed) > self.bytes_limit {
+            return Err(Error::exhausted("bytes queued at the shard", self.bytes_limit));
+        }
+        Ok(())
+    }
+
+    /// Asks the batcher to propose a tick soon. No caller waits for it.
+    pub(crate) fn want_tick(&self) {
+        self.tick.notify_one();
+    }
+
+    fn full(&self) -> Error {
+        Error::exhausted("writes queued at the shard", self.limit)
+    }
+
+    /// The batcher panics when it next proposes (1) or answers (2).
+    #[cfg(test)]
+    pub(crate) fn inject_panic(&self, at: u8) {
+        self.panics.store(at, Ordering::SeqCst);
+    }
+}
+
+/// Ticks are never refused for the length of the queue: that would block every read that meets a deadline.
+fn is_tick(writes: &[Write]) -> bool {
+    matches!(writes, [Write { command: Command::Tick, .. }])
+}
+
+/// The callers of one entry.
+#[derive(Default)]
+struct Callers {
+    /// How many replies each gets.
+    waiting: Vec<(usize, UnitSender)>,
+    /// Set if the entry has scripts.
+    order: Option<ScriptOrder>,
+    scripts_began: Option<Instant>,
+}
+
+/// The task behind a `BatchQueue`.
+pub struct Batcher {
+    replica: Replica<Machine>,
+    touches: Arc<Touches>,
+    metrics: Arc<Metrics>,
+    rx: mpsc::Receiver<QueuedUnit>,
+    queued: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
+    capacity: Arc<AtomicUsize>,
+    refused_at_capacity: Arc<AtomicBool>,
+    tick: Arc<Notify>,
+    /// Terms whose opening entry (`Stamp::opens`) is applied, and is in flight.
+    opened: u64,
+    opening: Option<u64>,
+    /// Last term for which `begin_term` checked whether an opening entry is needed.
+    checked_term: u64,
+    proposed_at: Instant,
+    /// The machine's count of expirations before the tick in flight.
+    expired_before_tick: Option<u64>,
+    delay: DelayWatch,
+    gate: LimitGate,
+    scripts: ScriptRunner,
+    backlog: VecDeque<QueuedUnit>,
+    in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers, Instant)>>,
+    #[cfg(test)]
+    panics: Arc<AtomicU8>,
+}
+
+impl Batcher {
+    pub(crate) fn new(
+        replica: Replica<Machine>,
+        scripts: ScriptRunner,
+        touches: Arc<Touches>,
+        quota: Arc<QuotaLink>,
+        metrics: Arc<Metrics>,
+    ) -> (BatchQueue, Batcher) {
+        let settings = replica.settings();
+        let (tx, rx) = mpsc::channel(settings.queue_operations_max);
+        let queued = Arc::new(AtomicUsize::new(0));
+        let queued_bytes = Arc::new(AtomicUsize::new(0));
+        let capacity = Arc::new(AtomicUsize::new(usize::MAX));
+        let refused_at_capacity = Arc::new(AtomicBool::new(false));
+        let tick = Arc::new(Notify::new());
+        let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
+        let delay = DelayWatch::new(settings.delay(), DELAY, seconds);
+        let gate = LimitGate::new(quota, metrics.queue_delay.with_label_values(&["shard_quota"]));
+        let queue = BatchQueue {
+            tx,
+            queued: Arc::clone(&queued),
+            queued_bytes: Arc::clone(&queued_bytes),
+            capacity: Arc::clone(&capacity),
+            refused_at_capacity: Arc::clone(&refused_at_capacity),
+            tick: Arc::clone(&tick),
+            limit: settings.queue_operations_max,
+            bytes_limit: settings.queue_size_max,
+            delay: settings.delay(),
+            #[cfg(test)]
+            panics: Arc::default(),
+        };
+        #[cfg(test)]
+        let panics = Arc::clone(&queue.panics);
+        let batcher = Batcher {
+            replica,
+            touches,
+            metrics,
+            rx,
+            queued,
+            queued_bytes,
+            capacity,
+            refused_at_capacity,
+            tick,
+            opened: 0,
+            opening: None,
+            checked_term: 0,
+            proposed_at: now(),
+            expired_before_tick: None,
+            delay,
+            gate,
+            scripts,
+            backlog: VecDeque::new(),
+            in_flight: FuturesOrdered::new(),
+            #[cfg(test)]
+            panics,
+        };
+        (queue, batcher)
+    }
+
+    /// Runs until the queue is closed or the future is dropped. After a panic it goes on with the queued writes and
+    /// the entries in flight: limits, scripts and retries depend on knowing all of those.
+    pub async fn run(mut self) {
+        while task::guarded("batcher", self.serve()).await.is_none() {
+            self.gate.on_dropped();
+            self.opening.take_if(|_| self.in_flight.is_empty());
+            task::after_panic().await;
+        }
+    }
+
+    async fn serve(&mut self) {
+        let mut buffer = Vec::new();
+        let mut idle = tokio::time::interval(Duration::from_secs(1));
+        idle.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut leader_view = self.replica.watch_leader_view();
+        loop {
+            let log_full = !self.replica.log_has_capacity();
+            let in_flight_max = self.replica.settings().batches_in_flight;
+            let can_propose = self.in_flight.len() < in_flight_max && !log_full;
+            if can_propose && self.in_flight.is_empty() && !self.backlog.is_empty() {
+                self.gather().await;
+            }
+            let decision = if can_propose { self.decide() } else { Decision::Wait };
+            let mut needs_stamp = matches!(decision, Decision::Propose(_) | Decision::Resize(_));
+            if needs_stamp && self.propose_next(decision).await {
+                continue;
+            }
+            needs_stamp |= self.begin_term().await;
+            let clock = Arc::clone(self.replica.clock());
+            let gather = !log_full && self.in_flight.is_empty();
+            tokio::select! {
+                biased;
+                Some((result, callers, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
+                    self.answer(result, callers, proposed);
+                }
+                taken = self.rx.recv_many(&mut buffer, BATCH_WRITES_MAX), if gather => {
+                    if taken == 0 {
+                        return;
+                    }
+                    self.backlog.extend(buffer.drain(..));
+                }
+                () = self.replica.log_shrunk(), if log_full => {}
+                // Until then nothing can be stamped.
+                () = clock.changed(), if needs_stamp => {}
+                // It stays at its last value once the replica has stopped.
+                Ok(()) = leader_view.changed() => self.refuse_without_quorum(),
+                _ = idle.tick() => {
+                    self.refuse_without_quorum();
+                    self.propose_touches().await;
+                    self.tick_if_due().await;
+                }
+                () = self.tick.notified() => self.propose_tick().await,
+                () = self.gate.changed(decision, &self.replica), if can_propose => {}
+            }
+        }
+    }
+
+    /// Decides the next proposal. A replica that does not lead refuses its backlog in `propose_next`.
+    fn decide(&mut self) -> Decision {
+        let Some(term) = self.replica.leader_term() else {
+            self.gate.stand_by();
+            return if self.backlog.is_empty() { Decision::Wait } else { Decision::Propose(0) };
+        };
+        self.replica.with_applied(|machine, applied_term, applied| {
+            let replays = (applied_term != term).then_some(applied);
+            let decision = self.gate.check(machine, replays, &mut self.backlog);
+            let in_flight = self.in_flight.len();
+            let decision =
+                script_entry::wait_if_needed(decision, &self.backlog, in_flight, replays);
+            retry_horizon::wait_if_needed(decision, machine, &self.backlog, in_flight, replays)
+        })
+    }
+
+    /// Yields to the tasks that are ready, for as long as that brings more operations: on a
+    /// busy node an entry carries more, on an idle one this comes back at once.
+    async fn gather(&mut self) {
+        for _ in 0..GATHER_TURNS_MAX {
+            let before = self.backlog.len();
+            tokio::task::yield_now().await;
+            while self.backlog.len() < BATCH_WRITES_MAX
+                && let Ok(next) = self.rx.try_recv()
+            {
+                self.backlog.push_back(next);
+            }
+            if self.backlog.len() == before {
+                return;
+            }
+        }
+    }
+
+    #[cfg(test)]
+    fn panic_if_asked(&self, at: u8) {
+        let asked = self.panics.compare_exchange(at, 0, Ordering::SeqCst, Ordering::SeqCst);
+        assert!(asked.is_err(), "injected");
+    }
+
+    /// The stamp of the next entry. `None` until a majority has reported its clock in this term, and while the term's
+    /// opening entry is not applied.
+    ///
+    /// # Errors
+    /// `NotLeader`.
+    fn stamp(&self) -> Result<Option<Stamp>, Error> {
+        let term = self.replica.leader_term().ok_or_else(|| self.replica.not_leader())?;
+        if self.opening == Some(term) {
+            return Ok(None);
+        }
+        let stamp = self.replica.clock().stamp(term, self.opened == term);
+        Ok(stamp.filter(|stamp| !stamp.opens || self.in_flight.is_empty()))
+    }
+
+    /// False if nothing may be proposed yet.
+    async fn propose_next(&mut self, decision: Decision) -> bool {
+        let stamp = match self.stamp() {
+            Ok(Some(stamp)) => stamp,
+            Ok(None) => return false,
+            Err(error) => {
+                self.refuse_all(&error);
+                return true;
+            }
+        };
+        match decision {
+            Decision::Resize(bytes_max) => {
+                self.gate.on_resize(bytes_max);
+                let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
+                self.propose(stamp, vec![limit], Vec::new(), Callers::default()).await;
+            }
+            Decision::Propose(units) => self.propose_units(stamp, units).await,
+            Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
+        }
+        true
+    }
+
+    async fn propose_units(&mut self, stamp: Stamp, units: usize) {
+        let Taken { mut writes, bytes, mut callers, has_scripts } = self.take_batch(units);
+        if writes.is_empty() {
+            return;
+        }
+        self.limit_retry_ages(stamp.term, &mut writes);
+        if has_scripts {
+            callers.scripts_began = Some(now());
+            match Box::pin(self.run_scripts(&stamp, writes)).await {
+                Ok((results, order)) => (writes, callers.order) = (results, Some(order)),
+                Err(error) => {
+                    self.gate.on_dropped();
+                    return fail(callers, &error);
+                }
+            }
+        }
+        // Where hints decide evictions, each step of a pipeline carries its share.
+        let steps = positions(&writes);
+        let by_steps = steps > writes.len() && !self.touches.is_empty() && self.needs_touches();
+        let touches = self.touches.take_for(if by_steps { steps } else { writes.len() }, bytes);
+        self.propose(stamp, writes, touches, callers).await;
+    }
+
+    /// Once a term, proposes the opening entry if one is needed. Until it is applied followers get no log time, and the
+    /// next election would take longer. True if there is no stamp yet.
+    async fn begin_term(&mut self) -> bool {
+        let term = self.replica.leader().map_or(0, |leader| leader.term);
+        if self.checked_term == term {
+            return false;
+        }
+        match self.stamp() {
+            Ok(None) => return true,
+            Ok(Some(stamp)) if stamp.opens => self.propose_tick().await,
+            Ok(Some(_)) | Err(_) => {}
+        }
+        self.checked_term = term;
+        false
+    }
+
+    fn needs_touches(&self) -> bool {
+        self.replica.with_machine(Machine::needs_touches)
+    }
+
+    async fn propose_touches(&mut self) {
+        if !self.replica.is_leader() || self.touches.is_empty() {
+            return;
+        }
+        if self.needs_touches() {
+            let Ok(Some(stamp)) = self.stamp() else { return };
+            let touches = self.touches.take(TOUCHES_ALONE_MAX);
+            self.propose(stamp, Vec::new(), touches, Callers::default()).await;
+        }
+    }
+
+    async fn propose(
+        &mut self,
+        stamp: Stamp,
+        writes: Vec<Write>,
+        touches: Vec<u32>,
+        callers: Callers,
+    ) {
+        #[cfg(test)]
+        self.panic_if_asked(1);
+        #[cfg(any(test, feature = "testing"))]
+        let touches = if is_disabled(Safeguard::LoggedTouches) {
+            self.replica.tamper(|machine| machine.touch_unlogged(&touches));
+            Vec::new()
+        } else {
+            touches
+        };
+        self.proposed_at = now();
+        self.opening = stamp.opens.then_some(stamp.term);
+        let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.clock_update, touches, writes };
+        let payload = encode_batch(&batch);
+        self.metrics.batch_writes.observe(batch.writes.len() as f64);
+        self.metrics.touches.inc_by(batch.touches.len() as u64);
+        self.metrics.touch_bytes.inc_by(4 * batch.touches.len() as u64);
+        self.metrics.batch_bytes.inc_by(payload.len() as u64);
+        match self.replica.submit(payload).await {
+            Ok(answer) => {
+                self.gate.on_proposed(&batch.writes);
+                let at = self.proposed_at;
+                self.in_flight.push_back(Box::pin(async move { (answer.await, callers, at) }));
+            }
+            Err(error) => {
+                self.opening = None;
+                fail(callers, &error);
+            }
+        }
+    }
+
+    fn answer(&mut self, result: Option<WriteResult>, callers: Callers, proposed: Instant) {
+        self.gate.on_answered();
+        #[cfg(test)]
+        self.panic_if_asked(2);
+        self.continue_expiring();
+        let concluded = self.replica.conclude(result);
+        if let Some(term) = self.opening.take()
+            && concluded.is_ok()
+        {
+            self.opened = term;
+            self.replica.clock().opened(term);
+        }
+        match concluded {
+            Ok((index, Applied::Replies(mut replies))) => {
+                let timer = self.replica.timer();
+                let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
+                if let Some(order) = callers.order {
+                    replies = order.restore(index, replies);
+                }
+                let mut replies = replies.into_iter();
+                for (count, caller) in callers.waiting {
+                    // A caller whose deadline passed is gone.
+                    let _ = caller.send(Ok((replies.by_ref().take(count).collect(), times)));
+                }
+            }
+            Ok((index, other)) => {
+                let detail = format!("entry {index} of a shard answered {other:?}");
+                fail(callers, &Reason::Internal { detail }.into());
+            }
+            Err(error) => fail(callers, &error),
+        }
+    }
+}
+
+fn fail(callers: Callers, error: &Error) {
+    for (_, caller) in callers.waiting {
+        // A caller whose deadline passed is gone.
+        let _ = caller.send(Err(error.clone()));
+    }
+}

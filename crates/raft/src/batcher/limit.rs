@@ -1,0 +1,347 @@
+//! Keeps a shard from evicting while the cluster has free memory (docs/adr/0016-quotas.md).
+//!
+//! Only the batcher knows the entries in flight, so it proposes changes of the memory limit: to the quota, never below
+//! the shard's size, and upwards before the shard owns incoming slots. It holds back writes that would evict while more
+//! quota is expected.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use prometheus::Histogram;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::watch;
+use raftcache_core::cluster::machine::QUOTA_STEPS;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::{Command, MigrationStep, Write};
+use tokio::sync::Notify;
+use tokio::time::sleep_until;
+
+use super::QueuedUnit;
+use crate::replica::Replica;
+
+/// Longest that writes wait while the quota does not grow: longer than the controller takes to elect a leader, shorter
+/// than a request's default deadline. Then the shard evicts.
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
+/// Pause before a limit is proposed again that was not applied.
+const RESIZE_AGAIN: Duration = Duration::from_millis(50);
+
+/// The memory quota of a shard, from the routing table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LimitPlan {
+    /// The limit that the shard shall have, logical bytes.
+    pub bytes_max: u64,
+    /// Granularity of quotas, logical bytes; not 0.
+    pub step: u64,
+    /// The quota can be expected to grow if the leader asks.
+    pub may_grow: bool,
+}
+
+/// Between a batcher and the task that reports to the controller.
+#[derive(Debug, Default)]
+pub struct QuotaLink {
+    plan: watch::Sender<Option<LimitPlan>>,
+    demand: AtomicU64,
+    demand_changed: Notify,
+}
+
+impl QuotaLink {
+    /// Has the batcher follow this plan whenever its replica leads.
+    pub fn follow(&self, plan: LimitPlan) {
+        self.plan.send_if_modified(|known| known.replace(plan) != Some(plan));
+    }
+
+    /// See `LimitPlan::may_grow`.
+    pub fn may_grow(&self) -> bool {
+        self.plan.borrow().is_some_and(|plan| plan.may_grow)
+    }
+
+    /// Logical bytes that the shard will hold after the write that waits for quota; 0 if none waits.
+    pub fn demand(&self) -> u64 {
+        self.demand.load(Ordering::Relaxed)
+    }
+
+    /// Waits until a write waits for quota, the limit changes, or the shard has grown or shrunk by about half a step.
+    pub async fn demand_changed(&self) {
+        self.demand_changed.notified().await;
+    }
+}
+
+/// The batcher's next action.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Decision {
+    /// Propose at most so many units of the backlog.
+    Propose(usize),
+    /// Propose this limit, alone.
+    Resize(u64),
+    /// Wait for a write, an answer or another plan.
+    Wait,
+    /// The same, at most until then.
+    WaitUntil(Instant),
+    /// Wait until more entries than these are applied.
+    WaitForApply(u64),
+}
+
+/// A hold on writes, possibly expired, with the planned limit at its start.
+#[derive(Clone, Copy, Debug)]
+struct Hold {
+    until: Instant,
+    quota: u64,
+}
+
+/// The batcher's side of the quota.
+pub(super) struct LimitGate {
+    link: Arc<QuotaLink>,
+    plan: watch::Receiver<Option<LimitPlan>>,
+    /// Most that each entry in flight adds, logical bytes.
+    in_flight: VecDeque<u64>,
+    /// The same for the entry that is being built.
+    taken: u64,
+    /// An entry in flight changes the limit or adds slots, so the machine does not show the state that the next entry
+    /// meets.
+    exclusive: bool,
+    /// The limit that was proposed last, and when.
+    resized: Option<(u64, Instant)>,
+    hold: Option<Hold>,
+    /// Since when the backlog waits here.
+    waits_since: Option<Instant>,
+    /// When it last stopped waiting. That wait was no overload.
+    released_at: Instant,
+    /// The shard's size in half steps, and its limit, when `demand_changed` was last notified.
+    reported_level: (u64, u64),
+    waited_seconds: Histogram,
+}
+
+/// Whether a unit makes the shard the owner of incoming slots.
+fn owns_slots(writes: &[Write]) -> bool {
+    let owns = |command: &Command| matches!(command, Command::Migrate(step) if matches!(step.step, MigrationStep::Own));
+    writes.iter().any(|write| owns(&write.command))
+}
+
+fn is_exclusive(writes: &[Write]) -> bool {
+    owns_slots(writes) || writes.iter().any(|write| matches!(write.command, Command::SetLimit(_)))
+}
+
+impl LimitGate {
+    pub(super) fn new(link: Arc<QuotaLink>, waited_seconds: Histogram) -> Self {
+        LimitGate {
+            plan: link.plan.subscribe(),
+            link,
+            in_flight: VecDeque::new(),
+            taken: 0,
+            exclusive: false,
+            resized: None,
+            hold: None,
+            waits_since: None,
+            released_at: now(),
+            reported_level: (0, 0),
+            waited_seconds,
+        }
+    }
+
+    /// Decides for a leader. `replays` is the applied index while entries of earlier terms are still to be applied.
+    pub(super) fn check(
+        &mut self,
+        machine: &Machine,
+        replays: Option<u64>,
+        backlog: &mut VecDeque<QueuedUnit>,
+    ) -> Decision {
+        let plan = *self.plan.borrow_and_update();
+        let decision = match (plan, replays) {
+            (None, _) if backlog.is_empty() => Decision::Wait,
+            (None, _) => Decision::Propose(usize::MAX),
+            (Some(_), Some(applied)) => Decision::WaitForApply(applied),
+            (Some(plan), None) => self.follow(plan, machine, backlog),
+        };
+        match decision {
+            Decision::WaitUntil(_) | Decision::WaitForApply(_) if !backlog.is_empty() => {
+                self.waits_since.get_or_insert_with(now);
+            }
+            _ if backlog.is_empty() => self.release(),
+            Decision::Propose(_) => self.release(),
+            _ => {}
+        }
+        decision
+    }
+
+    fn follow(
+        &mut self,
+        plan: LimitPlan,
+        machine: &Machine,
+        backlog: &mut VecDeque<QueuedUnit>,
+    ) -> Decision {
+        let (bytes, limit) = (machine.bytes(), machine.bytes_max());
+        let level = (2 * bytes / plan.step, limit);
+        if std::mem::replace(&mut self.reported_level, level) != level {
+            self.link.demand_changed.notify_one();
+        }
+        let wanted = wanted_limit(plan, machine, backlog.front());
+        let first_is_exclusive = backlog.front().is_some_and(|first| is_exclusive(&first.writes));
+        if self.exclusive || (wanted != limit || first_is_exclusive) && !self.in_flight.is_empty() {
+            return Decision::Wait;
+        }
+        match self.resized {
+            _ if wanted == limit => self.resized = None,
+            Some((failed, at)) if failed == wanted && now() < at + RESIZE_AGAIN => {
+                return Decision::WaitUntil(at + RESIZE_AGAIN);
+            }
+            _ => return Decision::Resize(wanted),
+        }
+        if backlog.is_empty() {
+            return Decision::Wait;
+        }
+        if first_is_exclusive {
+            return Decision::Propose(1);
+        }
+        let has_step = machine.charged_bytes() + plan.step <= limit;
+        self.hold.take_if(|hold| hold.quota < plan.bytes_max || has_step && hold.until <= now());
+        let holds = plan.may_grow && self.hold.is_none_or(|hold| now() < hold.until);
+        match self.units_that_fit(machine, backlog, holds) {
+            0 if self.in_flight.is_empty() => self.hold_back(machine, backlog, plan.bytes_max),
+            0 => Decision::Wait,
+            units => {
+                // Ticks that pass a write do not end its hold.
+                if backlog[0].growth > 0 {
+                    self.hold.take_if(|_| holds);
+                }
+                Decision::Propose(units)
+            }
+        }
+    }
+
+    /// Computes each unit's growth. Stops before a unit that needs its own entry and, with `holds`, before one that
+    /// would evict.
+    fn units_that_fit(
+        &self,
+        machine: &Machine,
+        backlog: &mut VecDeque<QueuedUnit>,
+        holds: bool,
+    ) -> usize {
+        let mut bytes = machine.charged_bytes() + self.in_flight.iter().sum::<u64>();
+        for (at, unit) in backlog.iter_mut().enumerate() {
+            // The unit of a caller that left is not proposed.
+            unit.growth = if unit.reply.is_closed() { 0 } else { machine.growth(&unit.writes) };
+            bytes += unit.growth;
+            let evicts = holds && unit.growth > 0 && bytes > machine.bytes_max();
+            if evicts || at == BATCH_WRITES_MAX || is_exclusive(&unit.writes) {
+                return at;
+            }
+        }
+        backlog.len()
+    }
+
+    /// The first unit would evict. Ticks and migration steps pass it: reads, or the quota itself, may wait for them.
+    fn hold_back(
+        &mut self,
+        machine: &Machine,
+        backlog: &mut VecDeque<QueuedUnit>,
+        quota: u64,
+    ) -> Decision {
+        let demand = machine.charged_bytes() + backlog[0].growth;
+        if self.link.demand.swap(demand, Ordering::Relaxed) != demand {
+            self.link.demand_changed.notify_one();
+        }
+        let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
+        let of_node = |unit: &QueuedUnit| {
+            !unit.writes.iter().any(|Write { command, .. }| {
+                command.kind().is_client_operation()
+                    || matches!(command, Command::Replicate(_) | Command::PutBack(_))
+            })
+        };
+        match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {
+            Some(unit) => {
+                backlog.push_front(unit);
+                // Checked again as the first unit: it may need another limit.
+                Decision::WaitUntil(now())
+            }
+            None => Decision::WaitUntil(hold.until),
+        }
+    }
+
+    /// The replica does not lead.
+    pub(super) fn stand_by(&mut self) {
+        self.plan.mark_unchanged();
+        self.hold = None;
+        self.release();
+    }
+
+    /// The backlog does not wait here any more.
+    fn release(&mut self) {
+        if let Some(since) = self.waits_since.take() {
+            self.released_at = now();
+            self.waited_seconds.observe(since.elapsed().as_secs_f64());
+            self.link.demand.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// One slow script has held up the backlog. That wait was no overload.
+    pub(super) fn excuse_delay(&mut self) {
+        self.released_at = now();
+    }
+
+    /// From when on the wait of a unit counts as delay of the queue.
+    pub(super) fn delayed_since(&self, queued_at: Instant) -> Instant {
+        queued_at.max(self.released_at)
+    }
+
+    /// A unit that adds at most `growth` logical bytes goes into the next entry.
+    pub(super) fn on_taken(&mut self, growth: u64) {
+        self.taken += growth;
+    }
+
+    /// That entry will not be proposed.
+    pub(super) fn on_dropped(&mut self) {
+        self.taken = 0;
+    }
+
+    /// That entry is in flight, with these writes.
+    pub(super) fn on_proposed(&mut self, writes: &[Write]) {
+        self.in_flight.push_back(std::mem::take(&mut self.taken));
+        self.exclusive |= is_exclusive(writes);
+    }
+
+    /// A limit is about to be proposed.
+    pub(super) fn on_resize(&mut self, bytes_max: u64) {
+        self.resized = Some((bytes_max, now()));
+    }
+
+    /// The oldest entry in flight was answered.
+    pub(super) fn on_answered(&mut self) {
+        self.in_flight.pop_front();
+        self.exclusive &= !self.in_flight.is_empty();
+    }
+
+    /// Waits until the plan changes or the wait of `decision` is over.
+    pub(super) async fn changed(&mut self, decision: Decision, replica: &Replica<Machine>) {
+        let waited = async {
+            match decision {
+                Decision::WaitUntil(until) => sleep_until(until).await,
+                Decision::WaitForApply(applied) => _ = replica.applied_past(applied).await,
+                _ => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = self.plan.changed() => {}
+            () = waited => {}
+        }
+    }
+}
+
+/// The limit that the shard should have before `next` is proposed.
+fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -> u64 {
+    let limit = machine.bytes_max();
+    // A new leader may still have a table from before the cache grew.
+    let is_outdated = plan.step < machine.eviction().shard_bytes / QUOTA_STEPS;
+    // Apply does not lower the limit while slots migrate in.
+    let keeps = match machine.is_staging() || is_outdated {
+        true => limit,
+        false => limit.min(machine.bytes().next_multiple_of(plan.step)),
+    };
+    let owned = next.filter(|unit| machine.is_staging() && owns_slots(&unit.writes));
+    let after =
+        |unit: &QueuedUnit| machine.bytes() + machine.staged_bytes() + machine.growth(&unit.writes);
+    plan.bytes_max.max(keeps).max(owned.map_or(0, after))
+}

@@ -1,0 +1,124 @@
+//! The cache's machine behind a shard's group: decode, apply, snapshot.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_core::codec::log_record::{check_batch_format, decode_batch};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
+use raftcache_core::shard::unfilled::Unfilled;
+use raftcache_core::types::wire;
+
+use crate::state_machine::{Applied, Removed, Restorer, StateMachine};
+
+/// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
+#[cfg(any(test, feature = "testing"))]
+fn stamped_by_own_clock(mut batch: raftcache_core::types::Batch) -> raftcache_core::types::Batch {
+    use raftcache_base::runtime::clock::{Instant, now};
+    use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+
+    thread_local!(static BEGAN: Instant = now());
+    if is_disabled(Safeguard::LoggedTime) {
+        let elapsed = BEGAN.with(|began| now().saturating_duration_since(*began));
+        batch.stamp_ms += u64::from(elapsed.subsec_millis());
+    }
+    batch
+}
+
+impl StateMachine for Machine {
+    type Restorer = MachineRestorer;
+
+    fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
+        let batch = decode_batch(payload)?;
+        #[cfg(any(test, feature = "testing"))]
+        let batch = stamped_by_own_clock(batch);
+        let mut replies = Vec::with_capacity(batch.writes.len());
+        self.apply_at(index, &batch, &mut replies);
+        assert_eq!(replies.len(), batch.writes.len(), "one reply for each write");
+        Ok(Applied::Replies(replies))
+    }
+
+    fn pin_values(&self, payload: &Bytes) -> Vec<PinnedValue> {
+        // `apply` reports a payload that cannot be decoded.
+        decode_batch(payload.clone()).map_or(Vec::new(), |batch| Machine::pin_values(self, &batch))
+    }
+
+    fn take_new_values(&mut self) -> Vec<WeakValue> {
+        Machine::take_new_values(self)
+    }
+
+    fn skip_to(&mut self, index: u64) {
+        self.feed_applied(index);
+    }
+
+    fn is_recording(&self) -> bool {
+        Machine::is_recording(self)
+    }
+
+    fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
+        wire::only_newer(check_batch_format(payload))
+    }
+
+    fn snapshot_begin(&mut self) {
+        Machine::snapshot_begin(self);
+    }
+
+    fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Unfilled<Bytes>> {
+        self.snapshot_chunk_lazily(bytes_max)
+    }
+
+    fn snapshot_end(&mut self) {
+        Machine::snapshot_end(self);
+    }
+
+    fn take_over(&mut self, old: &Self) {
+        Machine::take_over(self, old);
+    }
+
+    fn digest(&self) -> u64 {
+        Machine::digest(self)
+    }
+
+    fn log_time_ms(&self) -> u64 {
+        Machine::log_time_ms(self)
+    }
+
+    fn wall_offset_ms(&self) -> Option<i64> {
+        Machine::wall_offset_ms(self)
+    }
+
+    fn take_garbage(&mut self) -> Option<Box<dyn Send>> {
+        let dropped = Machine::take_garbage(self);
+        if dropped.is_empty() { None } else { Some(Box::new(dropped)) }
+    }
+
+    fn removed(&self) -> Removed {
+        let (evicted, expired) = Machine::removed(self);
+        Removed { evicted, expired }
+    }
+
+    fn live_bytes(&self) -> u64 {
+        self.stats().bytes
+    }
+}
+
+impl Restorer for MachineRestorer {
+    type Machine = Machine;
+
+    fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error> {
+        MachineRestorer::push(self, chunk)
+    }
+
+    fn set_tier(&mut self, usage: Arc<TierUsage>) {
+        MachineRestorer::set_tier(self, usage);
+    }
+
+    fn take_new_values(&mut self) -> Vec<WeakValue> {
+        MachineRestorer::take_new_values(self)
+    }
+
+    fn finish(self) -> Result<Machine, wire::Error> {
+        MachineRestorer::finish(self)
+    }
+}

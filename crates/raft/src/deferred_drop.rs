@@ -1,0 +1,13 @@
+//! Drops large values off the async runtime.
+
+use std::sync::Arc;
+
+use raftcache_base::runtime::task;
+use raftcache_storage::snapshot_files::SnapshotFiles;
+
+/// Drops the value on a thread that may block.
+pub(crate) fn drop_elsewhere(files: &Arc<SnapshotFiles>, dropped: Option<Box<dyn Send>>) {
+    let Some(dropped) = dropped else { return };
+    let files = Arc::clone(files);
+    task::spawn("drop dropped", async move { files.offload(move || drop(dropped)).await });
+}

@@ -1,0 +1,308 @@
+//! The leader's table of fill tokens and of the callers that wait for a fill.
+//!
+//! The leases of memcache (Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013, 3.2.1), with one difference: a
+//! token is checked once more when its fill is applied (docs/adr/0007). Nothing here is replicated. Tokens belong to a
+//! term: another term knows none, and its callers get new ones.
+//!
+//! The machine reports changed keys during apply (`Watcher`). A change revokes the key's token and wakes its waiters.
+//! Callers register while they hold the machine's read lock, so they miss no change after their read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::watch;
+use raftcache_core::section;
+use raftcache_core::shard::watcher::Watcher;
+use raftcache_core::text::units::{size, time};
+use raftcache_core::types::limits::{
+    WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS, WHAT_FILL_WAITERS_KEY,
+};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Error, SlotSet};
+
+section! {
+    /// Limits on the fill tokens and waiters of one group (INV-8): section `raft.fills`.
+    #[derive(Copy)]
+    pub struct FillLimits {
+        /// How long a token to fill a key is valid; then another caller gets one.
+        #[serde(with = "time")]
+        token_ttl: Duration = time::secs(10), time::ms(10)..=time::secs(600);
+        /// Tokens outstanding at once.
+        tokens_max: usize = 64 * 1024, 1..=1 << 20;
+        /// Total size of the keys that have tokens or waiters; above it no token is issued.
+        #[serde(with = "size")]
+        keys_size_max: usize = 16 << 20, 1..=1 << 30;
+        /// Callers that wait for the fill of one key.
+        waiters_per_key_max: usize = 4 * 1024, 0..=1 << 20;
+        /// Callers that wait in all.
+        waiters_max: usize = 16 * 1024, 0..=1 << 20;
+    }
+}
+
+/// The tokens and waiters of one group. Handed to the machine as its watcher.
+#[derive(Debug)]
+pub struct FillTokens {
+    limits: FillLimits,
+    /// Keys in `TokenTable::keys`: while there are none, a change costs one load.
+    key_count: AtomicUsize,
+    // parking_lot: a look-up in a map, taken under the machine's lock, never across an await.
+    state: Mutex<TokenTable>,
+}
+
+#[derive(Debug, Default)]
+struct TokenTable {
+    term: u64,
+    /// By key hash, which is how the machine reports changes. Ordered, so that a seed fixes the order of wake-ups.
+    keys: BTreeMap<u32, Vec<KeyState>>,
+    /// The tokens by expiry, with the hash of their key.
+    expirations: BTreeMap<(Instant, u64), u32>,
+    waiting: usize,
+    /// Bytes of all keys in `keys`.
+    key_bytes: usize,
+}
+
+/// A key that has a token or waiters.
+#[derive(Debug)]
+struct KeyState {
+    key: Bytes,
+    /// The token and its expiry. Invariant: it is in `TokenTable::expirations` as well.
+    token: Option<(u64, Instant)>,
+    waiting: usize,
+    /// Counts the changes of the key.
+    changes: watch::Sender<u64>,
+}
+
+/// The result of asking for a key's token after a miss or a stale hit.
+#[derive(Debug)]
+pub enum Acquired {
+    /// The caller holds the token and fills the key.
+    Token(u64),
+    /// Another caller holds the token, which expires at this time.
+    Taken(Instant),
+}
+
+/// A registration to wait for a key; cancelled when dropped.
+#[derive(Debug)]
+pub struct FillWaiter {
+    fill_tokens: Arc<FillTokens>,
+    hash: u32,
+    key: Bytes,
+    changes: watch::Receiver<u64>,
+}
+
+impl FillWaiter {
+    /// Returns when the key has changed since the registration, or another term has begun.
+    pub async fn changed(&mut self) {
+        // The sender lives as long as somebody waits; without it, look again.
+        drop(self.changes.changed().await);
+    }
+}
+
+impl Drop for FillWaiter {
+    fn drop(&mut self) {
+        let state = &mut *self.fill_tokens.state.lock();
+        state.waiting -= 1;
+        if let Some(entry) = state.find(self.hash, &self.key) {
+            entry.waiting -= 1;
+        }
+        state.remove_idle(self.hash);
+        self.fill_tokens.key_count.store(state.keys.len(), Ordering::Release);
+    }
+}
+
+/// Forgets keys that nobody fills or waits for, and their bytes.
+fn forget_idle(same_hash: &mut Vec<KeyState>, key_bytes: &mut usize) {
+    same_hash.retain(|entry| {
+        let kept = entry.token.is_some() || entry.waiting > 0;
+        *key_bytes -= if kept { 0 } else { entry.key.len() };
+        kept
+    });
+}
+
+impl TokenTable {
+    fn find(&mut self, hash: u32, key: &[u8]) -> Option<&mut KeyState> {
+        self.keys.get_mut(&hash)?.iter_mut().find(|entry| entry.key == key)
+    }
+
+    fn find_or_add(&mut self, hash: u32, key: &Bytes) -> &mut KeyState {
+        let same_hash = self.keys.entry(hash).or_default();
+        let at = same_hash.iter().position(|entry| entry.key == key);
+        let at = at.unwrap_or_else(|| {
+            // A copy of its own: the caller's may be a slice of a whole message.
+            let key = Bytes::copy_from_slice(key);
+            self.key_bytes += key.len();
+            same_hash.push(KeyState {
+                key,
+                token: None,
+                waiting: 0,
+                changes: watch::Sender::new(0),
+            });
+            same_hash.len() - 1
+        });
+        &mut same_hash[at]
+    }
+
+    /// Forgets keys of a hash that nobody fills or waits for.
+    fn remove_idle(&mut self, hash: u32) {
+        if let Some(same_hash) = self.keys.get_mut(&hash) {
+            forget_idle(same_hash, &mut self.key_bytes);
+            if same_hash.is_empty() {
+                self.keys.remove(&hash);
+            }
+        }
+    }
+
+    /// Revokes expired tokens.
+    fn expire(&mut self, at: Instant) {
+        while let Some((&(expires_at, token), &hash)) = self.expirations.first_key_value() {
+            if expires_at > at {
+                break;
+            }
+            self.expirations.pop_first();
+            let same_hash = self.keys.get_mut(&hash).into_iter().flatten();
+            for entry in same_hash.filter(|entry| entry.token == Some((token, expires_at))) {
+                entry.token = None;
+                entry.changes.send_modify(|changes| *changes += 1);
+            }
+            self.remove_idle(hash);
+        }
+    }
+
+    /// Revokes every token and wakes all waiters.
+    fn clear(&mut self) {
+        self.expirations.clear();
+        for entry in self.keys.values_mut().flatten() {
+            entry.token = None;
+            entry.changes.send_modify(|changes| *changes += 1);
+        }
+        self.keys.retain(|_, same_hash| {
+            forget_idle(same_hash, &mut self.key_bytes);
+            !same_hash.is_empty()
+        });
+    }
+
+    /// Revokes the tokens of any other term.
+    fn enter_term(&mut self, term: u64) {
+        if self.term != term {
+            self.term = term;
+            self.clear();
+        }
+    }
+}
+
+impl FillTokens {
+    pub fn new(limits: FillLimits) -> Arc<Self> {
+        Arc::new(FillTokens { limits, key_count: AtomicUsize::new(0), state: Mutex::default() })
+    }
+
+    /// Asks for the key's one token in a term. `draw` gives a random number for it.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if too many tokens are outstanding.
+    pub fn acquire(
+        &self,
+        (hash, key): (u32, &Bytes),
+        term: u64,
+        draw: impl FnOnce() -> u64,
+    ) -> Result<Acquired, Error> {
+        let at = now();
+        let state = &mut *self.state.lock();
+        state.enter_term(term);
+        state.expire(at);
+        if let Some((_, expires_at)) = state.find(hash, key).and_then(|entry| entry.token) {
+            return Ok(Acquired::Taken(expires_at));
+        }
+        if state.expirations.len() >= self.limits.tokens_max {
+            return Err(Error::exhausted(WHAT_FILL_TOKENS, self.limits.tokens_max));
+        }
+        if state.key_bytes >= self.limits.keys_size_max {
+            return Err(Error::exhausted(WHAT_FILL_KEYS_BYTES, self.limits.keys_size_max));
+        }
+        let (token, expires_at) = (token_of(draw()), at + self.limits.token_ttl);
+        state.find_or_add(hash, key).token = Some((token, expires_at));
+        state.expirations.insert((expires_at, token), hash);
+        self.key_count.store(state.keys.len(), Ordering::Release);
+        Ok(Acquired::Token(token))
+    }
+
+    /// Registers a waiter for a key.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if too many wait.
+    pub fn wait(self: &Arc<Self>, hash: u32, key: &Bytes) -> Result<FillWaiter, Error> {
+        let state = &mut *self.state.lock();
+        if state.waiting >= self.limits.waiters_max {
+            return Err(Error::exhausted(WHAT_FILL_WAITERS, self.limits.waiters_max));
+        }
+        let entry = state.find_or_add(hash, key);
+        if entry.waiting >= self.limits.waiters_per_key_max {
+            return Err(Error::exhausted(WHAT_FILL_WAITERS_KEY, self.limits.waiters_per_key_max));
+        }
+        entry.waiting += 1;
+        let (key, changes) = (entry.key.clone(), entry.changes.subscribe());
+        state.waiting += 1;
+        self.key_count.store(state.keys.len(), Ordering::Release);
+        Ok(FillWaiter { fill_tokens: Arc::clone(self), hash, key, changes })
+    }
+
+    /// Whether a token was issued in this term, has not expired, and its key has not changed since.
+    pub fn is_valid(&self, (hash, key): (u32, &[u8]), term: u64, token: u64) -> bool {
+        let state = &mut *self.state.lock();
+        state.enter_term(term);
+        state.expire(now());
+        let issued = state.find(hash, key).and_then(|entry| entry.token);
+        issued.is_some_and(|(issued, _)| issued == token)
+    }
+
+    /// Callers that wait.
+    pub fn waiting(&self) -> usize {
+        self.state.lock().waiting
+    }
+}
+
+/// Tokens are not 0, and exact where numbers are floating point (JSON).
+fn token_of(random: u64) -> u64 {
+    (random & ((1 << 53) - 1)).max(1)
+}
+
+impl Watcher for FillTokens {
+    fn changed(&self, hash: u32) {
+        if self.key_count.load(Ordering::Acquire) == 0 {
+            return;
+        }
+        let state = &mut *self.state.lock();
+        let Some(same_hash) = state.keys.get_mut(&hash) else { return };
+        for entry in same_hash.iter_mut() {
+            if let Some((token, expires_at)) = entry.token.take() {
+                state.expirations.remove(&(expires_at, token));
+            }
+            entry.changes.send_modify(|changes| *changes += 1);
+        }
+        state.remove_idle(hash);
+        self.key_count.store(state.keys.len(), Ordering::Release);
+    }
+
+    fn all_changed(&self) {
+        let state = &mut *self.state.lock();
+        state.clear();
+        self.key_count.store(state.keys.len(), Ordering::Release);
+    }
+
+    fn left(&self, slots: &SlotSet) {
+        let hashes: Vec<u32> = {
+            let state = self.state.lock();
+            let leaves =
+                |all: &Vec<KeyState>| all.iter().any(|at| slots.contains(slot_of(&at.key)));
+            state.keys.iter().filter(|(_, all)| leaves(all)).map(|(hash, _)| *hash).collect()
+        };
+        hashes.into_iter().for_each(|hash| self.changed(hash));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,322 @@
+//! Keeps the log bounded: builds a snapshot when the log is too large, then purges the entries that it covers.
+//!
+//! openraft counts entries; ours carry anything from one small operation to a quarter of a
+//! megabyte, so bytes decide.
+//!
+//! A log in memory alone needs no snapshot file. So it is also trimmed to a small reserve once every member has applied it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{Stream, StreamExt as _, stream};
+use openraft::Raft;
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::errors::Fatal;
+
+use crate::applied_by_all;
+use crate::applied_machine::SharedMachine;
+use crate::log::store::LogStore;
+use crate::network::NetworkContext;
+use crate::snapshot::build::{BuildStatus, build_allowance};
+use crate::state_machine::StateMachine;
+use crate::state_store::StateStore;
+use crate::types::TypeConfig;
+
+/// A snapshot that takes longer is not waited for; the next growth of the log looks again.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Pause after a snapshot that could not be written: the disk must change first.
+const FAILED_BUILD_PAUSE: Duration = Duration::from_secs(2);
+
+/// Bytes of log that `compact_all` leaves for followers that are a little behind.
+const KEPT_ON_FULL_DISK: u64 = 64 * 1024;
+/// See `kept`.
+const PURGE_STEP_BYTES: u64 = 256 * 1024;
+/// A trim frees so many entries at a time, and then lets the group work. After an outage it frees a whole budget.
+const TRIM_STEP_ENTRIES: usize = 2_048;
+const TRIM_STEP_PAUSE: Duration = Duration::from_millis(1);
+/// Longest time between two checks of the log's size.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Budgets at which a leader proposes no more, and at which a follower takes no more.
+pub const LEADER_BUDGETS: u64 = 2;
+pub const FOLLOWER_BUDGETS: u64 = 3;
+
+/// Bytes of log that start a snapshot, of a machine that holds `live` bytes.
+pub fn budget(snapshot_log_bytes: u64, live: u64) -> u64 {
+    snapshot_log_bytes.max(live / 2)
+}
+
+/// Bytes of log at which a leader proposes no more: a snapshot takes its time, and entries come
+/// faster than it is written. Writes wait in their queue, whose callers have deadlines (INV-8).
+pub fn leader_max(snapshot_log_bytes: u64, live: u64) -> u64 {
+    LEADER_BUDGETS * budget(snapshot_log_bytes, live)
+}
+
+/// Bytes of log up to which a leader retains entries for followers that catch up from a snapshot. Less than
+/// `leader_max`, so that writes never wait for a follower.
+fn kept_max(snapshot_log_bytes: u64, live: u64) -> u64 {
+    leader_max(snapshot_log_bytes, live) / 8 * 7
+}
+
+/// Bytes of log at which a follower takes no more entries: its own snapshots may be slower than
+/// its leader's. More than a leader's bound, so that equal replicas meet the leader's first.
+pub fn follower_max(snapshot_log_bytes: u64, live: u64) -> u64 {
+    FOLLOWER_BUDGETS * budget(snapshot_log_bytes, live)
+}
+
+/// The budget and `kept_max` of a log. If it fills its memory while the tier takes no writes, only a purge makes room.
+fn thresholds(log: &LogStore, snapshot_log_bytes: u64, live: u64) -> (u64, u64) {
+    let (base, live) = (log.base_budget(snapshot_log_bytes), log.budgeted_bytes(live));
+    let threshold = budget(base, live);
+    match log.budget_without_tier().filter(|_| log.exceeds_memory(LEADER_BUDGETS)) {
+        Some(in_memory) => (threshold.min(in_memory), 0),
+        None => (threshold, kept_max(base, live)),
+    }
+}
+
+/// Bytes of log that stay when it is purged, for followers that are a little behind. A log in memory alone is purged in
+/// small steps: the next entries then take the memory that was freed, before it has gone back to the system.
+fn kept(threshold: u64, is_durable: bool) -> u64 {
+    let step = if is_durable { u64::MAX } else { PURGE_STEP_BYTES };
+    threshold - step.min(threshold / 2)
+}
+
+/// Bytes of log that a trim leaves. A trim costs a call to every member, so it waits for twice as many.
+fn reserve(snapshot_log_bytes: u64) -> u64 {
+    snapshot_log_bytes / 64
+}
+
+/// At every poll interval, the index up to which the log can be trimmed, if there is one.
+fn trim_points<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    context: &NetworkContext,
+    reserve: u64,
+) -> impl Stream<Item = Option<u64>> {
+    let log = &context.log;
+    stream::repeat(()).then(move |()| async move {
+        // The entries of this interval stay. Heavy writes then reach the budget, and reuse their memory: see `kept`.
+        let last = log.last_index();
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if log.is_durable() || log.bytes() <= 2 * reserve {
+            return None;
+        }
+        // One entry stays: openraft sends a snapshot if it has no entry to probe a follower with.
+        let wanted = log.purge_candidate(reserve)?.min(last.checked_sub(1)?);
+        if wanted <= log.purged_index() {
+            return None;
+        }
+        Some(applied_by_all::index(raft, context).await?.min(wanted))
+    })
+}
+
+/// Purges a log in memory from `purged` up to `index`, which is applied.
+async fn trim<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    purged: u64,
+    index: u64,
+    builds: &BuildStatus,
+) -> Result<(), Fatal<TypeConfig>> {
+    let covered = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
+    if covered < Some(index) {
+        raft.trigger().snapshot().await?;
+        // openraft never purges past its snapshot, should none come.
+        snapshot_past(raft, Some(index), builds, Duration::ZERO).await;
+    }
+    for step in (purged..index).step_by(TRIM_STEP_ENTRIES).skip(1) {
+        raft.trigger().purge_log(step).await?;
+        tokio::time::sleep(TRIM_STEP_PAUSE).await;
+    }
+    raft.trigger().purge_log(index).await
+}
+
+/// The index to purge up to without another snapshot, if that frees half as much. The last snapshot never covers the
+/// whole log: entries were appended while it was written.
+fn covered_by_last_snapshot<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    log: &LogStore,
+    kept: u64,
+    threshold: u64,
+) -> Option<u64> {
+    let last = raft.data_metrics().borrow_watched().snapshot.map(|id| id.index)?;
+    log.purge_candidate(kept.midpoint(threshold)).filter(|index| *index <= last)?;
+    Some(log.purge_candidate(kept)?.min(last))
+}
+
+/// Builds a snapshot, and purges nearly all of the log.
+async fn compact_all<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    context: &NetworkContext,
+    machine: &SharedMachine<M>,
+    builds: &BuildStatus,
+) -> Result<(), Fatal<TypeConfig>> {
+    let live = machine.read().machine.live_bytes();
+    let applied = machine.read().applied.map(|id| id.index);
+    let mut covered = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
+    if covered < applied {
+        raft.trigger().snapshot().await?;
+        covered = snapshot_past(raft, applied, builds, build_allowance(live)).await;
+    }
+    builds.compaction_ended.notify_one();
+    let Some(index) = covered.min(context.log.purge_candidate(KEPT_ON_FULL_DISK)) else {
+        return Ok(());
+    };
+    // One entry stays, as in `trim_points`.
+    let index = index.min(context.log.last_index().saturating_sub(1));
+    raft.trigger().purge_log(index.min(context.purge_limit().unwrap_or(index))).await
+}
+
+/// Runs until dropped.
+pub async fn run<M: StateMachine>(
+    raft: Raft<TypeConfig, StateStore<M>>,
+    context: NetworkContext,
+    machine: SharedMachine<M>,
+    log_bytes: u64,
+    builds: Arc<BuildStatus>,
+) {
+    let log = context.log.clone();
+    let trigger = raft.trigger();
+    let purge = |index: u64| trigger.purge_log(index.min(context.purge_limit().unwrap_or(index)));
+    // Log size of the next check, while followers need the whole log.
+    let mut next_check = 0;
+    let mut trim_points = std::pin::pin!(trim_points(&raft, &context, reserve(log_bytes)));
+    loop {
+        let live = machine.read().machine.live_bytes();
+        let due = budget(log.base_budget(log_bytes), log.budgeted_bytes(live));
+        // Polls too: a full log grows no more, and its entries may be applied only later.
+        let trim_point = tokio::select! {
+            biased;
+            () = builds.compaction_wanted.notified() => {
+                if compact_all(&raft, &context, &machine, &builds).await.is_err() {
+                    return;
+                }
+                continue;
+            }
+            () = log.grown_over(due.max(next_check)) => None,
+            Some(point) = trim_points.next() => point,
+            // A member that does not answer must not delay the check.
+            () = tokio::time::sleep(POLL_INTERVAL) => None,
+        };
+        // In this task, because openraft drops the trigger of a snapshot while it builds another.
+        if let Some(index) = trim_point.filter(|index| *index > log.purged_index())
+            && trim(&raft, log.purged_index(), index, &builds).await.is_err()
+        {
+            return;
+        }
+        let (live, applied) = {
+            let state = machine.read();
+            (state.machine.live_bytes(), state.applied.map(|id| id.index))
+        };
+        let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
+        next_check = 0;
+        if bytes <= threshold {
+            continue;
+        }
+        if bytes > kept_max {
+            context.cut_off_followers();
+        }
+        if context.purge_limit().is_some_and(|index| index <= log.purged_index()) {
+            next_check = bytes + threshold / 8;
+            continue;
+        }
+        let kept = kept(threshold, log.is_durable());
+        if let Some(index) = covered_by_last_snapshot(&raft, &log, kept, threshold) {
+            if purge(index).await.is_err() {
+                return;
+            }
+            continue;
+        }
+        if trigger.snapshot().await.is_err() {
+            return;
+        }
+        let snapshot = snapshot_past(&raft, applied, &builds, build_allowance(live)).await;
+        if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
+            && purge(candidate.min(snapshot)).await.is_err()
+        {
+            return;
+        }
+    }
+}
+
+/// Waits for a snapshot that covers `applied`, or the next one, and answers its index; `None` if none comes.
+async fn snapshot_past<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    applied: Option<u64>,
+    builds: &BuildStatus,
+    allowance: Duration,
+) -> Option<u64> {
+    // openraft drops a trigger while it builds. So any newer snapshot ends the wait: no other may follow it.
+    let next = raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index + 1);
+    let applied = applied.min(Some(next));
+    let wait = raft.wait(Some(SNAPSHOT_TIMEOUT + allowance));
+    let covered =
+        wait.metrics(|m| m.snapshot.map(|id| id.index) >= applied, "snapshot for compaction");
+    let covered = tokio::select! {
+        biased;
+        covered = covered => covered,
+        () = builds.failed() => {
+            tokio::time::sleep(FAILED_BUILD_PAUSE).await;
+            return None;
+        }
+    };
+    match covered {
+        Ok(metrics) => metrics.snapshot.map(|id| id.index),
+        Err(error) => {
+            tracing::warn!(%error, "snapshot for compaction not finished");
+            None
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::settings::RaftSettings;
+    use crate::tests::kit::{Cluster, Options, put};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_log_of_an_outage_is_trimmed_in_steps() {
+        let cluster = Cluster::with(Options::default()).await;
+        let (node, leader) = cluster.leader(&[]).await;
+        cluster.isolate(cluster.others(node)[0]);
+        let step = TRIM_STEP_ENTRIES as u64;
+        for _ in 0..step + 500 {
+            put(&leader, "key", &"v".repeat(1 << 10)).await.unwrap();
+        }
+        tokio::time::sleep(5 * POLL_INTERVAL).await;
+        let bytes = || leader.replica().progress().log_bytes;
+        let whole = bytes();
+        cluster.network.heal();
+        let first = async {
+            while bytes() >= whole {
+                tokio::time::sleep(TRIM_STEP_PAUSE).await;
+            }
+        };
+        tokio::time::timeout(60 * POLL_INTERVAL, first).await.unwrap();
+        assert!(bytes() >= 500 << 10, "{} of {whole} bytes remain", bytes());
+        cluster.until("the rest is trimmed", |_| bytes() <= 256 << 10).await;
+    }
+
+    /// A snapshot writes the whole shard, and competes with the log for the disk.
+    #[tokio::test(start_paused = true)]
+    async fn one_snapshot_is_written_for_each_budget_of_log() {
+        let settings = RaftSettings { snapshot_log_size: 1 << 20, ..RaftSettings::default() };
+        let options = Options { settings, wal: true, bytes_max: 8 << 20, ..Options::default() };
+        let cluster = Cluster::with(options).await;
+        let (_, leader) = cluster.leader(&[]).await;
+        let value = "v".repeat(16 << 10);
+        let (mut snapshots, mut log_bytes_max) = (BTreeSet::new(), 0);
+        // Eight budgets.
+        for _ in 0..8 * 64 {
+            put(&leader, "key", &value).await.unwrap();
+            let progress = leader.replica().progress();
+            snapshots.insert(progress.snapshot_index);
+            log_bytes_max = log_bytes_max.max(progress.log_bytes);
+        }
+        snapshots.remove(&0);
+        assert!((7..=9).contains(&snapshots.len()), "snapshots at {snapshots:?}");
+        assert!(log_bytes_max < (1 << 20) + (64 << 10), "{log_bytes_max} bytes of log");
+    }
+}

@@ -1,0 +1,9 @@
+//! A replica's Raft log: its entries in memory and on disk, their recovery and their compaction.
+
+pub(crate) mod compactor;
+pub(crate) mod entry_codec;
+pub(crate) mod recovery;
+pub mod spill;
+pub(crate) mod spilled_run;
+pub(crate) mod state;
+pub(crate) mod store;

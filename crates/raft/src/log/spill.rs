@@ -1,0 +1,146 @@
+//! Keeps a log within its share of memory, on a node with a tier: the oldest entries spill to the value log.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use raftcache_core::types::limits::BATCH_BYTES_MAX;
+use raftcache_storage::tier::{self, ValueLog};
+use tokio::sync::Notify;
+
+use crate::log::spilled_run::SpilledRun;
+use crate::log::state::MemoryLog;
+use crate::tier::replica_tier::ReplicaTier;
+use crate::types::Entry;
+
+/// The log budgets of a node are at most its tier divided by this.
+const TIER_DIVISOR: u64 = 8;
+/// The write-ahead log's engine holds about this much memory for an entry that was written alone.
+const INDEX_BYTES_PER_ENTRY: u64 = 80;
+/// Keeps snapshots apart if a log's share of memory is tiny.
+const BUDGET_ENTRIES_MIN: u64 = 16 * 1024;
+/// Larger than a group's first entry, which votes read from memory.
+const SHARE_BYTES_MIN: u64 = 1024;
+/// Bytes in one write, not counting the entry that crosses the limit.
+const WRITE_BYTES_MAX: u64 = 1 << 20;
+const FAILED_WRITE_PAUSE: Duration = Duration::from_millis(100);
+
+/// The memory and the tier that the logs of a node share equally.
+#[derive(Clone, Debug)]
+pub struct LogTier {
+    values: ValueLog,
+    memory_bytes: u64,
+    tier_bytes: u64,
+    open_logs: Arc<AtomicU64>,
+}
+
+impl LogTier {
+    pub fn new(values: ValueLog, memory_bytes: u64, tier_bytes: u64) -> Self {
+        LogTier { values, memory_bytes, tier_bytes, open_logs: Arc::default() }
+    }
+}
+
+/// One log's use of the tier.
+#[derive(Debug)]
+pub(crate) struct LogSpill {
+    tier: LogTier,
+    /// Wakes `run`.
+    due: Notify,
+    /// The last write failed.
+    is_failing: AtomicBool,
+    replica: ReplicaTier,
+    /// Bytes that the write-ahead log's queue holds, spilled or not.
+    pub(crate) unflushed_bytes: Arc<AtomicU64>,
+}
+
+impl LogSpill {
+    pub(crate) fn new(tier: LogTier, replica: ReplicaTier) -> Self {
+        tier.open_logs.fetch_add(1, Relaxed);
+        let (due, is_failing, unflushed_bytes) = Default::default();
+        LogSpill { tier, due, is_failing, replica, unflushed_bytes }
+    }
+
+    /// Entries spill when they take more memory than this.
+    fn share(&self) -> u64 {
+        (self.tier.memory_bytes / self.tier.open_logs.load(Relaxed)).max(SHARE_BYTES_MIN)
+    }
+
+    fn tier_share(&self) -> u64 {
+        self.tier.tier_bytes / TIER_DIVISOR / self.tier.open_logs.load(Relaxed)
+    }
+
+    /// Bytes of log that fit in its share of memory or of the tier.
+    pub(crate) fn capacity(&self) -> u64 {
+        self.share().max(self.tier_share())
+    }
+
+    /// The budget from which the bounds of leader and follower follow, for entries in memory.
+    pub(crate) fn memory_budget(&self) -> u64 {
+        self.share().max(BATCH_BYTES_MAX as u64)
+    }
+
+    /// The largest budget of the whole log. The engine's index of a durable one may take two shares of memory.
+    pub(crate) fn budget_max(&self, log: &MemoryLog, is_durable: bool) -> u64 {
+        let of_tier = self.tier_share();
+        let entries_max = (2 * self.share() / INDEX_BYTES_PER_ENTRY).max(BUDGET_ENTRIES_MIN);
+        match log.bytes().checked_div(log.next_index() - log.first_index()) {
+            Some(average) if is_durable => of_tier.min(average.saturating_mul(entries_max)),
+            _ => of_tier,
+        }
+    }
+
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failing.load(Relaxed)
+    }
+
+    pub(crate) fn wake_if_due(&self, log: &MemoryLog) {
+        if log.resident_bytes() > self.share() {
+            self.due.notify_one();
+        }
+    }
+
+    /// Spills one batch of entries. False if the log is within its share.
+    pub(crate) async fn step(&self, log: &Mutex<MemoryLog>) -> Result<bool, tier::Error> {
+        let entries = {
+            let (log, share) = (log.lock(), self.share());
+            if log.resident_bytes() <= share {
+                return Ok(false);
+            }
+            log.oldest_resident((log.resident_bytes() - share / 2).min(WRITE_BYTES_MAX))
+        };
+        let runs = SpilledRun::split(&entries);
+        let encoded = runs.iter().copied().map(SpilledRun::encode).collect();
+        let written = self.tier.values.append_short_lived(encoded).await;
+        self.is_failing.store(written.is_err(), Relaxed);
+        for (run, record) in runs.into_iter().zip(written?) {
+            log.lock().on_spilled(SpilledRun::new(run, record));
+        }
+        Ok(true)
+    }
+
+    /// Runs until dropped.
+    pub(crate) async fn run(&self, log: &Mutex<MemoryLog>, shrank: &Notify) {
+        loop {
+            match self.step(log).await {
+                Ok(true) => shrank.notify_one(),
+                Ok(false) => self.due.notified().await,
+                // The value log has reported it. The entries stay in memory.
+                Err(_) => tokio::time::sleep(FAILED_WRITE_PAUSE).await,
+            }
+        }
+    }
+
+    /// A failure stops the replica.
+    pub(crate) async fn read(&self, run: &SpilledRun) -> io::Result<Vec<Entry>> {
+        run.read().await.map_err(|error| self.replica.stop_unreadable(&error))
+    }
+}
+
+impl Drop for LogSpill {
+    fn drop(&mut self) {
+        self.tier.open_logs.fetch_sub(1, Relaxed);
+    }
+}

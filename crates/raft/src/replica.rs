@@ -1,0 +1,481 @@
+//! One replica of one group: openraft, its log, its state machine, its frames.
+
+mod backup;
+mod confirm;
+mod disk_pressure;
+mod election_timer;
+mod first_vote;
+mod lead;
+mod leader_view;
+mod lease;
+pub mod members;
+mod observe;
+mod peer_frames;
+mod shortened;
+pub mod survivor;
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use openraft::Raft;
+use openraft::errors::{InitializeError, RaftError};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::{task, watch};
+use raftcache_base::transport::SharedTransport;
+use raftcache_base::transport::cluster_clock::ClusterClock;
+use raftcache_core::shard::unfilled::Unfilled;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::{Error, LogKey, NodeId, Reason, ReplicaId};
+use raftcache_storage::health::Reporter;
+use raftcache_storage::snapshot_files::{self, SnapshotFiles};
+use raftcache_storage::wal::{self, Wal};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use self::backup::Chunks;
+use self::disk_pressure::DiskPressure;
+use self::election_timer::ElectionTimer;
+pub(crate) use self::lead::WriteResult;
+pub(crate) use self::leader_view::LeaderView;
+use self::leader_view::publish_leader_view;
+pub use self::observe::{Leader, Progress};
+use crate::applied_machine::SharedMachine;
+use crate::digests::Digests;
+use crate::entry_timer::EntryTimer;
+use crate::freshness::FreshnessTracker;
+use crate::heartbeat::{Beat, Heartbeats};
+use crate::log::compactor;
+use crate::log::spill::{LogSpill, LogTier};
+use crate::log::store::LogStore;
+use crate::log_clock::{AppliedTime, LogClock};
+use crate::lost_replicas::LostReplicas;
+use crate::network::{NetworkContext, NetworkFactory};
+use crate::send_rate::SendRate;
+use crate::settings::RaftSettings;
+use crate::snapshot::build::BuildStatus;
+use crate::snapshot::data::snapshot_on_disk;
+use crate::snapshot::receive::SnapshotReceiver;
+use crate::state_machine::StateMachine;
+use crate::state_store::StateStore;
+use crate::tier::cold_streams;
+use crate::tier::replica_tier::ReplicaTier;
+use crate::tier::residency::Residency;
+use crate::types::{LogId, ReplicaNode, TypeConfig, term_of};
+
+/// Wait before a snapshot is triggered again: openraft builds one at a time, and drops triggers meanwhile.
+const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The node's services that a replica uses.
+#[derive(Clone, Debug)]
+pub struct ReplicaDeps {
+    pub transport: SharedTransport,
+    /// The node's write-ahead log; `None` in `memory` durability.
+    pub wal: Option<Arc<dyn Wal>>,
+    /// `None` without a tier, and for the controller.
+    pub log_tier: Option<LogTier>,
+    pub files: Arc<SnapshotFiles>,
+    /// Set for the shards of a node with a disk tier.
+    pub residency: Option<Arc<Residency>>,
+    /// Takes reports of disk failures.
+    pub storage: Reporter,
+    /// Lists replicas whose log is shorter than what they acknowledged.
+    pub lost: LostReplicas,
+    /// The clocks of the node and of its cluster.
+    pub clock: Arc<ClusterClock>,
+    /// How fast the node sends snapshots.
+    pub send_rate: SendRate,
+    pub heartbeats: Heartbeats,
+    pub settings: RaftSettings,
+    pub metrics: Arc<Metrics>,
+}
+
+/// Why a replica could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The log cannot be read, or is damaged: quarantine it, rejoin under a new replica id.
+    #[error(transparent)]
+    Wal(#[from] wal::Error),
+    /// The replica ran before and its log is gone: it must never run again under this id.
+    #[error("the log of replica {0} is gone")]
+    LogLost(LogKey),
+    /// The snapshot is not as it was written. As with a damaged log, no later start could do better.
+    #[error(transparent)]
+    SnapshotDamaged(snapshot_files::Error),
+    /// A setting openraft refuses.
+    #[error("raft settings: {0}")]
+    Settings(#[from] openraft::ConfigError),
+    /// openraft could not recover its state.
+    #[error("recovery: {0}")]
+    Recovery(String),
+}
+
+type RaftHandle<M> = Raft<TypeConfig, StateStore<M>>;
+
+/// One replica of one group. Cheap to clone.
+pub struct Replica<M: StateMachine> {
+    inner: Arc<Inner<M>>,
+}
+
+impl<M: StateMachine> Clone for Replica<M> {
+    fn clone(&self) -> Self {
+        Replica { inner: Arc::clone(&self.inner) }
+    }
+}
+
+impl<M: StateMachine> std::fmt::Debug for Replica<M> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Replica").field("key", &self.inner.key).finish()
+    }
+}
+
+struct Inner<M: StateMachine> {
+    key: LogKey,
+    node: NodeId,
+    raft: RaftHandle<M>,
+    machine: SharedMachine<M>,
+    log: LogStore,
+    digests: Arc<Digests>,
+    freshness: FreshnessTracker,
+    receiver: SnapshotReceiver<M>,
+    context: NetworkContext,
+    settings: RaftSettings,
+    /// The leader and the quorum, as every report shows them.
+    leader_view: watch::Receiver<LeaderView>,
+    /// Term of openraft's own leadership, 0 if it has none: with a quorum or without.
+    leads_term: AtomicU64,
+    /// Term up to which there is no lease: the leadership was handed over.
+    handed_over: AtomicU64,
+    /// The voters that `confirm` asks first. Held for moments.
+    fastest: parking_lot::Mutex<confirm::Fastest>,
+    builds: Arc<BuildStatus>,
+    /// Reasons for this replica not to lead.
+    pressure: DiskPressure,
+    /// Whether openraft's timer runs.
+    elections: ElectionTimer,
+    /// Until then this replica neither votes nor campaigns.
+    guard_until: Option<Instant>,
+    /// The log is shorter than what was acknowledged: it neither votes nor campaigns any more.
+    shortened: AtomicBool,
+    lost: LostReplicas,
+    metrics: Arc<Metrics>,
+    cancel: CancellationToken,
+    /// See `StateStore::broken`. It is the parent of `cancel`.
+    broken: CancellationToken,
+    tier: ReplicaTier,
+    /// See `take_suspicion`.
+    is_suspect: AtomicBool,
+    tasks: TaskTracker,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Recovers the replica's state and starts it. A replica that has a log neither votes nor campaigns at first, for
+    /// longer than any lease (`RaftSettings::restart_guard`): openraft restores a vote without its promise, so a
+    /// restarted voter could elect a new leader inside the old leader's lease and make lease reads stale.
+    ///
+    /// `ran_before` says that this replica id has been in use; then its log must be there. When this
+    /// returns, a durable log holds at least a mark, so the caller may remember that it ran.
+    pub async fn start(
+        key: LogKey,
+        node: NodeId,
+        machine: M,
+        ran_before: bool,
+        deps: ReplicaDeps,
+    ) -> Result<Self, StartError> {
+        let tier = ReplicaTier::new(key, node, &deps);
+        let log = open_log::<M>(key, ran_before, &deps, &tier).await?;
+        let guard_until = guard_until(&log, &deps.settings);
+        let digests = Arc::new(Digests::default());
+        let (files, storage) = (Arc::clone(&deps.files), deps.storage.clone());
+        let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage);
+        let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
+        let (machine, builds, life) = (store.shared(), store.builds(), store.life());
+        let store = store.with_tier(&tier);
+        let clock = log_clock(key.replica, &machine, &deps);
+        let context = NetworkContext::new(
+            key,
+            (Arc::clone(&deps.transport), deps.send_rate.clone()),
+            Arc::clone(&deps.files),
+            Arc::clone(&digests),
+            applied_of(&machine),
+            log.clone(),
+            (deps.lost.clone(), Arc::clone(&clock), &deps.settings),
+        );
+        let factory = NetworkFactory::<M> { context: context.clone(), machine: PhantomData };
+        let config = deps.settings.openraft(format!("replica {key} on {node}"))?;
+        let raft = match Raft::new(key.replica, config, factory, log.clone(), store).await {
+            Ok(raft) => raft,
+            Err(fatal) => return Err(not_recovered(key, &deps.files, fatal.to_string()).await),
+        };
+        clock.set_members(raft.server_metrics());
+        if let Some(until) = guard_until {
+            context.quorum.start_at(until);
+        }
+        let (leader_view_tx, leader_view) = watch::channel(LeaderView::default());
+        let receiver = SnapshotReceiver::new((key, life), &deps, machine.clone(), log.clone());
+        let inner = Arc::new(Inner {
+            key,
+            node,
+            raft,
+            machine,
+            log,
+            digests,
+            freshness: FreshnessTracker::new(deps.clock),
+            receiver,
+            context,
+            settings: deps.settings,
+            leader_view,
+            leads_term: AtomicU64::new(0),
+            handed_over: AtomicU64::new(0),
+            fastest: parking_lot::Mutex::default(),
+            builds,
+            pressure: DiskPressure::default(),
+            elections: ElectionTimer::new(),
+            guard_until,
+            shortened: AtomicBool::new(false),
+            lost: deps.lost,
+            metrics: deps.metrics,
+            cancel: tier.stopped.clone(),
+            broken: tier.broken.clone(),
+            tier,
+            is_suspect: AtomicBool::new(false),
+            tasks: TaskTracker::new(),
+        });
+        Ok(Replica { inner }.run(&deps.heartbeats, leader_view_tx))
+    }
+
+    fn run(self, heartbeats: &Heartbeats, leader_view: watch::Sender<LeaderView>) -> Self {
+        self.inner.tier.on_started();
+        heartbeats.join(Arc::downgrade(&self.inner) as std::sync::Weak<dyn Beat>);
+        self.spawn_tasks(leader_view);
+        self
+    }
+
+    fn spawn_tasks(&self, leader_view: watch::Sender<LeaderView>) {
+        let inner = &self.inner;
+        let (this, cancel) = (Arc::downgrade(inner), inner.cancel.clone());
+        inner.tasks.spawn(task::inherited("leader watch", async move {
+            let watch =
+                task::restarted("leader watch", || publish_leader_view(&this, &leader_view));
+            cancel.run_until_cancelled(watch).await;
+            if let Some(inner) = this.upgrade().filter(|inner| inner.broken.is_cancelled()) {
+                inner.is_suspect.store(true, Ordering::Relaxed);
+                leader_view.send_replace(LeaderView::default());
+                // openraft would go on leading until its next entry.
+                if let Err(error) = inner.raft.shutdown().await {
+                    tracing::error!(replica = %inner.key, %error, "replica did not stop cleanly");
+                }
+            }
+        }));
+        let (this, guard) = (Arc::downgrade(inner), inner.guard_until);
+        let cancel = inner.cancel.clone();
+        let restart_guard = task::guarded("restart guard", async move {
+            if let Some(until) = guard {
+                cancel.run_until_cancelled(tokio::time::sleep_until(until)).await;
+            }
+            if let Some(inner) = this.upgrade() {
+                Replica { inner }.update_campaigning();
+            }
+        });
+        inner.tasks.spawn(task::inherited("restart guard", restart_guard));
+        let cancel = inner.cancel.clone();
+        let (raft, context, machine) =
+            (inner.raft.clone(), inner.context.clone(), Arc::clone(&inner.machine));
+        let (log_bytes, builds) = (inner.settings.snapshot_log_size, Arc::clone(&inner.builds));
+        inner.tasks.spawn(task::inherited("compactor", async move {
+            let compact = || {
+                let (raft, context, machine) =
+                    (raft.clone(), context.clone(), Arc::clone(&machine));
+                compactor::run(raft, context, machine, log_bytes, Arc::clone(&builds))
+            };
+            cancel.run_until_cancelled(task::restarted("compactor", compact)).await;
+        }));
+        if inner.log.has_tier() {
+            let (log, cancel) = (inner.log.clone(), inner.cancel.clone());
+            inner.tasks.spawn(task::inherited("log spiller", async move {
+                let spiller = task::restarted("log spiller", || log.run_spiller());
+                cancel.run_until_cancelled(spiller).await;
+            }));
+        }
+    }
+
+    pub fn key(&self) -> LogKey {
+        self.inner.key
+    }
+
+    /// Log time at this replica.
+    pub(crate) fn clock(&self) -> &Arc<LogClock> {
+        &self.inner.context.clock
+    }
+
+    pub(crate) fn timer(&self) -> &EntryTimer {
+        self.inner.log.timer()
+    }
+
+    pub fn tier(&self) -> &ReplicaTier {
+        &self.inner.tier
+    }
+
+    /// Reads the cold values of a migration's part or of a listing.
+    ///
+    /// # Errors
+    /// A value cannot be read. The replica logs why, and stops.
+    pub async fn fill_stream<T>(&self, output: Unfilled<T>) -> Result<T, Error> {
+        cold_streams::fill(&self.inner.tier, output).await.map_err(|_| Reason::Stopping.into())
+    }
+
+    pub fn settings(&self) -> &RaftSettings {
+        &self.inner.settings
+    }
+
+    /// Makes these replicas the first members. Safe to call on several of them and again.
+    pub async fn initialize(&self, members: &[(ReplicaId, NodeId)]) -> Result<(), Error> {
+        let members: std::collections::BTreeMap<_, _> =
+            members.iter().map(|(replica, node)| (*replica, ReplicaNode { node: *node })).collect();
+        match self.inner.raft.initialize(members).await {
+            // Not allowed: it has a log or a vote already, so it belongs to a group.
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+            Err(error) => Err(internal(error)),
+        }
+    }
+
+    /// True once the group has members.
+    pub async fn is_initialized(&self) -> Result<bool, Error> {
+        self.inner.raft.is_initialized().await.map_err(internal)
+    }
+
+    /// Builds a snapshot now and waits until it covers what was applied before the call.
+    pub async fn snapshot_now(&self, deadline: Instant) -> Result<(), Error> {
+        let (raft, applied) = (&self.inner.raft, self.with_applied(|_, _, index| index));
+        loop {
+            raft.trigger().snapshot().await.map_err(internal)?;
+            let left = deadline.saturating_duration_since(now());
+            let waits = raft.wait(Some(left.min(SNAPSHOT_RETRY_INTERVAL)));
+            let covers = |id: Option<LogId>| id.is_some_and(|id| id.index >= applied);
+            if waits.metrics(|m| covers(m.snapshot), "snapshot").await.is_ok() {
+                return Ok(());
+            }
+            if now() >= deadline {
+                let detail = "no snapshot could be written in time".to_owned();
+                return Err(Reason::ReadFailed { detail }.into());
+            }
+        }
+    }
+
+    /// Purges the log up to the last snapshot, so that a follower behind it needs the snapshot.
+    pub async fn purge_to_snapshot(&self) -> Result<(), Error> {
+        let index = self.progress().snapshot_index;
+        self.inner.raft.trigger().purge_log(index).await.map_err(internal)
+    }
+
+    /// Stops the replica and awaits its tasks.
+    pub async fn shutdown(&self) {
+        self.inner.cancel.cancel();
+        self.inner.tasks.close();
+        if let Err(error) = self.inner.raft.shutdown().await {
+            tracing::error!(replica = %self.inner.key, %error, "replica did not stop cleanly");
+        }
+        self.inner.tasks.wait().await;
+    }
+}
+
+/// A function that returns the machine's applied log id.
+fn applied_of<M: StateMachine>(
+    machine: &SharedMachine<M>,
+) -> Arc<dyn Fn() -> Option<LogId> + Send + Sync> {
+    let machine = Arc::clone(machine);
+    Arc::new(move || machine.read().applied)
+}
+
+/// Until when a replica that ran before neither votes nor campaigns.
+fn guard_until(log: &LogStore, settings: &RaftSettings) -> Option<Instant> {
+    let ran = !log.is_pristine() && !is_disabled(Safeguard::RestartGuard);
+    ran.then(|| now() + settings.restart_guard())
+}
+
+/// The log clock of a replica, which reads its machine's applied state.
+fn log_clock<M: StateMachine>(
+    own: ReplicaId,
+    machine: &SharedMachine<M>,
+    deps: &ReplicaDeps,
+) -> Arc<LogClock> {
+    let machine = Arc::clone(machine);
+    let applied = move || {
+        let state = machine.read();
+        AppliedTime {
+            term: state.applied.map_or(0, |id| term_of(&id)),
+            log_time_ms: state.machine.log_time_ms(),
+            wall_offset_ms: state.machine.wall_offset_ms(),
+        }
+    };
+    let cluster = Arc::clone(&deps.clock);
+    Arc::new(LogClock::new(own, millis(deps.settings.heartbeat), cluster, Box::new(applied)))
+}
+
+/// Opens a replica's log and aligns it with the snapshot on the disk. A durable log holds at least a mark afterwards.
+async fn open_log<M: StateMachine>(
+    key: LogKey,
+    ran_before: bool,
+    deps: &ReplicaDeps,
+    tier: &ReplicaTier,
+) -> Result<LogStore, StartError> {
+    let spill = deps.log_tier.clone().map(|logs| LogSpill::new(logs, tier.clone()));
+    let (log, is_fresh) = LogStore::recover(key, deps.wal.clone(), &deps.files, spill).await?;
+    if ran_before && is_fresh {
+        // A blank restart loses acknowledged writes (INV-2).
+        return Err(StartError::LogLost(key));
+    }
+    log.mark_begun().await?;
+    if deps.wal.is_some() {
+        match snapshot_on_disk::<M>(&deps.files, key).await {
+            Ok(Some(last)) => log.follow_snapshot(last).await?,
+            Ok(None) => {}
+            Err(error) => return Err(not_recovered(key, &deps.files, error.to_string()).await),
+        }
+    }
+    Ok(log)
+}
+
+/// Tells a damaged snapshot from other reasons by reading it once more: openraft keeps only the text of an error.
+async fn not_recovered(key: LogKey, files: &Arc<SnapshotFiles>, why: String) -> StartError {
+    let reader = Arc::clone(files);
+    match files.offload(move || reader.verify(key)).await {
+        Err(damage @ snapshot_files::Error::Damaged { .. })
+            if !is_disabled(Safeguard::DamagedSnapshot) =>
+        {
+            StartError::SnapshotDamaged(damage)
+        }
+        Ok(()) | Err(_) => StartError::Recovery(why),
+    }
+}
+
+impl<M: StateMachine> Beat for Inner<M> {
+    fn leads(&self) -> bool {
+        // Without a quorum as well: that is how it gets one again.
+        self.leads_term.load(Ordering::Acquire) > 0
+    }
+
+    fn time_elections(&self) {
+        let (interval, shortest) = (self.settings.heartbeat, self.settings.election_min);
+        if let Some(runs) = self.elections.switch(self.leads(), interval, shortest) {
+            self.raft.runtime_config().tick(runs);
+        }
+    }
+
+    fn beat(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            // Fails only when the replica is stopping.
+            if let Err(error) = self.raft.trigger().heartbeat().await {
+                tracing::debug!(replica = %self.key, %error, "no heartbeat");
+            }
+        })
+    }
+}
+
+fn internal(error: impl std::fmt::Display) -> Error {
+    Reason::Internal { detail: error.to_string() }.into()
+}

@@ -1,0 +1,147 @@
+//! Confirms leadership with a majority: the basis of linearizable reads.
+//!
+//! openraft answers the same question with a heartbeat (Ongaro 2014, section 6.4). That waits in the queue of each
+//! replica behind appends and flushes, and has both report to all who watch them. Here a voter only reads the vote in
+//! its log, and no other task is woken.
+//!
+//! It is sound because a later leader needs the votes of a majority, and each of them is in its voter's log before it
+//! is given. One of those voters is among the majority that is asked here, and said that its vote is still the old one
+//! after the read had begun: so the later leader was elected after that, and has acknowledged nothing the read lacks.
+//! The old leader has applied the writes that it acknowledged, in this life (`leads_term`), and those of its
+//! predecessors with the first entry of its own term.
+//!
+//! openraft's own check is never enough. It credits the answer to one append to the empty appends queued behind it
+//! (`InflightAppendQueue::drain_acked`), so an answer from before the read can pass for one from after it.
+//!
+//! Any majority will do. So once a heartbeat all voters are asked, and in between only those that answered first then.
+//! If they are slow or say no, the others are asked as well.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use openraft::async_runtime::WatchReceiver;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::transport::FrameKind;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
+use tokio::time::timeout_at;
+
+use super::{Replica, StateMachine};
+use crate::frame_codec::addressed;
+use crate::log::entry_codec::encode_vote;
+use crate::quorum::is_majority;
+use crate::types::Vote;
+
+/// The answers of a voter.
+const YES: &[u8] = &[1];
+const NO: &[u8] = &[0];
+
+/// How long the voters that were asked first may take until the others are asked too.
+const HEDGE_AFTER: Duration = Duration::from_millis(4);
+
+/// The majority that answered first when all were asked last.
+#[derive(Debug, Default)]
+pub(super) struct Fastest {
+    /// When that was, in heartbeats of the node's clock: its groups choose together, and then share their frames.
+    beat: u128,
+    voters: BTreeSet<ReplicaId>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// After it returns, the local machine shows at least every write acknowledged before the call. Only on the
+    /// leader.
+    ///
+    /// # Errors
+    /// `NotLeader`, or `ReadFailed` if no majority answers in time.
+    pub async fn confirm(&self, deadline: Instant) -> Result<(), Error> {
+        let (settings, announced) = (&self.inner.settings, self.announced_commit());
+        let mut patience = 2 * settings.heartbeat;
+        while !self.is_confirmed(deadline.min(now() + patience)).await {
+            // The replica is newly elected, cut off or deposed: openraft waits, or returns the reason.
+            self.barrier(deadline).await?;
+            // A majority seems to answer, perhaps slowly.
+            patience = settings.election_min;
+        }
+        if self.with_applied(|machine, _, applied| applied < announced && machine.is_recording()) {
+            let late = |_| Reason::ReadFailed { detail: "deadline passed".to_owned() };
+            timeout_at(deadline, self.applied_past(announced - 1)).await.map_err(late)?;
+        }
+        Ok(())
+    }
+
+    /// The highest commit index that was sent to a follower. That follower may apply the entry first, and report it to
+    /// a watch. INV-1: a read that follows the event must see the entry, so it waits for this index.
+    pub(crate) fn announced_commit(&self) -> u64 {
+        self.inner.context.announced_commit.load(std::sync::atomic::Ordering::Acquire)
+    }
+
+    /// Whether a majority says by `until` that it has voted for no later leader.
+    async fn is_confirmed(&self, until: Instant) -> bool {
+        let Some(vote) = self.own_vote() else { return false };
+        if is_disabled(Safeguard::ReadsConfirmed) {
+            return true;
+        }
+        // The published membership is at most one change behind the effective one, and majorities before and after one
+        // change share a voter.
+        let members =
+            Arc::clone(&self.inner.raft.server_metrics().borrow_watched().membership_config);
+        let halves = members.membership().get_joint_config();
+        let (inner, payload) = (&self.inner, encode_vote(&vote));
+        let asked = now();
+        let ask = |(replica, node): (ReplicaId, NodeId)| {
+            let frame = addressed(replica, &payload);
+            let context = &inner.context;
+            let call =
+                context.transport.call(node, context.group, FrameKind::Confirm, frame, until);
+            async move { (replica, call.await) }
+        };
+        let beat = u128::from(self.clock().boot_us()) / inner.settings.heartbeat.as_micros();
+        let (first, mut spared): (Vec<_>, Vec<_>) = {
+            let fastest = inner.fastest.lock();
+            let nodes = members.membership().nodes().map(|(id, node)| (*id, node.node));
+            nodes
+                .filter(|(id, _)| *id != inner.key.replica)
+                .filter(|(id, _)| halves.iter().any(|half| half.contains(id)))
+                .partition(|(id, _)| fastest.beat != beat || fastest.voters.contains(id))
+        };
+        let mut answers: FuturesUnordered<_> = first.into_iter().map(ask).collect();
+        let mut confirmed = BTreeSet::from([inner.key.replica]);
+        while !is_majority(halves, |id| confirmed.contains(id)) {
+            let answer = match spared.is_empty() {
+                true => answers.next().await,
+                false => timeout_at(asked + HEDGE_AFTER, answers.next()).await.ok().flatten(),
+            };
+            match answer {
+                Some((replica, Ok(answer))) if *answer == *YES => {
+                    confirmed.insert(replica);
+                }
+                None if spared.is_empty() => return false,
+                _ => answers.extend(spared.drain(..).map(ask)),
+            }
+        }
+        *inner.fastest.lock() = Fastest { beat, voters: confirmed };
+        true
+    }
+
+    /// The vote under which this replica leads and has applied an entry.
+    pub(super) fn own_vote(&self) -> Option<Vote> {
+        let (inner, leads) = (&self.inner, Vote::new_committed);
+        let term = inner.leads_term.load(std::sync::atomic::Ordering::Acquire);
+        let vote = leads(term, inner.key.replica);
+        let knows = term > 0 && self.with_applied(|_, applied_term, _| applied_term == term);
+        (knows && inner.log.holds_vote(&vote)).then_some(vote)
+    }
+
+    /// Answers a leader that asks whether it still is one.
+    pub(super) fn confirms(&self, leader: &Vote) -> Bytes {
+        let holds = match is_disabled(Safeguard::ConfirmedByVote) {
+            true => self.leader().is_some_and(|seen| seen.term == leader.leader_id.term),
+            false => self.inner.log.holds_vote(leader),
+        };
+        Bytes::from_static(if holds { YES } else { NO })
+    }
+}

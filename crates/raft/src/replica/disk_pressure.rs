@@ -1,0 +1,291 @@
+//! A replica is reluctant to lead while its node's disk or tier is full, its clock is wrong, or the node stops.
+//!
+//! A reluctant replica flags its append responses, refuses leadership transfers, and campaigns only if no other does or
+//! can win. As leader it transfers the leadership to a willing voter. Without one it stays leader, so that reads go on;
+//! under disk pressure it then refuses writes that add data.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::raft::TransferLeaderRequest;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::transport::PeerRefusal;
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
+use raftcache_core::types::{Command, Error, Reason, Write};
+use raftcache_storage::health::LowSpace;
+
+use super::{Replica, StateMachine};
+use crate::frame_codec::decode;
+use crate::log::compactor;
+use crate::types::{LogId, TypeConfig};
+
+/// Election time-outs without a leader after which even a reluctant replica campaigns: a leader that
+/// only reads is better than none.
+const LEADERLESS_TIMEOUTS: u64 = 3;
+/// When a refused writer should try again: space is looked at once a second.
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+/// A compaction that takes longer goes on unawaited.
+const COMPACTION_WAIT_MAX: Duration = Duration::from_secs(60);
+
+/// Classes of writes. As the disk fills up, the last class is refused first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum SpaceNeed {
+    /// A flush, or the node's own commands that add no data.
+    Least,
+    /// Deletes, and other writes that only the log needs space for.
+    Log,
+    Data,
+}
+
+impl SpaceNeed {
+    fn of(Write { command, .. }: &Write) -> Self {
+        match command {
+            Command::Flush(_) => SpaceNeed::Least,
+            _ if command.may_increase_size() => SpaceNeed::Data,
+            _ if command.kind().is_client_operation() => SpaceNeed::Log,
+            _ => SpaceNeed::Least,
+        }
+    }
+}
+
+/// The reasons for a replica not to lead, and the inputs of its decision to campaign.
+#[derive(Debug, Default)]
+pub(super) struct DiskPressure {
+    /// The configured reserve while the disk has less free space, bytes; 0 otherwise.
+    reserve_bytes: AtomicU64,
+    /// The node's clock is wrong.
+    wrong_clock: AtomicBool,
+    /// Memory for values is full, and the tier takes no writes.
+    full_tier: AtomicBool,
+    /// The node stops.
+    leaves: AtomicBool,
+    /// The replica leads under disk pressure and has no successor, so it refuses writes.
+    refuses: AtomicBool,
+    /// Invariant: whether `BuildStatus::low_space` is set. So writes to a disk with space take no lock.
+    is_low: AtomicBool,
+    /// The reserve of followers that more data would stop, bytes; 0 otherwise.
+    followers_reserve_bytes: AtomicU64,
+    /// Since the last contact with a leader, a candidate with an older log asked for a vote.
+    needed: AtomicBool,
+    /// Held for a moment while it is decided whether to campaign: an older decision must not overwrite a newer one.
+    deciding: parking_lot::Mutex<()>,
+    /// When a leader was heard of last, by the replica's own clock, milliseconds.
+    leader_contact_ms: AtomicU64,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Tells the replica whether the disk has less space than this reserve; to be called again about
+    /// once a second while it has. With `shed` it gives a leadership away, or refuses writes.
+    pub async fn see_disk_pressure(
+        &self,
+        reserve_bytes: Option<u64>,
+        shed: bool,
+        deadline: Instant,
+    ) {
+        let pressure = &self.inner.pressure;
+        let limit = reserve_bytes.unwrap_or(0);
+        if pressure.reserve_bytes.swap(limit, Ordering::AcqRel) == 0 && limit == 0 {
+            return;
+        }
+        let shed = shed && reserve_bytes.is_some();
+        let stays = shed && self.is_leader() && !self.shed(deadline).await;
+        pressure.refuses.store(stays, Ordering::Release);
+        self.update_campaigning();
+    }
+
+    /// Tells the replica whether the node's clock is wrong; to be called again about once a second. A leader
+    /// hands over if somebody wants to lead, and goes on if nobody does.
+    pub async fn set_clock_wrong(&self, is_wrong: bool, deadline: Instant) {
+        let was_wrong = self.inner.pressure.wrong_clock.swap(is_wrong, Ordering::AcqRel);
+        if !was_wrong && !is_wrong {
+            return;
+        }
+        if is_wrong && self.is_leader() {
+            self.shed(deadline).await;
+        }
+        self.update_campaigning();
+    }
+
+    /// To be called about once a second. A leader hands over if its tier is full at two calls in a row: by then its peers
+    /// have reported whether theirs are full too.
+    pub async fn see_tier_pressure(&self, deadline: Instant) {
+        let is_full = self.inner.tier.residency().is_some_and(|residency| residency.is_full());
+        let was_full = self.inner.pressure.full_tier.swap(is_full, Ordering::AcqRel);
+        if was_full && is_full && self.is_leader() {
+            self.shed(deadline).await;
+        }
+        if was_full || is_full {
+            self.update_campaigning();
+        }
+    }
+
+    /// The node stops: from now on the replica would rather not lead, and it hands over. To be called again before the
+    /// end: a peer that did not know yet may have given a leadership back.
+    ///
+    /// # Errors
+    /// As `hand_over`.
+    pub async fn leave(&self, deadline: Instant) -> Result<(), Error> {
+        self.inner.pressure.leaves.store(true, Ordering::Release);
+        self.hand_over(deadline).await
+    }
+
+    /// Transfers the leadership if a voter is willing; true if this replica no longer leads.
+    async fn shed(&self, deadline: Instant) -> bool {
+        if self.successor(None).is_none() {
+            return false;
+        }
+        match self.hand_over(deadline).await {
+            Ok(()) => !self.is_leader(),
+            Err(error) => {
+                tracing::warn!(replica = %self.inner.key, %error, "leadership not handed over");
+                false
+            }
+        }
+    }
+
+    /// True while it would rather not lead.
+    pub fn is_reluctant(&self) -> bool {
+        let pressure = &self.inner.pressure;
+        pressure.reserve_bytes.load(Ordering::Acquire) > 0
+            || pressure.wrong_clock.load(Ordering::Acquire)
+            || pressure.full_tier.load(Ordering::Acquire)
+            || pressure.leaves.load(Ordering::Acquire)
+    }
+
+    /// Enables or disables openraft's elections.
+    pub(super) fn update_campaigning(&self) {
+        let _deciding = self.inner.pressure.deciding.lock();
+        let silent_ms = self
+            .inner
+            .freshness
+            .now_ms()
+            .saturating_sub(self.inner.pressure.leader_contact_ms.load(Ordering::Acquire));
+        let is_leaderless =
+            silent_ms >= LEADERLESS_TIMEOUTS * millis(self.inner.settings.election_max);
+        let is_intact = !self.is_shortened();
+        let needed = self.inner.pressure.needed.load(Ordering::Acquire);
+        let may = is_intact
+            && !self.in_restart_guard()
+            && (!self.is_reluctant() || is_leaderless || needed);
+        self.inner.raft.runtime_config().elect(may);
+    }
+
+    pub(super) fn on_leader_contact(&self) {
+        self.inner
+            .pressure
+            .leader_contact_ms
+            .store(self.inner.freshness.now_ms(), Ordering::Release);
+        if self.inner.pressure.needed.swap(false, Ordering::AcqRel) {
+            self.update_campaigning();
+        }
+    }
+
+    /// A candidate whose log ends at `theirs` was answered. If it lacks entries of this replica it gets no vote here,
+    /// and may never win: then this one campaigns, reluctant or not.
+    pub(super) fn answered_candidate(&self, theirs: Option<LogId>, own: Option<LogId>) {
+        if theirs < own {
+            self.inner.pressure.needed.store(true, Ordering::Release);
+            self.update_campaigning();
+        }
+    }
+
+    /// Refuses to take over while it would rather not lead.
+    pub(super) fn check_transfer(&self, payload: &Bytes) -> Result<(), PeerRefusal> {
+        let request: TransferLeaderRequest<TypeConfig> =
+            decode(payload, "transfer").map_err(|error| PeerRefusal(error.to_string()))?;
+        // The frame goes to every voter: to the others it says that the old leader's lease is over. A refusal costs an
+        // election. A node that stops still has the time to hand over once more.
+        let refuses = self.is_reluctant() && !self.inner.pressure.leaves.load(Ordering::Acquire);
+        if refuses && *request.to_node_id() == self.inner.key.replica {
+            return Err(PeerRefusal(
+                "its disk has little space, or its clock is wrong: it does not take over"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Tells the replica how much space a nearly full disk has left.
+    pub fn set_low_space(&self, low: Option<LowSpace>) {
+        *self.inner.builds.low_space.lock() = low;
+        self.inner.pressure.is_low.store(low.is_some(), Ordering::Release);
+    }
+
+    /// With a reserve, the leader adds no data, because the disks of its followers are nearly full.
+    pub fn set_followers_full(&self, reserve_bytes: Option<u64>) {
+        self.inner
+            .pressure
+            .followers_reserve_bytes
+            .store(reserve_bytes.unwrap_or(0), Ordering::Release);
+    }
+
+    /// Replaces the log and the last snapshot by a new snapshot. False if that does not fit, or fails. For one caller.
+    pub async fn compact_all(&self) -> bool {
+        let builds = &self.inner.builds;
+        if !builds.has_space_for(self.with_machine(M::live_bytes)) {
+            return false;
+        }
+        let applied = self.progress().applied_index;
+        builds.compaction_wanted.notify_one();
+        let ended = tokio::time::timeout(COMPACTION_WAIT_MAX, builds.compaction_ended.notified());
+        self.inner.cancel.run_until_cancelled(ended).await;
+        self.progress().snapshot_index >= applied
+    }
+
+    /// Whether these writes may be proposed here as far as the disk is concerned.
+    pub(crate) fn check_disk_pressure(&self, writes: &[Write]) -> Result<(), Error> {
+        self.check_disk_growth().or_else(|_| {
+            self.check_space(writes.iter().map(SpaceNeed::of).max().unwrap_or(SpaceNeed::Least))
+        })
+    }
+
+    /// The same for any write that adds data.
+    pub(crate) fn check_disk_growth(&self) -> Result<(), Error> {
+        self.check_space(SpaceNeed::Data)
+    }
+
+    fn check_space(&self, need: SpaceNeed) -> Result<(), Error> {
+        let (pressure, builds) = (&self.inner.pressure, &self.inner.builds);
+        if need == SpaceNeed::Data && pressure.refuses.load(Ordering::Acquire) {
+            return Err(exhausted(WHAT_DISK_SPACE, pressure.reserve_bytes.load(Ordering::Acquire)));
+        }
+        let of_followers = pressure.followers_reserve_bytes.load(Ordering::Acquire);
+        if need == SpaceNeed::Data && of_followers > 0 {
+            return Err(exhausted(WHAT_DISK_SPACE, of_followers));
+        }
+        let low = pressure.is_low.load(Ordering::Acquire).then(|| *builds.low_space.lock());
+        let is_too_low = |low: &LowSpace| match need {
+            SpaceNeed::Data => low.is_critical(),
+            SpaceNeed::Log => low.usable_bytes() == 0,
+            SpaceNeed::Least => false,
+        };
+        if let Some(low) = low.flatten().filter(is_too_low) {
+            return Err(exhausted(WHAT_DISK_SPACE, low.reserve_bytes));
+        }
+        if builds.failing() {
+            let limit = self.log_bytes_max(need);
+            if self.inner.log.bytes() >= limit || !self.log_has_capacity() {
+                return Err(exhausted(WHAT_LOG_WITHOUT_SNAPSHOT, limit));
+            }
+        }
+        Ok(())
+    }
+
+    /// The leader's bound of the log. While snapshots fail, only deletes can make them fit, so those may exceed it.
+    /// Invariant: below `compactor::follower_max`.
+    pub(super) fn log_bytes_max(&self, need: SpaceNeed) -> u64 {
+        let bytes =
+            compactor::leader_max(self.inner.settings.snapshot_log_size, self.budgeted_bytes());
+        match need {
+            SpaceNeed::Least if self.inner.builds.failing() => bytes + bytes / 8 * 3,
+            SpaceNeed::Log if self.inner.builds.failing() => bytes + bytes / 4,
+            SpaceNeed::Least | SpaceNeed::Log | SpaceNeed::Data => bytes,
+        }
+    }
+}
+
+fn exhausted(what: &'static str, limit: u64) -> Error {
+    Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER)
+}

@@ -1,0 +1,120 @@
+//! Publishes a replica's view of its leader and its quorum.
+
+use std::sync::Weak;
+use std::sync::atomic::Ordering;
+
+use openraft::ServerState;
+use openraft::async_runtime::{Instant as _, WatchReceiver};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::watch;
+use raftcache_core::types::{Error, Reason};
+
+use super::{Inner, Leader, Replica, StateMachine};
+use crate::quorum::{Quorum, QuorumRole, QuorumState};
+
+/// Names a leader only while it has a quorum, as far as this replica can tell.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct LeaderView {
+    pub(crate) leader: Option<Leader>,
+    pub(crate) quorum: QuorumState,
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// The quorum, evaluated now.
+    pub fn quorum(&self) -> Quorum {
+        self.inner.evaluate()
+    }
+
+    /// True if no majority was heard of for so long that requests are not kept waiting for one.
+    pub fn has_lost_quorum(&self) -> bool {
+        self.inner.leader_view.borrow().quorum == QuorumState::Lost
+    }
+
+    pub(crate) fn watch_leader_view(&self) -> watch::Receiver<LeaderView> {
+        self.inner.leader_view.clone()
+    }
+
+    /// The error for a request that is rejected for lack of a quorum.
+    pub(crate) fn no_quorum(&self) -> Error {
+        let silent = self.quorum().age.unwrap_or_else(|| self.inner.settings.no_quorum_after());
+        let silent_ms = u64::try_from(silent.as_millis()).unwrap_or(u64::MAX);
+        let reason = Reason::NoQuorum { group: self.inner.key.group, silent_ms };
+        Error::from(reason).retry_after(crate::settings::NO_QUORUM_RETRY_AFTER)
+    }
+}
+
+impl<M: StateMachine> Inner<M> {
+    fn evaluate(&self) -> Quorum {
+        let server = self.raft.server_metrics();
+        let data = self.raft.data_metrics();
+        // openraft's instant is a type of its own: only how long ago it was can be asked of it.
+        let acked = data.borrow_watched().last_quorum_acked;
+        let acked = acked.and_then(|acked| now().checked_sub(acked.into_inner().elapsed()));
+        let (voters, leads) = {
+            let seen = server.borrow_watched();
+            let voters = seen.membership_config.membership().get_joint_config().clone();
+            (voters, seen.state == ServerState::Leader)
+        };
+        let role = QuorumRole { own: self.key.replica, voters, leads, acked };
+        self.context.quorum.evaluate(&role, self.settings.no_quorum_after())
+    }
+}
+
+/// Publishes the view whenever it changes, until the replica stops or is dropped.
+pub(super) async fn publish_leader_view<M: StateMachine>(
+    this: &Weak<Inner<M>>,
+    leader_view: &watch::Sender<LeaderView>,
+) {
+    let Some(mut server) = this.upgrade().map(|inner| inner.raft.server_metrics()) else { return };
+    let mut last = None;
+    loop {
+        let Some(inner) = this.upgrade() else { return };
+        let (believed, leads) = {
+            let seen = server.borrow_and_update();
+            let node = seen.current_leader.and_then(|id| {
+                seen.membership_config.membership().get_node(&id).map(|node| (id, node.node))
+            });
+            let term = seen.vote.leader_id.term;
+            let leader = node.map(|(replica, node)| Leader { term, replica, node });
+            (leader, leader.filter(|_| seen.state == ServerState::Leader))
+        };
+        if let Some(leader) = leads {
+            // By the votes of a majority.
+            inner.context.quorum.on_leader_contact(leader.term, None);
+            inner.freshness.leads(leader.term);
+        }
+        inner.leads_term.store(leads.map_or(0, |leader| leader.term), Ordering::Release);
+        let quorum = inner.evaluate();
+        let next =
+            LeaderView { leader: believed.filter(|_| quorum.is_led()), quorum: quorum.state };
+        if next.leader.is_some() && next.leader != last {
+            last = next.leader;
+            inner.count_leader();
+        }
+        leader_view.send_if_modified(|current| {
+            let changed = *current != next;
+            *current = next;
+            changed
+        });
+        inner.receiver.drop_outvoted();
+        let context = inner.context.clone();
+        drop(inner);
+        tokio::select! {
+            biased;
+            changed = server.changed() => if changed.is_err() { break },
+            () = context.quorum.new_leader() => {}
+            () = tokio::time::sleep(quorum.recheck_after()) => {}
+        }
+    }
+    if let Some(inner) = this.upgrade() {
+        inner.leads_term.store(0, Ordering::Release);
+    }
+    leader_view.send_replace(LeaderView::default());
+}
+
+impl<M: StateMachine> Inner<M> {
+    fn count_leader(&self) {
+        let (group, labels) = self.metrics.group(self.key.group);
+        group.leader_changes.with_label_values(&labels).inc();
+    }
+}

@@ -1,0 +1,217 @@
+//! Serves the Raft frames of peers, behind the restart guard and the check of the digest.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task;
+use raftcache_base::transport::{FrameKind, PeerRefusal};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{NodeId, ReplicaId, wire};
+
+use super::members::BEHIND_MAX;
+use super::{Replica, StateMachine};
+use crate::applied_by_all;
+use crate::digests::Mismatch;
+use crate::frame_codec::{AnswerExtras, decode, decode_append, encode, encode_append_response};
+use crate::log::compactor;
+use crate::log::entry_codec::decode_vote;
+use crate::stored_formats::check_entry;
+use crate::types::{TypeConfig, first_log_id, term_of};
+
+impl<M: StateMachine> Replica<M> {
+    /// Serves a Raft frame (append, vote, pre-vote, transfer, confirmation, snapshot) of a peer.
+    pub async fn handle(
+        &self,
+        _from: NodeId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerRefusal> {
+        let raft = &self.inner.raft;
+        let payload = take_target(payload, self.inner.key.replica)?;
+        if kind == FrameKind::Append {
+            return self.handle_append(payload).await;
+        }
+        self.check_not_shortened()?;
+        match kind {
+            FrameKind::Vote | FrameKind::PreVote => {
+                self.check_guard()?;
+                let is_pre = kind == FrameKind::PreVote;
+                let mut request =
+                    self.asked_for_vote(&payload, if is_pre { "pre-vote" } else { "vote" })?;
+                let theirs = request.last_log_id;
+                if !is_pre && theirs == Some(first_log_id()) {
+                    request = Box::pin(self.learn_members(&payload)).await?;
+                }
+                let answer = match is_pre {
+                    true => raft.pre_vote(request).await.map_err(refuse)?,
+                    false => raft.vote(request).await.map_err(refuse)?,
+                };
+                self.answered_candidate(theirs, answer.last_log_id);
+                Ok(encode(&answer))
+            }
+            FrameKind::TransferLeader => {
+                self.check_guard()?;
+                self.check_transfer(&payload)?;
+                let request = decode(&payload, "transfer").map_err(refuse)?;
+                let answer = raft.handle_transfer_leader(request).await;
+                answer.map(|answer| encode(&answer)).map_err(refuse)
+            }
+            FrameKind::Confirm => {
+                decode_vote(payload).map(|vote| self.confirms(&vote)).map_err(refuse)
+            }
+            FrameKind::Applied => Ok(applied_by_all::answer(&self.inner.context)),
+            // Boxed: every frame would carry its size.
+            FrameKind::Snapshot => Box::pin(self.inner.receiver.handle(raft, payload)).await,
+            other => Err(PeerRefusal(format!("{other:?} is not a Raft frame"))),
+        }
+    }
+
+    fn asked_for_vote(
+        &self,
+        payload: &Bytes,
+        what: &'static str,
+    ) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
+        let request: VoteRequest<TypeConfig> = decode(payload, what).map_err(refuse)?;
+        self.inner.context.quorum.on_voter_contact(request.vote.leader_id.voted_for);
+        Ok(request)
+    }
+
+    /// After a restart a replica neither votes nor campaigns for a while (`RaftSettings::restart_guard`).
+    fn check_guard(&self) -> Result<(), PeerRefusal> {
+        match self.inner.guard_until {
+            Some(until) if now() < until => {
+                Err(PeerRefusal("restarted a moment ago, and does not vote yet".to_owned()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A follower whose snapshots do not keep up takes no more entries; heartbeats pass, so that it
+    /// does not campaign. Its leader tries again, and sends a snapshot when it has purged (INV-8).
+    ///
+    /// A log of which nothing is committed takes entries all the same: no snapshot shortens it, and only an entry of a
+    /// new leader commits or replaces its entries (Ongaro 2014, section 3.6.2). The leaders' own bound holds for it.
+    fn check_log_bound(&self) -> Result<(), PeerRefusal> {
+        let (log, settings) = (&self.inner.log, &self.inner.settings);
+        let held = log.bytes();
+        let bytes_max = compactor::follower_max(settings.snapshot_log_size, self.budgeted_bytes());
+        let can_shrink = || {
+            log.committed().is_some_and(|id| id.index > log.purged_index())
+                || is_disabled(Safeguard::UncommittedLog)
+        };
+        if log.exceeds_memory(compactor::FOLLOWER_BUDGETS) && can_shrink() {
+            return Err(PeerRefusal("the log fills its memory: the disk lags".to_owned()));
+        }
+        if held < bytes_max || !can_shrink() {
+            return Ok(());
+        }
+        Err(PeerRefusal(format!("the log holds {held} bytes, the bound is {bytes_max}")))
+    }
+
+    async fn handle_append(&self, payload: Bytes) -> Result<Bytes, PeerRefusal> {
+        let inner = &self.inner;
+        let (began, arrived) = (now(), inner.freshness.arrived());
+        let arrived_us = inner.context.clock.boot_us();
+        let (request, extras) = decode_append(payload).map_err(refuse)?;
+        check_commit_term(&request)?;
+        request.entries.iter().try_for_each(check_entry::<M>).map_err(refuse)?;
+        if self.lacks(&request.vote, extras.acknowledged) {
+            // Beside the flag the answer counts for nothing.
+            let clock = inner.freshness.clock();
+            let (reluctant, shortened) = (true, true);
+            let answer = AnswerExtras { clock, reluctant, shortened, ..AnswerExtras::default() };
+            return Ok(encode_append_response(&AppendEntriesResponse::Conflict, answer));
+        }
+        if !request.entries.is_empty() {
+            self.check_log_bound()?;
+        }
+        let leader = request.vote.leader_id;
+        let (term, committed) = (leader.term, request.leader_commit.map_or(0, |id| id.index));
+        let response = inner.raft.append_entries(request).await.map_err(refuse)?;
+        let is_led = !matches!(response, AppendEntriesResponse::HigherVote(_));
+        if is_led && let Some(log_time) = extras.log_time {
+            inner.context.clock.on_leader_log_time(
+                term,
+                log_time,
+                arrived_us,
+                inner.freshness.echoed_us(extras.echo),
+            );
+        }
+        if response.is_success() {
+            self.on_leader_contact();
+            inner.elections.on_leader_contact(began);
+            let acked_ago = Some(extras.quorum_age_ms).filter(|age_ms| *age_ms != u64::MAX);
+            inner
+                .context
+                .quorum
+                .on_leader_contact(leader.term, acked_ago.map(Duration::from_millis));
+            inner.context.quorum.on_voter_contact(leader.voted_for);
+            let applied = self.with_applied(|_, _, index| index);
+            inner.freshness.on_append(term, arrived, &extras, applied);
+            if let Some((index, digest)) = extras.checkpoint
+                && let Some(mismatch) = inner.digests.check(index, digest)
+            {
+                return Err(self.diverged(mismatch));
+            }
+        }
+        // A replica in its restart guard would refuse a transfer as well.
+        let reluctant =
+            self.is_reluctant() || self.check_guard().is_err() || self.replays(committed);
+        let clock = inner.freshness.clock();
+        let estimate_us = inner.context.clock.estimate_us();
+        let promise_ms = u32::try_from(inner.settings.promise().as_millis()).unwrap_or(u32::MAX);
+        let answer = AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened: false };
+        Ok(encode_append_response(&response, answer))
+    }
+
+    /// True while much of the log up to `committed` is not applied. A new replica takes a long log far faster than it
+    /// applies it, and a leader answers nobody before it has applied everything.
+    fn replays(&self, committed: u64) -> bool {
+        let applied = self.with_applied(|_, _, index| index);
+        committed.min(self.inner.log.last_index()).saturating_sub(applied) > BEHIND_MAX
+    }
+
+    /// INV-3 is broken: stop this replica rather than serve state that differs from the leader's.
+    fn diverged(&self, mismatch: Mismatch) -> PeerRefusal {
+        let key = self.inner.key;
+        if !self.inner.cancel.is_cancelled() {
+            self.inner.metrics.digest_mismatches.inc();
+            tracing::error!(replica = %key, ?mismatch, "replica differs from its leader; stopping it");
+            self.inner.cancel.cancel();
+            let raft = self.inner.raft.clone();
+            task::spawn("stop diverged replica", async move {
+                if let Err(error) = raft.shutdown().await {
+                    tracing::error!(replica = %key, %error, "diverged replica did not stop cleanly");
+                }
+            });
+        }
+        PeerRefusal(format!("replica {key} differs from its leader at index {}", mismatch.index))
+    }
+}
+
+/// A deposed leader can send its old vote with its successor's commit index (openraft #2245). The follower would apply
+/// the old leader's uncommitted entries (INV-1, INV-3).
+fn check_commit_term(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerRefusal> {
+    let term = request.vote.leader_id.term;
+    match request.leader_commit {
+        Some(commit) if term_of(&commit) > term && !is_disabled(Safeguard::CommitTerm) => {
+            Err(PeerRefusal(format!("the commit {commit} is beyond its leader's term {term}")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Checks that a frame is for this replica, not for another one of the group that lived here.
+fn take_target(mut payload: Bytes, own: ReplicaId) -> Result<Bytes, PeerRefusal> {
+    let target = wire::get_u64(&mut payload, "target replica").map_err(refuse)?;
+    if target != own.0 && !is_disabled(Safeguard::TargetReplica) {
+        return Err(PeerRefusal(format!("{} does not run here, {own} does", ReplicaId(target))));
+    }
+    Ok(payload)
+}
+
+pub(super) fn refuse(error: impl std::fmt::Display) -> PeerRefusal {
+    PeerRefusal(error.to_string())
+}

@@ -1,0 +1,174 @@
+//! Recovers the state that a stopped replica left on the disk, and saves that of an in-memory replica.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft::{EntryPayload, RaftLogReader as _};
+use parking_lot::RwLock;
+use raftcache_core::shard::tiered::PinnedValue;
+use raftcache_core::types::LogKey;
+use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
+use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::wal::Wal;
+use tokio::sync::{Semaphore, mpsc};
+
+use super::{Replica, StateMachine};
+use crate::applied_machine::AppliedMachine;
+use crate::log::recovery::for_each_entry;
+use crate::snapshot::install::FileRestore;
+use crate::snapshot::meta::{encode_meta, stored_meta};
+use crate::tier::cold_streams::fill;
+use crate::tier::replica_tier::{ReplicaTier, unloaded};
+use crate::tier::residency::Residency;
+use crate::types::{Entry, SnapshotMeta, StoredMembership};
+
+/// Entries that are read from the disk ahead of apply.
+const READ_AHEAD_ENTRIES: usize = 8;
+
+/// Restores the replica's snapshot, or starts from `empty`, and applies all later entries of its log. That includes
+/// uncommitted entries: it is no longer known which were acknowledged.
+///
+/// # Errors
+/// If a disk fails, the data is damaged, or the tier has no room for it.
+pub async fn recover_machine<M: StateMachine>(
+    key: LogKey,
+    files: &Arc<SnapshotFiles>,
+    wal: Option<Arc<dyn Wal>>,
+    residency: Option<&Arc<Residency>>,
+    empty: Box<M>,
+) -> Result<M, io::Error> {
+    let (mut machine, mut applied, directory) = (empty, None, Arc::clone(files));
+    if let Some(file) = files.offload(move || directory.current(key)).await? {
+        applied = stored_meta(key, &file)?.last_log_id;
+        *machine = FileRestore::new(key, file, None, residency).run(files, residency).await?;
+    }
+    let Some(wal) = wal else { return Ok(*machine) };
+    let membership = StoredMembership::default();
+    let state = Box::new(RwLock::new(AppliedMachine {
+        machine: *machine,
+        applied,
+        membership,
+        installs: 0,
+        stopped: true,
+    }));
+    // A simulated disk is read in place, where the reader cannot wait.
+    let ahead = if files.is_simulated() { Semaphore::MAX_PERMITS } else { READ_AHEAD_ENTRIES };
+    let (sender, mut entries) = mpsc::channel(ahead);
+    let read = files.offload(move || {
+        for_each_entry(key, wal.as_ref(), applied.map_or(0, |id| id.index + 1), |entry| {
+            let sent =
+                sender.try_send(entry).or_else(|full| sender.blocking_send(full.into_inner()));
+            sent.map_err(|_| io::ErrorKind::Interrupted.into())
+        })
+    });
+    let replay = async {
+        // No replica runs that an unreadable value could stop.
+        let tier = ReplicaTier::default();
+        while let Some(entry) = entries.recv().await {
+            apply_behind(key, &state, (&tier, residency), entry).await?;
+        }
+        Ok::<_, io::Error>(())
+    };
+    tokio::try_join!(biased; read, replay)?;
+    Ok(state.into_inner().machine)
+}
+
+/// Applies an entry without openraft, within the node's budget for values.
+async fn apply_behind<M: StateMachine>(
+    key: LogKey,
+    state: &RwLock<AppliedMachine<M>>,
+    (tier, residency): (&ReplicaTier, Option<&Arc<Residency>>),
+    entry: Entry,
+) -> Result<(), io::Error> {
+    let (index, applied) = (entry.log_id.index, Some(entry.log_id));
+    let EntryPayload::Normal(payload) = entry.payload else {
+        state.write().applied = applied;
+        return Ok(());
+    };
+    let mut pins = Vec::new();
+    if let Some(residency) = residency {
+        residency.wait_for_spill().await?;
+        pins = load_pinned(tier, || state.read().machine.pin_values(&payload.0)).await?;
+    }
+    {
+        let mut state = state.write();
+        tier.apply(key, &mut state.machine, index, payload.0)?;
+        state.applied = applied;
+        residency.inspect(|residency| residency.admit(state.machine.take_new_values()));
+    }
+    drop(pins);
+    tokio::task::yield_now().await;
+    Ok(())
+}
+
+/// As `ReplicaTier::pin_for_apply`, which loads nothing for a stopped replica.
+async fn load_pinned(
+    tier: &ReplicaTier,
+    pin: impl Fn() -> Vec<PinnedValue>,
+) -> Result<Vec<PinnedValue>, io::Error> {
+    let mut pins = pin();
+    loop {
+        let cold = unloaded(&pins);
+        if cold.is_empty() {
+            return Ok(pins);
+        }
+        let values = Vec::from_iter(cold.iter().map(|pin| pin.value().clone()));
+        let stored = tier.load_bulk(&values).await?;
+        cold.iter().zip(stored).for_each(|(pin, stored)| pin.fill(stored));
+        pins = pin();
+    }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Writes a snapshot of a replica whose log is in memory, with the state that `recover_machine` would recover. Call it
+    /// after the replica has shut down and is unreachable; it may be retried.
+    ///
+    /// # Errors
+    /// If a disk fails.
+    pub async fn leave_snapshot(&self) -> Result<(), io::Error> {
+        let (inner, key, files) = (&self.inner, self.inner.key, &self.inner.context.files);
+        let directory = Arc::clone(files);
+        // A broken replica holds a part of an entry or lacks a value, so it is no survivor.
+        let is_broken = inner.broken.is_cancelled();
+        if !is_broken {
+            self.apply_remaining_log().await?;
+        }
+        if is_broken || inner.machine.read().machine.live_bytes() == 0 {
+            // An earlier file must go too: it holds keys that were removed since.
+            return Ok(files.offload(move || directory.remove(key)).await?);
+        }
+        let meta = {
+            let mut state = inner.machine.write();
+            // A walk that was begun for a follower ends.
+            state.installs += 1;
+            state.machine.snapshot_begin();
+            SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() }
+        };
+        let begin = move || directory.begin(key, directory.epoch(key), "left behind").map(Box::new);
+        let mut writer = files.offload(begin).await?;
+        loop {
+            let chunk = inner.machine.write().machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES);
+            let Some(chunk) = chunk else { break };
+            let chunk = fill(&inner.tier, chunk).await?;
+            writer = files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
+        }
+        Ok(files.offload(move || writer.commit(encode_meta(&meta))).await?)
+    }
+
+    /// Reads the log in pages, because most of it may be in the tier.
+    async fn apply_remaining_log(&self) -> Result<(), io::Error> {
+        let (inner, mut log) = (&self.inner, self.inner.log.clone());
+        inner.machine.write().stopped = true;
+        loop {
+            let next = inner.machine.read().applied.map_or(0, |id| id.index + 1);
+            let entries = log.limited_get_log_entries(next, u64::MAX).await?;
+            if entries.is_empty() {
+                return Ok(());
+            }
+            for entry in entries {
+                let tier = (&inner.tier, inner.tier.residency());
+                apply_behind(inner.key, &inner.machine, tier, entry).await?;
+            }
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Timing and size of the Raft layer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy};
+use raftcache_core::section;
+use raftcache_core::text::units::{size, time};
+use raftcache_core::time::queue_delay::DelayLimits;
+use raftcache_core::types::limits;
+
+use crate::delay;
+use crate::fill_tokens::FillLimits;
+
+/// Added to the longest election time-out to give `no_quorum_after`.
+const NO_QUORUM_MARGIN: Duration = Duration::from_millis(500);
+/// When it makes sense to try again without a quorum: a node that restarts takes longer.
+pub(crate) const NO_QUORUM_RETRY_AFTER: Duration = Duration::from_millis(1_000);
+
+/// A leader relies on no longer promise than this.
+const PROMISE_MAX: Duration = Duration::from_millis(1_000);
+
+/// Oldest acknowledgement of a quorum that a lease read accepts, if its voters promise this: a quarter is left for
+/// clocks that run at unequal rates.
+pub(crate) fn lease(promise: Duration) -> Duration {
+    promise.min(PROMISE_MAX) * 3 / 4
+}
+
+section! {
+    /// Timers, queues and choices of the Raft layer: section `raft`.
+    pub struct RaftSettings {
+        /// Between two heartbeats of a leader.
+        #[serde(with = "time")]
+        heartbeat: Duration = time::ms(150), time::ms(10)..=time::secs(10);
+        /// Shortest election time-out: at least 3 heartbeats.
+        #[serde(with = "time")]
+        election_min: Duration = time::ms(750), time::ms(30)..=time::secs(60);
+        /// Longest election time-out; half of it is how long a follower keeps its vote for the leader. Above the
+        /// shortest: a random spread keeps votes from splitting.
+        #[serde(with = "time")]
+        election_max: Duration = time::ms(1_200), time::ms(30)..=time::secs(60);
+        /// Ask before an election whether it could be won (Ongaro 2014, section 9.6).
+        pre_vote: bool = true;
+        /// A replica snapshots when its log takes more than this, or more than half of what its machine
+        /// holds, whichever is larger.
+        #[serde(with = "size")]
+        snapshot_log_size: u64 = 8 << 20, 1 << 20..=1 << 40;
+        /// Bytes a second at which a node sends snapshots to others, all its replicas together: to those that join, and
+        /// to those that were away for long. A higher rate finishes sooner and slows clients down.
+        #[serde(with = "size")]
+        snapshot_rate_max: u64 = 64 << 20, 1 << 20..=1 << 40;
+        /// Appends in flight to one follower.
+        appends_in_flight: usize = 4, 1..=64;
+        /// Raft entries that a group keeps in flight, and forwarded frames for it.
+        batches_in_flight: usize = limits::BATCHES_IN_FLIGHT_MAX, 1..=64;
+        /// Operations in one Raft entry, and in one forwarded frame.
+        batch_operations_max: usize = limits::BATCH_WRITES_MAX, 1..=limits::BATCH_WRITES_MAX;
+        /// Bytes in one Raft entry or forwarded frame, not counting the operation that crosses the limit.
+        #[serde(with = "size")]
+        batch_size_max: usize = limits::BATCH_BYTES_MAX, 1..=limits::BATCH_BYTES_MAX;
+        /// Operations queued at one group: at least what one forwarded frame may hold, and peers may be
+        /// configured otherwise.
+        queue_operations_max: usize = 16 * 1024, limits::BATCH_WRITES_MAX..=1 << 20;
+        /// Bytes queued at one group, not counting the unit that crosses the limit.
+        #[serde(with = "size")]
+        queue_size_max: usize = 32 << 20, 1..=1 << 30;
+        /// Acceptable wait in a group's queue, or on the way to another node; see `raftcache_core::time::queue_delay`.
+        #[serde(with = "time")]
+        queue_delay_target: Duration = time::ms(50), time::ms(1)..=time::secs(60);
+        /// How long waits must have been longer than their target before anyone is refused, here and at
+        /// the front ends.
+        #[serde(with = "time")]
+        queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
+        /// Recent changes that each replica of a watched shard keeps. A watch that falls further behind gets a `Resync`.
+        #[serde(with = "size")]
+        feed_ring_size: usize = limits::FEED_RING_BYTES_DEFAULT, 1 << 10..=1 << 40;
+        /// Limits on fill tokens and their waiters.
+        fills: FillLimits = FillLimits::default();
+    }
+}
+
+impl RaftSettings {
+    /// How long operations may wait in a queue before some are refused.
+    pub fn delay(&self) -> DelayLimits {
+        delay::limits(self.queue_delay_target, self.queue_delay_interval)
+    }
+
+    /// How long a restarted replica neither votes nor campaigns: one full election time-out, and as long as any
+    /// leader may rely on what the replica promised before, whatever its time-outs were then.
+    pub fn restart_guard(&self) -> Duration {
+        self.election_max.max(PROMISE_MAX)
+    }
+
+    /// Time without contact to a majority after which the quorum is lost. By then an election would be over, or the
+    /// voters would have exchanged votes.
+    pub fn no_quorum_after(&self) -> Duration {
+        self.election_max + NO_QUORUM_MARGIN
+    }
+
+    /// A leader that has heard of no majority for so long asks before it renews a promise. It adds to the failover
+    /// behind a one-way partition. Two heartbeats, as one may be lost. If answers are only late, an append waits one
+    /// round trip more, and no heartbeat leaves before a question is answered in time.
+    pub(crate) fn check_quorum_after(&self) -> Duration {
+        2 * self.heartbeat
+    }
+
+    /// How long a follower votes for nobody else after it heard of its leader.
+    pub fn promise(&self) -> Duration {
+        Duration::from_millis(self.openraft_timeouts().1)
+    }
+
+    /// openraft's shortest and longest election time-out, milliseconds. It counts them from the end
+    /// of the leader's lease, which is as long as its longest one; ours count from the last sign of
+    /// life. So with its longest as half of ours, a follower campaigns after at least
+    /// `election_min` and at most `election_max`.
+    fn openraft_timeouts(&self) -> (u64, u64) {
+        let lease = time::millis(self.election_max).div_ceil(2);
+        (time::millis(self.election_min) / 2, lease)
+    }
+
+    /// openraft's configuration. Log reversion stays off: a follower whose log shrank has lost
+    /// acknowledged writes and must not be welcomed back.
+    pub(crate) fn openraft(&self, name: String) -> Result<Arc<Config>, openraft::ConfigError> {
+        let (election_timeout_min, election_timeout_max) = self.openraft_timeouts();
+        let config = Config {
+            cluster_name: name,
+            heartbeat_interval: time::millis(self.heartbeat),
+            election_timeout_min,
+            election_timeout_max,
+            // One timer a node beats for all its groups: see `heartbeat.rs`.
+            enable_heartbeat: false,
+            enable_elect: false,
+            enable_pre_vote: Some(self.pre_vote),
+            allow_log_reversion: Some(false),
+            enable_leader_restore: Some(false),
+            api_batch_linger_ms: 0,
+            // The compactor decides by bytes: see `compactor.rs`.
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
+            max_payload_entries: 300,
+            install_snapshot_timeout: 20_000,
+            backoff: "20ms 40ms 80ms ...500ms".to_owned(),
+            ..Config::default()
+        };
+        Ok(Arc::new(config.validate()?))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn openraft_is_configured_as_the_design_asks() {
+        let config = RaftSettings::default().openraft("test".to_owned()).unwrap();
+        assert_eq!(config.api_batch_linger_ms, 0, "the batcher batches before openraft");
+        assert_eq!(
+            config.allow_log_reversion,
+            Some(false),
+            "a shrunk log lost acknowledged writes"
+        );
+        assert_eq!(config.enable_leader_restore, Some(false), "a restarted leader is elected anew");
+        assert_eq!(config.enable_pre_vote, Some(true));
+        assert!(!config.enable_heartbeat, "the node's timer beats");
+        assert!(!config.enable_elect, "not before the restart guard has passed");
+        assert_eq!(config.snapshot_policy, SnapshotPolicy::Never, "the compactor decides");
+    }
+
+    #[test]
+    fn a_lease_read_ends_before_a_follower_would_vote() {
+        let settings = RaftSettings::default();
+        let config = settings.openraft("test".to_owned()).unwrap();
+        let promise = Duration::from_millis(config.election_timeout_max);
+        assert_eq!(settings.promise(), promise);
+        assert!(lease(promise) * 4 <= promise * 3, "a quarter is left for clocks that drift");
+        let short = RaftSettings { election_max: time::ms(100), ..settings };
+        let longest = lease(time::secs(60));
+        assert!(
+            short.restart_guard() > longest,
+            "a restarted voter outwaits any lease that it forgot"
+        );
+    }
+
+    #[test]
+    fn followers_of_a_leader_that_hears_nobody_campaign_before_they_say_no_quorum() {
+        let settings = RaftSettings::default();
+        let last_beat = settings.check_quorum_after() + settings.heartbeat;
+        let tick = settings.heartbeat / 5;
+        assert!(last_beat + settings.election_max + tick < settings.no_quorum_after());
+    }
+
+    #[test]
+    fn a_follower_campaigns_between_the_two_time_outs_after_the_last_sign_of_life() {
+        let settings = RaftSettings::default();
+        let config = settings.openraft("g1".to_owned()).unwrap();
+        let lease = config.election_timeout_max;
+        assert!(lease + config.election_timeout_min >= time::millis(settings.election_min));
+        assert!(lease + config.election_timeout_max <= time::millis(settings.election_max));
+        assert!(settings.restart_guard() >= Duration::from_millis(lease));
+    }
+}

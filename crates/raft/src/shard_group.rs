@@ -1,0 +1,515 @@
+//! A shard's group on this node: batcher, read barrier, touches, fill tokens and log time around a replica.
+
+mod cold_values;
+mod fills;
+mod leaving;
+mod recording;
+mod script_writes;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use prometheus::IntCounterVec;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
+use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::Level;
+use raftcache_core::types::{
+    Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply,
+    SetEviction, ShardRole, Write,
+};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+pub use self::leaving::Leaving;
+use self::leaving::Throttle;
+use crate::barrier::Barrier;
+pub use crate::batcher::limit::{LimitPlan, QuotaLink};
+use crate::batcher::{BatchQueue, Batcher};
+use crate::fill_tokens::FillTokens;
+use crate::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
+use crate::late_answers::LateAnswers;
+use crate::replica::{Chunks, Replica, ReplicaDeps, StartError};
+use crate::script_runner::{ScriptControl, ScriptRunner};
+use crate::touches::{ReadReports, Touches};
+
+/// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond
+/// `TTL_LAG_MS_MAX` the read waits for the tick.
+const TIME_SHOWN_BEHIND_MS: u64 = TTL_LAG_MS_MAX / 2;
+/// At most one tick entry in this time, however many reads meet a due key.
+const TICK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Where a task of a group is to panic.
+#[cfg(test)]
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum PanicPoint {
+    Propose,
+    Answer,
+    Barrier,
+}
+
+/// A shard's replica on this node, with its queues. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ShardGroup {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+struct Inner {
+    replica: Replica<Machine>,
+    queue: BatchQueue,
+    quota: Arc<QuotaLink>,
+    throttle: Throttle,
+    /// Spares writes the machine's lock. Invariant: at most the group's level; 0 before the first write.
+    seen_level: AtomicU8,
+    script_control: Arc<ScriptControl>,
+    barrier: Arc<Barrier>,
+    touches: Arc<Touches>,
+    read_reports: Arc<ReadReports>,
+    fill_tokens: Arc<FillTokens>,
+    key_watches: Arc<KeyWatches>,
+    /// Counts the answers of `get_or_fill` by kind.
+    fill_answers: IntCounterVec,
+    /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
+    /// reads that need one share it.
+    ticked: Mutex<Option<Instant>>,
+    /// A tokio lock: held while `RecordFeed` is applied, so that all readers share one entry.
+    renewing: Mutex<()>,
+    cancel: CancellationToken,
+    tasks: TaskTracker,
+}
+
+impl ShardGroup {
+    /// Starts the replica and its queues (see `Replica::start`).
+    pub async fn start(
+        key: LogKey,
+        node: NodeId,
+        machine: MachineConfig,
+        (eviction, role): (SetEviction, ShardRole),
+        ran_before: bool,
+        deps: ReplicaDeps,
+    ) -> Result<Self, StartError> {
+        let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
+        let fill_tokens = FillTokens::new(deps.settings.fills);
+        let is_simulated = deps.files.is_simulated();
+        let mut machine = Machine::new(machine).with_eviction(eviction).with_role(role);
+        machine.set_feed_bytes_max(deps.settings.feed_ring_size);
+        if let Some(residency) = &deps.residency {
+            machine.set_tier(Arc::clone(residency.usage()));
+        }
+        let key_watches = Arc::<KeyWatches>::default();
+        machine.watch(Arc::new(ShardWatchers(Arc::clone(&fill_tokens), Arc::clone(&key_watches))));
+        // Boxed: about 20 kB, which every caller would carry.
+        let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));
+        let replica = start.await?;
+        let (touches, quota) = (Arc::<Touches>::default(), Arc::<QuotaLink>::default());
+        let scripts = ScriptRunner::new(replica.clone(), is_simulated, &metrics);
+        let script_control = scripts.control();
+        let (queue, batcher) = Batcher::new(
+            replica.clone(),
+            scripts,
+            Arc::clone(&touches),
+            Arc::clone(&quota),
+            Arc::clone(&metrics),
+        );
+        let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
+        let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
+        let stop = cancel.clone();
+        tasks.spawn(task::inherited("batcher", async move {
+            stop.run_until_cancelled(batcher.run()).await;
+        }));
+        let (stop, reads, served) = (cancel.clone(), Arc::clone(&barrier), replica.clone());
+        let counted = Arc::clone(&metrics);
+        tasks.spawn(task::inherited("read barrier", async move {
+            let serve = || Arc::clone(&reads).run(served.clone(), Arc::clone(&counted));
+            stop.run_until_cancelled(task::restarted("read barrier", serve)).await;
+        }));
+        let read_reports = Arc::new(ReadReports::default());
+        let (stop, reports, read) = (cancel.clone(), Arc::clone(&read_reports), replica.clone());
+        tasks.spawn(task::inherited("read reports", async move {
+            let report = || reports.run(&read, &transport);
+            stop.run_until_cancelled(task::restarted("read reports", report)).await;
+        }));
+        let fill_answers = metrics.fill_answers.clone();
+        let inner = Inner {
+            replica,
+            queue,
+            quota,
+            throttle: Throttle::default(),
+            seen_level: AtomicU8::new(0),
+            script_control,
+            barrier,
+            touches,
+            read_reports,
+            fill_tokens,
+            key_watches,
+            fill_answers,
+            ticked: Mutex::default(),
+            renewing: Mutex::default(),
+            cancel,
+            tasks,
+        };
+        Ok(ShardGroup { inner: Arc::new(inner) })
+    }
+
+    /// Panics of its tasks on request.
+    #[cfg(test)]
+    pub(crate) fn inject_panic(&self, at: PanicPoint) {
+        match at {
+            PanicPoint::Propose => self.inner.queue.inject_panic(1),
+            PanicPoint::Answer => self.inner.queue.inject_panic(2),
+            PanicPoint::Barrier => {
+                self.inner.barrier.panic_next.store(true, Ordering::SeqCst);
+            }
+        }
+    }
+
+    /// Flips bits of a value in the memory of this replica, as a broken module does: for tests. False if the key is
+    /// not there.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn damage(&self, key: &[u8], bits: u8) -> bool {
+        self.inner.replica.tamper(|machine| machine.damage(key, bits))
+    }
+
+    pub fn replica(&self) -> &Replica<Machine> {
+        &self.inner.replica
+    }
+
+    /// Adds `key` to `changed` whenever this replica applies a change of it.
+    pub fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> KeyWatch {
+        let hash = self.inner.replica.with_machine(|machine| machine.hash_of(key));
+        self.inner.key_watches.watch(hash, key, changed)
+    }
+
+    /// Gives the batcher the shard's quota, and reports the shard's demand.
+    pub fn quota(&self) -> &QuotaLink {
+        &self.inner.quota
+    }
+
+    /// Proposes writes, in order, in one entry with whatever else is queued. Only on the leader,
+    /// otherwise `NotLeader` with a hint. One reply for each write.
+    pub async fn write(
+        &self,
+        mut writes: Vec<Write>,
+        deadline: Instant,
+    ) -> Result<Vec<Reply>, Error> {
+        if self.inner.throttle.is_on() {
+            // Boxed: every write would carry its size.
+            Box::pin(self.pass_throttle(&writes, deadline)).await?;
+        }
+        let _pinned = match self.inner.replica.tier().residency() {
+            Some(tier) => Some(Box::pin(self.prepare_writes(tier, &mut writes, deadline)).await?),
+            None => None,
+        };
+        let term = self.check_leader()?;
+        self.inner.replica.check_disk_pressure(&writes)?;
+        self.check_level(&writes)?;
+        self.validate_fills(&mut writes, term);
+        let count = writes.len();
+        let replies = match writes.iter().any(script_writes::is_for_leader) {
+            false => self.inner.queue.write(writes, deadline).await?,
+            // Boxed: every write would carry its size.
+            true => Box::pin(self.write_with_scripts(writes, deadline)).await?,
+        };
+        assert_eq!(replies.len(), count, "one reply for each write");
+        Ok(replies)
+    }
+
+    /// The limit for which this replica, as the leader, refuses writes that add data.
+    pub fn exhausted_limit(&self) -> Option<&'static str> {
+        let replica = &self.inner.replica;
+        replica.leader_term()?;
+        if let Err(Error { reason: Reason::ResourceExhausted { what, .. }, .. }) =
+            replica.check_disk_growth()
+        {
+            return Some(what);
+        }
+        if replica.tier().residency().is_some_and(|residency| residency.is_full()) {
+            return Some(raftcache_core::types::limits::WHAT_TIER);
+        }
+        let may_grow = self.inner.quota.may_grow();
+        replica.with_machine(|machine| machine.exhausted_limit(may_grow))
+    }
+
+    /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be
+    /// raised, and the caller retries.
+    fn check_level(&self, writes: &[Write]) -> Result<(), Error> {
+        let seen = Level(self.inner.seen_level.load(Ordering::Relaxed));
+        if seen == Level::MAX {
+            return Ok(());
+        }
+        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
+        if needed <= seen {
+            return Ok(());
+        }
+        let level = self.inner.replica.with_machine(Machine::level);
+        self.inner.seen_level.store(level.0, Ordering::Relaxed);
+        if needed <= level {
+            return Ok(());
+        }
+        let detail = format!("{} has not reached {needed}", self.inner.replica.key().group);
+        Err(Reason::UpgradeWaits { detail }.into())
+    }
+
+    /// The term in which this replica leads.
+    fn check_leader(&self) -> Result<u64, Error> {
+        let replica = &self.inner.replica;
+        replica.leader_term().ok_or_else(|| match replica.leader() {
+            None if replica.has_lost_quorum() => replica.no_quorum(),
+            _ => replica.not_leader(),
+        })
+    }
+
+    /// Reads keys at a consistency. `Linearizable`, `Quorum` and `Lease` only on the leader.
+    pub async fn read(
+        &self,
+        queries: impl AsRef<[Query]>,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        let mut late = LateAnswers::default();
+        let mut found =
+            self.read_lazily(queries.as_ref(), consistency, deadline, &mut late).await?;
+        if !late.is_empty() {
+            // Boxed: every read would carry its size.
+            Box::pin(late.finish(&mut found.0, deadline)).await?;
+        }
+        Ok(found)
+    }
+
+    /// As `read`, but leaves cold and compressed values to `late`.
+    pub async fn read_lazily(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        let inner = &self.inner;
+        let found = match consistency {
+            Consistency::Linearizable | Consistency::Quorum => {
+                self.read_at_leader(queries, late, deadline).await?
+            }
+            Consistency::Lease => match self.read_leased(queries, late) {
+                Some(found) => found,
+                None => self.read_at_leader(queries, late, deadline).await?,
+            },
+            Consistency::Stale => {
+                inner.replica.check_running()?;
+                if !inner.replica.votes() {
+                    // It is catching up: another replica shows more.
+                    return Err(
+                        Reason::TooStale { age_ms: u64::MAX, staleness_ms_max: u64::MAX }.into()
+                    );
+                }
+                self.read_here(queries, late, inner.replica.age_ms().unwrap_or(u64::MAX))
+            }
+            Consistency::Bounded { staleness_ms_max } => {
+                inner.replica.check_running()?;
+                let age_ms = inner.replica.age_ms().unwrap_or(u64::MAX);
+                if age_ms > staleness_ms_max {
+                    reached(Probe::TooStale);
+                    return Err(Reason::TooStale { age_ms, staleness_ms_max }.into());
+                }
+                self.read_here(queries, late, age_ms)
+            }
+        };
+        // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
+        inner.replica.check_running()?;
+        if !late.is_empty() && inner.replica.tier().residency().is_some() {
+            late.tier = Some(inner.replica.tier().clone());
+        }
+        Ok(found)
+    }
+
+    /// The chunks of a snapshot that shows every write which was acknowledged before. Only on the leader. The first one
+    /// may take long.
+    ///
+    /// # Errors
+    /// If this replica does not lead, or no majority confirms that it does by `deadline`; each chunk, if the disk
+    /// fails.
+    pub async fn snapshot(&self, deadline: Instant) -> Result<Chunks, Error> {
+        self.check_leader()?;
+        self.inner.barrier.pass(deadline).await?;
+        Ok(self.inner.replica.snapshot_chunks())
+    }
+
+    /// Reads by the lease, in the caller's task; `None` if there is none, or something must be waited for.
+    fn read_leased(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+    ) -> Option<(Vec<Answer>, Freshness)> {
+        let replica = &self.inner.replica;
+        let term = replica.leader_term()?;
+        let began_ms = replica.clock().now_ms(term)?;
+        let announced = replica.announced_commit();
+        let (answers, freshness) = self.read_machine(queries, late, began_ms).ok()?;
+        if freshness.index < announced && replica.with_machine(Machine::is_recording) {
+            return None;
+        }
+        // The lease is checked after the read: the machine may have been paused before or since.
+        let leased = replica.leased_term() == Some(term) && freshness.term == term;
+        (leased || is_disabled(Safeguard::LeaseAfterRead)).then(|| {
+            reached(Probe::LeaseRead);
+            (answers, freshness)
+        })
+    }
+
+    async fn read_at_leader(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+        deadline: Instant,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        self.check_leader()?;
+        self.inner.barrier.pass(deadline).await?;
+        self.read_applied(queries, late, deadline).await
+    }
+
+    /// Reads after a barrier. A key that is due by the leader's clock but not yet by log time is decided by a tick, so
+    /// that no later leader can show it again (INV-4). A key is due if the clock had passed its deadline when the read
+    /// began: one tick is enough however many deadlines follow.
+    async fn read_applied(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+        deadline: Instant,
+    ) -> Result<(Vec<Answer>, Freshness), Error> {
+        let began_ms = self.log_time_ms(deadline).await?;
+        loop {
+            match self.read_machine(queries, late, began_ms) {
+                Ok(found) => return Ok(found),
+                // Boxed: every read would carry its size.
+                Err(Due(due_ms)) => Box::pin(self.tick(due_ms, deadline)).await?,
+            }
+        }
+    }
+
+    /// Reads the applied state; `Due` if a tick must decide a key first.
+    fn read_machine(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+        began_ms: u64,
+    ) -> Result<(Vec<Answer>, Freshness), Due> {
+        let inner = &self.inner;
+        inner.replica.with_applied(|machine, term, index| {
+            let answers =
+                machine.read_all_lazily(queries, began_ms, |keys| self.touch(keys), &mut late.list)?;
+            let shows_time = |answer: &Answer| matches!(answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());
+            if machine.log_time_ms() + TIME_SHOWN_BEHIND_MS < began_ms && answers.iter().any(shows_time) {
+                // Before a read has to wait for it.
+                inner.queue.want_tick();
+            }
+            Ok((answers, Freshness { term, index, age_ms: 0, version: machine.version() }))
+        })
+    }
+
+    /// Log time by the leader's clock now, milliseconds. Just after an election it waits until a majority has reported
+    /// its clocks.
+    async fn log_time_ms(&self, deadline: Instant) -> Result<u64, Error> {
+        let replica = &self.inner.replica;
+        loop {
+            let term = self.check_leader()?;
+            if let Some(now_ms) = replica.clock().now_ms(term) {
+                return Ok(now_ms);
+            }
+            if tokio::time::timeout_at(deadline, replica.clock().changed()).await.is_err() {
+                return Err(late());
+            }
+        }
+    }
+
+    /// Makes log time reach `due_ms`, which the leader's clock has passed. At most one tick in
+    /// `TICK_INTERVAL`, shared by all that wait.
+    async fn tick(&self, due_ms: u64, deadline: Instant) -> Result<(), Error> {
+        let inner = &self.inner;
+        let ticked = tokio::time::timeout_at(deadline, inner.ticked.lock()).await;
+        let mut ticked = ticked.map_err(|_| late())?;
+        if inner.replica.with_machine(Machine::log_time_ms) >= due_ms {
+            return Ok(());
+        }
+        if let Some(last) = *ticked {
+            tokio::time::sleep_until((last + TICK_INTERVAL).min(deadline)).await;
+        }
+        *ticked = Some(now());
+        let tick = Write { request_id: None, command: Command::Tick };
+        match inner.queue.write(vec![tick], deadline).await {
+            Ok(_) => {
+                reached(Probe::TickForRead);
+                Ok(())
+            }
+            // The read changed nothing: whatever became of the tick, the read itself is rejected.
+            Err(error) => Err(match error.reason {
+                Reason::NotLeader { .. }
+                | Reason::NoQuorum { .. }
+                | Reason::ResourceExhausted { .. }
+                | Reason::Stopping => error,
+                reason => Reason::ReadFailed { detail: format!("expiry tick: {reason}") }.into(),
+            }),
+        }
+    }
+
+    /// The caller took `age_ms` before the read, so the state can only be fresher. A second sample could exceed the
+    /// bound that the caller checked.
+    fn read_here(
+        &self,
+        queries: &[Query],
+        late: &mut LateAnswers,
+        age_ms: u64,
+    ) -> (Vec<Answer>, Freshness) {
+        let (inner, leads) = (&self.inner, self.inner.replica.is_leader());
+        inner.replica.with_applied(|machine, term, index| {
+            let touch = |keys: &[(u32, &[u8])]| match leads {
+                true => self.touch(keys),
+                false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
+            };
+            let answers = machine.read_all_lazily(queries, 0, touch, &mut late.list);
+            let freshness = Freshness { term, index, age_ms, version: machine.version() };
+            (answers.expect("nothing is due before the beginning of time"), freshness)
+        })
+    }
+
+    fn touch(&self, keys: &[(u32, &[u8])]) {
+        self.inner.touches.extend(keys.iter().map(|(hash, _)| *hash));
+    }
+
+    /// Stops queues and replica and awaits their tasks.
+    pub async fn shutdown(&self) {
+        self.inner.cancel.cancel();
+        self.inner.tasks.close();
+        self.inner.tasks.wait().await;
+        self.inner.replica.shutdown().await;
+    }
+
+    /// Node that leads the group, as believed here.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.inner.replica.leader().map(|leader| leader.node)
+    }
+
+    /// The error for callers if the quorum is lost.
+    pub fn lost_quorum(&self) -> Option<Error> {
+        let replica = &self.inner.replica;
+        replica.has_lost_quorum().then(|| replica.no_quorum())
+    }
+
+    /// Waits until the leading node, as believed here, is not `seen` any more.
+    pub async fn leader_changed(&self, seen: Option<NodeId>) -> Option<NodeId> {
+        let mut known = self.inner.replica.leader();
+        // A new term under the same node is no change to those who route by node.
+        while known.map(|leader| leader.node) == seen {
+            known = self.inner.replica.leader_changed(known).await;
+        }
+        known.map(|leader| leader.node)
+    }
+}
+
+fn late() -> Error {
+    Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()
+}

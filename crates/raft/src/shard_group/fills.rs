@@ -1,0 +1,215 @@
+//! Reads that may end in a fill: a hit, a stale value, the key's one token, or a wait for the token's holder.
+
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::trace::{self, Stage};
+use raftcache_core::shard::machine::{Due, Refillable, Refilled};
+use raftcache_core::shard::tiered::StoredValue;
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Write};
+use tokio::time::sleep_until;
+
+use super::ShardGroup;
+use crate::fill_tokens::{Acquired, FillWaiter};
+use crate::runtime::draw;
+
+/// An answer leaves this much before its caller stops waiting, or an eighth of its time if that is
+/// less.
+const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
+
+/// The result of one attempt.
+enum FillStep {
+    Answer(FillAnswer),
+    /// Another caller holds the token, which expires at this time.
+    Wait(FillWaiter, Instant),
+}
+
+/// Whether a value must be filled again.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum RefillNeed {
+    Nothing,
+    /// To be filled again although it is fresh.
+    Early,
+    /// It is stale, for so many milliseconds.
+    Refill(u64),
+}
+
+/// Whether a value is to be filled again. A fresh one may be, the sooner the longer it took to compute: XFetch
+/// (Vattani, Chierichetti, Lowenstein, VLDB 2015) with its gap of `cost * beta * -ln(chance)` before the value gets
+/// stale. `chance` is above 0 and at most 1.
+fn need(value: &Refilled, beta_milli: u32, chance: f64) -> RefillNeed {
+    if let Some(stale_ms) = value.stale_ms {
+        return RefillNeed::Refill(stale_ms);
+    }
+    let gap_ms = f64::from(value.cost_ms) * f64::from(beta_milli) / 1_000.0 * -chance.ln();
+    match value.fresh_ms {
+        Some(fresh_ms) if (fresh_ms as f64) < gap_ms => RefillNeed::Early,
+        _ => RefillNeed::Nothing,
+    }
+}
+
+impl ShardGroup {
+    /// Reads a key, or hands out the right to fill it, or waits for the token's holder. Only on the leader.
+    ///
+    /// # Errors
+    /// As a linearizable read; `WrongKind` for a lock; `ResourceExhausted` if too many wait.
+    pub async fn get_or_fill(
+        &self,
+        request: &GetOrFill,
+        deadline: Instant,
+    ) -> Result<FillAnswer, Error> {
+        self.check_leader()?;
+        self.inner.barrier.pass(deadline).await?;
+        let began = now();
+        let margin = (deadline.saturating_duration_since(began) / 8).min(ANSWER_MARGIN_MAX);
+        let until = (began + Duration::from_millis(request.wait_ms)).min(deadline - margin);
+        // Excludes 0, which has no logarithm.
+        let chance = 1.0 - draw::<f64>();
+        let (mut fill_answer, late) = loop {
+            let mut late = None;
+            let now_ms = self.log_time_ms(deadline).await?;
+            let term = self.check_leader()?;
+            match self.try_get_or_fill(request, term, now_ms, chance, now() < until, &mut late) {
+                Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,
+                Ok(Err(error)) => return Err(error),
+                Ok(Ok(FillStep::Answer(fill_answer))) => break (fill_answer, late),
+                Ok(Ok(FillStep::Wait(mut waiter, token_end))) => {
+                    // If the leadership was lost since the attempt, no fill would wake this waiter.
+                    let leader = self.leader();
+                    self.check_leader()?;
+                    tokio::select! {
+                        biased;
+                        () = self.inner.cancel.cancelled() => return Err(Reason::Stopping.into()),
+                        () = waiter.changed() => reached(Probe::FillAwaited),
+                        _ = self.leader_changed(leader) => {}
+                        () = sleep_until(until.min(token_end)) => {}
+                    }
+                    trace::report_stage(began, Stage::FillWait);
+                    self.check_leader()?;
+                }
+            }
+        };
+        if let Some(value) = late
+            && let FillAnswer::Hit(found)
+            | FillAnswer::Stale { found, .. }
+            | FillAnswer::Fill { found: Some(found), .. } = &mut fill_answer
+        {
+            found.value.data = self.load_plain(value, deadline).await?;
+        }
+        let name = match &fill_answer {
+            FillAnswer::Hit(_) => "hit",
+            FillAnswer::Stale { .. } => "stale",
+            FillAnswer::Fill { .. } => "fill",
+            FillAnswer::Busy => "busy",
+        };
+        self.inner.fill_answers.with_label_values(&[name]).inc();
+        Ok(fill_answer)
+    }
+
+    /// One attempt, under the machine's lock, so that no change comes between the read and taking the token or waiting.
+    /// After a barrier any later state may be shown too: it holds all writes acknowledged before the call, and only
+    /// committed ones. A cold or compressed value is left to `late`.
+    fn try_get_or_fill(
+        &self,
+        request: &GetOrFill,
+        term: u64,
+        now_ms: u64,
+        chance: f64,
+        may_wait: bool,
+        late: &mut Option<StoredValue>,
+    ) -> Result<Result<FillStep, Error>, Due> {
+        let inner = &self.inner;
+        inner.replica.with_applied(|machine, _, _| {
+            if let Some(refusal) = machine.refuse_key_read(&request.key) {
+                return Ok(Err(refusal.into()));
+            }
+            let (refillable, stored) = machine.refillable_lazily(&request.key, now_ms)?;
+            *late = stored;
+            let (value, need) = match refillable {
+                Refillable::WrongKind => return Ok(Err(Reason::WrongKind.into())),
+                Refillable::Absent => (None, RefillNeed::Refill(0)),
+                Refillable::Value(value) => {
+                    if let Some(hash) = machine.wants_touch(&request.key) {
+                        inner.touches.push(hash);
+                    }
+                    let need = need(&value, request.beta_milli, chance);
+                    (Some(value.found), need)
+                }
+            };
+            if let (Some(found), RefillNeed::Nothing) = (&value, need) {
+                return Ok(Ok(FillStep::Answer(FillAnswer::Hit(found.clone()))));
+            }
+            let hash = machine.hash_of(&request.key);
+            let acquired = inner.fill_tokens.acquire((hash, &request.key), term, draw);
+            let token_ms = inner.replica.settings().fills.token_ttl.as_millis();
+            let token_ms = u64::try_from(token_ms).unwrap_or(u64::MAX);
+            // A caller with a value to serve needs no token, so the limit on tokens does not fail it.
+            Ok(match (acquired, value, need) {
+                (Ok(Acquired::Token(token)), found, _) => {
+                    Ok(FillStep::Answer(FillAnswer::Fill { token, token_ms, found }))
+                }
+                (_, Some(found), RefillNeed::Early | RefillNeed::Nothing) => {
+                    Ok(FillStep::Answer(FillAnswer::Hit(found)))
+                }
+                (_, Some(found), RefillNeed::Refill(age_ms)) if request.stale_ok => {
+                    Ok(FillStep::Answer(FillAnswer::Stale { found, age_ms }))
+                }
+                (Err(error), _, _) => Err(error),
+                (Ok(Acquired::Taken(_)), _, _) if !may_wait => {
+                    Ok(FillStep::Answer(FillAnswer::Busy))
+                }
+                (Ok(Acquired::Taken(expires_at)), _, _) => inner
+                    .fill_tokens
+                    .wait(hash, &request.key)
+                    .map(|waiter| FillStep::Wait(waiter, expires_at)),
+            })
+        })
+    }
+
+    /// Sets `since` on the fills whose token is valid: their key is unchanged up to the version applied here. Apply
+    /// detects later changes. A fill without `since` is refused at apply, not here, so that a retry of an applied fill
+    /// gets its remembered reply.
+    pub(super) fn validate_fills(&self, writes: &mut [Write], term: u64) {
+        for write in writes {
+            let Command::Fill(fill) = &mut write.command else { continue };
+            fill.since = self.inner.replica.with_machine(|machine| {
+                let at = (machine.hash_of(&fill.key), &fill.key[..]);
+                self.inner.fill_tokens.is_valid(at, term, fill.token).then(|| machine.version())
+            });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::{Found, Value, ValueKind, Version};
+
+    use super::*;
+
+    fn value(stale_ms: Option<u64>, fresh_ms: Option<u64>) -> Refilled {
+        let value = Value { data: "v".into(), kind: ValueKind::Text };
+        let found = Found { value, version: Version(1), ttl_ms: None };
+        Refilled { found, stale_ms, fresh_ms, cost_ms: 100 }
+    }
+
+    #[test]
+    fn a_refresh_comes_early_as_often_as_xfetch_says() {
+        assert_eq!(need(&value(Some(3), Some(0)), 0, 1.0), RefillNeed::Refill(3));
+        assert_eq!(need(&value(None, None), 1_000, f64::MIN_POSITIVE), RefillNeed::Nothing);
+        assert_eq!(need(&value(None, Some(100)), 0, f64::MIN_POSITIVE), RefillNeed::Nothing);
+        // A value that took 100 ms and has 100 ms left is refreshed by one caller of e.
+        let early = (1..=1_000u32)
+            .filter(|n| {
+                need(&value(None, Some(100)), 1_000, f64::from(*n) / 1_000.0) == RefillNeed::Early
+            })
+            .count();
+        assert!((360..=370).contains(&early), "{early} of 1000, 1/e is 368");
+        let twice = (1..=1_000u32)
+            .filter(|n| {
+                need(&value(None, Some(100)), 2_000, f64::from(*n) / 1_000.0) == RefillNeed::Early
+            })
+            .count();
+        assert!((600..=610).contains(&twice), "{twice} of 1000, 1/sqrt(e) is 607");
+    }
+}

@@ -1,0 +1,91 @@
+//! Writes of level 2 that the leader must handle itself: scripts, and `SCRIPT KILL`.
+
+use std::sync::Arc;
+
+use raftcache_base::pubsub::Broker;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
+
+use super::ShardGroup;
+
+/// Whether the write needs `write_with_scripts`.
+pub(super) fn is_for_leader(write: &Write) -> bool {
+    write.command.has_script() || matches!(write.command, Command::KillScript)
+}
+
+/// Tells the batcher how much a script adds, so that it asks for quota first.
+fn expect_growth(command: &mut Command, growth: u64) {
+    match command {
+        Command::Script(script) => script.growth = script.growth.max(growth),
+        Command::Transaction(transaction) => {
+            let is_script = |step: &&mut TransactionStep| {
+                matches!(step, TransactionStep::Write(Command::Script(_)))
+            };
+            if let Some(TransactionStep::Write(first)) =
+                transaction.steps.iter_mut().find(is_script)
+            {
+                expect_growth(first, growth);
+            }
+        }
+        _ => {}
+    }
+}
+
+impl ShardGroup {
+    /// Lets scripts count the receivers of their messages.
+    pub fn set_broker(&self, broker: &Arc<Broker>) {
+        self.inner.script_control.broker.get_or_init(|| Arc::downgrade(broker));
+    }
+
+    /// As `write`, after its checks.
+    pub(super) async fn write_with_scripts(
+        &self,
+        mut writes: Vec<Write>,
+        deadline: Instant,
+    ) -> Result<Vec<Reply>, Error> {
+        // A kill is answered here: the batcher may be waiting for a script.
+        let is_kill = |write: &Write| write.command == Command::KillScript;
+        let kills = writes.iter().enumerate().filter(|(_, write)| is_kill(write));
+        let kills: Vec<(usize, bool)> =
+            kills.map(|(at, _)| (at, self.inner.script_control.kill_switch.kill())).collect();
+        writes.retain(|write| !is_kill(write));
+        let is_script = |(_, write): &(usize, &Write)| write.command.has_script();
+        let scripts = writes.iter().enumerate().filter(is_script);
+        let scripts: Vec<(usize, Write)> = scripts.map(|(at, write)| (at, write.clone())).collect();
+        let mut replies = self.inner.queue.enqueue(writes, !scripts.is_empty(), deadline).await?;
+        self.run_again(scripts, &mut replies, deadline).await?;
+        for (at, was_busy) in kills {
+            replies.insert(at, if was_busy { Reply::Done } else { Reply::NotFound });
+        }
+        Ok(replies)
+    }
+
+    /// Queues the scripts once more that need quota first. Their senders retry those that did not run for another
+    /// reason: that checks the reply budget again, and keeps no finished write waiting.
+    async fn run_again(
+        &self,
+        mut scripts: Vec<(usize, Write)>,
+        replies: &mut [Reply],
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        scripts.retain_mut(|(at, write)| match replies[*at] {
+            Reply::Refused(Refusal::RunAgain { growth: growth @ 1.. }) => {
+                expect_growth(&mut write.command, growth);
+                true
+            }
+            _ => false,
+        });
+        if scripts.is_empty() {
+            return Ok(());
+        }
+        let (places, writes): (Vec<usize>, Vec<Write>) = scripts.into_iter().unzip();
+        match self.inner.queue.enqueue(writes, true, deadline).await {
+            Ok(again) => places.into_iter().zip(again).for_each(|(at, reply)| replies[at] = reply),
+            // The other writes were applied, so the call must not be rejected as a whole (INV-5). These scripts keep
+            // their refusal.
+            Err(error) if error.outcome() == Outcome::Rejected => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+}

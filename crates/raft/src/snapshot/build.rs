@@ -1,0 +1,175 @@
+//! Builds a snapshot: walks the state machine in chunks, between applies, into a file.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use openraft::storage::{RaftSnapshotBuilder, Snapshot};
+use prometheus::Histogram;
+use raftcache_core::types::LogKey;
+use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
+use raftcache_storage::health::{LowSpace, Reporter};
+use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
+
+use crate::applied_machine::SharedMachine;
+use crate::deferred_drop::drop_elsewhere;
+use crate::snapshot::data::{SnapshotData, SnapshotOf, current_snapshot};
+use crate::snapshot::meta::encode_meta;
+use crate::state_machine::StateMachine;
+use crate::tier::cold_streams::fill;
+use crate::tier::replica_tier::ReplicaTier;
+use crate::types::{SnapshotMeta, TypeConfig};
+
+/// The slowest build that is waited for. All replicas of a node may read their cold values at once.
+const BUILD_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
+
+/// The time that a wait for a snapshot allows for the size of the machine.
+pub fn build_allowance(live_bytes: u64) -> Duration {
+    Duration::from_secs(live_bytes / BUILD_BYTES_PER_SECOND_MIN)
+}
+
+/// Walks the machine in chunks, between applies, into a file.
+pub struct SnapshotBuilder<M: StateMachine> {
+    pub(crate) key: LogKey,
+    pub(crate) life: SnapshotEpoch,
+    pub(crate) builds: Arc<BuildStatus>,
+    pub(crate) storage: Reporter,
+    pub(crate) shared: SharedMachine<M>,
+    pub(crate) files: Arc<SnapshotFiles>,
+    pub(crate) tier: ReplicaTier,
+    pub(crate) meta: SnapshotMeta,
+    /// `AppliedMachine::installs` when the build began.
+    pub(crate) installs: u64,
+    pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
+    /// False for an on-demand store: the build writes no file and only lets openraft purge the log.
+    pub(crate) walks: bool,
+    /// Seconds for which each step holds the machine's lock.
+    pub(crate) steps: Option<Histogram>,
+}
+
+impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
+    type SnapshotData = SnapshotData<M>;
+
+    /// Never fails: openraft would stop the replica for good, and all that is lost is one snapshot.
+    /// The log stays, the compactor tries again.
+    async fn build_snapshot(&mut self) -> Result<SnapshotOf<M>, io::Error> {
+        if !self.walks {
+            return Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Nothing });
+        }
+        // openraft ignores a snapshot that is not newer than its last.
+        let none = || Snapshot { meta: SnapshotMeta::default(), snapshot: SnapshotData::Nothing };
+        let built = self.build_or_report().await;
+        self.builds.record(built.is_none());
+        Ok(built.unwrap_or_else(none))
+    }
+}
+
+impl<M: StateMachine> SnapshotBuilder<M> {
+    pub(crate) async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
+        let built = self.build().await;
+        let report = |error: &io::Error| {
+            // A stopped replica says nothing about the disk.
+            if error.kind() != io::ErrorKind::Interrupted {
+                self.storage
+                    .report_transient("snapshot", &format!("snapshot of {}: {error}", self.key));
+            }
+        };
+        built.inspect_err(report).ok()
+    }
+
+    async fn build(&self) -> Result<SnapshotOf<M>, io::Error> {
+        let result = self.walk().await;
+        let dropped = {
+            let mut state = self.shared.write();
+            if state.installs == self.installs {
+                let _timed = self.steps.as_ref().map(Histogram::start_timer);
+                state.machine.snapshot_end();
+            }
+            state.machine.take_garbage()
+        };
+        drop_elsewhere(&self.files, dropped);
+        result?;
+        // The one just built, or the one that was installed meanwhile.
+        let current = current_snapshot(&self.files, self.key).await?;
+        current.ok_or_else(|| io::Error::other("the snapshot just written is gone"))
+    }
+
+    /// Writes and commits the file, unless a snapshot of the leader replaces the machine first: then that one is the
+    /// newer, and the chunks are no state of the new machine.
+    async fn walk(&self) -> Result<(), io::Error> {
+        let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
+        let mut writer = self.files.offload(move || files.begin(key, life, "built")).await?;
+        let mut left_bytes = self.shared.read().machine.live_bytes();
+        loop {
+            if !self.builds.has_space_for(left_bytes) {
+                // The log would meet the full disk too, and stop the node.
+                return Err(io::Error::new(io::ErrorKind::StorageFull, "it would fill the disk"));
+            }
+            let chunk = {
+                let mut state = self.shared.write();
+                if state.installs != self.installs {
+                    return Ok(());
+                }
+                let _timed = self.steps.as_ref().map(Histogram::start_timer);
+                state.machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
+            };
+            let Some(chunk) = chunk else { break };
+            if self.tier.residency().is_some() && self.tier.stopped.is_cancelled() {
+                // The walk may take minutes, and would keep the values of a stopped replica in the tier.
+                return Err(io::Error::new(io::ErrorKind::Interrupted, "the replica has stopped"));
+            }
+            let chunk = fill(&self.tier, chunk).await?;
+            left_bytes = left_bytes.saturating_sub(chunk.len() as u64);
+            writer =
+                self.files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
+            // The group goes on between two chunks.
+            tokio::task::yield_now().await;
+        }
+        let _not_installing = self.installing.lock().await;
+        if self.shared.read().installs == self.installs {
+            let meta = encode_meta(&self.meta);
+            self.files.offload(move || writer.commit(meta)).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Whether a replica's snapshot builds fail. openraft never sees a failure.
+#[derive(Debug, Default)]
+pub struct BuildStatus {
+    failing: AtomicBool,
+    failed: tokio::sync::Notify,
+    /// Held briefly. Set while the disk is nearly full.
+    pub(crate) low_space: parking_lot::Mutex<Option<LowSpace>>,
+    /// Asks the compactor to replace the whole log by a snapshot.
+    pub(crate) compaction_wanted: tokio::sync::Notify,
+    /// The compactor has done that, or failed.
+    pub(crate) compaction_ended: tokio::sync::Notify,
+}
+
+impl BuildStatus {
+    /// Whether the disk can take so many more bytes of a snapshot. A small one is always tried.
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
+        self.low_space
+            .lock()
+            .is_none_or(|low| bytes <= low.usable_bytes().max(SNAPSHOT_CHUNK_BYTES as u64))
+    }
+
+    /// True if the last build failed.
+    pub fn failing(&self) -> bool {
+        self.failing.load(Ordering::Acquire)
+    }
+
+    /// Waits until a build fails after this call, or has failed since the last such wait. For one waiter.
+    pub async fn failed(&self) {
+        self.failed.notified().await;
+    }
+
+    fn record(&self, failing: bool) {
+        self.failing.store(failing, Ordering::Release);
+        if failing {
+            self.failed.notify_one();
+        }
+    }
+}

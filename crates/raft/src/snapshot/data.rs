@@ -1,0 +1,107 @@
+//! The snapshot handle that openraft passes around, and the look-up of the file behind it.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft::storage::Snapshot;
+use raftcache_base::runtime::watch;
+use raftcache_core::types::LogKey;
+use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles, SnapshotWriter};
+
+use crate::snapshot::meta::stored_meta;
+use crate::state_machine::StateMachine;
+use crate::types::{LogId, SnapshotMeta, TypeConfig};
+
+/// openraft's snapshot of such a machine.
+pub type SnapshotOf<M> = openraft::alias::SnapshotOf<TypeConfig, SnapshotData<M>>;
+
+/// A snapshot on its way in or out. All is boxed: every command within openraft is as large as this, and is copied
+/// several times for each entry.
+pub enum SnapshotData<M: StateMachine> {
+    /// On disk, to be sent or restored from.
+    File(Box<SnapshotFile>),
+    /// No file: the build failed, or is deferred until a follower needs it.
+    Nothing,
+    /// Being written on demand.
+    Building(Box<OnDemandBuild>),
+    /// Received and checked, to be installed.
+    Received {
+        /// Sealed, not yet published file.
+        writer: Box<SnapshotWriter>,
+        /// The machine restored from the file.
+        machine: Box<M>,
+    },
+}
+
+/// A snapshot build that was started for a follower. Clones wait for the same build.
+#[derive(Clone, Debug)]
+pub struct OnDemandBuild {
+    pub(crate) meta: SnapshotMeta,
+    /// Whether the file is there, once that is known.
+    pub(crate) written: watch::Receiver<Option<bool>>,
+}
+
+impl OnDemandBuild {
+    /// Waits until the build has ended.
+    ///
+    /// # Errors
+    /// If no file was written.
+    pub async fn written(mut self) -> Result<(), io::Error> {
+        match self.written.wait_for(Option::is_some).await.map(|written| *written) {
+            Ok(Some(true)) => Ok(()),
+            Ok(_) | Err(_) => Err(io::Error::other("no snapshot could be written")),
+        }
+    }
+
+    /// Whether another request can reuse this build: it is under way, or its file covers the log purged up to
+    /// `promised`. An unreachable follower causes one request after another.
+    pub(crate) fn serves(&self, promised: Option<LogId>) -> bool {
+        match *self.written.borrow() {
+            None => true,
+            Some(written) => written && self.meta.last_log_id >= promised,
+        }
+    }
+}
+
+/// The current snapshot file with the metadata stored in it.
+pub async fn current_snapshot<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+) -> Result<Option<SnapshotOf<M>>, io::Error> {
+    let look = Arc::clone(files);
+    let Some(file) = files.offload(move || look.current(key)).await? else {
+        return Ok(None);
+    };
+    let meta = stored_meta(key, &file)?;
+    Ok(Some(Snapshot { meta, snapshot: SnapshotData::File(Box::new(file)) }))
+}
+
+/// The metadata and file of a snapshot. Waits for an on-demand build, and may then return a newer snapshot.
+pub(crate) async fn stored_file<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+    snapshot: SnapshotOf<M>,
+) -> Result<(SnapshotMeta, SnapshotFile), io::Error> {
+    let build = match snapshot.snapshot {
+        SnapshotData::File(file) => return Ok((snapshot.meta, *file)),
+        SnapshotData::Building(build) => build,
+        SnapshotData::Received { .. } | SnapshotData::Nothing => {
+            return Err(io::Error::other("only stored snapshots are sent"));
+        }
+    };
+    build.written().await?;
+    let current = current_snapshot::<M>(files, key).await?;
+    match current.map(|current| (current.meta, current.snapshot)) {
+        Some((meta, SnapshotData::File(file))) => Ok((meta, *file)),
+        _ => Err(io::Error::other("the snapshot is gone")),
+    }
+}
+
+/// Log id of the snapshot on the disk.
+pub async fn snapshot_on_disk<M: StateMachine>(
+    files: &Arc<SnapshotFiles>,
+    key: LogKey,
+) -> Result<Option<LogId>, io::Error> {
+    let current = current_snapshot::<M>(files, key).await?;
+    Ok(current.and_then(|snapshot| snapshot.meta.last_log_id))
+}

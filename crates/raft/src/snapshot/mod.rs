@@ -1,0 +1,8 @@
+//! A replica's snapshots: built, sent, received and installed.
+
+pub(crate) mod build;
+pub(crate) mod data;
+pub(crate) mod install;
+pub(crate) mod meta;
+pub(crate) mod receive;
+pub(crate) mod send;

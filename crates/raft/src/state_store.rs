@@ -1,0 +1,455 @@
+//! openraft's state machine: applies committed entries, and starts snapshot builds and installs between them.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::{Stream, StreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
+use openraft::{EntryPayload, OptionalSend};
+use parking_lot::RwLock;
+use prometheus::Histogram;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::{task, watch};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::LogKey;
+use raftcache_storage::health::Reporter;
+use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
+use tokio_util::sync::CancellationToken;
+
+use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
+use crate::deferred_drop::drop_elsewhere;
+use crate::digests::Digests;
+use crate::entry_timer::EntryTimer;
+use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
+use crate::snapshot::data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
+use crate::snapshot::install::{check_install, restore_file};
+use crate::snapshot::meta::encode_meta;
+use crate::state_machine::{Applied, Removed, StateMachine};
+use crate::tier::replica_tier::ReplicaTier;
+use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
+
+/// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
+/// waiting for anything: the node would not respond meanwhile, and its watchdog would kill it.
+const APPLIED_IN_A_ROW_MAX: usize = 16;
+
+/// openraft's view of the machine.
+pub struct StateStore<M: StateMachine> {
+    key: LogKey,
+    /// Identifies this run of the replica to `SnapshotFiles`.
+    life: SnapshotEpoch,
+    builds: Arc<BuildStatus>,
+    storage: Reporter,
+    shared: SharedMachine<M>,
+    /// Cancelled if the machine is incomplete: apply has panicked inside an entry, or a cold value cannot be read.
+    broken: CancellationToken,
+    tier: ReplicaTier,
+    files: Arc<SnapshotFiles>,
+    digests: Arc<Digests>,
+    /// Held while the current snapshot file and the machine change together. A tokio lock: held
+    /// across file work.
+    installing: Arc<tokio::sync::Mutex<()>>,
+    /// If set, counts the evictions and expirations caused by entries that this node proposed.
+    counted: Option<Arc<Metrics>>,
+    timer: Option<Arc<EntryTimer>>,
+    /// The log is in memory, so the replica never restarts from a snapshot. A file is written only when a follower
+    /// needs one. Until then openraft gets a promise: metadata without a file, which lets it purge the log.
+    on_demand: bool,
+    /// Log id of the last promise: openraft may purge up to it.
+    promised: Option<LogId>,
+    /// The last build that was started for a follower.
+    on_demand_build: Option<OnDemandBuild>,
+}
+
+impl<M: StateMachine> StateStore<M> {
+    /// A fresh machine; openraft installs the current snapshot and replays the log by itself.
+    /// Begins another life of the replica among the snapshot files.
+    pub fn new(
+        key: LogKey,
+        machine: M,
+        files: Arc<SnapshotFiles>,
+        digests: Arc<Digests>,
+        storage: Reporter,
+    ) -> Self {
+        let (life, builds) = (files.next_epoch(key), Arc::default());
+        let membership = StoredMembership::default();
+        let fresh =
+            AppliedMachine { machine, applied: None, membership, installs: 0, stopped: false };
+        let installing = Arc::default();
+        let shared = Arc::new(RwLock::new(fresh));
+        StateStore {
+            key,
+            life,
+            builds,
+            storage,
+            shared,
+            files,
+            digests,
+            installing,
+            broken: CancellationToken::new(),
+            tier: ReplicaTier::default(),
+            counted: None,
+            timer: None,
+            on_demand: false,
+            promised: None,
+            on_demand_build: None,
+        }
+    }
+
+    /// Snapshots are written when a follower needs one, if `on_demand`.
+    pub fn on_demand(self, on_demand: bool) -> Self {
+        StateStore { on_demand, ..self }
+    }
+
+    /// Counts the evictions and expirations caused by entries that this node proposed. Every replica removes a cache
+    /// entry, but the sum over the nodes counts it once.
+    pub fn counting(self, metrics: &Arc<Metrics>) -> Self {
+        StateStore { counted: Some(Arc::clone(metrics)), ..self }
+    }
+
+    /// Times the apply of entries that this node proposed.
+    pub(crate) fn timed(self, timer: &Arc<EntryTimer>) -> Self {
+        StateStore { timer: Some(Arc::clone(timer)), ..self }
+    }
+
+    pub(crate) fn with_tier(self, tier: &ReplicaTier) -> Self {
+        StateStore { broken: tier.broken.clone(), tier: tier.clone(), ..self }
+    }
+
+    pub fn builds(&self) -> Arc<BuildStatus> {
+        Arc::clone(&self.builds)
+    }
+
+    /// Identifies this run of the replica to `SnapshotFiles`.
+    pub fn life(&self) -> SnapshotEpoch {
+        self.life
+    }
+
+    /// Handle for readers.
+    pub fn shared(&self) -> SharedMachine<M> {
+        Arc::clone(&self.shared)
+    }
+
+    /// Restores the machine of a snapshot and makes its file the current one.
+    async fn restore(
+        &self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData<M>,
+    ) -> Result<M, io::Error> {
+        match snapshot {
+            SnapshotData::Received { writer, machine } => {
+                self.files.offload(move || writer.publish()).await?;
+                Ok(*machine)
+            }
+            SnapshotData::Nothing | SnapshotData::Building(_) => {
+                Err(io::Error::other("no snapshot was built"))
+            }
+            SnapshotData::File(file) => {
+                let (at, meta) = ((self.key, self.life), encode_meta(meta));
+                let residency = self.tier.residency();
+                let restored =
+                    Box::pin(restore_file(&self.files, residency, at, meta, *file)).await;
+                // The file is intact, so the node starts the replica again when its tier has recovered.
+                restored.map_err(|error| match error.kind() {
+                    io::ErrorKind::Interrupted if residency.is_some() => {
+                        self.tier.stop_unreadable(&error)
+                    }
+                    _ => error,
+                })
+            }
+        }
+    }
+
+    /// Call between applies: the builder walks the state exactly at `applied`.
+    fn builder(&self, walks: bool) -> SnapshotBuilder<M> {
+        let mut state = self.shared.write();
+        let steps = self.counted.as_ref().map(|metrics| metrics.snapshot_step_seconds.clone());
+        if walks {
+            let _timed = steps.as_ref().map(Histogram::start_timer);
+            state.machine.snapshot_begin();
+        }
+        let meta =
+            SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
+        SnapshotBuilder {
+            key: self.key,
+            life: self.life,
+            builds: Arc::clone(&self.builds),
+            storage: self.storage.clone(),
+            shared: Arc::clone(&self.shared),
+            files: Arc::clone(&self.files),
+            tier: self.tier.clone(),
+            meta,
+            installs: state.installs,
+            installing: Arc::clone(&self.installing),
+            walks,
+            steps,
+        }
+    }
+
+    /// Starts to write a snapshot for a follower. Requests during the build share it.
+    fn begin_on_demand(&mut self) -> Option<SnapshotOf<M>> {
+        self.shared.read().applied?;
+        let promised = self.promised;
+        let build = match self.on_demand_build.take().filter(|build| build.serves(promised)) {
+            Some(build) => build,
+            None => {
+                let builder = self.builder(true);
+                let (done, written) = watch::channel(None);
+                let build = OnDemandBuild { meta: builder.meta.clone(), written };
+                // Not in the follower's task, which may be dropped: `snapshot_end` must be called.
+                drop(task::spawn("snapshot", async move {
+                    let built = task::guarded("snapshot", builder.build_or_report()).await;
+                    done.send_replace(Some(built.is_some_and(|built| built.is_some())));
+                }));
+                build
+            }
+        };
+        self.on_demand_build = Some(build.clone());
+        Some(Snapshot {
+            meta: build.meta.clone(),
+            snapshot: SnapshotData::Building(Box::new(build)),
+        })
+    }
+
+    /// openraft stops the replica for good after such an error. If the disk failed, and not just this file, the storage
+    /// restarts and the replica with it.
+    fn fatal(&self, error: io::Error) -> io::Error {
+        // A damaged file, or a replica that was stopped meanwhile.
+        let own = matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::Interrupted);
+        if !own {
+            let text = format!("snapshot of {}: {error}", self.key);
+            self.storage.failed("snapshot", &text, error.kind());
+        }
+        error
+    }
+
+    fn apply_one(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
+        let timed =
+            self.timer.as_ref().filter(|_| own).map(|timer| (timer, entry.log_id.index, now()));
+        let (applied, dropped) = self.apply_locked(entry, own)?;
+        if let Some((timer, index, began)) = timed {
+            timer.on_applied(index, began, now());
+        }
+        drop_elsewhere(&self.files, dropped);
+        Ok(applied)
+    }
+
+    fn apply_locked(
+        &self,
+        entry: Entry,
+        own: bool,
+    ) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
+        let mut state = self.shared.write();
+        // Dropped before the lock, so that every reader of a partial entry sees it.
+        let _guard = OnPanic(|| self.broken.cancel());
+        // openraft's shutdown does not wait for its worker, which may still have entries to apply.
+        if state.stopped {
+            return Err(io::Error::other(format!("replica {} has stopped", self.key)));
+        }
+        let before = state.machine.removed();
+        let index = entry.log_id.index;
+        assert!(state.applied.is_none_or(|id| id.index < index), "entries apply once, in order");
+        if !matches!(entry.payload, EntryPayload::Normal(_)) {
+            state.machine.skip_to(index);
+        }
+        let applied = match entry.payload {
+            EntryPayload::Blank => Applied::Nothing,
+            EntryPayload::Normal(payload) => {
+                self.tier.apply(self.key, &mut state.machine, index, payload.0)?
+            }
+            EntryPayload::Membership(membership) => {
+                state.membership = StoredMembership::new(Some(entry.log_id), membership);
+                Applied::Nothing
+            }
+        };
+        state.applied = Some(entry.log_id);
+        if let Some(metrics) = self.counted.as_ref().filter(|_| own) {
+            let Removed { evicted, expired } = state.machine.removed();
+            metrics.leader_evictions.inc_by(evicted - before.evicted);
+            metrics.leader_expirations.inc_by(expired - before.expired);
+        }
+        if Digests::is_checkpoint(index) {
+            self.digests.record(index, state.machine.digest());
+        }
+        Ok((applied, state.machine.take_garbage()))
+    }
+}
+
+impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
+    type SnapshotData = SnapshotData<M>;
+    type SnapshotBuilder = SnapshotBuilder<M>;
+
+    async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
+        let state = self.shared.read();
+        Ok((state.applied, state.membership.clone()))
+    }
+
+    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    where
+        Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
+    {
+        let mut count = 0;
+        while let Some(next) = entries.next().await {
+            let (entry, responder) = next?;
+            // Only an entry that this node proposed has a responder.
+            let (own, has_tier) = (responder.is_some(), self.tier.residency().is_some());
+            let pins = match &entry.payload {
+                EntryPayload::Normal(payload) if has_tier => {
+                    self.tier.pin_for_apply(&self.shared, &payload.0).await?
+                }
+                _ => Vec::new(),
+            };
+            let applied = self.apply_one(entry, own)?;
+            drop(pins);
+            // Every responder is answered, or the proposer would wait for ever.
+            if let Some(responder) = responder
+                && !is_disabled(Safeguard::ApplyAnswer)
+            {
+                responder.send(applied);
+            }
+            if has_tier {
+                let values = self.shared.write().machine.take_new_values();
+                self.tier.after_apply(values, own).await?;
+            }
+            count += 1;
+            if count % APPLIED_IN_A_ROW_MAX == 0 {
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self::SnapshotBuilder {
+        let builder = self.builder(!self.on_demand);
+        self.promised = builder.meta.last_log_id;
+        builder
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        meta: &SnapshotMeta,
+        snapshot: SnapshotData<M>,
+    ) -> Result<(), io::Error> {
+        let _installing = self.installing.lock().await;
+        let next = match &snapshot {
+            SnapshotData::Received { machine, .. } => Some(machine.as_ref()),
+            SnapshotData::File(_) | SnapshotData::Nothing | SnapshotData::Building(_) => None,
+        };
+        // Invariant: log id and log time of the machine only grow. A snapshot that would take them back stops this
+        // replica, not the node.
+        check_install(&self.shared.read(), meta.last_log_id, next).map_err(|detail| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("{}: {detail}", self.key))
+        })?;
+        let mut machine = self.restore(meta, snapshot).await.map_err(|error| self.fatal(error))?;
+        self.digests.clear();
+        let mut state = self.shared.write();
+        machine.take_over(&state.machine);
+        machine.skip_to(meta.last_log_id.map_or(0, |id| id.index));
+        let installed = AppliedMachine {
+            machine,
+            applied: meta.last_log_id,
+            membership: meta.last_membership.clone(),
+            installs: state.installs + 1,
+            stopped: state.stopped,
+        };
+        let replaced = std::mem::replace(&mut *state, installed);
+        drop(state);
+        if self.tier.residency().is_some() {
+            // Each cold value releases its record.
+            drop_elsewhere(&self.files, Some(Box::new(replaced)));
+        }
+        self.on_demand_build = None;
+        if let Some(metrics) = &self.counted {
+            metrics.snapshots_installed.inc();
+        }
+        reached(Probe::SnapshotInstalled);
+        Ok(())
+    }
+
+    async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf<M>>, io::Error> {
+        if self.on_demand {
+            return Ok(self.begin_on_demand());
+        }
+        current_snapshot(&self.files, self.key).await.map_err(|error| self.fatal(error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use openraft::storage::RaftSnapshotBuilder;
+    use raftcache_core::types::{GroupId, ReplicaId};
+    use raftcache_storage::sim_files::SimFiles;
+
+    use super::*;
+    use crate::cluster_machine::ClusterStateMachine;
+    use crate::types::log_id;
+
+    fn store() -> StateStore<ClusterStateMachine> {
+        let key = LogKey { group: GroupId(1), replica: ReplicaId(1) };
+        let files = Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap());
+        let storage = Reporter::unwatched(Metrics::new());
+        StateStore::new(key, ClusterStateMachine::default(), files, Arc::default(), storage)
+    }
+
+    /// As many as openraft replays in one call.
+    async fn apply_64(store: &mut StateStore<ClusterStateMachine>) -> Result<(), io::Error> {
+        let blank =
+            |index| Ok((Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }, None));
+        store.apply(futures_util::stream::iter((1..=64).map(blank))).await
+    }
+
+    #[tokio::test]
+    async fn entries_that_are_left_when_the_replica_has_ended_are_not_applied() {
+        let mut store = store();
+        let shared = store.shared();
+        let leave = async {
+            let mut state = shared.write();
+            (state.applied, state.stopped) = (Some(log_id(1, 70)), true);
+        };
+        let (applied, ()) = tokio::join!(biased; apply_64(&mut store), leave);
+        assert!(applied.unwrap_err().to_string().ends_with("has stopped"));
+        assert_eq!(shared.read().applied, Some(log_id(1, 70)));
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_while_a_log_is_replayed() {
+        let mut store = store();
+        let shared = store.shared();
+        let other = async { shared.read().applied };
+        let (replayed, seen) = tokio::join!(biased; apply_64(&mut store), other);
+        replayed.unwrap();
+        assert_eq!(seen, Some(log_id(1, APPLIED_IN_A_ROW_MAX as u64)));
+        assert_eq!(shared.read().applied, Some(log_id(1, 64)));
+    }
+
+    /// A follower that cannot be reached asks without end, and many may ask.
+    #[tokio::test(start_paused = true)]
+    async fn on_demand_the_machine_is_walked_once_for_each_promise() {
+        let key = LogKey { group: GroupId(1), replica: ReplicaId(1) };
+        let files = Arc::new(SnapshotFiles::new(SimFiles::new(1), "/snapshots").unwrap());
+        let storage = Reporter::unwatched(Metrics::new());
+        let machine = ClusterStateMachine::default();
+        let store = StateStore::new(key, machine, Arc::clone(&files), Arc::default(), storage);
+        let mut store = store.on_demand(true);
+        assert!(store.get_current_snapshot().await.unwrap().is_none(), "nothing is applied");
+        let apply = |store: &StateStore<_>, index| {
+            let entry = Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
+            store.apply_one(entry, false).unwrap();
+        };
+        let mut given = Vec::new();
+        for index in 1..=6 {
+            apply(&store, index);
+            if index == 4 {
+                let promise = store.get_snapshot_builder().await.build_snapshot().await.unwrap();
+                assert_eq!(promise.meta.last_log_id, Some(log_id(1, 4)));
+            }
+            let Snapshot { meta, snapshot } = store.get_current_snapshot().await.unwrap().unwrap();
+            let SnapshotData::Building(build) = snapshot else { panic!("it is begun") };
+            build.written().await.unwrap();
+            given.push(meta.last_log_id.unwrap().index);
+        }
+        assert_eq!(given, [1, 1, 1, 4, 4, 4]);
+        assert_eq!(files.keys().unwrap(), [key]);
+    }
+}

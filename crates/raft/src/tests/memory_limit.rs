@@ -1,0 +1,154 @@
+//! A group whose limit follows a quota: it evicts only when no more memory is to be had.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task;
+use raftcache_core::shard::machine::{Machine, MachineStats};
+use raftcache_core::types::{Command, Consistency, Expiry, Level, Outcome, SetEviction, SetLevel};
+use tokio::time::sleep;
+
+use super::kit::{Cluster, get, put, set, soon};
+use crate::batcher::limit::HOLD_MAX;
+use crate::settings::RaftSettings;
+use crate::shard_group::{LimitPlan, ShardGroup};
+
+const FIRST: u64 = 1 << 20;
+const STEP: u64 = FIRST / 16;
+/// Values that fill the first limit to less than one of them.
+const FULL: usize = 252;
+
+fn value() -> String {
+    "v".repeat(4_080)
+}
+
+fn plan(bytes_max: u64, may_grow: bool) -> LimitPlan {
+    LimitPlan { bytes_max, step: STEP, may_grow }
+}
+
+fn stats(group: &ShardGroup) -> MachineStats {
+    group.replica().with_machine(Machine::stats)
+}
+
+async fn full(may_grow: bool) -> (Cluster, ShardGroup) {
+    let cluster = Cluster::start(RaftSettings::default(), FIRST).await;
+    cluster.groups.values().for_each(|group| group.quota().follow(plan(FIRST, may_grow)));
+    let (_, leader) = cluster.leader(&[]).await;
+    for n in 0..FULL {
+        put(&leader, &format!("k{n}"), &value()).await.unwrap();
+    }
+    assert_eq!(stats(&leader).evictions, 0);
+    (cluster, leader)
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_wait_for_a_slow_controller_and_none_is_evicted_or_shed() {
+    let (cluster, leader) = full(true).await;
+    let asked = leader.clone();
+    let controller = task::spawn("controller", async move {
+        let mut quota = FIRST;
+        loop {
+            asked.quota().demand_changed().await;
+            while asked.quota().demand() > quota {
+                sleep(Duration::from_millis(300)).await;
+                quota += STEP;
+                asked.quota().follow(plan(quota, true));
+            }
+        }
+    });
+    let value = value();
+    let writes = (0..150).map(async |n| put(&leader, &format!("more {n}"), &value).await);
+    join_all(writes).await.into_iter().for_each(Result::unwrap);
+    controller.abort();
+    let stats = stats(&leader);
+    assert_eq!((stats.keys, stats.evictions), (FULL as u64 + 150, 0));
+    assert_eq!(stats.bytes_max, stats.bytes.next_multiple_of(STEP), "no more than it needs");
+    cluster.wait_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_supply_a_full_shard_evicts_at_once() {
+    let (_cluster, leader) = full(false).await;
+    let began = now();
+    put(&leader, "more", &value()).await.unwrap();
+    assert!(stats(&leader).evictions > 0 && began.elapsed() < HOLD_MAX / 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_controller_that_does_not_answer_costs_one_wait() {
+    let (_cluster, leader) = full(true).await;
+    let (began, early) = (now(), vec![set("early", &value(), Expiry::Never)]);
+    let refused = leader.write(early, now() + HOLD_MAX / 2).await.unwrap_err();
+    assert_eq!((refused.outcome(), stats(&leader).evictions), (Outcome::Rejected, 0));
+    for n in 0..50 {
+        put(&leader, &format!("more {n}"), &value()).await.unwrap();
+    }
+    assert!((HOLD_MAX..2 * HOLD_MAX).contains(&began.elapsed()), "{:?}", began.elapsed());
+    assert_eq!(get(&leader, "early", Consistency::Linearizable).await, Ok(None));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_quota_that_grows_makes_writes_wait_again() {
+    let (_cluster, leader) = full(true).await;
+    let (began, value) = (now(), value());
+    for n in 0..4 {
+        put(&leader, &format!("more {n}"), &value).await.unwrap();
+        leader.quota().follow(plan(FIRST - n * STEP, true));
+    }
+    assert!(began.elapsed() < 2 * HOLD_MAX, "{:?}", began.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_of_a_key_that_is_due_does_not_wait_behind_held_writes() {
+    let (_cluster, leader) = full(true).await;
+    leader.write(vec![set("brief", "v", Expiry::AfterMs(100))], soon()).await.unwrap();
+    let (began, value) = (now(), value());
+    let read = async {
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(get(&leader, "brief", Consistency::Linearizable).await, Ok(None));
+        began.elapsed()
+    };
+    let (written, read_after) = tokio::join!(put(&leader, "more", &value), read);
+    assert!(written.is_ok() && read_after < HOLD_MAX / 2, "{written:?}, {read_after:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_smaller_quota_lowers_the_limit_only_to_what_the_shard_holds() {
+    let cluster = Cluster::start(RaftSettings::default(), FIRST).await;
+    let (_, leader) = cluster.leader(&[]).await;
+    let value = value();
+    for n in 0..FULL / 2 {
+        put(&leader, &format!("k{n}"), &value).await.unwrap();
+    }
+    let before = stats(&leader);
+    leader.quota().follow(plan(FIRST / 4, false));
+    cluster.until("the limit falls", |_| stats(&leader).bytes_max < FIRST).await;
+    let after = stats(&leader);
+    assert_eq!((after.bytes_max, after.evictions), (FIRST / 2, before.evictions));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_holds_its_first_write_too() {
+    let (mut cluster, leader) = full(true).await;
+    let old = leader.leader().unwrap();
+    cluster.crash(old).await;
+    let (_, leader) = cluster.leader(&[old]).await;
+    let more = vec![set("more", &value(), Expiry::Never)];
+    leader.write(more, now() + HOLD_MAX / 2).await.unwrap_err();
+    assert_eq!(stats(&leader).evictions, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_plan_from_before_the_cache_grew_does_not_lower_the_limit() {
+    let (_cluster, leader) = full(false).await;
+    leader.quota().follow(LimitPlan { step: 2 * STEP, ..plan(2 * FIRST, false) });
+    let grown = SetEviction { shard_bytes: 2 * FIRST, ..SetEviction::default() };
+    for command in [Command::SetLevel(SetLevel { level: Level::MAX }), Command::SetEviction(grown)]
+    {
+        leader.write(vec![command.into()], soon()).await.unwrap();
+    }
+    leader.quota().follow(plan(FIRST, false));
+    put(&leader, "more", &value()).await.unwrap();
+    assert_eq!((stats(&leader).bytes_max, stats(&leader).evictions), (2 * FIRST, 0));
+}

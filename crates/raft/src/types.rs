@@ -1,0 +1,66 @@
+//! openraft's type parameters, chosen once.
+
+use std::fmt;
+
+use bytes::Bytes;
+use openraft::impls::leader_id_std::LeaderId;
+use openraft::vote::RaftLeaderId;
+use raftcache_core::types::{NodeId, ReplicaId};
+use serde::{Deserialize, Serialize};
+
+use crate::runtime::SeededRuntime;
+use crate::state_machine::Applied;
+
+/// Payload of a normal entry: encoded once by the proposer, the same bytes in every log and frame.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Payload(pub Bytes);
+
+impl fmt::Display for Payload {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}
+
+/// A replica's record in a membership.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct ReplicaNode {
+    /// Node the replica lives on; the transport knows its address.
+    pub node: NodeId,
+}
+
+openraft::declare_raft_types!(
+    /// One leader a term, as in the Raft paper: a log id is (term, index).
+    pub TypeConfig:
+        D = Payload,
+        R = Applied,
+        NodeId = ReplicaId,
+        Node = ReplicaNode,
+        Term = u64,
+        LeaderId = LeaderId<Self::Term, Self::NodeId>,
+        AsyncRuntime = SeededRuntime,
+);
+
+pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
+pub type Vote = openraft::alias::VoteOf<TypeConfig>;
+pub type Entry = openraft::alias::EntryOf<TypeConfig>;
+pub type Membership = openraft::Membership<ReplicaId, ReplicaNode>;
+pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
+pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
+
+pub fn log_id(term: u64, index: u64) -> LogId {
+    LogId::new(LeaderId::new(term, ReplicaId(0)).to_committed(), index)
+}
+
+/// Id of the entry that names the first members of a group.
+pub fn first_log_id() -> LogId {
+    log_id(0, 0)
+}
+
+/// The vote under which a replica takes that entry from a candidate. Elections begin at term 1, and replica ids at 1.
+pub fn vote_for_nobody() -> Vote {
+    Vote::new_committed(0, ReplicaId(0))
+}
+
+pub fn term_of(id: &LogId) -> u64 {
+    *id.leader_id
+}

@@ -1,0 +1,70 @@
+//! Shard backups, and raising versions before a restore (docs/adr/0015-backups.md).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use futures_util::StreamExt as _;
+use futures_util::future::join_all;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::shard::machine::{version_epoch, versions_from};
+use raftcache_core::types::{
+    Command, Error, GroupId, RaiseVersions, Reason, Reply, ShardAnswer, ShardId, Version,
+};
+use raftcache_raft::replica::Chunks;
+
+use crate::execute::Inner;
+use crate::local_group::LocalGroup;
+
+impl<G: LocalGroup> Inner<G> {
+    /// See `Admin::back_up`.
+    pub(crate) async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
+        let permit = Arc::clone(&self.backing_up).try_lock_owned();
+        let permit = permit.map_err(|_| Error::exhausted("backups", 1))?;
+        let router = &self.shards.router;
+        let (table, group) = (router.table(), GroupId::of_shard(shard));
+        if !table.shards.contains_key(&shard) {
+            let problem = format!("there is no shard {}", shard.0);
+            return Err(Reason::InvalidArgument { field: "shard", problem }.into());
+        }
+        let Some(local) = router.registry().get(group) else {
+            return Err(Reason::NotLeader { group, leader: router.leader(group) }.into());
+        };
+        let chunks = local.snapshot(deadline).await?;
+        // Held until the stream is dropped.
+        Ok(chunks.inspect(move |_| _ = &permit).boxed())
+    }
+
+    /// See `Admin::raise_versions`.
+    pub(crate) async fn raise_versions(
+        &self,
+        above: Version,
+        deadline: Instant,
+    ) -> Result<Version, Error> {
+        let epoch = version_epoch(above) + 1;
+        let above = Version(versions_from(epoch));
+        let mut raised: BTreeSet<ShardId> = BTreeSet::new();
+        loop {
+            // First in the table, for later generations; then in each group, including those added meanwhile.
+            let table = self.control.order(Order::RaiseVersions(epoch), deadline).await?;
+            let new = table.shards.keys().copied().filter(|shard| !raised.contains(shard));
+            let new: Vec<ShardId> = new.collect();
+            if new.is_empty() {
+                return Ok(above);
+            }
+            let raise = || Command::RaiseVersions(RaiseVersions { above });
+            let raises =
+                new.iter().map(|shard| self.shards.run_internal(*shard, raise(), deadline));
+            for answer in join_all(raises).await {
+                match answer {
+                    Ok(Reply::Done) => {}
+                    Ok(_) => return Err(ShardAnswer::mismatch()),
+                    // The shard was removed; the new owners of its slots are raised too.
+                    Err(Error { reason: Reason::NotOwner { .. }, .. }) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            raised.extend(new);
+        }
+    }
+}

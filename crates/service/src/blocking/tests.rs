@@ -1,0 +1,236 @@
+//! Waiters on two nodes with a shard each, under virtual time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::plan::{Context, Plan};
+use raftcache_core::types::limits::{
+    CALL_KEYS_MAX, KEY_BYTES_MAX, WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX,
+};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
+use raftcache_core::types::*;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::waiter::OUTAGE_MAX;
+use super::waiters::permits_of;
+use super::{WaitOptions, run_blocking};
+use crate::Execute as _;
+use crate::tests::machine_fake::Pair;
+
+const TICK: Duration = Duration::from_millis(10);
+
+type Blocked = JoinHandle<Option<Result<RespValue, Error>>>;
+
+/// The key `b` belongs to shard 0, and `a` to shard 1.
+fn pair() -> Pair {
+    assert_eq!([b"b", b"a"].map(|key| slot_of(key).0 % 2), [0, 1]);
+    let pair = Pair::new();
+    for (group, table) in pair.groups.iter().zip(&pair.tables) {
+        let command = Command::SetLevel(SetLevel { level: Level::MAX });
+        group.state.lock().apply(vec![Write { request_id: None, command }]);
+        table.send_modify(|table| Arc::make_mut(table).level = Level::MAX);
+    }
+    pair
+}
+
+fn arguments(line: &'static str) -> Vec<Bytes> {
+    line.split(' ').map(Bytes::from).collect()
+}
+
+/// Applies a write at a shard's machine.
+fn write(pair: &Pair, shard: usize, line: &'static str) {
+    let (args, limits, consistency) =
+        (arguments(line), &Default::default(), Consistency::Linearizable);
+    let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
+    let plan = command_table::find(&args[0]).unwrap().plan(&args, &context);
+    let Ok(Plan::Step { step: TransactionStep::Write(mut command), .. }) = plan else {
+        panic!("{line}")
+    };
+    command.stamp(limits, &Default::default());
+    pair.groups[shard].state.lock().apply(vec![Write { request_id: None, command }]);
+}
+
+async fn block_with(pair: &Pair, node: usize, line: &'static str, options: WaitOptions) -> Blocked {
+    let service = pair.nodes[node].clone();
+    let task =
+        spawn("client", async move { run_blocking(&service, &arguments(line), options).await });
+    // Virtual time advances only once every task waits.
+    sleep(TICK).await;
+    task
+}
+
+async fn block(pair: &Pair, node: usize, line: &'static str) -> Blocked {
+    block_with(pair, node, line, WaitOptions::default()).await
+}
+
+/// The strings of the reply, or the name of the error.
+async fn reply(blocked: Blocked) -> String {
+    fn text(value: RespValue) -> String {
+        match value.expanded() {
+            RespValue::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            RespValue::Array(items) => items.into_iter().map(text).collect::<Vec<_>>().join(" "),
+            RespValue::Map(pairs) => text(RespValue::array_of_pairs(pairs)),
+            other => format!("{other:?}"),
+        }
+    }
+    let done = tokio::time::timeout(4 * OUTAGE_MAX, blocked).await.expect("the wait ends");
+    done.unwrap().unwrap().map_or_else(|error| error.reason.name().to_owned(), text)
+}
+
+fn pops(pair: &Pair) -> usize {
+    let of = |writes: &[Write]| {
+        writes.iter().filter(|write| matches!(write.command, Command::Call(_))).count()
+    };
+    pair.groups.iter().map(|group| of(&group.state.lock().writes)).sum()
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_element_wakes_the_oldest_waiter_at_once_and_costs_one_pop() {
+    let (pair, mut waiters) = (pair(), Vec::new());
+    for node in [0, 1, 0, 1] {
+        waiters.push(block(&pair, node, "BLPOP a 0").await);
+        sleep(70 * TICK).await;
+    }
+    assert_eq!((pops(&pair), pair.metrics[0].blocked_clients.get()), (0, 2));
+    assert_eq!(pair.nodes[0].admission().in_flight(), 0);
+    waiters.remove(0).abort();
+    for waiter in waiters {
+        sleep(TICK).await;
+        let pushed = now();
+        write(&pair, 1, "RPUSH a x");
+        assert_eq!((reply(waiter).await.as_str(), now()), ("a x", pushed));
+    }
+    assert_eq!((pops(&pair), pair.metrics[0].blocked_clients.get()), (3, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_on_two_shards_pops_once_and_passes_its_other_turn_on() {
+    let pair = pair();
+    let both = block(&pair, 0, "BLMPOP 0 2 a b LEFT").await;
+    let younger = block(&pair, 1, "BLPOP b 0.5").await;
+    write(&pair, 0, "RPUSH b y");
+    write(&pair, 1, "RPUSH a x");
+    assert_eq!([reply(both).await, reply(younger).await], ["a x", "b y"]);
+    assert_eq!(reply(block(&pair, 0, "BLPOP a b 3").await).await, "NullArray");
+    assert_eq!(reply(block(&pair, 0, "BRPOPLPUSH a b 0").await).await, "cross_shard");
+    assert_eq!(pops(&pair), 2);
+}
+
+/// INV-1.
+#[tokio::test(start_paused = true)]
+async fn a_dead_waiter_makes_no_nil_and_no_hang() {
+    let pair = pair();
+    let keys = vec![WantedKey { key: "a".into(), wanted: 9 }];
+    let dead = WaitCheck { waiter: 0, age_us: 1, awaited: Awaited::List, keys };
+    pair.nodes[0].waiters().unwrap().check(ShardId(1), dead, 0, now() + TICK).await.unwrap();
+    write(&pair, 1, "RPUSH a x y");
+    assert_eq!(reply(block(&pair, 1, "BLPOP a 0.1").await).await, "a x");
+    let patient = block(&pair, 1, "BLPOP a 0").await;
+    assert!(!patient.is_finished());
+    assert_eq!(reply(patient).await, "a y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_outlast_a_short_outage_and_keep_their_stream_position() {
+    let (pair, group) = (pair(), GroupId::of_shard(ShardId(1)));
+    write(&pair, 1, "XADD a 1-1 f old");
+    let reader = block(&pair, 0, "XREAD BLOCK 0 STREAMS b a $ $").await;
+    let replica = pair.nodes[1].registry().remove(group).unwrap();
+    write(&pair, 1, "XADD a 2-1 f new");
+    write(&pair, 1, "RPUSH {a}list x");
+    let late = block(&pair, 0, "BLPOP {a}list 0.1").await;
+    sleep(OUTAGE_MAX / 2).await;
+    pair.nodes[1].registry().insert(group, replica);
+    assert_eq!([reply(reader).await, reply(late).await], ["a 2-1 f new", "{a}list x"]);
+
+    pair.nodes[1].registry().remove(group);
+    assert_eq!(reply(block(&pair, 0, "BLPOP {a}list 0").await).await, "not_leader");
+}
+
+/// INV-5.
+#[tokio::test(start_paused = true)]
+async fn an_undecided_pop_is_never_nil() {
+    let pair = pair();
+    let waiter = block(&pair, 0, "BLPOP a 0.1").await;
+    pair.groups[1].state.lock().failures = vec![Reason::Lost { detail: String::new() }; 10_000];
+    write(&pair, 1, "RPUSH a x");
+    assert_eq!(reply(waiter).await, "deadline_after_propose");
+}
+
+/// INV-6.
+#[tokio::test(start_paused = true)]
+async fn a_retry_gets_its_element_again_from_an_empty_list() {
+    let pair = pair();
+    write(&pair, 1, "RPUSH a x");
+    for sent in [Sent::First, Sent::Before { ms: 10 }, Sent::Unspecified] {
+        let request_id = Some(CallerRequestId { id: RequestId { session: 7, sequence: 1 }, sent });
+        let options = WaitOptions { deadline: Some(now() + 100 * TICK), request_id };
+        assert_eq!(
+            reply(block_with(&pair, 0, "BLPOP a 0", options).await).await,
+            "a x",
+            "{sent:?}"
+        );
+    }
+}
+
+/// INV-8.
+#[tokio::test(start_paused = true)]
+async fn a_full_node_refuses_waiters_and_a_stopping_one_ends_them() {
+    let pair = pair();
+    let (first, waiters) =
+        (block(&pair, 0, "BZPOPMIN a 0").await, pair.nodes[0].waiters().unwrap());
+    assert_eq!(std::iter::from_fn(|| waiters.add(0).ok()).count(), WAITERS_MAX - 1);
+    assert_eq!(reply(block(&pair, 0, "BLPOP a 0").await).await, "resource_exhausted");
+    waiters.stop();
+    assert_eq!(reply(first).await, "stopping");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiters_follow_their_slot_and_keep_their_order() {
+    let (pair, slots) = (pair(), std::iter::once(slot_of(b"a")).collect::<SlotSet>());
+    let oldest = block(&pair, 1, "BLPOP a 0").await;
+    let mover = block(&pair, 0, "BLMOVE a {a}taken LEFT LEFT 0").await;
+    let youngest = block(&pair, 1, "BLPOP b a 0").await;
+    pair.give(1, &slots);
+    sleep(200 * TICK).await;
+    let pushed = now();
+    write(&pair, 0, "RPUSH a x");
+    assert_eq!((reply(oldest).await.as_str(), now()), ("a x", pushed));
+    write(&pair, 0, "RPUSH a y");
+    assert_eq!(reply(mover).await, "y");
+    // The element leaves with its slot before the waiter is woken.
+    write(&pair, 0, "RPUSH a z");
+    pair.give(0, &slots);
+    assert_eq!(reply(youngest).await, "a z");
+    assert_eq!(reply(block(&pair, 0, "BLPOP a {a}taken 1").await).await, "{a}taken y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_on_two_shards_is_served_by_one_while_the_other_has_no_leader() {
+    let (pair, group) = (pair(), GroupId::of_shard(ShardId(1)));
+    let first = block(&pair, 0, "BLPOP a b 0").await;
+    let second = block(&pair, 0, "BLPOP a b 0").await;
+    let replica = pair.nodes[1].registry().remove(group).unwrap();
+    write(&pair, 1, "RPUSH a x");
+    write(&pair, 0, "RPUSH b y");
+    assert_eq!(reply(first).await, "b y");
+    pair.nodes[1].registry().insert(group, replica);
+    assert_eq!((reply(second).await.as_str(), pops(&pair)), ("a x", 2));
+}
+
+/// INV-8.
+#[test]
+fn the_longest_check_travels_alone() {
+    let permits = |count: usize, bytes: usize| {
+        let keys = vec![WantedKey { key: vec![0_u8; bytes].into(), wanted: 1 }; count];
+        permits_of(&WaitCheck { waiter: 0, age_us: 0, awaited: Awaited::List, keys }) as usize
+    };
+    assert_eq!(permits(10, 100), 1);
+    assert_eq!(permits(CALL_KEYS_MAX, KEY_BYTES_MAX), WAIT_CHECKS_IN_FLIGHT_MAX);
+}

@@ -1,0 +1,422 @@
+//! One blocking command, from its first check to its reply.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_base::runtime::backoff::Backoff;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::redis::blocking_command::BlockingCommand;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::limits::WHAT_WAIT_LIST;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
+use raftcache_core::types::{
+    Answer, CallerRequestId, Consistency, Error, Level, Outcome, Reason, Reply, RespValue, Sent,
+    ShardAnswer, ShardId, TransactionStep,
+};
+use tokio::time::sleep_until;
+
+use super::wait_list::PLACE_TTL_US;
+use super::waiters::{FRAME_TIMEOUT, Waiters, Wakeup};
+use crate::api::{Execute, Multi, Operation, Response};
+
+/// The most that a lost notice, a new leader or a move delays a waiter.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const _: () = assert!(2 * CHECK_INTERVAL.as_micros() <= PLACE_TTL_US as u128);
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(256));
+/// Far above an election. A client of an isolated node must learn that it should connect to another.
+pub(super) const OUTAGE_MAX: Duration = Duration::from_secs(30);
+/// Pops that may be rejected in a row although the checks succeed.
+const REJECTED_POPS_MAX: u32 = 8;
+/// A wait ends a quarter of the caller's time before its deadline, or this much, so that a last pop can be decided.
+const POP_MARGIN_MAX: Duration = Duration::from_secs(1);
+/// Caps a timeout, so that its end is a valid `Instant`.
+const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
+
+/// The default is that of a Redis connection.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct WaitOptions {
+    pub deadline: Option<Instant>,
+    /// An id has one reply at one shard. So a command under it pops at most once, and its keys need one shard.
+    pub request_id: Option<CallerRequestId>,
+}
+
+/// What the caller of [`Waiter::next`] does next.
+#[derive(Debug)]
+pub enum WaitStep {
+    /// Call again. Comes at least every few seconds, so that the caller can check the client's rights.
+    Blocked,
+    /// If the client is still there, run this to its end, and pass the result to [`Waiter::finish`].
+    Run(Box<Operation>, Option<CallerRequestId>),
+    /// Reply nil. The keys were empty during the command, and nothing was popped.
+    TimedOut,
+}
+
+/// A blocking command. It has no effect by itself, so it may be dropped at any time.
+pub struct Waiter {
+    waiters: Arc<Waiters>,
+    number: u64,
+    wakeup: Arc<Wakeup>,
+    command: BlockingCommand,
+    options: WaitOptions,
+    began: Instant,
+    /// The end of the command's timeout; not after `last_check`.
+    until: Instant,
+    /// The caller's deadline less the margin for a pop.
+    last_check: Instant,
+    /// `None` for at once.
+    next_check: Option<Instant>,
+    /// INV-1: a linearizable read has found nothing in any key. Only then is nil a true reply.
+    was_empty: bool,
+    is_blocked: bool,
+    failing_since: Option<Instant>,
+    backoff: Backoff,
+    rejected_pops: u32,
+}
+
+/// One check of all keys.
+struct CheckRound {
+    /// `None` for a key whose shard did not answer.
+    keys: Vec<Option<KeyReadiness>>,
+    error: Option<Error>,
+}
+
+impl Waiter {
+    /// # Errors
+    /// `LevelTooLow`; `ResourceExhausted` if the node has too many blocked clients.
+    pub fn new(
+        service: &impl Execute,
+        command: BlockingCommand,
+        options: WaitOptions,
+    ) -> Result<Self, Error> {
+        service.level().allows(Level::TWO)?;
+        Self::admit(service.waiters().ok_or(Reason::NotReady)?, command, options)
+    }
+
+    fn admit(
+        waiters: Arc<Waiters>,
+        command: BlockingCommand,
+        mut options: WaitOptions,
+    ) -> Result<Self, Error> {
+        let (number, wakeup) =
+            waiters.add(command.size_bytes()).inspect_err(|_| waiters.refused.inc())?;
+        options.request_id.take_if(|_| command.awaited == Awaited::Stream);
+        let began = now();
+        let time = options.deadline.map_or(TIMEOUT_MAX, |end| end.saturating_duration_since(began));
+        let time = time - (time / 4).min(POP_MARGIN_MAX);
+        Ok(Waiter {
+            waiters,
+            number,
+            wakeup,
+            options,
+            began,
+            until: began + command.timeout_ms.map_or(time, Duration::from_millis).min(time),
+            last_check: began + time,
+            command,
+            next_check: None,
+            was_empty: false,
+            is_blocked: false,
+            failing_since: None,
+            backoff: BACKOFF,
+            rejected_pops: 0,
+        })
+    }
+
+    /// Waits for the next step. The future may be dropped.
+    ///
+    /// # Errors
+    /// Always `Rejected`: the node stops, a limit was met, or a shard has not answered for `OUTAGE_MAX`.
+    pub async fn next(&mut self) -> Result<WaitStep, Error> {
+        let sent = self.options.request_id.map(|id| id.sent);
+        // A retry fetches its first reply. For keys that must share a shard and do not, the service has the error.
+        if matches!(sent, Some(Sent::Before { .. }))
+            || self.needs_one_shard() && !self.has_one_shard()
+        {
+            return Ok(self.run_all());
+        }
+        let round = tokio::select! {
+            biased;
+            () = self.waiters.stopping.cancelled() => {
+                return Err(Error::from(Reason::Stopping).retry_after(RETRY_AFTER));
+            }
+            // INV-6: if this is a retry, the keys may be empty because of the first attempt.
+            () = self.timed_out() => match sent {
+                Some(Sent::Unspecified) => None,
+                _ => return Ok(WaitStep::TimedOut),
+            },
+            round = self.sleep_and_check() => round,
+        };
+        self.next_check = None;
+        match round {
+            Some(round) => self.decide(round),
+            None => Ok(self.run_all()),
+        }
+    }
+
+    /// Returns once nil is the reply.
+    pub async fn timed_out(&self) {
+        if !self.was_empty {
+            std::future::pending::<()>().await;
+        }
+        if now() < self.until {
+            sleep_until(self.until).await;
+        }
+    }
+
+    /// Lets younger waiters pass, instead of running a step. The next check restores the places.
+    pub fn step_aside(&self) {
+        self.waiters.leave(self.number);
+    }
+
+    /// Takes the result of a [`WaitStep::Run`]. Returns the reply, or `None` if the wait goes on.
+    ///
+    /// # Errors
+    /// The operation's error, with its outcome.
+    pub fn finish(&mut self, result: Result<Response, Error>) -> Result<Option<RespValue>, Error> {
+        let is_last = self.options.request_id.is_some();
+        match result.and_then(reply_of) {
+            Ok(RespValue::Null | RespValue::NullArray) => {
+                self.rejected_pops = 0;
+                self.was_empty |= self.command.wanted.len() == 1;
+                Ok(is_last.then_some(RespValue::NullArray))
+            }
+            Ok(reply) => Ok(Some(reply)),
+            Err(error)
+                if !is_last && self.rejected_pops < REJECTED_POPS_MAX && self.may_pass(&error) =>
+            {
+                self.rejected_pops += 1;
+                self.next_check = Some(now() + RETRY_AFTER);
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Whether a pop surely had no effect (INV-5), and failed for a change of leader or shard.
+    fn may_pass(&self, error: &Error) -> bool {
+        match error.reason {
+            Reason::CrossShard { .. } => !self.needs_one_shard(),
+            Reason::ResourceExhausted { .. } | Reason::StorageFailed { .. } => false,
+            _ => error.outcome() == Outcome::Rejected && error.retryable(),
+        }
+    }
+
+    fn needs_one_shard(&self) -> bool {
+        self.options.request_id.is_some()
+            || self.command.all_keys().len() > self.command.wanted.len()
+    }
+
+    fn has_one_shard(&self) -> bool {
+        let table = self.waiters.shards.routing_table();
+        let owners = self.command.all_keys().iter().map(|key| table.owner(slot_of(key)));
+        owners.collect::<BTreeSet<_>>().len() == 1
+    }
+
+    /// `None` if the waiter has its turn at its only key, which needs no check.
+    async fn sleep_and_check(&self) -> Option<CheckRound> {
+        if let Some(at) = self.next_check
+            && tokio::time::timeout_at(at, self.wakeup.next()).await == Ok(WaitNotice::Turn)
+            && matches!(self.command.wanted[..], [Some(_)])
+        {
+            return None;
+        }
+        // The check sees all that earlier notices were about.
+        self.wakeup.take();
+        Some(self.check().await)
+    }
+
+    async fn check(&self) -> CheckRound {
+        let (table, keys) = (self.waiters.shards.routing_table(), self.command.awaited_keys());
+        let mut round = CheckRound { keys: vec![None; keys.len()], error: None };
+        let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
+        for (at, key) in keys.iter().enumerate() {
+            match table.owner(slot_of(key)).filter(|_| table.level >= Level::TWO) {
+                Some(shard) => by_shard.entry(shard).or_default().push(at),
+                None => round.error = Some(Reason::NotReady.into()),
+            }
+        }
+        let deadline = now() + FRAME_TIMEOUT;
+        let deadline = self.options.deadline.map_or(deadline, |end| end.min(deadline));
+        let mut checks = Vec::new();
+        for (shard, indices) in &by_shard {
+            let check = self.check_of(indices);
+            checks.push(self.waiters.check(*shard, check, self.backoff.taken(), deadline));
+        }
+        let answers = join_all(checks).await;
+        for (indices, answer) in by_shard.into_values().zip(answers) {
+            match answer {
+                Ok(keys) => {
+                    indices.into_iter().zip(keys).for_each(|(at, key)| round.keys[at] = Some(key))
+                }
+                Err(error) => round.error = Some(error),
+            }
+        }
+        round
+    }
+
+    fn check_of(&self, indices: &[usize]) -> WaitCheck {
+        let key = |at: &usize| WantedKey {
+            key: self.command.awaited_keys()[*at].clone(),
+            wanted: self.command.wanted[*at].unwrap_or(0),
+        };
+        WaitCheck {
+            waiter: self.number,
+            age_us: u64::try_from((now() - self.began).as_micros()).unwrap_or(u64::MAX),
+            awaited: self.command.awaited,
+            keys: indices.iter().map(key).collect(),
+        }
+    }
+
+    fn decide(&mut self, CheckRound { keys, error }: CheckRound) -> Result<WaitStep, Error> {
+        for (wanted, key) in self.command.wanted.iter_mut().zip(&keys) {
+            // `$` is resolved once: an entry that arrives between two checks is not skipped.
+            *wanted = wanted.or(key.map(|key| key.available.unwrap_or(0)));
+        }
+        if error.is_none() {
+            self.failing_since = None;
+            self.backoff.reset();
+        }
+        // A key that was never read may hold elements, so the keys behind it must wait for it.
+        let known = keys.iter().enumerate().take_while(|(_, key)| self.was_empty || key.is_some());
+        let known = known.filter_map(|(at, key)| Some((at, (*key)?)));
+        // As in Redis, another type is an error at first, and is ignored once the client is blocked.
+        let usable: Vec<_> =
+            known.filter(|(_, key)| !self.was_empty || key.available.is_some()).collect();
+        let ready: Vec<_> = usable.iter().filter(|(at, key)| self.is_ready(*at, key)).collect();
+        let at = now();
+        if let Some((first, key)) = ready.first() {
+            // At its timeout, a waiter that may not reply nil no longer waits for older ones.
+            let is_due = !self.was_empty && at >= self.until;
+            if is_due || key.available.is_none() || ready.iter().any(|(_, key)| key.has_turn) {
+                let usable: Vec<usize> = usable.iter().map(|(at, _)| *at).collect();
+                return Ok(self.run_ready(*first, &usable));
+            }
+        }
+        self.was_empty |= ready.is_empty() && error.is_none();
+        self.next_check = Some(match error {
+            Some(error) => self.after_failure(error, at)?,
+            None => (at + CHECK_INTERVAL).min(self.until),
+        });
+        if !std::mem::replace(&mut self.is_blocked, true) {
+            self.waiters.blocked.inc();
+        }
+        Ok(WaitStep::Blocked)
+    }
+
+    /// Whether the non-blocking form would reply anything but nil for this key.
+    fn is_ready(&self, at: usize, key: &KeyReadiness) -> bool {
+        let after = self.command.wanted[at].filter(|_| self.command.awaited == Awaited::Stream);
+        key.available.is_none_or(|available| available > after.unwrap_or(0))
+    }
+
+    /// Returns the time of the next check, or the error that ends the wait.
+    fn after_failure(&mut self, error: Error, at: Instant) -> Result<Instant, Error> {
+        if matches!(error.reason, Reason::ResourceExhausted { what: WHAT_WAIT_LIST, .. }) {
+            self.waiters.refused.inc();
+            return Err(error);
+        }
+        let since = *self.failing_since.get_or_insert(at);
+        if at >= since + OUTAGE_MAX || (at >= self.last_check && !self.was_empty) {
+            return Err(match error.outcome() {
+                Outcome::Rejected => error,
+                Outcome::Unknown => Reason::ReadFailed { detail: error.to_string() }.into(),
+            });
+        }
+        if !self.was_empty {
+            // It may have a turn at another shard, and cannot use it.
+            self.step_aside();
+        }
+        Ok((at + self.backoff.pause()).min(self.last_check))
+    }
+
+    /// Within one shard, the pop itself chooses the key, so the order of preference is atomic.
+    fn run_ready(&self, first: usize, usable: &[usize]) -> WaitStep {
+        if self.options.request_id.is_some() {
+            return self.run_all();
+        }
+        let takes_all = self.command.awaited == Awaited::Stream || self.has_one_shard();
+        if takes_all { self.run(usable) } else { self.run(&[first]) }
+    }
+
+    fn run_all(&self) -> WaitStep {
+        self.run(&(0..self.command.wanted.len()).collect::<Vec<usize>>())
+    }
+
+    fn run(&self, keys: &[usize]) -> WaitStep {
+        let operation = if self.command.awaited == Awaited::Stream {
+            let reads = keys.iter().filter_map(|at| self.command.stream_read(*at));
+            let steps = reads.map(TransactionStep::Read).collect();
+            Operation::Multi(Multi {
+                steps,
+                consistency: Consistency::Linearizable,
+                ..Multi::default()
+            })
+        } else {
+            self.command.pop(keys).into()
+        };
+        WaitStep::Run(Box::new(operation), self.options.request_id)
+    }
+}
+
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        self.waiters.remove(self.number);
+        if self.is_blocked {
+            self.waiters.blocked.dec();
+        }
+    }
+}
+
+/// The reply of a pop, or the joined replies of the reads of streams.
+fn reply_of(response: Response) -> Result<RespValue, Error> {
+    let unpack = |answer| match answer {
+        ShardAnswer::Written(Reply::Resp(packed))
+        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => Ok(packed.unpack()),
+        _ => Err(ShardAnswer::mismatch()),
+    };
+    let Response::Multi(reads) = response else { return unpack(response.into_shard()?) };
+    let mut streams = Vec::new();
+    for read in reads {
+        match unpack(read?)? {
+            RespValue::NestedMap(stream) => streams.extend(stream),
+            RespValue::Null | RespValue::NullArray => {}
+            error => return Ok(error),
+        }
+    }
+    Ok(if streams.is_empty() { RespValue::NullArray } else { RespValue::NestedMap(streams) })
+}
+
+/// Runs a blocking command in database 0, without a front end.
+///
+/// # Panics
+/// If `args` is no well-formed blocking command.
+#[cfg(any(test, feature = "testing"))]
+pub async fn run_blocking<S: Execute>(
+    service: &S,
+    args: &[bytes::Bytes],
+    options: WaitOptions,
+) -> Result<RespValue, Error> {
+    use raftcache_core::redis::{command_table, plan::Context};
+    use raftcache_core::types::{Database, limits::DEADLINE_MS_MAX};
+
+    let (limits, consistency) = (&Default::default(), Consistency::Linearizable);
+    let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
+    let command =
+        command_table::find(&args[0]).and_then(|row| BlockingCommand::parse(row, args, &context));
+    let mut waiter = Waiter::new(service, command.expect("a blocking command"), options)?;
+    loop {
+        let (operation, request_id) = match waiter.next().await? {
+            WaitStep::Blocked => continue,
+            WaitStep::TimedOut => return Ok(RespValue::NullArray),
+            WaitStep::Run(operation, request_id) => (*operation, request_id),
+        };
+        let (arrived, budget) = (now(), Default::default());
+        let deadline = options.deadline.unwrap_or(arrived + Duration::from_millis(DEADLINE_MS_MAX));
+        let request = crate::Request { operation, request_id, arrived, deadline, trace: 0, budget };
+        if let Some(reply) = waiter.finish(Box::pin(service.execute(request)).await)? {
+            return Ok(reply);
+        }
+    }
+}

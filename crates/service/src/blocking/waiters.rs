@@ -1,0 +1,416 @@
+//! A node's waiters, its wait list, and the task that carries notices between them and other nodes. The task runs only
+//! while there are waiters.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use parking_lot::Mutex;
+use prometheus::{IntCounter, IntGauge};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task;
+use raftcache_base::transport::{FrameKind, PeerRefusal, SharedTransport};
+use raftcache_core::codec::wait_frames::{self, CheckAnswer};
+use raftcache_core::redis::blocking_command::readiness_query;
+use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
+use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice};
+use raftcache_core::types::{Consistency, Error, GroupId, NodeId, Reason, ShardId};
+use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep_until, timeout_at};
+use tokio_util::sync::CancellationToken;
+
+use super::wait_list::WaitList;
+use crate::router::Target;
+use crate::shard_access::ShardAccess;
+
+/// The deadline of one check, and of one frame of notices.
+pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A check takes one more permit for each so many bytes of keys.
+const PERMIT_BYTES: usize = 2048;
+
+/// The blocking commands of one node, and the queues for the keys that it leads.
+pub struct Waiters {
+    node: NodeId,
+    pub(super) shards: Arc<dyn ShardAccess>,
+    transport: SharedTransport,
+    changed: Arc<ChangedKeys>,
+    // parking_lot: never held across an await, or while the machine's lock is taken.
+    state: Mutex<WaitersState>,
+    has_notices: Notify,
+    /// Ends the waits of this node's clients.
+    pub(super) stopping: CancellationToken,
+    /// Ends the task.
+    stopped: CancellationToken,
+    started: Instant,
+    pub(super) blocked: IntGauge,
+    pub(super) refused: IntCounter,
+}
+
+struct WaitersState {
+    last_number: u64,
+    own: BTreeMap<u64, OwnWaiter>,
+    /// Invariant: the sum over `own`.
+    own_bytes: usize,
+    list: WaitList<KeyWatch>,
+    /// Not yet sent; at most `WAITERS_MAX` for each node.
+    notices: BTreeMap<NodeId, Vec<(WaitNotice, u64)>>,
+    /// Bounds the checks at each peer, so that they leave room in its queue for Raft.
+    check_permits: BTreeMap<NodeId, Arc<Semaphore>>,
+    task: Option<JoinHandle<Option<()>>>,
+}
+
+struct OwnWaiter {
+    wakeup: Arc<Wakeup>,
+    bytes: usize,
+    /// The nodes at which it may have places.
+    listed_at: BTreeSet<NodeId>,
+}
+
+/// The last notice for a waiter.
+#[derive(Default)]
+pub(super) struct Wakeup {
+    // parking_lot: held for a swap.
+    notice: Mutex<Option<WaitNotice>>,
+    arrived: Notify,
+}
+
+impl Wakeup {
+    pub(super) fn take(&self) -> Option<WaitNotice> {
+        self.notice.lock().take()
+    }
+
+    pub(super) async fn next(&self) -> WaitNotice {
+        loop {
+            match self.take() {
+                Some(notice) => return notice,
+                None => self.arrived.notified().await,
+            }
+        }
+    }
+}
+
+/// The side of the client's node.
+impl Waiters {
+    /// `seed` differs at each start, so that a leader does not take a new waiter for one of the last start.
+    pub(crate) fn new(
+        node: NodeId,
+        shards: Arc<dyn ShardAccess>,
+        transport: &SharedTransport,
+        seed: u128,
+        metrics: &Metrics,
+    ) -> Arc<Self> {
+        Arc::new(Waiters {
+            node,
+            shards,
+            transport: Arc::clone(transport),
+            changed: Arc::default(),
+            state: Mutex::new(WaitersState {
+                last_number: (seed ^ seed >> 64) as u64 >> 1,
+                own: BTreeMap::new(),
+                own_bytes: 0,
+                list: WaitList::new(),
+                notices: BTreeMap::new(),
+                check_permits: BTreeMap::new(),
+                task: None,
+            }),
+            has_notices: Notify::new(),
+            stopping: CancellationToken::new(),
+            stopped: CancellationToken::new(),
+            started: now(),
+            blocked: metrics.blocked_clients.clone(),
+            refused: metrics.refused.with_label_values(&["blocked_clients"]),
+        })
+    }
+
+    /// Ends all waits of this node's clients with `Stopping`. Pops that have begun are finished.
+    pub fn stop(&self) {
+        self.stopping.cancel();
+    }
+
+    pub(crate) async fn shutdown(&self) {
+        self.stop();
+        self.stopped.cancel();
+        let task = self.state.lock().task.take();
+        // A panic has been logged by the task's guard.
+        futures_util::future::join_all(task).await;
+    }
+
+    /// Admits a command of so many bytes, until `remove`.
+    pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Result<(u64, Arc<Wakeup>), Error> {
+        let state = &mut *self.state.lock();
+        if state.own.len() >= WAITERS_MAX {
+            return Err(Error::exhausted("blocked clients", WAITERS_MAX));
+        }
+        if state.own_bytes + bytes > WAITING_BYTES_MAX {
+            return Err(Error::exhausted("bytes of blocked commands", WAITING_BYTES_MAX));
+        }
+        let wakeup = Arc::<Wakeup>::default();
+        state.last_number += 1;
+        state.own_bytes += bytes;
+        let waiter = OwnWaiter { wakeup: Arc::clone(&wakeup), bytes, listed_at: BTreeSet::new() };
+        state.own.insert(state.last_number, waiter);
+        self.start_task(state);
+        Ok((state.last_number, wakeup))
+    }
+
+    /// Gives up a waiter's places. Its next check takes them again.
+    pub(super) fn leave(&self, number: u64) {
+        let state = &mut *self.state.lock();
+        let nodes = state.own.get_mut(&number).map(|own| std::mem::take(&mut own.listed_at));
+        for node in nodes.unwrap_or_default() {
+            self.send(state, node, WaitNotice::Leave, number);
+        }
+    }
+
+    pub(super) fn remove(&self, number: u64) {
+        self.leave(number);
+        let state = &mut *self.state.lock();
+        state.own_bytes -= state.own.remove(&number).map_or(0, |own| own.bytes);
+    }
+
+    /// Checks keys at their shard's leader. Follows one hint; the waiter retries all else.
+    pub(super) async fn check(
+        self: &Arc<Self>,
+        shard: ShardId,
+        check: WaitCheck,
+        failures: u32,
+        deadline: Instant,
+    ) -> CheckAnswer {
+        let group = GroupId::of_shard(shard);
+        let mut node = match self.shards.seek_leader(shard, failures) {
+            Target::Local => self.node,
+            Target::Remote(node) => node,
+            Target::Nowhere => return Err(Reason::NoLeader { group }.into()),
+        };
+        for _ in 0..2 {
+            let answer = timeout_at(deadline, self.check_at(node, group, &check, deadline)).await;
+            let answer = answer.unwrap_or_else(|_| Err(Reason::NoLeader { group }.into()));
+            self.shards.learn(group, node, answer.as_ref().err());
+            match answer {
+                Err(Error { reason: Reason::NotLeader { leader: Some(hint), .. }, .. }) => {
+                    node = hint
+                }
+                answer => return answer,
+            }
+        }
+        Err(Reason::NoLeader { group }.into())
+    }
+
+    async fn check_at(
+        self: &Arc<Self>,
+        node: NodeId,
+        group: GroupId,
+        check: &WaitCheck,
+        deadline: Instant,
+    ) -> CheckAnswer {
+        let permits = {
+            let state = &mut *self.state.lock();
+            if let Some(own) = state.own.get_mut(&check.waiter) {
+                own.listed_at.insert(node);
+            }
+            // A `Leave` that is still queued would remove the places that this check takes.
+            if let Some(queued) = state.notices.get_mut(&node) {
+                queued.retain(|notice| *notice != (WaitNotice::Leave, check.waiter));
+            }
+            let new = || Arc::new(Semaphore::new(WAIT_CHECKS_IN_FLIGHT_MAX));
+            Arc::clone(state.check_permits.entry(node).or_insert_with(new))
+        };
+        let _permit = permits.acquire_many(permits_of(check)).await.expect("it is never closed");
+        if node == self.node {
+            return self.serve(node, group, check.clone(), deadline).await;
+        }
+        let failed = |detail: String| Error::from(Reason::ReadFailed { detail });
+        let frame = wait_frames::encode_check(check);
+        let answer = self.transport.call(node, group, FrameKind::WaitCheck, frame, deadline).await;
+        let answer = answer.map_err(|error| failed(error.to_string()))?;
+        let keys =
+            wait_frames::decode_answer(answer).map_err(|error| failed(error.to_string()))??;
+        if keys.len() != check.keys.len() {
+            return Err(failed(format!("{node} answered for another number of keys")));
+        }
+        Ok(keys)
+    }
+}
+
+/// Bounds the bytes in flight to a node as well as the frames. The longest checks travel alone.
+pub(super) fn permits_of(check: &WaitCheck) -> u32 {
+    let bytes: usize = check.keys.iter().map(|wanted| wanted.key.len()).sum();
+    (1 + bytes / PERMIT_BYTES).min(WAIT_CHECKS_IN_FLIGHT_MAX) as u32
+}
+
+/// The side of the leader, and the notices in both directions.
+impl Waiters {
+    /// Serves a peer's `WaitCheck` or `WaitNotices`.
+    ///
+    /// # Errors
+    /// Only if the frame cannot be decoded.
+    pub async fn handle(
+        self: Arc<Self>,
+        from: NodeId,
+        group: GroupId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerRefusal> {
+        let refusal = |error: raftcache_core::types::wire::Error| PeerRefusal(error.to_string());
+        if kind == FrameKind::WaitCheck {
+            let check = wait_frames::decode_check(payload).map_err(refusal)?;
+            let answer = self.serve(from, group, check, now() + FRAME_TIMEOUT).await;
+            return Ok(wait_frames::encode_answer(&answer));
+        }
+        let notices = wait_frames::decode_notices(payload).map_err(refusal)?;
+        let state = &mut *self.state.lock();
+        notices.into_iter().for_each(|(notice, waiter)| self.receive(state, from, notice, waiter));
+        Ok(Bytes::new())
+    }
+
+    /// Lists the waiter and then reads its keys, so that every later change wakes it.
+    async fn serve(
+        self: &Arc<Self>,
+        from: NodeId,
+        group: GroupId,
+        mut check: WaitCheck,
+        deadline: Instant,
+    ) -> CheckAnswer {
+        // The keys are kept, and must not hold on to a read buffer.
+        check.keys.iter_mut().for_each(|wanted| wanted.key = Bytes::copy_from_slice(&wanted.key));
+        let (awaited, pops) = (check.awaited, check.awaited != Awaited::Stream);
+        let (mut watches, mut queries) = (Vec::new(), Vec::new());
+        for wanted in &check.keys {
+            watches.push(self.shards.watch(group, self.node, &wanted.key, &self.changed)?);
+            queries.push(readiness_query(awaited, &wanted.key));
+        }
+        {
+            let state = &mut *self.state.lock();
+            self.start_task(state);
+            state.list.enter((from, group), &check, watches, self.now_us())?;
+        }
+        let read = |consistency| self.shards.read_available(group, &queries, consistency, deadline);
+        let mut available = if pops { read(Consistency::Stale).await? } else { Vec::new() };
+        // INV-1: an element needs no barrier, because its pop is logged. An empty key and a `$` become part of the reply.
+        if !matches!(available.first(), Some(Some(1..))) {
+            available = read(Consistency::Linearizable).await?;
+        }
+        let (list, id) = (&mut self.state.lock().list, (from, check.waiter));
+        let keys = check.keys.iter().zip(available).map(|(wanted, available)| {
+            let has_turn =
+                !pops || list.take_turn(id, &wanted.key, awaited, available.unwrap_or(0));
+            KeyReadiness { available, has_turn }
+        });
+        Ok(keys.collect())
+    }
+
+    fn now_us(&self) -> i64 {
+        i64::try_from(now().saturating_duration_since(self.started).as_micros()).unwrap_or(i64::MAX)
+    }
+
+    fn send(&self, state: &mut WaitersState, to: NodeId, notice: WaitNotice, waiter: u64) {
+        if to == self.node {
+            return self.receive(state, to, notice, waiter);
+        }
+        let queued = state.notices.entry(to).or_default();
+        if queued.len() < WAITERS_MAX {
+            queued.push((notice, waiter));
+            self.has_notices.notify_one();
+        }
+    }
+
+    fn receive(&self, state: &mut WaitersState, from: NodeId, notice: WaitNotice, waiter: u64) {
+        if notice == WaitNotice::Leave {
+            state.list.leave((from, waiter)).iter().for_each(|key| self.changed.add(key));
+        } else if let Some(OwnWaiter { wakeup, .. }) = state.own.get(&waiter) {
+            *wakeup.notice.lock() = Some(notice);
+            wakeup.arrived.notify_one();
+        }
+    }
+
+    fn start_task(self: &Arc<Self>, state: &mut WaitersState) {
+        if state.task.as_ref().is_none_or(JoinHandle::is_finished) {
+            state.task = Some(task::spawn("waiters", Arc::clone(self).run()));
+        }
+    }
+
+    /// One frame of notices is in flight to each node, and the next one takes all that were queued meanwhile.
+    async fn run(self: Arc<Self>) {
+        let (mut frames, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut expiry = now() + EXPIRY_INTERVAL;
+        loop {
+            for key in self.changed.take() {
+                self.wake(&key).await;
+                tokio::task::coop::consume_budget().await;
+            }
+            for (to, frame) in self.take_frames(&mut busy) {
+                let (kind, deadline) = (FrameKind::WaitNotices, now() + FRAME_TIMEOUT);
+                let call = self.transport.call(to, GroupId::CONTROLLER, kind, frame, deadline);
+                frames.push(call.map(move |sent| (to, sent)));
+            }
+            tokio::select! {
+                biased;
+                () = self.stopped.cancelled() => return,
+                Some((to, sent)) = frames.next() => {
+                    busy.remove(&to);
+                    if let Err(error) = sent {
+                        tracing::debug!(%error, "notices for waiters were lost");
+                    }
+                }
+                () = sleep_until(expiry) => {
+                    expiry = now() + EXPIRY_INTERVAL;
+                    if self.expire(busy.is_empty()) {
+                        return;
+                    }
+                }
+                () = self.changed.added.notified() => {}
+                () = self.has_notices.notified() => {}
+            }
+        }
+    }
+
+    /// Encodes the notices for the nodes that are not `busy`, which they are from now on.
+    fn take_frames(&self, busy: &mut BTreeSet<NodeId>) -> Vec<(NodeId, Bytes)> {
+        let mut frames = Vec::new();
+        self.state.lock().notices.retain(|to, notices| {
+            if !notices.is_empty() && busy.insert(*to) {
+                frames.push((*to, wait_frames::encode_notices(&std::mem::take(notices))));
+            }
+            !notices.is_empty()
+        });
+        frames
+    }
+
+    /// Drops silent waiters. Returns true if the task has no work left, and must end.
+    fn expire(&self, may_end: bool) -> bool {
+        let state = &mut *self.state.lock();
+        state.list.expire(self.now_us()).iter().for_each(|key| self.changed.add(key));
+        let ends =
+            may_end && state.own.is_empty() && state.list.is_empty() && state.notices.is_empty();
+        if ends {
+            state.task = None;
+            state.check_permits.clear();
+        }
+        ends
+    }
+
+    /// Wakes the waiters that have their turn at a key, or all if it is no longer served here.
+    async fn wake(&self, key: &Bytes) {
+        for awaited in [Awaited::List, Awaited::SortedSet, Awaited::Stream] {
+            let Some(group) = self.state.lock().list.group_of(key, awaited) else { continue };
+            let (query, deadline) = ([readiness_query(awaited, key)], now() + FRAME_TIMEOUT);
+            let read =
+                self.shards.read_available(group, &query, Consistency::Stale, deadline).await;
+            let (notice, available) = match read {
+                Ok(mut available) => (WaitNotice::Turn, available.pop().flatten().unwrap_or(0)),
+                Err(_) => (WaitNotice::CheckAgain, u128::MAX),
+            };
+            let state = &mut *self.state.lock();
+            for (node, waiter) in state.list.wake(key, awaited, available) {
+                self.send(state, node, notice, waiter);
+            }
+        }
+    }
+}

@@ -1,0 +1,505 @@
+//! The entry point of all front ends: runs an operation to its response.
+//!
+//! An operation on one key or shard runs as one unit (`shards`): slot of the key -> routing table -> the group's
+//! leader, local or remote -> answer. Failures are retried until the deadline, by the rules of `attempts`. An
+//! operation on several shards is split into units (`multi`, `fan_out`).
+//!
+//! **Request ids.** A write that may have been proposed is retried only under a request id, so every forwarded write
+//! has one: its caller's, else one from the node's pool (`request_ids`). Locally proposed writes get one too unless
+//! `Options::local_ids` is off. The id costs about 24 bytes in the log and a remembered reply. In return, a leader
+//! change during a proposal is a pause instead of a `Lost` for the client (a rolling restart moves every leadership
+//! once).
+
+mod admin_calls;
+mod start_waits;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::pubsub::Broker;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::watch;
+use raftcache_base::trace::Tracer;
+use raftcache_base::transport::{PeerRefusal, SharedTransport};
+use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::compression::Codec;
+use raftcache_core::types::script::{ScriptSha, ScriptSource};
+use raftcache_core::types::{
+    Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
+    RoutingEpoch, ShardId, ShardOp, Slot, Write,
+};
+
+use crate::abandoned_pops::AbandonedPops;
+use crate::acknowledger::Acknowledger;
+use crate::admin_api::Admin as _;
+use crate::admission::{Admission, Permit};
+use crate::api::{Execute, NodeStatus, Operation, Request, Response};
+use crate::blocking::Waiters;
+use crate::check::{check, choose_read_mode, compress, stamp};
+use crate::cluster_control::ClusterControl;
+use crate::feed::{FeedHub, FeedWatch, WatchOptions};
+use crate::forward::{Forwarder, Links};
+use crate::forwarded::serve_frame;
+use crate::hot_keys::mitigator::Mitigator;
+use crate::hot_keys::{HotKeys, HotSet};
+use crate::local_group::LocalGroup;
+use crate::measure::Measures;
+use crate::registry::Registry;
+use crate::request_ids::RequestIds;
+use crate::router::Router;
+use crate::script_routing::prepare_scripts;
+use crate::script_store::ScriptStore;
+use crate::service_options::Options;
+use crate::shards::{Caller, Shards, Unit};
+use crate::shedder::Shedder;
+use crate::status::{self, StatusSource};
+
+/// The dependencies of a [`Service`].
+pub struct ServiceParts<G> {
+    pub node: NodeId,
+    pub options: Options,
+    /// The groups of this node; the caller keeps a clone and adds and removes groups.
+    pub registry: Registry<G>,
+    pub transport: SharedTransport,
+    /// The routing table this node holds.
+    pub table: watch::Receiver<Arc<RoutingTable>>,
+    /// Receives the highest epoch seen in any reply; the task that fetches the table watches it.
+    pub epoch_seen: Arc<watch::Sender<RoutingEpoch>>,
+    pub metrics: Arc<Metrics>,
+    /// Replicas and readiness.
+    pub status: Arc<dyn StatusSource>,
+    pub control: Arc<dyn ClusterControl>,
+    /// Drawn at random at each start of the node: no two starts may share request ids.
+    pub session_seed: u128,
+}
+
+/// The service of a node. Clones are handles to the same one.
+pub struct Service<G> {
+    inner: Arc<Inner<G>>,
+}
+
+impl<G> Clone for Service<G> {
+    fn clone(&self) -> Self {
+        Service { inner: Arc::clone(&self.inner) }
+    }
+}
+
+pub(crate) struct Inner<G> {
+    admission: Admission,
+    shedder: Option<Arc<Shedder>>,
+    pub(crate) shards: Shards<G>,
+    pub(crate) control: Arc<dyn ClusterControl>,
+    hot_keys: Arc<HotKeys>,
+    scripts: ScriptStore,
+    broker: Arc<Broker>,
+    waiters: Arc<Waiters>,
+    feed: Arc<FeedHub>,
+    users: Arc<KnownUsers>,
+    /// Held during a backup, whose snapshot file takes disk space.
+    pub(crate) backing_up: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl<G: LocalGroup> Service<G> {
+    /// Needs no runtime until the first operation is executed.
+    pub fn new(parts: ServiceParts<G>) -> Self {
+        let ServiceParts { node, options, registry, transport, table, epoch_seen, metrics, .. } =
+            parts;
+        let control = Arc::clone(&parts.control);
+        let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
+        let hot_keys = HotKeys::new(node, &transport, parts.session_seed, &metrics);
+        let broker = Broker::new(
+            node,
+            &transport,
+            &table,
+            parts.session_seed,
+            options.pubsub_bytes_max,
+            &metrics,
+        );
+        let wire = Arc::clone(&transport);
+        let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
+        let waiters = Waiters::new(node, router.clone(), &transport, parts.session_seed, &metrics);
+        let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
+        let learner = Arc::clone(&router);
+        let forwarder = Forwarder::new(Links {
+            node,
+            transport,
+            table,
+            forwarded: metrics.forwarded.clone(),
+            learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
+            breakers: Arc::clone(&router.breakers),
+            batches: AtomicU64::new(1),
+            limits: options.forward,
+            raft: options.raft.clone(),
+            waited_seconds: metrics.queue_delay.with_label_values(&["forward"]),
+        });
+        let tracer =
+            Tracer::new(node, &options.tracing, options.slowlog, parts.session_seed, &metrics);
+        let inner = Inner {
+            admission: Admission::new(
+                options.admission,
+                options.raft.queue_delay_interval,
+                &metrics,
+            ),
+            shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
+            shards: Shards {
+                node,
+                router,
+                forwarder,
+                ids: RequestIds::new(parts.session_seed),
+                acknowledger: Acknowledger::new(),
+                abandoned: AbandonedPops::new(&metrics),
+                measures: Measures::new(&metrics),
+                mitigator: Mitigator::new(&metrics),
+                tracer,
+                options,
+                status: parts.status,
+                long_scan: tokio::sync::Mutex::default(),
+            },
+            users: parts.control.users(),
+            control: parts.control,
+            hot_keys,
+            scripts,
+            broker,
+            waiters,
+            feed,
+            backing_up: Arc::default(),
+        };
+        Service { inner: Acknowledger::attach(inner) }
+    }
+
+    /// The groups of this node.
+    pub fn registry(&self) -> &Registry<G> {
+        self.inner.shards.router.registry()
+    }
+
+    pub fn feed_hub(&self) -> Arc<FeedHub> {
+        Arc::clone(&self.inner.feed)
+    }
+
+    pub fn hot_keys(&self) -> &Arc<HotKeys> {
+        &self.inner.hot_keys
+    }
+
+    /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
+    ///
+    /// # Errors
+    /// As for any operation.
+    pub async fn run_internal(
+        &self,
+        shard: ShardId,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
+        self.inner.shards.run_internal(shard, command, deadline).await
+    }
+
+    /// Whether a shard serves the slots of a query.
+    ///
+    /// # Errors
+    /// The shard cannot be read now.
+    pub async fn serves_slots(
+        &self,
+        shard: ShardId,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        let operation = ShardOp::Read { query, consistency };
+        match self.inner.shards.ask_shard(shard, operation, Caller::internal(deadline)).await {
+            Ok(_) => Ok(true),
+            Err(Error { reason: Reason::NotOwner { .. }, .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Admission control; its `stop` and `drain` implement a graceful stop.
+    pub fn admission(&self) -> &Admission {
+        &self.inner.admission
+    }
+
+    /// Serves a frame of operations forwarded by `from`. A failure of the group fails the whole frame.
+    ///
+    /// # Errors
+    /// Only if the frame cannot be decoded; nothing was done then.
+    pub async fn handle_forward(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerRefusal> {
+        serve_frame(&self.inner.shards, &self.inner.admission, from, group, payload).await
+    }
+
+    /// Stops the forwarding tasks and awaits them. Drain first.
+    pub async fn shutdown(&self) {
+        self.inner.admission.stop();
+        self.inner.waiters.shutdown().await;
+        self.inner.feed.shutdown().await;
+        self.inner.shards.abandoned.shutdown().await;
+        self.inner.shards.acknowledger.shutdown().await;
+        self.inner.shards.forwarder.shutdown().await;
+    }
+}
+
+impl<G: LocalGroup> Execute for Service<G> {
+    fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
+        self.inner.execute(request)
+    }
+
+    fn status(&self) -> NodeStatus {
+        // A scrape reads the status first, so its gauges show a flush.
+        self.inner.scripts.follow_table();
+        let shards = &self.inner.shards;
+        let mut status =
+            status::assemble(shards.node, self.inner.not_ready_because(), shards.status.as_ref());
+        if self.inner.admission.is_memory_exceeded() {
+            let why = "writes are refused: the process takes more than memory.process_max";
+            status.refuses_writes.push(why.to_owned());
+        }
+        status.warnings.extend_from_slice(&status.refuses_writes);
+        if shards.options.cache.compression != Codec::Off
+            && status.ready
+            && self.level() == Level::ONE
+        {
+            let warning = "cache.compression has no effect until `raftcache upgrade finish`";
+            status.warnings.push(warning.to_owned());
+        }
+        status
+    }
+
+    fn is_ready(&self) -> bool {
+        self.inner.not_ready_because().is_empty()
+    }
+
+    fn table(&self) -> Arc<RoutingTable> {
+        self.inner.shards.router.table()
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<NodeId> {
+        self.inner.shards.router.leader(GroupId::of_shard(shard))
+    }
+
+    fn has_quorum(&self, shard: ShardId) -> bool {
+        let (group, shards) = (GroupId::of_shard(shard), &self.inner.shards);
+        match shards.router.registry().get(group) {
+            Some(local) => local.lost_quorum().is_none(),
+            None => !shards.status.out_of_reach().contains(&group),
+        }
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        self.inner.shards.router.is_connected(node)
+    }
+
+    fn level(&self) -> Level {
+        self.inner.level()
+    }
+
+    fn acknowledge_reply(&self, id: RequestId, slot: Slot, bytes: usize) {
+        self.inner.shards.acknowledger.on_receipt(&self.table(), id, slot, bytes);
+    }
+
+    fn tracer(&self) -> Arc<Tracer> {
+        Arc::clone(&self.inner.shards.tracer)
+    }
+
+    fn shedder(&self) -> Option<Arc<Shedder>> {
+        self.inner.shedder.clone()
+    }
+
+    fn waiters(&self) -> Option<Arc<Waiters>> {
+        Some(Arc::clone(&self.inner.waiters))
+    }
+
+    fn auth(&self) -> &Authenticator {
+        self.inner.users.auth()
+    }
+
+    fn broker(&self) -> Option<&Arc<Broker>> {
+        Some(&self.inner.broker)
+    }
+
+    async fn admit_pubsub(
+        &self,
+        bytes: usize,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<Permit<'_>, Error> {
+        self.inner.admit_keyless(bytes, arrived, deadline).await
+    }
+
+    async fn watch(
+        &self,
+        options: WatchOptions,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<FeedWatch, Error> {
+        let _permit = self.inner.admit_keyless(0, arrived, deadline).await?;
+        self.inner.shards.placed(deadline).await?;
+        FeedWatch::open(&self.inner.feed, options, deadline).await
+    }
+
+    fn has_current_users(&self) -> bool {
+        self.inner.users.is_confirmed() || self.inner.level() == Level::ONE
+    }
+
+    fn check_users_version(&self, checked: u64) -> Result<(), Error> {
+        self.inner.users.check_version(checked)
+    }
+
+    async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.change_users(change, deadline).await
+    }
+
+    async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<crate::EvictionChanged, Error> {
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        let (checked, usage) =
+            tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
+        checked?;
+        let table = self.order(Order::SetEviction(change), deadline).await?;
+        Ok(crate::EvictionChanged::logged(table, &usage))
+    }
+
+    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_level(Level::TWO, until).await?;
+        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
+    }
+
+    fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
+        self.inner.scripts.cached(sha)
+    }
+
+    fn cache_script(&self, source: &ScriptSource) {
+        self.inner.scripts.cache(source);
+    }
+
+    async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
+        let _permit = self.inner.admission.admit(1, source.text.len())?;
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.scripts.load(source, deadline).await
+    }
+
+    async fn find_script(
+        &self,
+        sha: ScriptSha,
+        deadline: Instant,
+    ) -> Result<Option<ScriptSource>, Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.scripts.find(sha, deadline).await
+    }
+
+    async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.scripts.flush(deadline).await
+    }
+}
+
+impl<G: LocalGroup> Inner<G> {
+    fn not_ready_because(&self) -> Vec<String> {
+        let Shards { node, router, status, .. } = &self.shards;
+        let (registry, stopping) = (router.registry(), self.admission.is_stopping());
+        status::not_ready_because(*node, &router.table(), registry, stopping, status.as_ref())
+    }
+
+    fn level(&self) -> Level {
+        let level = || self.shards.router.table().level;
+        if level() == Level::MAX {
+            return Level::MAX;
+        }
+        // The table is read last: it may just have caught up.
+        self.shards.status.possible_level().unwrap_or(Level::ONE).max(level())
+    }
+
+    fn execute(&self, mut request: Request) -> impl Future<Output = Result<Response, Error>> {
+        prepare_scripts(|| self.shards.router.table().level, &mut request.operation);
+        let Options { limits, cache, .. } = &self.shards.options;
+        self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
+    }
+
+    /// Executes a request under these limits and defaults, and mitigates these hot keys.
+    pub(crate) async fn execute_with(
+        &self,
+        mut request: Request,
+        (limits, cache): (&Limits, &CacheSettings),
+        hot: Option<Arc<HotSet>>,
+    ) -> Result<Response, Error> {
+        let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
+        let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
+        let shards = &self.shards;
+        stamp(limits, cache, &mut request.operation);
+        let (reads, level) = shards.router.reads_and_level();
+        choose_read_mode(reads, &mut request.operation);
+        check(limits, &request.operation)?;
+        // Before it is forwarded: an older build could not decode it.
+        if level < Level::MAX && request.operation.level() > level {
+            Box::pin(self.require_level(request.operation.level(), request.deadline)).await?;
+        }
+        if request.operation.may_increase_size() {
+            self.admission.admit_growth()?;
+        }
+        shards.measures.asked(&request.operation);
+        if self.users.is_confirmed() {
+            self.users.check_arrival(request.arrived)?;
+        } else {
+            Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
+        }
+        let Request { mut operation, request_id, deadline, trace, budget, .. } = request;
+        let caller = Caller { request_id, part: 0, deadline, trace, budget };
+        let sampled = self.hot_keys.sampler.sample(&operation);
+        compress(cache, || shards.router.table().level, &mut operation);
+        let result = match operation {
+            Operation::Shard(ShardOp::Write(Write {
+                command: Command::Script(script), ..
+            })) if script.is_keyless => {
+                Box::pin(shards.keyless_script(script, caller)).await.map(Response::Shard)
+            }
+            Operation::Shard(operation) => {
+                if let Err(error) = shards.check_one_shard(&operation) {
+                    let ShardOp::Write(write) = &operation else { return Err(error) };
+                    let first = Box::pin(shards.first_reply(&write.command, &caller)).await?;
+                    return first.map(Response::Shard).ok_or(error);
+                }
+                let unit = Unit::new(operation, caller)?;
+                if let Some(hot) = &hot
+                    && let Some((read, query)) = shards.mitigate(hot, &unit)?
+                {
+                    Box::pin(shards.read_in_round(read, query)).await.map(Response::Shard)
+                } else {
+                    shards.run(&unit).await.map(Response::Shard)
+                }
+            }
+            // Boxed: every request would carry their size.
+            Operation::Multi(multi) => Box::pin(shards.multi(multi, caller, hot.as_deref())).await,
+            Operation::Scan(scan) => Box::pin(shards.scan(scan, caller)).await,
+            Operation::Size { scope, consistency } => {
+                Box::pin(shards.size(scope, consistency, caller)).await
+            }
+            Operation::KillScripts => Box::pin(shards.kill_scripts(caller)).await,
+            Operation::Flush { database, slots } => {
+                Box::pin(shards.flush(database, slots, caller)).await
+            }
+        };
+        if let (Some(sampled), Ok(response)) = (sampled, &result) {
+            sampled.answered(response);
+        }
+        result
+    }
+}

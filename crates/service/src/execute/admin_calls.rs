@@ -1,0 +1,149 @@
+//! The service's calls for operators.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::follow_config::FollowOrder;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{Error, Level, NodeId, ShardId, Version};
+use raftcache_raft::replica::Chunks;
+
+use super::Service;
+use crate::admin_api::Admin;
+use crate::api::{NodeStatus, Verified};
+use crate::breakers::Breakers;
+use crate::follow::{self, Replication, StartFollowing};
+use crate::hot_keys::HotView;
+use crate::import::{Import, Imported};
+use crate::local_group::LocalGroup;
+use crate::shard_recovery::{RecoverShard, ShardRecovery};
+use crate::shards::Shards;
+use crate::usage::{ImportCheck, ShardUsage};
+
+impl<G: LocalGroup> Admin for Service<G> {
+    async fn acknowledge(&self, which: AckAlarms, deadline: Instant) -> Result<Vec<Alarm>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.acknowledge(which, deadline).await
+    }
+
+    async fn order(&self, order: Order, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.order(order, deadline).await
+    }
+
+    async fn recover(
+        &self,
+        gone: BTreeSet<NodeId>,
+        accept_data_loss: bool,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.control.recover(gone, accept_data_loss, deadline).await
+    }
+
+    async fn finish_upgrade(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.finish_upgrade(deadline).await
+    }
+
+    async fn recover_shard(
+        &self,
+        recover: RecoverShard,
+        deadline: Instant,
+    ) -> Result<ShardRecovery, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.recover_shard(recover, deadline).await
+    }
+
+    async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.back_up(shard, deadline).await
+    }
+
+    async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.raise_versions(above, deadline).await
+    }
+
+    async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        Ok(self.inner.import(import, deadline).await)
+    }
+
+    async fn usage(&self) -> ShardUsage {
+        self.inner.usage().await
+    }
+
+    async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
+        self.inner.check_import(slot_bytes, slot_keys).await
+    }
+
+    async fn exist(&self, keys: &[Bytes], deadline: Instant) -> Result<Vec<bool>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.exist(keys, deadline).await
+    }
+
+    async fn remove_shard(
+        &self,
+        shard: ShardId,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.remove_shard(shard, deadline).await
+    }
+
+    fn replicate(&self, request: Bytes) -> Result<Replication, Error> {
+        follow::replicate(self.clone(), request)
+    }
+
+    async fn start_following(&self, start: StartFollowing, deadline: Instant) -> Result<(), Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        Box::pin(self.inner.start_following(start, deadline)).await
+    }
+
+    async fn change_follow(&self, order: FollowOrder, deadline: Instant) -> Result<(), Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.change_follow(order, deadline).await
+    }
+
+    fn hot_view(&self) -> Arc<HotView> {
+        self.inner.hot_keys.view()
+    }
+
+    fn breakers(&self) -> Breakers {
+        let Shards { node, router, status, mitigator, .. } = &self.inner.shards;
+        let (table, at) = (router.table(), now());
+        let peers = table.nodes.keys().filter(|peer| *peer != node);
+        let peers = peers.map(|peer| router.breakers.show(*peer, router.is_connected(*peer), at));
+        Breakers {
+            cluster: router.cluster_breaker(status.as_ref()),
+            peers: peers.collect(),
+            keys: mitigator.key_breakers(),
+        }
+    }
+
+    async fn examine(&self) -> Vec<Finding> {
+        self.inner.shards.status.examine().await
+    }
+
+    async fn verify(&self) -> Vec<Verified> {
+        self.inner.shards.status.verify().await
+    }
+
+    async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
+        self.inner.shards.router.peer_status(node, &[], deadline).await
+    }
+
+    async fn peer_status_with_counters(
+        &self,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<NodeStatus, String> {
+        self.inner.shards.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
+    }
+}

@@ -1,0 +1,86 @@
+//! Holds requests at a starting node until it knows the cluster's level and users.
+
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::{Error, GroupId, Level, Reason};
+
+use super::Inner;
+use crate::shards::NOT_CONNECTED_MS;
+use crate::{LocalGroup, Permit};
+
+/// How often a request at a starting node checks what has no change notification.
+const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl<G: LocalGroup> Inner<G> {
+    /// As `wait_for_level`, and fails if the cluster lacks the level.
+    pub(super) async fn require_level(
+        &self,
+        needed: Level,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        self.wait_for_level(needed, deadline).await?;
+        self.shards.router.table().level.allows(needed)
+    }
+
+    /// Waits until the table has the level, or the cluster is known to lack it.
+    pub(super) async fn wait_for_level(
+        &self,
+        needed: Level,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let router = &self.shards.router;
+        loop {
+            let seen = router.seen();
+            if router.table().level >= needed || self.level() < needed {
+                return Ok(());
+            }
+            if now() >= deadline {
+                return Err(Reason::NotReady.into());
+            }
+            router.changed(None, None, seen, deadline.min(now() + START_POLL_INTERVAL)).await;
+        }
+    }
+
+    /// Holds a request until this node has caught up with the cluster's users, and refuses it if they differ from those
+    /// that it was checked against.
+    pub(super) async fn confirm_users(
+        &self,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        while !self.users.is_confirmed() {
+            let (shards, group) = (self.shards.router.table().shards.len(), GroupId::CONTROLLER);
+            let mut out_of_reach = self.shards.status.out_of_reach();
+            out_of_reach.remove(&group);
+            if shards > 0 && out_of_reach.len() >= shards {
+                let error = Error::from(Reason::NoQuorum { group, silent_ms: NOT_CONNECTED_MS });
+                return Err(error.retry_after(RETRY_AFTER));
+            }
+            if now() >= deadline {
+                return Err(if shards == 0 {
+                    Reason::NotReady
+                } else {
+                    Reason::NoLeader { group }
+                }
+                .into());
+            }
+            let until = deadline.min(now() + START_POLL_INTERVAL);
+            let _ = tokio::time::timeout_at(until, self.users.wait_confirmed()).await;
+        }
+        self.users.check_arrival(arrived)
+    }
+
+    /// Admits a command of level 2 that goes to no shard.
+    pub(super) async fn admit_keyless(
+        &self,
+        bytes: usize,
+        arrived: Instant,
+        deadline: Instant,
+    ) -> Result<Permit<'_>, Error> {
+        let permit = self.admission.admit_arrived(1, bytes, arrived)?;
+        self.require_level(Level::TWO, deadline).await?;
+        self.confirm_users(arrived, deadline).await.map(|()| permit)
+    }
+}

@@ -1,0 +1,66 @@
+//! The options of one watch, and the limits of all watches of a node.
+
+use std::time::Duration;
+
+use raftcache_core::feed::{Cursor, Detail, Filter, ReaderOptions};
+use raftcache_core::section;
+use raftcache_core::text::units::size;
+use raftcache_core::types::SlotSet;
+
+/// An update ends with the atomic group that reaches this size.
+const UPDATE_BYTES: u32 = 64 << 10;
+/// The same for a follower cluster, which logs each update as one entry.
+const REPLICATION_UPDATE_BYTES: u32 = 256 << 10;
+
+section! {
+    /// Limits of the watches at one node: section `feed`.
+    #[derive(Copy)]
+    pub struct FeedLimits {
+        watchers_max: usize = 4096, 0..=1 << 20;
+        /// Changes that wait for their watches. Above it, watches read the shards' rings themselves.
+        #[serde(with = "size")]
+        buffers_size_max: usize = 32 << 20, 1..=1 << 40;
+    }
+}
+
+/// Selects the changes of a watch.
+#[derive(Clone, Debug)]
+pub struct WatchOptions {
+    pub filter: Filter,
+    pub slots: SlotSet,
+    pub start: WatchStart,
+    /// Lists the slots that have no position, and those of each `Resync`.
+    pub list: bool,
+    /// Stops reading slots whose keys the cluster may have lost.
+    pub halt_on_loss: bool,
+    /// Kept between 250 ms and one hour.
+    pub progress_interval: Duration,
+}
+
+/// Where a watch begins.
+#[derive(Clone, Debug)]
+pub enum WatchStart {
+    Now,
+    /// `Now` with `WatchOptions::list`.
+    Listing,
+    Cursor(Cursor),
+}
+
+impl WatchOptions {
+    pub fn new(filter: Filter, start: WatchStart) -> Self {
+        let (slots, progress_interval) = (SlotSet::all(), Duration::from_secs(5));
+        WatchOptions { filter, slots, start, list: false, halt_on_loss: false, progress_interval }
+    }
+
+    pub(super) fn reader_options(&self) -> ReaderOptions {
+        ReaderOptions {
+            filter: self.filter.clone(),
+            list: self.list || matches!(self.start, WatchStart::Listing),
+            halt_on_loss: self.halt_on_loss,
+            bytes_max: match self.filter.detail {
+                Detail::Keys | Detail::Values => UPDATE_BYTES,
+                Detail::Replication | Detail::Deltas => REPLICATION_UPDATE_BYTES,
+            },
+        }
+    }
+}

@@ -1,0 +1,20 @@
+//! The link between a follower cluster and its source (docs/adr/0032-follower.md).
+//!
+//! `feeders` runs a `feeder` for each shard that this node leads. A feeder reaches a node of the source through a
+//! `dialer`, and reads that node's `source_stream` from a `source_connection`.
+
+mod dialer;
+mod feeder;
+mod feeder_status;
+mod feeders;
+pub mod link_format;
+mod source_connection;
+mod source_stream;
+mod start_following;
+
+pub use dialer::{GrpcDialer, LinkStream, SourceAccess, SourceDialer};
+pub use feeder_status::{FeederState, FeederStatus};
+pub use feeders::Feeders;
+pub use source_stream::Replication;
+pub(crate) use source_stream::replicate;
+pub use start_following::StartFollowing;

@@ -1,0 +1,302 @@
+//! Forwards operations to peers: one task per peer batches them into frames.
+
+mod lanes;
+mod payload;
+mod unanswered_reads;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use raftcache_base::runtime::claim::Claim;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task::spawn;
+use raftcache_base::trace::{self, FrameTimes, WaitKind};
+use raftcache_base::transport::{self, FrameKind};
+use raftcache_core::codec::forward::{Operations, Request, Response, Results};
+use raftcache_core::codec::forward_timing::ServedTimes;
+use raftcache_core::types::limits::WHAT_FORWARD_WAITING;
+use raftcache_core::types::{
+    Consistency, Error, FillAnswer, GetOrFill, GroupId, NodeId, Query, Reason, ShardAnswer,
+    ShardId, ShardOp,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::timeout_at;
+use tokio_util::sync::CancellationToken;
+
+pub(crate) use self::lanes::Links;
+use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
+use self::payload::{CounterGuard, Delivered, Outgoing, Payload};
+pub(crate) use self::unanswered_reads::UnansweredReads;
+use crate::reply_sizes::{self, Reservation};
+use crate::shards::{Caller, StepResult};
+
+/// Sends operations to other nodes.
+#[derive(Debug)]
+pub(crate) struct Forwarder {
+    links: Arc<Links>,
+    stop: CancellationToken,
+    /// Callers that wait for a fill at other nodes.
+    waiting: Arc<AtomicUsize>,
+    // parking_lot: a look-up in a map, never across an await. A task is started under it.
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
+}
+
+#[derive(Debug)]
+struct Peer {
+    queue: mpsc::Sender<Outgoing>,
+    bytes: Arc<AtomicUsize>,
+    task: JoinHandle<Option<()>>,
+}
+
+impl Forwarder {
+    pub(crate) fn new(links: Links) -> Self {
+        Forwarder {
+            links: Arc::new(links),
+            stop: CancellationToken::new(),
+            waiting: Arc::default(),
+            peers: Mutex::default(),
+        }
+    }
+
+    /// Forwards an operation to `to`. Returns by `deadline`. The transport's `NoAnswer` becomes `Lost` for a write
+    /// and `ReadFailed` for a read; a frame that was surely not delivered gives `NoLeader`.
+    pub(crate) async fn call(
+        &self,
+        to: NodeId,
+        (group, shard): (GroupId, ShardId),
+        operation: ShardOp,
+        caller: &Caller,
+    ) -> Result<ShardAnswer, Error> {
+        if let ShardOp::GetOrFill(ask) = operation {
+            // Boxed: every operation would carry its size.
+            return Box::pin(self.call_alone(to, (group, shard), ask, caller)).await;
+        }
+        match self.send(to, (group, shard), Payload::One(operation), (false, None), caller).await? {
+            Delivered::One(answer) => Ok(answer),
+            Delivered::Reads { .. } | Delivered::Cold => Err(ShardAnswer::mismatch()),
+        }
+    }
+
+    /// Forwards the first of the reads in one frame, and returns the results of those that it answers. Fails as `call` does.
+    pub(crate) async fn read(
+        &self,
+        (to, shard): (NodeId, ShardId),
+        queries: &[Query],
+        unanswered: &mut UnansweredReads,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Result<Vec<StepResult>, Error> {
+        let at = (GroupId::of_shard(shard), shard);
+        loop {
+            let (count, reservation) =
+                match unanswered.has_sizes().then(|| unanswered.reserve(&caller.budget)) {
+                    None => (queries.len(), None),
+                    Some(Ok((count, reservation))) => (count, Some(reservation)),
+                    Some(Err(error)) => {
+                        unanswered.advance(1, &[]);
+                        return Ok(vec![Err(error)]);
+                    }
+                };
+            let reads = Payload::Reads { consistency, queries: queries[..count].to_vec(), count };
+            match self.send(to, at, reads, (unanswered.is_cold, reservation), caller).await? {
+                Delivered::Reads { results, deferred } => {
+                    unanswered.advance(results.len(), &deferred);
+                    return Ok(results);
+                }
+                Delivered::Cold if !unanswered.is_cold => unanswered.is_cold = true,
+                Delivered::Cold | Delivered::One(_) => return Err(ShardAnswer::mismatch()),
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        to: NodeId,
+        (group, shard): (GroupId, ShardId),
+        payload: Payload,
+        (is_cold, reservation): (bool, Option<Reservation>),
+        caller: &Caller,
+    ) -> Result<Delivered, Error> {
+        let deadline = caller.deadline;
+        let (reply, answer) = oneshot::channel();
+        let claim = Claim::default();
+        let write = payload.consistency().is_none();
+        let (bytes, claimed) = (payload.frame_bytes(), claim.clone());
+        let (queued_at, span) = (now(), trace::forward_span().map(Box::new));
+        let span_id = span.as_ref().map_or(0, |span| span.span_id);
+        let outgoing = |held| Outgoing {
+            group,
+            shard,
+            payload,
+            queued_at,
+            held,
+            deadline,
+            trace: caller.trace,
+            span,
+            claim: claimed,
+            served: false,
+            is_cold,
+            avoids_growth: false,
+            budget: caller.budget.clone(),
+            reservation,
+            reply,
+        };
+        self.queue(to, bytes, outgoing)?;
+        let report =
+            |frame| trace::report(queued_at, WaitKind::Forward { to, shard, span_id, frame });
+        let untimed = match timeout_at(deadline, answer).await {
+            Ok(Ok((answer, frame @ Some(_)))) => {
+                report(frame);
+                return answer;
+            }
+            Ok(Ok((answer, None))) => answer,
+            Ok(Err(_)) if claim.give_up() => Err(Reason::Stopping.into()),
+            Ok(Err(_)) if write => {
+                Err(Reason::Lost { detail: "the node is stopping".to_owned() }.into())
+            }
+            Ok(Err(_)) => Err(Reason::Stopping.into()),
+            Err(_) if claim.give_up() || !write => Err(Reason::DeadlineBeforePropose.into()),
+            Err(_) => Err(Reason::DeadlineAfterPropose.into()),
+        };
+        report(
+            claim.is_sent().then(|| FrameTimes { sent: queued_at, served: ServedTimes::default() }),
+        );
+        untimed
+    }
+
+    fn queue(
+        &self,
+        to: NodeId,
+        bytes: usize,
+        outgoing: impl FnOnce(CounterGuard) -> Outgoing,
+    ) -> Result<(), Error> {
+        if self.stop.is_cancelled() {
+            return Err(Reason::Stopping.into());
+        }
+        let limits = &self.links.limits;
+        let mut peers = self.peers.lock();
+        if peers.get(&to).is_some_and(|peer| peer.queue.is_closed()) {
+            // The peer's task panicked, which was logged and reported to its callers. Start a new one.
+            peers.remove(&to);
+        }
+        let peer = peers.entry(to).or_insert_with(|| {
+            let (queue, incoming) = mpsc::channel(limits.queue_operations_max);
+            let lanes = Lanes::new(to, Arc::clone(&self.links), incoming, self.stop.clone());
+            Peer { queue, bytes: Arc::default(), task: spawn("forward", lanes.run()) }
+        });
+        if peer.bytes.load(Ordering::Relaxed) > limits.queue_size_max {
+            return Err(Error::exhausted("bytes of the forward queue", limits.queue_size_max));
+        }
+        let held = CounterGuard::new(&peer.bytes, bytes);
+        peer.queue.try_send(outgoing(held)).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => {
+                Error::exhausted("forward queue", limits.queue_operations_max)
+            }
+            mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
+        })
+    }
+
+    /// Forwards a `GetOrFill` in a frame of its own, because it may wait and would block a shared frame. It changes
+    /// no replicated state, so it fails like a read. A long value is requested again with a reservation.
+    async fn call_alone(
+        &self,
+        to: NodeId,
+        at: (GroupId, ShardId),
+        ask: GetOrFill,
+        caller: &Caller,
+    ) -> Result<ShardAnswer, Error> {
+        let mut reservation = Reservation::new(&caller.budget, 0)?;
+        loop {
+            let bytes_max = ANSWERS_FREE_BYTES + reservation.bytes();
+            match self.call_within(to, at, ask.clone(), caller, bytes_max).await? {
+                Ok(fill_answer) => {
+                    drop(reservation);
+                    values::fill_answer(&caller.budget, &fill_answer)?;
+                    let mut answer = ShardAnswer::Fill(fill_answer);
+                    answer.detach();
+                    return Ok(answer);
+                }
+                Err(bytes) => {
+                    drop(reservation);
+                    reservation = Reservation::new(&caller.budget, bytes)?;
+                }
+            }
+        }
+    }
+
+    /// Sends one `GetOrFill`; the inner error is the length of a value that did not fit.
+    async fn call_within(
+        &self,
+        to: NodeId,
+        (group, shard): (GroupId, ShardId),
+        ask: GetOrFill,
+        caller: &Caller,
+        bytes_max: usize,
+    ) -> Result<Result<Box<FillAnswer>, usize>, Error> {
+        let (links, deadline, trace) = (&self.links, caller.deadline, caller.trace);
+        let waiting_max = links.limits.waiters_max;
+        let place = CounterGuard::new(&self.waiting, 1);
+        if self.waiting.load(Ordering::Relaxed) > waiting_max {
+            return Err(Error::exhausted(WHAT_FORWARD_WAITING, waiting_max));
+        }
+        let (sent, span, (epoch, has_timing)) =
+            (now(), trace::forward_span(), links.epoch_and_timing());
+        let request = Request {
+            epoch,
+            batch: links.batches.fetch_add(1, Ordering::Relaxed),
+            deadline_ms: left_ms(sent, deadline),
+            reply_budget_bytes: bytes_max as u64,
+            operations: Operations::GetOrFill(ask),
+            traces: if trace == 0 { Vec::new() } else { vec![trace] },
+            timing: has_timing.then(|| span.into_iter().collect()),
+            waits_for_disk: false,
+        };
+        links.forwarded.inc();
+        let call = links.transport.call(to, group, FrameKind::Forward, request.encode(), deadline);
+        let answer = tokio::select! {
+            biased;
+            () = self.stop.cancelled() => return Err(Reason::Stopping.into()),
+            answer = call => answer,
+        };
+        drop(place);
+        let failed = |detail: String| Error::from(Reason::ReadFailed { detail });
+        let bytes = answer.map_err(|error| match error {
+            transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
+                Reason::NoLeader { group: GroupId::of_shard(shard) }.into()
+            }
+            transport::Error::NoAnswer { .. } => failed(error.to_string()),
+        });
+        let response = bytes
+            .and_then(|bytes| Response::decode(bytes).map_err(|error| failed(error.to_string())));
+        let served = response.as_ref().ok().and_then(|response| response.times).unwrap_or_default();
+        let (span_id, frame) =
+            (span.map_or(0, |span| span.span_id), Some(FrameTimes { sent, served }));
+        trace::report(sent, WaitKind::Forward { to, shard, span_id, frame });
+        let response = response?;
+        (links.learn_epoch)(response.epoch);
+        match response.results {
+            Results::Fill(fill_answer) => Ok(Ok(fill_answer)),
+            Results::FillDeferred(bytes) => Ok(Err(usize::try_from(bytes).unwrap_or(usize::MAX))),
+            Results::Failed(error) => Err(error),
+            Results::Writes { .. } | Results::Reads { .. } => {
+                Err(failed("an odd answer".to_owned()))
+            }
+        }
+    }
+
+    /// Stops the tasks and awaits them. What is still queued or under way ends with `Stopping` or
+    /// `Lost`: drain first.
+    pub(crate) async fn shutdown(&self) {
+        self.stop.cancel();
+        let peers = std::mem::take(&mut *self.peers.lock());
+        for (node, peer) in peers {
+            drop(peer.queue);
+            if let Err(error) = peer.task.await {
+                tracing::warn!(to = node.0, %error, "forwarding task did not end by itself");
+            }
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Finds the cluster's hot keys. See docs/operate/hot-keys.md.
+//!
+//! The node that holds a client's connection samples its operations (`sampling`) into sketches (`sketch`). Once a
+//! second, each node sums up its last seconds (`load_report`), adds the reports of its peers, and updates its list
+//! (`hot_list`). Nothing is replicated: nodes may disagree, so no guarantee may depend on the list.
+
+mod hot_list;
+pub(crate) mod hot_reads;
+mod load_report;
+pub(crate) mod mitigator;
+pub(crate) mod read_rounds;
+mod sampling;
+mod sketch;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use parking_lot::RwLock;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::hot_key_metrics::HotKeyMetrics;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::watch;
+use raftcache_base::transport::{FrameKind, SharedTransport};
+use raftcache_core::cluster::hot_key_config::Mitigation;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{GroupId, NodeId};
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use self::hot_list::HotList;
+pub use self::hot_list::{HotSet, HotView};
+pub use self::load_report::{KeyAccess, KeyLoad, Subject};
+use self::load_report::{LoadReport, RecentLoad};
+use self::sampling::KeySampler;
+
+const PERIOD: Duration = Duration::from_secs(1);
+const PEER_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A node's detector. Its locks are held only to copy or replace a pointer.
+pub struct HotKeys {
+    pub(crate) sampler: KeySampler,
+    is_mitigating: AtomicBool,
+    set: RwLock<Arc<HotSet>>,
+    view: RwLock<Arc<HotView>>,
+    report: RwLock<Bytes>,
+    node: NodeId,
+    transport: SharedTransport,
+    metrics: HotKeyMetrics,
+}
+
+impl HotKeys {
+    pub(crate) fn new(
+        node: NodeId,
+        transport: &SharedTransport,
+        seed: u128,
+        metrics: &Metrics,
+    ) -> Arc<Self> {
+        Arc::new(HotKeys {
+            sampler: KeySampler::new(seed as u64),
+            is_mitigating: AtomicBool::new(false),
+            set: RwLock::default(),
+            view: RwLock::default(),
+            report: RwLock::new(LoadReport::default().encode()),
+            node,
+            transport: Arc::clone(transport),
+            metrics: metrics.hot_keys.clone(),
+        })
+    }
+
+    /// The keys to mitigate. Costs one atomic load while no key is hot or no strategy is on.
+    #[inline]
+    pub fn hot_set(&self) -> Option<Arc<HotSet>> {
+        self.is_mitigating.load(Ordering::Relaxed).then(|| Arc::clone(&self.set.read()))
+    }
+
+    /// Replaces the keys to mitigate.
+    pub fn publish(&self, set: HotSet) {
+        let is_mitigating = set.config.mitigation_strategy != Mitigation::None && !set.is_empty();
+        *self.set.write() = Arc::new(set);
+        self.is_mitigating.store(is_mitigating, Ordering::Relaxed);
+    }
+
+    pub fn view(&self) -> Arc<HotView> {
+        Arc::clone(&self.view.read())
+    }
+
+    /// The reply to `FrameKind::HotKeys`.
+    pub fn report(&self) -> Bytes {
+        self.report.read().clone()
+    }
+
+    /// Keeps the list up to date until `cancel`.
+    pub async fn run(
+        self: Arc<Self>,
+        table: watch::Receiver<Arc<RoutingTable>>,
+        cancel: CancellationToken,
+    ) {
+        cancel.run_until_cancelled(self.detect(table)).await;
+    }
+
+    async fn detect(&self, table: watch::Receiver<Arc<RoutingTable>>) {
+        let (mut recent, mut list, mut started) =
+            (RecentLoad::default(), HotList::default(), now());
+        let mut ticks = tokio::time::interval_at(started + PERIOD, PERIOD);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let (table, ended) = (Arc::clone(&table.borrow()), now());
+            let shards = self.sampler.take_shard_counts(&table);
+            let counts = LoadReport { shards, ..self.sampler.end_period(&table.hot_keys) };
+            let mut load = recent.push(counts, ended - started);
+            started = ended;
+            *self.report.write() = load.encode();
+            let missing_nodes = self.add_peers(&table, &mut load).await;
+            let view = HotView { missing_nodes, ..list.update(&load, &table.hot_keys, ended) };
+            self.measure(&view);
+            self.publish(view.hot_set(table.hot_keys));
+            *self.view.write() = Arc::new(view);
+        }
+    }
+
+    /// Returns the peers that gave no report.
+    async fn add_peers(&self, table: &RoutingTable, load: &mut LoadReport) -> Vec<NodeId> {
+        let peers: Vec<NodeId> =
+            table.nodes.keys().copied().filter(|peer| *peer != self.node).collect();
+        let reports = join_all(peers.iter().map(|peer| self.fetch(*peer))).await;
+        let mut missing = Vec::new();
+        for (peer, report) in peers.into_iter().zip(reports) {
+            match report {
+                Some(report) => load.add(&report),
+                None => missing.push(peer),
+            }
+        }
+        missing
+    }
+
+    async fn fetch(&self, peer: NodeId) -> Option<LoadReport> {
+        if !self.transport.is_connected(peer) {
+            return None;
+        }
+        let (group, deadline) = (GroupId::CONTROLLER, now() + PEER_TIMEOUT);
+        let reply = self.transport.call(peer, group, FrameKind::HotKeys, Bytes::new(), deadline);
+        LoadReport::decode(&reply.await.ok()?)
+    }
+
+    fn measure(&self, view: &HotView) {
+        let gauge = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
+        let metrics = &self.metrics;
+        metrics.threshold.set(gauge(view.threshold));
+        for access in KeyAccess::ALL {
+            let label = [access.name()];
+            let loads =
+                || view.hot.iter().filter(|(key, _)| key.access == access).map(|(_, load)| load);
+            let hottest = loads().map(|load| load.requests).max().unwrap_or(0);
+            let bytes = loads().map(|load| load.bytes).fold(0, u64::saturating_add);
+            metrics.keys.with_label_values(&label).set(gauge(loads().count() as u64));
+            metrics.hottest.with_label_values(&label).set(gauge(hottest));
+            metrics.bytes.with_label_values(&label).set(gauge(bytes));
+        }
+        let requests = view.hot.iter().map(|(_, load)| load.requests).fold(0, u64::saturating_add);
+        metrics.percent.set(gauge((requests.saturating_mul(100) / view.requests.max(1)).min(100)));
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,75 @@
+//! L5: the entry point of all front ends (`execute`), admission, routing, retries and forwarding.
+//!
+//! Internal to raftcache: any version may change any item.
+#![forbid(unsafe_code)]
+
+mod abandoned_pops;
+mod acknowledger;
+mod admin_api;
+mod admission;
+mod api;
+mod attempts;
+mod backups;
+pub mod blocking;
+pub mod breakers;
+mod check;
+mod cluster_breaker;
+mod cluster_control;
+mod eviction_forecast;
+mod execute;
+mod fan_out;
+pub mod feed;
+pub mod follow;
+mod forward;
+mod forwarded;
+pub mod hot_keys;
+mod import;
+mod import_needs;
+mod local_group;
+mod measure;
+mod multi;
+mod placed;
+mod rate_limit;
+mod registry;
+mod reply_sizes;
+mod request_ids;
+mod router;
+mod script_routing;
+mod script_store;
+mod service_options;
+mod shard_access;
+mod shard_reads;
+mod shard_recovery;
+mod shards;
+mod shedder;
+mod status;
+mod survivor_cache;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+mod usage;
+
+pub use raftcache_core::types::commands::fields::Limits;
+
+pub use admin_api::Admin;
+pub use admission::{Admission, AdmissionLimits, Permit};
+pub use api::{
+    Execute, Multi, NodeLevels, NodeStatus, Operation, ReplicaStatus, Request, Response,
+    ScanRequest, ShutdownPhase, Verified,
+};
+pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
+pub use eviction_forecast::{EvictionChanged, PlannedLimits};
+pub use execute::{Service, ServiceParts};
+pub use import::{Import, Imported};
+pub use import_needs::ImportNeeds;
+pub use local_group::LocalGroup;
+pub use registry::Registry;
+pub use script_store::ScriptStore;
+pub use service_options::{ForwardLimits, Options};
+pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor, SurvivorState};
+pub use shedder::{Demand, Shedder};
+pub use status::StatusSource;
+pub use survivor_cache::{SurvivorCache, SurvivorPermit};
+pub use usage::{ImportCheck, ShardUsage, capacity_error};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,219 @@
+//! The service's metrics. The front ends measure durations.
+
+use prometheus::{IntCounter, IntCounterVec};
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::is_over_budget;
+use raftcache_core::types::limits::{
+    WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
+    WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
+    WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_TIER,
+};
+use raftcache_core::types::{
+    Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
+};
+
+use crate::api::Operation;
+use crate::hot_keys::mitigator::WHAT_HOT_KEY;
+
+/// Each limit's name in errors, and its label in metrics.
+const LIMITS: [(&str, &str); 24] = [
+    ("requests in flight", "requests"),
+    ("bytes in flight", "request_bytes"),
+    ("milliseconds of waiting at the front end", "admission_delay"),
+    ("requests in flight on the connection", "connection_requests"),
+    ("writes queued at the shard", "shard_writes"),
+    ("reads queued at the shard", "shard_reads"),
+    ("bytes queued at the shard", "shard_bytes"),
+    ("milliseconds of queueing at the shard", "shard_delay"),
+    ("forward queue", "forward"),
+    ("bytes of the forward queue", "forward_bytes"),
+    ("milliseconds of queueing on the way to another node", "forward_delay"),
+    ("request id sessions", "sessions"),
+    (WHAT_FORWARD_WAITING, "forward_waiters"),
+    (WHAT_HOT_KEY, "hot_key"),
+    (WHAT_LOCKS, "locks"),
+    (WHAT_POP_REPLIES, "pop_replies"),
+    (WHAT_FILL_TOKENS, "fill_tokens"),
+    (WHAT_FILL_KEYS_BYTES, "fill_key_bytes"),
+    (WHAT_FILL_WAITERS, "fill_waiters"),
+    (WHAT_FILL_WAITERS_KEY, "key_waiters"),
+    (WHAT_DISK_SPACE, "disk"),
+    (WHAT_MEMORY, "memory"),
+    (WHAT_LOG_WITHOUT_SNAPSHOT, "log"),
+    (WHAT_TIER, "tier"),
+];
+
+/// The metric label of a limit; "other" for one that only a newer peer knows.
+fn label(what: &str) -> &'static str {
+    LIMITS.iter().find(|(name, _)| *name == what).map_or("other", |(_, label)| label)
+}
+
+/// All threads share a counter, so even adding 0 is costly.
+fn add(counter: &IntCounter, count: usize) {
+    if count > 0 {
+        counter.inc_by(count as u64);
+    }
+}
+
+#[derive(Debug)]
+struct KindCounters {
+    /// A batch is one request of the kind `multi`.
+    requests: IntCounter,
+    operations: IntCounter,
+}
+
+/// Handles resolved once, so that counting costs no look-up of labels.
+#[derive(Debug)]
+pub(crate) struct Measures {
+    hits: IntCounter,
+    misses: IntCounter,
+    sets: IntCounter,
+    deletes: IntCounter,
+    /// By `OperationKind`; `None` for the kinds that no client sends.
+    operations: Vec<Option<KindCounters>>,
+    pub(crate) retried: IntCounter,
+    refused: IntCounterVec,
+}
+
+impl Measures {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        Measures {
+            hits: metrics.hits.clone(),
+            misses: metrics.misses.clone(),
+            sets: metrics.sets.clone(),
+            deletes: metrics.deletes.clone(),
+            operations: OperationKind::ALL
+                .iter()
+                .map(|kind| {
+                    kind.is_client_operation().then(|| KindCounters {
+                        requests: metrics.operations.with_label_values(&[kind.name()]),
+                        operations: metrics.client_operations.with_label_values(&[kind.name()]),
+                    })
+                })
+                .collect(),
+            retried: metrics.retried.clone(),
+            refused: metrics.refused.clone(),
+        }
+    }
+
+    /// Counts the error if it is a refusal by a limit.
+    pub(crate) fn refused(&self, error: Error) -> Error {
+        // The reply budget counts its own refusals.
+        if !is_over_budget(&error)
+            && let Reason::ResourceExhausted { what, .. } = &error.reason
+        {
+            self.refused.with_label_values(&[label(what)]).inc();
+        }
+        error
+    }
+
+    /// Counts a refusal by a limit whose error does not tell which it was.
+    pub(crate) fn limited(&self, limit: &str) {
+        self.refused.with_label_values(&[limit]).inc();
+    }
+
+    /// Counts an operation that passed validation.
+    pub(crate) fn asked(&self, operation: &Operation) {
+        let kind = operation.kind();
+        let Some(counters) = &self.operations[kind as usize] else {
+            return debug_assert!(false, "{} passed the checks", kind.name());
+        };
+        counters.requests.inc();
+        match operation {
+            Operation::Multi(multi) => self.count_steps(&multi.steps),
+            _ => counters.operations.inc(),
+        }
+    }
+
+    /// Adds once to the counter of each kind that occurs.
+    fn count_steps(&self, steps: &[TransactionStep]) {
+        let mut counts = [0; OperationKind::ALL.len()];
+        for step in steps {
+            let kind = match step {
+                TransactionStep::Write(command) => command.kind(),
+                TransactionStep::Read(query) => query.kind(),
+            };
+            counts[kind as usize] += 1;
+        }
+        for (counters, count) in self.operations.iter().zip(&counts) {
+            if let Some(counters) = counters {
+                add(&counters.operations, *count);
+            }
+        }
+    }
+
+    /// Counts an answer of a local group.
+    pub(crate) fn answered(&self, answer: &ShardAnswer) {
+        match answer {
+            ShardAnswer::Written(reply) => self.wrote(std::slice::from_ref(reply)),
+            ShardAnswer::Read { answer, .. } => self.read(std::slice::from_ref(answer)),
+            ShardAnswer::Fill(fill_answer) => self.fill_answer(fill_answer),
+        }
+    }
+
+    /// Counts writes that a local leader applied.
+    pub(crate) fn wrote(&self, replies: &[Reply]) {
+        let (mut sets, mut deletes) = (0, 0);
+        for reply in replies {
+            match reply {
+                Reply::Set { .. }
+                | Reply::Swapped { .. }
+                | Reply::Integer { .. }
+                | Reply::Float { .. }
+                | Reply::Length { .. } => sets += 1,
+                Reply::Deleted { .. } | Reply::DeletedWithValue(_) => deletes += 1,
+                Reply::Transaction(replies) => self.wrote(replies),
+                Reply::Read(answer) => self.read(std::slice::from_ref(answer)),
+                Reply::NotFound
+                | Reply::ConditionFailed { .. }
+                | Reply::Done
+                | Reply::NotSwapped { .. }
+                | Reply::ExpiresWithValue(_)
+                | Reply::Expires { .. }
+                | Reply::Aborted { .. }
+                | Reply::Locked { .. }
+                | Reply::LockHeld { .. }
+                | Reply::NotHeld { .. }
+                | Reply::Resp(_)
+                | Reply::Refused(_) => {}
+            }
+        }
+        add(&self.sets, sets);
+        add(&self.deletes, deletes);
+    }
+
+    /// Counts a `GetOrFill` that a local group answered.
+    pub(crate) fn fill_answer(&self, fill_answer: &FillAnswer) {
+        match fill_answer {
+            FillAnswer::Hit(_)
+            | FillAnswer::Stale { .. }
+            | FillAnswer::Fill { found: Some(_), .. } => {
+                self.hits.inc();
+            }
+            FillAnswer::Fill { found: None, .. } | FillAnswer::Busy => self.misses.inc(),
+        }
+    }
+
+    /// Counts reads that a local group answered.
+    pub(crate) fn read(&self, answers: &[Answer]) {
+        let count = |wanted| answers.iter().filter(|answer| answer.hit() == Some(wanted)).count();
+        add(&self.hits, count(true));
+        add(&self.misses, count(false));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_limit_has_a_short_word_and_is_documented() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/runbook.md");
+        let text = std::fs::read_to_string(path).unwrap();
+        for (what, label) in LIMITS {
+            assert!(text.contains(&format!("`{label}`")), "{what}: {label} is not in {path}");
+        }
+        assert_eq!(label(WHAT_LOCKS), "locks");
+        assert_eq!(label("a limit of the serving node"), "other");
+    }
+}

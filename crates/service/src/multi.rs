@@ -1,0 +1,360 @@
+//! Several operations as one request: split by shard, or one transaction.
+
+use std::iter::repeat;
+
+use futures_util::future::join_all;
+use raftcache_base::reply_budget::is_over_budget;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::limits::FIELD_WORK;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    CallOrigin, Command, Consistency, Error, Reason, Refusal, Reply, ShardAnswer, ShardId, ShardOp,
+    Slot, Transaction, TransactionStep, Watch, Write,
+};
+
+use crate::api::{Multi, Response};
+use crate::attempts::lacks_space;
+use crate::hot_keys::HotSet;
+use crate::hot_keys::hot_reads::HotRead;
+use crate::hot_keys::mitigator::is_shared;
+use crate::local_group::LocalGroup;
+use crate::placed::Placed;
+use crate::router::Route;
+use crate::script_routing::route_keyless;
+use crate::shards::{Caller, Shards, StepResult, Unit};
+
+impl<G: LocalGroup> Shards<G> {
+    pub(crate) async fn multi(
+        &self,
+        multi: Multi,
+        caller: Caller,
+        hot: Option<&HotSet>,
+    ) -> Result<Response, Error> {
+        let Multi { steps, atomic, watches, consistency } = multi;
+        let table = self.placed(caller.deadline).await?;
+        let shard_of = |slot: Slot| table.owner(slot).unwrap_or_default();
+        if atomic {
+            self.limit_steps(hot, &steps)?;
+            // Boxed: every pipeline would carry its size.
+            return Box::pin(self.atomic(steps, watches, caller, shard_of)).await;
+        }
+        let mut refused = Placed::with_capacity(0);
+        let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
+        let budget = caller.budget.capped_at(self.options.limits.reads_reply_size_max);
+        let caller = Caller { budget, ..caller };
+        let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot);
+        let mut results = match parts.len() {
+            1 => vec![run(parts.remove(0)).await],
+            _ => join_all(parts.into_iter().map(run)).await,
+        };
+        if !refused.places.is_empty() {
+            results.push(refused);
+        }
+        Ok(Response::Multi(Placed::merge(results)))
+    }
+
+    async fn atomic(
+        &self,
+        mut steps: Vec<TransactionStep>,
+        watches: Vec<Watch>,
+        caller: Caller,
+        shard_of: impl Fn(Slot) -> ShardId,
+    ) -> Result<Response, Error> {
+        route_keyless(&mut steps, &watches);
+        let stepped = steps.iter().map(slot_of_step);
+        let targets =
+            steps.iter().flat_map(TransactionStep::other_keys).map(|key| Ok(slot_of(key)));
+        let watched = watches.iter().map(|watch| Ok(slot_of(&watch.key)));
+        let slots = stepped.chain(targets).chain(watched).collect::<Result<Vec<Slot>, Error>>()?;
+        let shards: std::collections::BTreeSet<ShardId> =
+            slots.iter().map(|slot| shard_of(*slot)).collect();
+        let Some(slot) = slots.first() else { return Ok(Response::Multi(Vec::new())) };
+        let count = steps.len();
+        let command = Command::Transaction(Transaction { watches, steps });
+        let answer = if shards.len() > 1 {
+            let error = Error::from(Reason::CrossShard { shards: shards.len() as u64 });
+            self.first_reply(&command, &caller).await?.ok_or(error)?
+        } else {
+            let unit = Unit { operation: command.into(), route: Route::Slot(*slot), caller };
+            self.run(&unit).await.inspect_err(|error| self.count_work(error))?
+        };
+        match answer {
+            ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
+                Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
+            }
+            aborted @ ShardAnswer::Written(Reply::Aborted { .. }) => Ok(Response::Shard(aborted)),
+            other => Err(id_reuse_error(&other)),
+        }
+    }
+
+    /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
+    /// in order and under one request id.
+    async fn part(
+        &self,
+        shard: ShardId,
+        part: Placed<TransactionStep>,
+        consistency: Consistency,
+        caller: &Caller,
+        hot: Option<&HotSet>,
+    ) -> Placed<StepResult> {
+        if let Err(error) = self.limit_steps(hot, &part.items) {
+            return Placed { items: vec![Err(error); part.places.len()], places: part.places };
+        }
+        if part.items.iter().any(|step| step.write().is_some()) {
+            // Boxed: reads would carry its size.
+            return Box::pin(self.writes(part, consistency, caller)).await;
+        }
+        let mut queries = Vec::with_capacity(part.items.len());
+        queries.extend(part.items.into_iter().map(|step| match step {
+            TransactionStep::Read(query) => query,
+            TransactionStep::Write(_) => unreachable!("no step writes"),
+        }));
+        let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
+        let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
+            Some(read) => Box::pin(self.hot_reads(read, queries)).await,
+            None => self.reads(shard, queries, consistency, caller).await,
+        };
+        // A retried read would show a newer state than the reads behind it, so those are retried too.
+        if caller.budget.is_waiting()
+            && let Some(at) = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))
+        {
+            let refusal = items[at].clone();
+            items[at..].fill(refusal);
+        }
+        Placed { places: part.places, items }
+    }
+
+    #[inline]
+    fn limit_steps(&self, hot: Option<&HotSet>, steps: &[TransactionStep]) -> Result<(), Error> {
+        let Some(hot) = hot else { return Ok(()) };
+        self.mitigator.admit_steps(hot, steps).map_err(|error| self.measures.refused(error))
+    }
+
+    /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
+    /// order, except under a caller's request id, which allows a shard one write. After a step that is over budget,
+    /// no later step runs.
+    async fn writes(
+        &self,
+        part: Placed<TransactionStep>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Placed<StepResult> {
+        let mut results = Placed::with_capacity(part.places.len());
+        let (mut whole, mut left) = (Some(part), Vec::new());
+        while let Some(Placed { places, mut items }) = whole.take().or_else(|| left.pop()) {
+            let caller = Caller { part: ordinal(&places), ..caller.clone() };
+            let has_caller_id = caller.request_id.is_some();
+            let error = if let [at] = places[..] {
+                let result = self.alone(items.remove(0), consistency, caller).await;
+                let error = result.as_ref().err().cloned();
+                results.push(at, result);
+                error
+            } else {
+                match self.together(items, caller).await {
+                    Ok((replies, items)) => {
+                        record_replies(Placed { places, items }, replies, &mut results, &mut left);
+                        None
+                    }
+                    Err((error, items))
+                        if (is_too_much_work(&error) || is_over_budget(&error))
+                            && !has_caller_id =>
+                    {
+                        let mut first = Placed { places, items };
+                        let second = first.split_off(first.places.len() / 2);
+                        left.extend([second, first]);
+                        None
+                    }
+                    Err((error, items))
+                        if !has_caller_id && items.iter().any(|step| concerns(&error, step)) =>
+                    {
+                        left.extend(refuse_steps(Placed { places, items }, &error, &mut results));
+                        None
+                    }
+                    // Slots have migrated: split the steps by shard again.
+                    Err((Error { reason: Reason::CrossShard { .. }, .. }, items)) => {
+                        let (table, part) = (self.router.table(), Placed { places, items });
+                        let parts = self.split_by_shard(&table, part, &mut results);
+                        left.extend(parts.into_iter().map(|(_, part)| part));
+                        None
+                    }
+                    Err((error, _)) => {
+                        self.count_work(&error);
+                        results.extend(&places, repeat(Err(error.clone())));
+                        Some(error)
+                    }
+                }
+            };
+            if let Some(error) = error.filter(is_over_budget) {
+                for behind in left.drain(..) {
+                    results.extend(&behind.places, repeat(Err(error.clone())));
+                }
+            }
+        }
+        results
+    }
+
+    /// Splits steps by their shard. A step that spans two shards is refused.
+    fn split_by_shard(
+        &self,
+        table: &RoutingTable,
+        steps: Placed<TransactionStep>,
+        refused: &mut Placed<StepResult>,
+    ) -> Vec<(ShardId, Placed<TransactionStep>)> {
+        let owner = |(at, step): (&usize, &TransactionStep)| {
+            let slot = match step.other_keys() {
+                [] => slot_of_step(step),
+                others => self.one_shard(step.key(), others).and_then(|()| slot_of_step(step)),
+            };
+            let slot = slot.map_err(|error| refused.push(*at, Err(error))).ok()?;
+            Some(table.owner(slot).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(steps.places.iter().zip(&steps.items).map(owner));
+        steps.split(&owners)
+    }
+
+    pub(crate) async fn alone(
+        &self,
+        step: TransactionStep,
+        consistency: Consistency,
+        caller: Caller,
+    ) -> Result<ShardAnswer, Error> {
+        let operation = match step {
+            TransactionStep::Write(command) => command.into(),
+            TransactionStep::Read(query) => ShardOp::Read { query, consistency },
+        };
+        match self.run(&Unit::new(operation, caller)?).await? {
+            other @ ShardAnswer::Written(Reply::Transaction(_)) => Err(id_reuse_error(&other)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Runs the steps as one transaction, and returns them with the replies of those that ran.
+    async fn together(
+        &self,
+        mut steps: Vec<TransactionStep>,
+        caller: Caller,
+    ) -> Result<(Vec<Reply>, Vec<TransactionStep>), (Error, Vec<TransactionStep>)> {
+        // A caller's request id allows a shard one write.
+        let (count, may_stop) = (steps.len(), caller.request_id.is_none());
+        if may_stop {
+            let calls = steps.iter_mut().filter_map(TransactionStep::call_mut);
+            calls.for_each(|call| call.origin = CallOrigin::Pipeline);
+        }
+        let slot = match slot_of_step(&steps[0]) {
+            Ok(slot) => slot,
+            Err(error) => return Err((error, steps)),
+        };
+        let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
+        let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
+        let answer = self.run(&unit).await;
+        let steps = match unit.operation {
+            ShardOp::Write(Write { command: Command::Transaction(transaction), .. }) => {
+                transaction.steps
+            }
+            _ => Vec::new(),
+        };
+        match answer {
+            Ok(ShardAnswer::Written(Reply::Transaction(mut all))) if all.len() == count => {
+                while may_stop && matches!(all.last(), Some(Reply::Refused(Refusal::EntryFull))) {
+                    all.pop();
+                }
+                if unit.caller.budget.is_waiting() {
+                    all.truncate(first_read_to_repeat(&steps, &all));
+                }
+                Ok((all, steps))
+            }
+            Ok(other) => Err((id_reuse_error(&other), steps)),
+            Err(error) => Err((error, steps)),
+        }
+    }
+
+    /// Counts a refusal by the work limit.
+    fn count_work(&self, error: &Error) {
+        if is_too_much_work(error) {
+            self.measures.limited("transaction_work");
+        }
+    }
+}
+
+/// Whether a transaction exceeded the work limit; it had no effect.
+fn is_too_much_work(error: &Error) -> bool {
+    matches!(&error.reason, Reason::InvalidArgument { field: FIELD_WORK, .. })
+}
+
+/// The part number: the position of the first step in the request.
+fn ordinal(places: &[usize]) -> u16 {
+    let first = places.first().copied().unwrap_or(0);
+    u16::try_from(first).expect("operations of a request are bounded")
+}
+
+#[inline]
+fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
+    let problem = || "an operation is not about one key".to_owned();
+    let none = || Error::from(Reason::InvalidArgument { field: "operations", problem: problem() });
+    step.key().map(|key| slot_of(key)).ok_or_else(none)
+}
+
+/// Records the replies of the first steps, and pushes the steps that the shard did not run onto `left`.
+fn record_replies(
+    mut steps: Placed<TransactionStep>,
+    replies: Vec<Reply>,
+    results: &mut Placed<StepResult>,
+    left: &mut Vec<Placed<TransactionStep>>,
+) {
+    if replies.len() < steps.places.len() {
+        left.push(steps.split_off(replies.len().max(1)));
+    }
+    match replies.is_empty() {
+        // Alone, the first step either waits for its turn or gets its own error.
+        true => left.push(steps),
+        false => results.extend(&steps.places, replies.into_iter().map(result_of_step)),
+    }
+}
+
+/// The first read behind the last write whose value did not fit the entry; without one, the number of replies.
+fn first_read_to_repeat(steps: &[TransactionStep], replies: &[Reply]) -> usize {
+    let last_reads = (0..replies.len()).rev().take_while(|at| steps[*at].write().is_none());
+    let is_left_out =
+        |at: &usize| matches!(replies[*at], Reply::Refused(Refusal::ReplyTooLarge { .. }));
+    last_reads.filter(is_left_out).min().unwrap_or(replies.len())
+}
+
+/// Whether the step is of the kind for which a full shard, or a follower, refused its transaction.
+fn concerns(error: &Error, step: &TransactionStep) -> bool {
+    match error.reason {
+        Reason::OutOfMemory => step.may_increase_size(),
+        Reason::ReadOnly { .. } => step.write().is_some(),
+        _ => lacks_space(&error.reason) && step.may_increase_size(),
+    }
+}
+
+/// Refuses all steps that the error concerns, so that `MSET` stays atomic. Returns the others.
+fn refuse_steps(
+    steps: Placed<TransactionStep>,
+    error: &Error,
+    results: &mut Placed<StepResult>,
+) -> Option<Placed<TransactionStep>> {
+    let mut others = Placed::with_capacity(0);
+    for (at, step) in steps.places.into_iter().zip(steps.items) {
+        match concerns(error, &step) {
+            true => results.push(at, Err(error.clone())),
+            false => others.push(at, step),
+        }
+    }
+    (!others.places.is_empty()).then_some(others)
+}
+
+fn result_of_step(reply: Reply) -> Result<ShardAnswer, Error> {
+    ShardAnswer::from(reply).into_result()
+}
+
+/// The error for the remembered reply of another operation: the caller reused its request id, or slots migrated
+/// before a retry, which was then split differently. Something was applied.
+fn id_reuse_error(answer: &ShardAnswer) -> Error {
+    let got = match answer {
+        ShardAnswer::Written(Reply::Transaction(replies)) => format!("{} replies", replies.len()),
+        ShardAnswer::Written(_) => "the reply of one operation".to_owned(),
+        ShardAnswer::Read { .. } | ShardAnswer::Fill(_) => "the answer of a read".to_owned(),
+    };
+    Reason::Lost { detail: format!("the request id was used for another operation: {got}") }.into()
+}

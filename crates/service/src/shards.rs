@@ -1,0 +1,577 @@
+//! Runs one unit on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
+//! passes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::trace::{self, Stage, Tracer};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::shard::session::Slots;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    CallerRequestId, Command, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId,
+    Origin, Query, Reason, RequestId, Sent, ShardAnswer, ShardOp, Slot, Write,
+};
+
+use crate::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
+use crate::acknowledger::Acknowledger;
+use crate::attempts::{Attempts, RetryDecision, waits_at_leader};
+use crate::forward::Forwarder;
+use crate::hot_keys::mitigator::Mitigator;
+use crate::local_group::LocalGroup;
+use crate::measure::Measures;
+use crate::reply_sizes::{self, Reservation};
+use crate::request_ids::{IssuedId, RequestIds};
+use crate::router::{Located, Route, Router, Target};
+use crate::service_options::Options;
+use crate::status::StatusSource;
+
+/// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
+/// notice.
+pub(crate) const NOT_CONNECTED_MS: u64 = 500;
+
+pub(crate) type StepResult = Result<ShardAnswer, Error>;
+
+/// The shards, as this node reaches them.
+pub(crate) struct Shards<G> {
+    pub(crate) node: NodeId,
+    pub(crate) router: Arc<Router<G>>,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) ids: RequestIds,
+    pub(crate) acknowledger: Acknowledger<G>,
+    pub(crate) abandoned: AbandonedPops,
+    pub(crate) measures: Measures,
+    pub(crate) mitigator: Mitigator,
+    pub(crate) tracer: Arc<Tracer>,
+    pub(crate) options: Options,
+    pub(crate) status: Arc<dyn StatusSource>,
+    /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.
+    pub(crate) long_scan: tokio::sync::Mutex<()>,
+}
+
+/// The caller's context of an operation.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// The caller's id. The parts of one request that go to different groups share it.
+    pub(crate) request_id: Option<CallerRequestId>,
+    /// The part number: the position of the part's first operation in the request. Groups remember each part
+    /// separately.
+    pub(crate) part: u16,
+    pub(crate) deadline: Instant,
+    pub(crate) trace: u128,
+    /// The budget that the answer is charged to.
+    pub(crate) budget: ReplyBudget,
+}
+
+impl Caller {
+    /// The context of the node's own operations.
+    pub(crate) fn internal(deadline: Instant) -> Self {
+        Caller { request_id: None, part: 0, deadline, trace: 0, budget: ReplyBudget::default() }
+    }
+}
+
+/// One operation on one shard, with its route.
+#[derive(Debug)]
+pub(crate) struct Unit {
+    pub(crate) operation: ShardOp,
+    pub(crate) route: Route,
+    pub(crate) caller: Caller,
+}
+
+impl Unit {
+    /// Routes an operation by its slot.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if it spans more than one slot.
+    pub(crate) fn new(operation: impl Into<ShardOp>, caller: Caller) -> Result<Self, Error> {
+        let operation = operation.into();
+        let Some(slot) = slot_of_operation(&operation) else {
+            let (field, problem) = ("command", "is not about one key or slot".to_owned());
+            return Err(Reason::InvalidArgument { field, problem }.into());
+        };
+        Ok(Unit { operation, route: Route::Slot(slot), caller })
+    }
+}
+
+/// The one slot an operation is about.
+fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
+    match operation {
+        ShardOp::Write(write) => write.command.key().map(|key| slot_of(key)),
+        ShardOp::GetOrFill(ask) => Some(slot_of(&ask.key)),
+        ShardOp::Read { query, .. } => match query {
+            Query::Size(size) => size.slots.iter().next().filter(|_| size.slots.len() == 1),
+            Query::Scan(scan) => {
+                let (first, last) = (slot_of_position(scan.first), slot_of_position(scan.last));
+                (first == last).then_some(first)
+            }
+            of_one_key => of_one_key.key().map(|key| slot_of(key)),
+        },
+    }
+}
+
+/// The state of a unit across its attempts.
+struct Run<'a> {
+    unit: &'a Unit,
+    /// The node's own id, from the first attempt that needs it.
+    issued: Option<IssuedId<'a>>,
+    /// In its place, the id of an `OpenPop`.
+    pop_id: Option<RequestId>,
+    began: Instant,
+    attempts: Attempts,
+    /// The leader hint of the last reply.
+    hint: Option<NodeId>,
+    /// Node that failed last, without a hint.
+    avoid: Option<NodeId>,
+    /// The local replica knew no leader for too long.
+    doubt_local: bool,
+    /// A replica was too stale: ask the leader.
+    leader_only: bool,
+    /// The nodes that had no quorum since the last pause, while the cluster's breaker is open.
+    without_quorum: Vec<NodeId>,
+}
+
+impl<G: LocalGroup> Shards<G> {
+    /// Runs a unit to its end or its deadline.
+    ///
+    /// # Errors
+    /// The last attempt's error, a passed deadline, or the shard's refusal.
+    pub(crate) fn run(&self, unit: &Unit) -> impl Future<Output = StepResult> {
+        self.run_noting_target(unit, None)
+    }
+
+    /// As `run`. Sets `last` to the target of the last attempt.
+    pub(crate) async fn run_noting_target(
+        &self,
+        unit: &Unit,
+        mut last: Option<&mut Target>,
+    ) -> StepResult {
+        let mut pop = OpenPop::of(self, unit)?;
+        let (mut run, deadline) =
+            (Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id)), unit.caller.deadline);
+        let mut first_time = Some(run.began);
+        loop {
+            let at = self.router.locate(unit.route);
+            if is_unwanted(unit) || first_time.take().unwrap_or_else(now) >= deadline {
+                let error = run.attempts.expired(at.ok().map(|at| at.shard));
+                return Err(self.measures.refused(error));
+            }
+            let at = match at {
+                Ok(at) => at,
+                // The shard was removed: the caller finds the new owners of its slots.
+                Err(_) if matches!(unit.route, Route::Shard(_)) && self.router.epoch().0 > 0 => {
+                    let epoch = self.router.epoch();
+                    match run.attempts.give_up(Reason::NotOwner { epoch }.into()) {
+                        RetryDecision::Fail(error) => return Err(error),
+                        RetryDecision::Follow(_) | RetryDecision::Pause => continue,
+                    }
+                }
+                Err(seen) => {
+                    self.router.changed(None, None, seen, deadline).await;
+                    trace::report_stage(run.began, Stage::Route);
+                    continue;
+                }
+            };
+            let believed = at.local.as_ref().and_then(LocalGroup::leader);
+            let target = self.target(&mut run, &at);
+            if let Some(last) = &mut last {
+                **last = target;
+            }
+            if let Some((pop, _)) = &mut pop {
+                pop.may_be_applied = true;
+            }
+            let error = match self.attempt(&mut run, &at, target).await {
+                Some(Ok(answer)) => {
+                    let bytes = || answer.payload_bytes();
+                    if let Some((pop, client)) = pop {
+                        pop.on_answer(client, at.shard, bytes());
+                    } else if let (Some(id), ShardOp::Write(write)) = (&run.issued, &unit.operation)
+                    {
+                        self.acknowledger.on_answer(id.id(), at.shard, &write.command, bytes);
+                    }
+                    return Ok(answer);
+                }
+                Some(Err(error)) => error,
+                None => self.no_target_error(&at),
+            };
+            if let Some((pop, client)) = &mut pop {
+                pop.on_failure(client, &error, &run.attempts);
+            }
+            match self.after_failure(&mut run, &at, target, error) {
+                RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
+                RetryDecision::Follow(leader) => run.hint = Some(leader),
+                RetryDecision::Pause => Box::pin(self.pause(&mut run, &at, target, believed)).await,
+            }
+            self.measures.retried.inc();
+        }
+    }
+
+    fn target(&self, run: &mut Run<'_>, at: &Located<G>) -> Target {
+        if let Some(hint) = run.hint.take() {
+            return self.router.to_hint(at, hint);
+        }
+        let turn = run.attempts.pauses();
+        if run.any_replica() {
+            return self.router.to_any(at, run.avoid, turn);
+        }
+        self.router.to_leader(at, run.avoid, turn, run.doubt_local)
+    }
+
+    /// Makes one attempt; `None` if there is no target.
+    async fn attempt<'a>(
+        &'a self,
+        run: &mut Run<'a>,
+        at: &Located<G>,
+        target: Target,
+    ) -> Option<Result<ShardAnswer, Error>> {
+        let operation = match target {
+            Target::Nowhere => return None,
+            Target::Local => run.operation(&self.ids, self.options.local_ids),
+            Target::Remote(_) => run.operation(&self.ids, true),
+        };
+        let operation = match operation {
+            Ok(operation) => operation,
+            Err(error) => return Some(Err(error)),
+        };
+        let caller = &run.unit.caller;
+        let answer = match (target, &at.local) {
+            (Target::Remote(node), _) => {
+                let to = (at.group, at.shard);
+                // Boxed: an operation that is served here would carry its size.
+                Box::pin(self.forwarder.call(node, to, operation, caller)).await
+            }
+            (_, Some(local)) => self.serve_here(local, operation, caller).await,
+            (_, None) => return None,
+        };
+        if let (Ok(_), Target::Remote(node)) = (&answer, target)
+            && at.local.as_ref().and_then(LocalGroup::leader).is_none()
+            && !run.any_replica()
+        {
+            self.router.learn_leader(at.group, node);
+        }
+        Some(answer.and_then(ShardAnswer::into_result))
+    }
+
+    /// Serves one operation on the local replica, if its answer fits the reply budget.
+    async fn serve_here(
+        &self,
+        local: &G,
+        operation: ShardOp,
+        caller: &Caller,
+    ) -> Result<ShardAnswer, Error> {
+        let Caller { deadline, budget, .. } = caller;
+        let none = || Error::from(Reason::Internal { detail: "one answer was due".to_owned() });
+        let answer = match operation {
+            ShardOp::Write(write) => {
+                let reservation = self.reserve_reply(local, &write, caller).await?;
+                let replies = local.write(vec![write], *deadline).await?;
+                let reply = replies.into_iter().next().ok_or_else(none)?;
+                reservation.answered(reply.payload_bytes());
+                ShardAnswer::Written(reply)
+            }
+            ShardOp::Read { query, consistency } => {
+                let is_part = matches!(query, Query::GetRange(_));
+                let (answers, freshness) =
+                    local.read(std::slice::from_ref(&query), consistency, *deadline).await?;
+                let answer = answers.into_iter().next().ok_or_else(none)?;
+                let answer = values::read(budget, answer, is_part)?;
+                ShardAnswer::Read { answer, freshness }
+            }
+            ShardOp::GetOrFill(ask) => {
+                let fill_answer = Box::pin(local.get_or_fill(&ask, *deadline)).await?;
+                values::fill_answer(budget, &fill_answer)?;
+                ShardAnswer::Fill(Box::new(fill_answer))
+            }
+        };
+        self.measures.answered(&answer);
+        Ok(answer)
+    }
+
+    /// Reserves reply budget for a write before it is proposed.
+    async fn reserve_reply(
+        &self,
+        local: &G,
+        write: &Write,
+        caller: &Caller,
+    ) -> Result<Reservation, Error> {
+        if !values::returns_value(write) || values::may_be_applied(write) {
+            return Reservation::new(&caller.budget, 0);
+        }
+        let lengths =
+            Box::pin(values::lengths(local, std::slice::from_ref(write), caller.deadline)).await;
+        let bytes = lengths.into_iter().sum();
+        match values::too_long(write, bytes) {
+            Some(error) => Err(error),
+            None => Reservation::new(&caller.budget, bytes),
+        }
+    }
+
+    /// Learns from a failed attempt and decides what follows.
+    fn after_failure(
+        &self,
+        run: &mut Run<'_>,
+        at: &Located<G>,
+        target: Target,
+        error: Error,
+    ) -> RetryDecision {
+        run.avoid = None;
+        if target == Target::Nowhere && matches!(error.reason, Reason::NoQuorum { .. }) {
+            return run.attempts.on_isolated(error);
+        }
+        if let Reason::NotOwner { epoch } = &error.reason {
+            self.router.learn_epoch(*epoch);
+            match (run.unit.route, self.shards_of(&run.unit.operation)) {
+                // The operation addressed this shard: the caller finds the new owners of the slots.
+                (Route::Shard(_), _) => return run.attempts.give_up(error),
+                (Route::Slot(_), shards @ 2..) => {
+                    return run.attempts.give_up(Reason::CrossShard { shards }.into());
+                }
+                (Route::Slot(_), _) => {}
+            }
+        }
+        match target {
+            Target::Remote(_) if waits_at_leader(&error.reason) => {}
+            Target::Remote(node) => {
+                self.router.forget_leader(at.group, node);
+                run.avoid = Some(node);
+            }
+            Target::Local if run.any_replica() => run.avoid = Some(self.node),
+            Target::Local | Target::Nowhere => {}
+        }
+        if let Reason::NotLeader { leader: Some(leader), .. } = &error.reason {
+            self.router.learn_leader(at.group, *leader);
+        }
+        if matches!(error.reason, Reason::TooStale { .. }) && run.any_replica() {
+            run.leader_only = true;
+            return RetryDecision::Pause;
+        }
+        let in_outage = self.decide_in_outage(run, at, target, &error);
+        match run.attempts.failed(error) {
+            RetryDecision::Pause => in_outage.unwrap_or(RetryDecision::Pause),
+            decision => decision,
+        }
+    }
+
+    /// While the cluster's breaker is open, each connected replica is asked once, without a pause.
+    fn decide_in_outage(
+        &self,
+        run: &mut Run<'_>,
+        at: &Located<G>,
+        target: Target,
+        error: &Error,
+    ) -> Option<RetryDecision> {
+        let Target::Remote(node) = target else { return None };
+        let has_no_quorum = match error.reason {
+            Reason::NoQuorum { .. } => true,
+            Reason::NoLeader { .. } => !self.router.is_connected(node),
+            _ => false,
+        };
+        let may_serve_here = run.any_replica() && at.local.is_some();
+        // INV-5: only a later attempt can settle a write that may have been proposed.
+        if !has_no_quorum || may_serve_here || run.attempts.may_have_been_proposed() {
+            return None;
+        }
+        let left = self.router.left_in_outage(at.shard, self.status.as_ref())?;
+        run.without_quorum.push(node);
+        let is_unasked = |node: &NodeId| *node != self.node && !run.without_quorum.contains(node);
+        Some(match left.into_iter().find(is_unasked) {
+            Some(next) => RetryDecision::Follow(next),
+            None => RetryDecision::Fail(self.no_target_error(at)),
+        })
+    }
+
+    /// Waits until another attempt makes sense, at most until the deadline.
+    async fn pause(
+        &self,
+        run: &mut Run<'_>,
+        at: &Located<G>,
+        target: Target,
+        believed: Option<NodeId>,
+    ) {
+        run.without_quorum.clear();
+        let began = now();
+        let leaderless = target == Target::Nowhere && at.local.is_some() && believed.is_none();
+        let until = match leaderless && !run.doubt_local {
+            true => self.router.leaderless_until(),
+            false => began + run.attempts.pause(),
+        };
+        let until = until.min(run.unit.caller.deadline);
+        let changed = self.router.changed(Some(at), believed, at.seen, until).await;
+        trace::report_stage(began, Stage::Route);
+        run.doubt_local = !changed && (leaderless || run.doubt_local);
+    }
+
+    /// The error when there is no target.
+    fn no_target_error(&self, at: &Located<G>) -> Error {
+        if let Some(error) = at.local.as_ref().and_then(LocalGroup::lost_quorum) {
+            return error;
+        }
+        let group = GroupId::of_shard(at.shard);
+        if at.local.is_none() && self.status.out_of_reach().contains(&group) {
+            let silent_ms = NOT_CONNECTED_MS;
+            return Error::from(Reason::NoQuorum { group, silent_ms }).retry_after(RETRY_AFTER);
+        }
+        match self.status.storage_problem().filter(|_| at.local.is_none()) {
+            Some(detail) => Reason::StorageFailed { detail },
+            None => Reason::NoLeader { group },
+        }
+        .into()
+    }
+
+    /// How many shards own the keys of an operation now.
+    fn shards_of(&self, operation: &ShardOp) -> u64 {
+        let slots = match operation {
+            ShardOp::Write(write) => Slots::of(&write.command).as_slice().to_vec(),
+            ShardOp::Read { query, .. } => query.keys().map(|key| slot_of(key)).collect(),
+            ShardOp::GetOrFill(_) => return 1,
+        };
+        let table = self.router.table();
+        let owners = slots.iter().map(|slot| table.owner(*slot));
+        owners.collect::<BTreeSet<_>>().len() as u64
+    }
+
+    /// Looks up the remembered reply of a retried cross-shard command, which may have been applied while its keys
+    /// belonged to one shard. Any current owner of its slots may have the reply.
+    ///
+    /// # Errors
+    /// The command may have been applied, and its reply is forgotten.
+    pub(crate) async fn first_reply(
+        &self,
+        command: &Command,
+        caller: &Caller,
+    ) -> Result<Option<ShardAnswer>, Error> {
+        if caller.request_id.is_none_or(|caller_id| caller_id.sent == Sent::First) {
+            return Ok(None);
+        }
+        let (slots, table) = (Slots::of(command), self.router.table());
+        let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
+        for shard in owners.collect::<BTreeSet<_>>() {
+            let operation = command.clone().into();
+            let unit = Unit { operation, route: Route::Shard(shard), caller: caller.clone() };
+            match self.run(&unit).await {
+                Err(Error { reason: Reason::NotOwner { .. }, .. }) => {}
+                answer => return answer.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
+    /// `one_shard` for the keys of an operation.
+    #[inline]
+    pub(crate) fn check_one_shard(&self, operation: &ShardOp) -> Result<(), Error> {
+        match operation {
+            ShardOp::Write(write) => {
+                self.one_shard(write.command.key(), write.command.other_keys())
+            }
+            ShardOp::Read { query, .. } => self.one_shard(query.key(), query.other_keys()),
+            ShardOp::GetOrFill(_) => Ok(()),
+        }
+    }
+
+    /// Refuses keys of different shards. If a slot migrates later, the state machine refuses.
+    pub(crate) fn one_shard(&self, key: Option<&Bytes>, others: &[Bytes]) -> Result<(), Error> {
+        if others.is_empty() {
+            return Ok(());
+        }
+        let table = self.router.table();
+        let owners = key.into_iter().chain(others).map(|key| table.owner(slot_of(key)));
+        match owners.collect::<BTreeSet<_>>().len() as u64 {
+            1 => Ok(()),
+            shards => Err(Reason::CrossShard { shards }.into()),
+        }
+    }
+
+    /// The routing table, once shards are placed.
+    pub(crate) async fn placed(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        loop {
+            let (seen, table) = (self.router.seen(), self.router.table());
+            if !table.slots.is_empty() {
+                return Ok(table);
+            }
+            if now() >= deadline {
+                return Err(Reason::NotReady.into());
+            }
+            self.router.changed(None, None, seen, deadline).await;
+        }
+    }
+}
+
+impl<'a> Run<'a> {
+    fn new(unit: &'a Unit, pop_id: Option<RequestId>) -> Self {
+        let attempts = match &unit.operation {
+            ShardOp::Write(_) => {
+                Attempts::of_write(unit.caller.request_id.is_some() || pop_id.is_some())
+            }
+            ShardOp::Read { .. } | ShardOp::GetOrFill(_) => Attempts::of_read(),
+        };
+        Run {
+            unit,
+            issued: None,
+            pop_id,
+            began: now(),
+            attempts,
+            hint: None,
+            avoid: None,
+            doubt_local: false,
+            leader_only: false,
+            without_quorum: Vec::new(),
+        }
+    }
+
+    /// Whether any replica may serve it.
+    fn any_replica(&self) -> bool {
+        let any = self.unit.operation.consistency().is_some_and(Consistency::any_replica);
+        any && !self.leader_only
+    }
+
+    /// The operation as it is sent now. The id of a write stays the same through all attempts.
+    fn operation(&mut self, ids: &'a RequestIds, with_id: bool) -> Result<ShardOp, Error> {
+        Ok(match &self.unit.operation {
+            ShardOp::Write(write) => {
+                let command = write.command.clone();
+                ShardOp::Write(Write { request_id: self.idempotency_key(ids, with_id)?, command })
+            }
+            ShardOp::GetOrFill(ask) => {
+                // Time spent waiting at a former leader counts.
+                let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+                let wait_ms = ask.wait_ms.saturating_sub(waited_ms);
+                ShardOp::GetOrFill(GetOrFill { wait_ms, ..ask.clone() })
+            }
+            read @ ShardOp::Read { .. } => read.clone(),
+        })
+    }
+
+    /// The idempotency key to send a write with.
+    fn idempotency_key(
+        &mut self,
+        ids: &'a RequestIds,
+        with_id: bool,
+    ) -> Result<Option<IdempotencyKey>, Error> {
+        let caller = &self.unit.caller;
+        if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop_id.is_none()
+        {
+            self.issued = Some(ids.take()?);
+            self.attempts.has_request_id();
+        }
+        let own = self.issued.as_ref().map(IssuedId::id).or(self.pop_id);
+        let (id, origin, sent) = match (caller.request_id, own) {
+            (Some(caller_id), _) => (caller_id.id, Origin::Caller, caller_id.sent),
+            (None, Some(id)) => (id, Origin::Node, Sent::First),
+            (None, None) => return Ok(None),
+        };
+        let age_ms_max = self.sent(sent).age_ms_max();
+        Ok(Some(IdempotencyKey { id, part: caller.part, origin, age_ms_max }))
+    }
+
+    /// Whether the write was sent before, by the caller or by this node.
+    fn sent(&self, by_caller: Sent) -> Sent {
+        if !self.attempts.may_have_been_proposed() {
+            return by_caller;
+        }
+        by_caller.again_after(self.began.elapsed())
+    }
+}

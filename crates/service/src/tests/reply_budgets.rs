@@ -1,0 +1,115 @@
+//! Values are charged to the reply budget before they enter the reply, wherever they are read (INV-8).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::{ConnectionReplyBudget, NodeReplyBudget, is_over_budget};
+use raftcache_core::types::*;
+
+use super::machine_fake::*;
+use crate::*;
+
+const MIB: usize = 1 << 20;
+
+fn set(key: &str, bytes: usize) -> Operation {
+    let value = Value { data: vec![7; bytes].into(), kind: ValueKind::Bytes };
+    let (key, expiry) = (Bytes::from(key.to_owned()), Expiry::Never);
+    Command::Set(Set { key, value, expiry, condition: Condition::Always }).into()
+}
+
+fn read(key: &str) -> TransactionStep {
+    TransactionStep::Read(Query::Get(Get { key: Bytes::from(key.to_owned()) }))
+}
+
+fn take(key: &str) -> Command {
+    let (key, condition) = (Bytes::from(key.to_owned()), Condition::Always);
+    Command::GetDelete(Delete { key, condition })
+}
+
+fn share(connection_bytes_max: usize) -> Arc<ConnectionReplyBudget> {
+    NodeReplyBudget::new(usize::MAX, connection_bytes_max, &Metrics::new()).share()
+}
+
+fn shown(result: &Result<ShardAnswer, Error>) -> usize {
+    result.as_ref().map_or(0, ShardAnswer::payload_bytes)
+}
+
+/// Node 0 leads the keys' shard or node 1 does: the first asks itself, the second the other.
+#[tokio::test(start_paused = true)]
+async fn reads_answer_what_has_room_and_say_what_was_left_out() {
+    let pair = Pair::new();
+    for at in 0..6 {
+        pair.ask(0, set(&format!("{{t}}{at}"), MIB)).await.unwrap();
+    }
+    for node in [0, 1] {
+        let share = share(64 * MIB);
+        let budget = share.budget(3 * MIB + MIB / 2);
+        let steps = (0..6).map(|at| read(&format!("{{t}}{at}"))).collect();
+        let multi = Operation::Multi(Multi { steps, ..Multi::default() });
+        let Response::Multi(results) = pair.ask_in(node, multi, &budget).await.unwrap() else {
+            panic!("several were asked")
+        };
+        assert_eq!(results.iter().map(shown).sum::<usize>(), 3 * MIB, "node {node}");
+        assert!(results.iter().flat_map(|result| result.as_ref().err()).all(is_over_budget));
+        assert!((3 * MIB..4 * MIB).contains(&budget.bytes()), "{}", budget.bytes());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_that_answers_a_value_is_not_begun_without_room_for_it() {
+    let pair = Pair::new();
+    pair.ask(0, set("k", MIB)).await.unwrap();
+    let writes = pair.writes();
+    let share = share(MIB + MIB / 2);
+    for node in [0, 1] {
+        let held = share.hold(MIB);
+        let budget = share.budget(usize::MAX);
+        let error = pair.ask_in(node, take("k").into(), &budget).await.unwrap_err();
+        assert!(is_over_budget(&error) && error.outcome() == Outcome::Rejected, "{error}");
+        assert_eq!(pair.writes(), writes, "nothing was proposed");
+        // Who may have sent it before gets its reply, whatever that weighs (INV-5).
+        drop(held);
+    }
+    let held = share.hold(MIB);
+    let id = Some(RequestId { session: 5, sequence: 1 }.into());
+    for node in [1, 0] {
+        let budget = share.budget(usize::MAX);
+        let taken = pair.ask_named(node, take("k").into(), id, &budget).await.unwrap();
+        assert_eq!(taken.payload_bytes(), MIB);
+        assert!(budget.bytes() > MIB, "it is counted");
+    }
+    assert_eq!(pair.writes(), writes + 2);
+    drop(held);
+    share.budget(1).admit().expect("all was given back");
+}
+
+/// What answers more than an entry may, becomes several; what is atomic is refused before it is begun.
+#[tokio::test(start_paused = true)]
+async fn long_answers_among_writes_come_in_several_entries() {
+    let pair = Pair::new();
+    for at in 0..6 {
+        pair.ask(0, set(&format!("{{t}}{at}"), MIB)).await.unwrap();
+    }
+    let steps = || -> Vec<TransactionStep> {
+        let touch = Command::Increment(Increment {
+            key: Bytes::from_static(b"{t}n"),
+            delta: 1,
+            new_ttl_ms: None,
+        });
+        let reads = (0..6).map(|at| read(&format!("{{t}}{at}")));
+        reads.chain([TransactionStep::Write(touch)]).collect()
+    };
+    for node in [0, 1] {
+        let multi = Operation::Multi(Multi { steps: steps(), ..Multi::default() });
+        let Response::Multi(results) = pair.ask(node, multi).await.unwrap() else {
+            panic!("several were asked")
+        };
+        assert_eq!(results.iter().map(shown).sum::<usize>(), 6 * MIB, "node {node}");
+        let writes = pair.writes();
+        let atomic = Multi { steps: steps(), atomic: true, ..Multi::default() };
+        let error = pair.ask(node, Operation::Multi(atomic)).await.unwrap_err();
+        assert!(matches!(error.reason, Reason::ReplyTooLarge { .. }), "{error}");
+        assert_eq!(pair.writes(), writes, "nothing was proposed");
+    }
+}
