@@ -47,7 +47,9 @@ pub mod tier;
 mod touches;
 mod types;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;
 
 pub use snapshot::build::build_allowance;

@@ -4,7 +4,6 @@ pub(crate) mod cold_snapshots;
 pub(crate) mod commands;
 pub(crate) mod fills;
 pub(crate) mod groups;
-pub(crate) mod kit;
 pub(crate) mod log_time;
 pub(crate) mod lost_quorum;
 pub(crate) mod lua_scripts;

@@ -180,10 +180,10 @@ async fn serve_writes<G: LocalGroup>(
     writes: Vec<Write>,
     (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
-    let lengths = values::lengths(local, &writes, deadline).await;
+    let lengths = reply_sizes::lengths(local, &writes, deadline).await;
     let mut asked: Vec<(Write, usize)> = writes.into_iter().zip(lengths).collect();
     let refused = asked.iter().position(|(write, length)| {
-        !values::may_be_applied(write) && values::too_long(write, *length).is_some()
+        !reply_sizes::may_be_applied(write) && reply_sizes::too_long(write, *length).is_some()
     });
     if refused == Some(0) {
         // Refuse only this write; the origin resends those behind it.

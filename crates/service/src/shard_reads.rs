@@ -211,7 +211,7 @@ impl<G: LocalGroup> Shards<G> {
     fn charge_read(&self, answer: Answer, query: &Query, caller: &Caller) -> Result<Answer, Error> {
         // A small value shares its buffer with others, which the budget may refuse.
         let is_part = is_range(query) || answer.payload_bytes() <= PACKED_BYTES_MAX;
-        let answer = values::read(&caller.budget, answer, is_part)?;
+        let answer = reply_sizes::read(&caller.budget, answer, is_part)?;
         self.measures.read(std::slice::from_ref(&answer));
         Ok(answer)
     }

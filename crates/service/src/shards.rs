@@ -278,12 +278,12 @@ impl<G: LocalGroup> Shards<G> {
                 let (answers, freshness) =
                     local.read(std::slice::from_ref(&query), consistency, *deadline).await?;
                 let answer = answers.into_iter().next().ok_or_else(none)?;
-                let answer = values::read(budget, answer, is_part)?;
+                let answer = reply_sizes::read(budget, answer, is_part)?;
                 ShardAnswer::Read { answer, freshness }
             }
             ShardOp::GetOrFill(ask) => {
                 let fill_answer = Box::pin(local.get_or_fill(&ask, *deadline)).await?;
-                values::fill_answer(budget, &fill_answer)?;
+                reply_sizes::fill_answer(budget, &fill_answer)?;
                 ShardAnswer::Fill(Box::new(fill_answer))
             }
         };
@@ -298,13 +298,14 @@ impl<G: LocalGroup> Shards<G> {
         write: &Write,
         caller: &Caller,
     ) -> Result<Reservation, Error> {
-        if !values::returns_value(write) || values::may_be_applied(write) {
+        if !reply_sizes::returns_value(write) || reply_sizes::may_be_applied(write) {
             return Reservation::new(&caller.budget, 0);
         }
         let lengths =
-            Box::pin(values::lengths(local, std::slice::from_ref(write), caller.deadline)).await;
+            Box::pin(reply_sizes::lengths(local, std::slice::from_ref(write), caller.deadline))
+                .await;
         let bytes = lengths.into_iter().sum();
-        match values::too_long(write, bytes) {
+        match reply_sizes::too_long(write, bytes) {
             Some(error) => Err(error),
             None => Reservation::new(&caller.budget, bytes),
         }

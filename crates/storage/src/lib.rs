@@ -44,5 +44,7 @@ pub mod users_file;
 pub mod wal;
 pub mod wal_slot;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -239,7 +239,7 @@ impl Numbered {
     }
 
     /// Takes bytes that a test has sealed.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn of_sealed(number: u64, sealed: &[u8]) -> Self {
         Numbered([&number.to_le_bytes()[..], sealed].concat())
     }

@@ -3,7 +3,6 @@
 pub(crate) mod damage;
 pub(crate) mod disk_faults;
 pub(crate) mod failing_disk;
-pub(crate) mod newer;
 pub(crate) mod reclaim;
 pub(crate) mod simulated;
 pub(crate) mod snapshots;

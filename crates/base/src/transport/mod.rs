@@ -266,7 +266,7 @@ pub trait Transport: Send + Sync + Debug + 'static {
 pub type SharedTransport = Arc<dyn Transport>;
 
 /// The message about a node of another cluster, for that node and for the log.
-pub(crate) fn other_cluster(who: &str, theirs: u128, ours: u128) -> String {
+pub fn other_cluster(who: &str, theirs: u128, ours: u128) -> String {
     format!("{who} belongs to cluster {theirs:032x}, this node to {ours:032x}")
 }
 

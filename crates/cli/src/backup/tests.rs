@@ -172,7 +172,7 @@ fn a_fresh_volume_is_empty_and_a_refused_directory_stays_as_it_is() {
 
 #[tokio::test]
 async fn a_newer_backup_is_refused_by_name_and_is_not_damaged() {
-    use raftcache_storage::tests::newer::{raise_snapshot_file, shard_chunk};
+    use raftcache_storage::testing::newer::{raise_snapshot_file, shard_chunk};
 
     let assert_newer = |error: String, name: &str| {
         let is_named = error.contains(name) && error.contains("has format 200");

@@ -13,7 +13,7 @@ use crate::validate::{self, invalid};
 /// The key of a message, checked.
 macro_rules! key_of {
     ($limits:expr, $message:ident, $form:expr) => {{
-        use $raftcache_client::pb::$message::KeyForm;
+        use raftcache_client::pb::$message::KeyForm;
         let key = match $form {
             Some(KeyForm::Key(text)) => bytes::Bytes::from(text),
             Some(KeyForm::KeyBytes(bytes)) => bytes,
@@ -26,8 +26,8 @@ macro_rules! key_of {
 /// The value of a message, checked.
 macro_rules! value_of {
     ($limits:expr, $message:ident, $form:expr) => {{
+        use raftcache_client::pb::$message::ValueForm;
         use raftcache_core::types::{Value, ValueKind};
-        use $raftcache_client::pb::$message::ValueForm;
         let (data, kind) = match $form {
             Some(ValueForm::Value(text)) => (bytes::Bytes::from(text), ValueKind::Text),
             Some(ValueForm::ValueBytes(bytes)) => (bytes, ValueKind::Bytes),

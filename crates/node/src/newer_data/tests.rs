@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use bytes::Bytes;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 use raftcache_storage::disk::RealDisk;
-use raftcache_storage::tests::newer::{raise_snapshot_file, shard_chunk, write_raised};
-use raftcache_storage::tests::wal_suite::submit;
+use raftcache_storage::testing::newer::{raise_snapshot_file, shard_chunk, write_raised};
+use raftcache_storage::testing::submit;
 use raftcache_storage::wal::{LogRecord, WalOp};
 
 use super::*;

@@ -274,7 +274,7 @@ mod tests {
 
     use super::*;
     use crate::settings::RaftSettings;
-    use crate::tests::kit::{Cluster, Options, put};
+    use crate::testing::kit::{Cluster, Options, put};
 
     #[tokio::test(start_paused = true)]
     async fn the_log_of_an_outage_is_trimmed_in_steps() {

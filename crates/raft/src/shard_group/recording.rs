@@ -51,8 +51,8 @@ impl ShardGroup {
         inner.barrier.pass(deadline).await
     }
 
-    #[cfg(test)]
-    pub(crate) fn resize_ring(&self, bytes: usize) {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn resize_ring(&self, bytes: usize) {
         self.inner.replica.with_machine_mut(|machine| machine.set_feed_bytes_max(bytes));
     }
 }

@@ -12,9 +12,9 @@ use raftcache_storage::sim_wal::SimWal;
 use raftcache_storage::snapshot_files::SnapshotFiles;
 use raftcache_storage::wal::Wal;
 
-use super::kit::{Cluster, get, put, soon};
-use super::spilling::{filled, value_of};
 use crate::replica::survivor::recover_machine;
+use crate::testing::kit::{Cluster, get, put, soon};
+use crate::testing::spilling::{filled, value_of};
 
 fn snapshot_index(cluster: &Cluster, node: NodeId) -> u64 {
     cluster.groups[&node].replica().progress().snapshot_index

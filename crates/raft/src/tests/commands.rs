@@ -12,9 +12,9 @@ use raftcache_core::types::{
     Transaction, TransactionStep, Write,
 };
 
-use super::kit::{Cluster, get, put, set, soon};
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
+use crate::testing::kit::{Cluster, get, put, set, soon};
 
 fn write(command: Command) -> Write {
     Write { request_id: None, command }

@@ -10,9 +10,9 @@ use raftcache_core::types::{
     Reason, Refusal, Reply, RequestId, Value, ValueKind, Write,
 };
 
-use super::kit::{Cluster, get, set, soon};
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
+use crate::testing::kit::{Cluster, get, set, soon};
 
 const KEY: Bytes = Bytes::from_static(b"k");
 

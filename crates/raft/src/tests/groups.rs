@@ -5,8 +5,8 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Expiry, Reason, Reply};
 
-use super::kit::{Cluster, GROUP, get, set, soon};
 use crate::settings::RaftSettings;
+use crate::testing::kit::{Cluster, GROUP, get, set, soon};
 
 #[tokio::test(start_paused = true)]
 async fn set_and_get() {

@@ -9,9 +9,9 @@ use raftcache_core::types::{
     Answer, Command, Consistency, Expiry, Inspect, Lock, Meta, NodeId, Query, Refusal, Reply, Write,
 };
 
-use super::kit::{Cluster, Options, Tapped, WALL_MS, get, put, set, soon};
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
+use crate::testing::kit::{Cluster, Options, Tapped, WALL_MS, get, put, set, soon};
 
 const HOUR_MS: i64 = 3_600_000;
 const HALF_AN_HOUR_MS: u64 = 1_800_000;

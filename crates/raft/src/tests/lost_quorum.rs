@@ -7,9 +7,9 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Error, Expiry, Outcome};
 
-use super::kit::{Cluster, get, put, set};
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
+use crate::testing::kit::{Cluster, get, put, set};
 
 /// How often the test looks, and how exact a timer is.
 const GRAIN: Duration = Duration::from_millis(20);
@@ -105,7 +105,7 @@ const LONG: Duration = Duration::from_secs(4);
 /// Cuts a leader off and asks the others to write until one of them leads; whether one said that there is
 /// no quorum. No vote arrives for `length`, only the questions before it.
 async fn no_quorum_in_an_election(seed: u64, length: Duration) -> bool {
-    let options = super::kit::Options { seed, ..super::kit::Options::default() };
+    let options = crate::testing::kit::Options { seed, ..crate::testing::kit::Options::default() };
     let cluster = Cluster::with(options).await;
     let (node, _) = cluster.leader(&[]).await;
     let began = now();

@@ -15,9 +15,9 @@ use raftcache_core::types::{
     SetLevel, Write,
 };
 
-use super::kit::{Cluster, get, set, soon};
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
+use crate::testing::kit::{Cluster, get, set, soon};
 
 pub(super) fn eval(text: &'static str) -> Write {
     let args = ["EVAL", text, "1", "a"].map(Bytes::from);

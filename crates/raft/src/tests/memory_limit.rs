@@ -9,10 +9,10 @@ use raftcache_core::shard::machine::{Machine, MachineStats};
 use raftcache_core::types::{Command, Consistency, Expiry, Level, Outcome, SetEviction, SetLevel};
 use tokio::time::sleep;
 
-use super::kit::{Cluster, get, put, set, soon};
 use crate::batcher::limit::HOLD_MAX;
 use crate::settings::RaftSettings;
 use crate::shard_group::{LimitPlan, ShardGroup};
+use crate::testing::kit::{Cluster, get, put, set, soon};
 
 const FIRST: u64 = 1 << 20;
 const STEP: u64 = FIRST / 16;

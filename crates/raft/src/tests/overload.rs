@@ -10,9 +10,9 @@ use raftcache_core::types::{
     Command, Consistency, Expire, ExpireCondition, Expiry, Outcome, Reason, Write,
 };
 
-use super::kit::{Cluster, get, set, soon};
 use crate::settings::RaftSettings;
 use crate::shard_group::PanicPoint;
+use crate::testing::kit::{Cluster, get, set, soon};
 
 /// A group that takes one entry of four operations at a time.
 fn narrow() -> RaftSettings {

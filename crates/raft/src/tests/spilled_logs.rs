@@ -19,10 +19,10 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio_util::sync::CancellationToken;
 
-use super::kit::{Cluster, Options, put};
 use crate::log::recovery::for_each_entry;
 use crate::log::spill::{LogSpill, LogTier};
 use crate::log::store::LogStore;
+use crate::testing::kit::{Cluster, Options, put};
 use crate::tier::replica_tier::ReplicaTier;
 use crate::types::{Entry, Payload, log_id};
 

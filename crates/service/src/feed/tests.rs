@@ -9,7 +9,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::feed::{Content, Detail, Effect, FeedEvent, Filter, KeyEffect, KeyMatch};
 use raftcache_core::types::{Command, Level, SetLevel, Write};
-use raftcache_raft::tests::kit::soon;
+use raftcache_raft::testing::kit::soon;
 use tokio::time::timeout_at;
 
 use super::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};

@@ -214,7 +214,7 @@ impl Forwarder {
             match self.call_within(to, at, ask.clone(), caller, bytes_max).await? {
                 Ok(fill_answer) => {
                     drop(reservation);
-                    values::fill_answer(&caller.budget, &fill_answer)?;
+                    reply_sizes::fill_answer(&caller.budget, &fill_answer)?;
                     let mut answer = ShardAnswer::Fill(fill_answer);
                     answer.detach();
                     return Ok(answer);

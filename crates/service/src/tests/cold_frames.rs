@@ -15,8 +15,8 @@ use raftcache_core::types::limits::WHAT_TIER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_raft::tests::kit::{Cluster, GROUP, put};
-use raftcache_raft::tests::spilling::{LATENCY, filled, slow_down, value_of};
+use raftcache_raft::testing::kit::{Cluster, GROUP, put};
+use raftcache_raft::testing::spilling::{LATENCY, filled, slow_down, value_of};
 
 use super::fake::{set, table};
 use super::forwarded_reads::get_all;

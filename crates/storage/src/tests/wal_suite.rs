@@ -10,7 +10,6 @@ use raftcache_base::metrics::Metrics;
 use raftcache_core::types::LogKey;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
 
 pub(crate) use super::wal_model::{Model, entries, key};
 use crate::engine::Engine;
@@ -18,9 +17,8 @@ use crate::engine_wal::EngineWal;
 use crate::raft_engine_wal::{RaftEngine, Sizes};
 use crate::sim_wal::{SimDisk, SimWal};
 use crate::sled_wal::Sled;
+pub(crate) use crate::testing::{Answer, submit};
 use crate::wal::{Error, FlushMode, LogAccess, LogRecord, Recovered, Wal, WalOp};
-
-pub(crate) type Answer = oneshot::Receiver<Result<(), Error>>;
 
 /// A store and how to start it again.
 pub(crate) trait Subject {
@@ -32,12 +30,6 @@ pub(crate) trait Subject {
     fn restart(&mut self);
     /// Starts again from what is on the device, without any chance to flush.
     fn crash(&mut self);
-}
-
-pub(crate) fn submit(wal: &dyn Wal, key: LogKey, op: WalOp) -> Answer {
-    let (sender, receiver) = oneshot::channel();
-    wal.submit(key, op, Box::new(move |result| drop(sender.send(result))));
-    receiver
 }
 
 pub(crate) struct OnDisk<E: Engine> {

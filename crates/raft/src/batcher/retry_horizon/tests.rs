@@ -10,7 +10,7 @@ use raftcache_core::types::{
 
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
-use crate::tests::kit::{Cluster, set, soon};
+use crate::testing::kit::{Cluster, set, soon};
 
 fn slots() -> SlotSet {
     [slot_of(b"k")].into_iter().collect()

@@ -9,7 +9,7 @@ use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::types::{Batch, Consistency, Expiry, Reason};
 
 use crate::state_machine::StateMachine;
-use crate::tests::kit::{Cluster, Options, get, put, set};
+use crate::testing::kit::{Cluster, Options, get, put, set};
 
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_differs_stops_and_shows_nothing() {

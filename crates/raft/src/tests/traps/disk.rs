@@ -8,7 +8,7 @@ use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
 use raftcache_core::types::{Command, Consistency, Flush, NodeId, Outcome, Reason, Reply, SlotSet};
 
 use crate::settings::RaftSettings;
-use crate::tests::kit::{Cluster, Options, get, put, soon};
+use crate::testing::kit::{Cluster, Options, get, put, soon};
 
 async fn cluster(settings: RaftSettings) -> Cluster {
     Cluster::with(Options { settings, bytes_max: 8 << 20, wal: true, ..Options::default() }).await

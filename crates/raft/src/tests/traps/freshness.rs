@@ -6,7 +6,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, Reason};
 
-use crate::tests::kit::{Cluster, Options, get, put};
+use crate::testing::kit::{Cluster, Options, get, put};
 
 /// A follower hears its leader for a minute, restarts under its old id, hears it again, and is cut
 /// off. Says for how long after that it serves reads that are to be at most a second old.

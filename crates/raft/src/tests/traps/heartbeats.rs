@@ -27,7 +27,7 @@ use crate::lost_replicas::LostReplicas;
 use crate::replica::{Replica, ReplicaDeps};
 use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
-use crate::tests::kit::{Cluster, Options, Tapped, WALL_MS, Wire, WiredTransport};
+use crate::testing::kit::{Cluster, Options, Tapped, WALL_MS, Wire, WiredTransport};
 
 const GROUPS: u32 = 16;
 

@@ -10,7 +10,7 @@ use raftcache_core::types::{LogKey, NodeId, ReplicaId};
 use raftcache_storage::snapshot_files::SnapshotFiles;
 
 use crate::replica::StartError;
-use crate::tests::kit::{Cluster, GROUP, Options, put, soon};
+use crate::testing::kit::{Cluster, GROUP, Options, put, soon};
 
 /// How long a flush takes: long enough to lose power in it.
 const FLUSH: Duration = Duration::from_millis(100);

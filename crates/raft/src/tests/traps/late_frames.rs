@@ -15,7 +15,7 @@ use crate::frame_codec::{AppendExtras, addressed, encode_append};
 use crate::replica::Replica;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, encode_frame};
-use crate::tests::kit::{Cluster, Options};
+use crate::testing::kit::{Cluster, Options};
 use crate::types::{Entry, LogId, SnapshotMeta, Vote, log_id};
 
 const FLUSH: Duration = Duration::from_millis(100);

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::replica::members::Error;
 use crate::shard_group::ShardGroup;
-use crate::tests::kit::{Cluster, Options, get, put, soon};
+use crate::testing::kit::{Cluster, Options, get, put, soon};
 
 const SEEDS: std::ops::Range<u64> = 1..7;
 const FOUR: NodeId = NodeId(4);

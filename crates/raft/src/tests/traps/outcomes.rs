@@ -10,7 +10,7 @@ use raftcache_core::types::{
 };
 
 use crate::settings::RaftSettings;
-use crate::tests::kit::{Cluster, Options, get, put, set, soon};
+use crate::testing::kit::{Cluster, Options, get, put, set, soon};
 
 type Ended = (String, Result<Vec<Reply>, Error>);
 

@@ -14,7 +14,7 @@ use raftcache_core::types::{Batch, Command, Consistency};
 
 use crate::frame_codec::decode_append;
 use crate::settings::{RaftSettings, lease};
-use crate::tests::kit::*;
+use crate::testing::kit::*;
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)

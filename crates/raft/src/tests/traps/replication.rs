@@ -37,7 +37,7 @@ use crate::lost_replicas::LostReplicas;
 use crate::network::{NetworkContext, NetworkFactory, PeerNetwork};
 use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
-use crate::tests::kit::{Cluster, GROUP, Options, put};
+use crate::testing::kit::{Cluster, GROUP, Options, put};
 use crate::types::{Entry, LogId, ReplicaNode, TypeConfig, Vote, log_id};
 
 /// A leader's connection to replica 2, without openraft.

@@ -11,7 +11,7 @@ use raftcache_core::types::{Batch, Consistency, Error, Expiry, NodeId};
 
 use crate::replica::StartError;
 use crate::shard_group::ShardGroup;
-use crate::tests::kit::{Cluster, Options, get, put, set, soon};
+use crate::testing::kit::{Cluster, Options, get, put, set, soon};
 
 const SEEDS: std::ops::Range<u64> = 1..9;
 

@@ -10,7 +10,7 @@ use raftcache_core::types::{Consistency, LogKey, NodeId, Reason, ReplicaId};
 use raftcache_storage::sim_wal::DiskCopy;
 
 use crate::frame_codec::{addressed, encode};
-use crate::tests::kit::{Cluster, GROUP, Options, get, put, soon};
+use crate::testing::kit::{Cluster, GROUP, Options, get, put, soon};
 use crate::types::{TypeConfig, Vote, log_id};
 
 /// Writes of which the copy knows nothing.

@@ -14,7 +14,7 @@ use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 use crate::frame_codec::{addressed, decode};
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, decode_frame, encode_frame};
-use crate::tests::kit::{Cluster, Options, Tapped, put, set, soon};
+use crate::testing::kit::{Cluster, Options, Tapped, put, set, soon};
 use crate::types::log_id;
 
 const VALUE_BYTES: usize = 100_000;
@@ -272,7 +272,7 @@ async fn a_newer_snapshot_or_entry_is_refused_by_name_and_the_replica_goes_on() 
     let frame = |sequence, frame| addressed(own, &encode_frame(7, sequence, &frame));
     let begin = SnapshotFrame::Begin { vote, meta: encode_meta(&SnapshotMeta::default()) };
     follower.handle(leader, FrameKind::Snapshot, frame(0, begin)).await.unwrap();
-    let chunk = frame(1, SnapshotFrame::Chunk(raftcache_storage::tests::newer::shard_chunk(200)));
+    let chunk = frame(1, SnapshotFrame::Chunk(raftcache_storage::testing::newer::shard_chunk(200)));
     let payload = openraft::EntryPayload::Normal(Payload(Bytes::from_static(&[200])));
     let entries = vec![Entry { log_id: log_id(99, 0), payload }];
     let request = openraft::raft::AppendEntriesRequest {

@@ -6,7 +6,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::types::Consistency;
 
-use crate::tests::kit::*;
+use crate::testing::kit::*;
 
 const OPERATIONS: u64 = 100;
 /// Far below a heartbeat, and every time-out.

@@ -121,7 +121,7 @@ mod tests {
     use raftcache_core::types::{Batch, Expiry, Level, SlotSet};
 
     use super::*;
-    use crate::tests::kit::set;
+    use crate::testing::kit::set;
 
     #[test]
     fn overwrites_leave_few_handles_and_keep_the_order() {

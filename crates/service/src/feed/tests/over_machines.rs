@@ -8,7 +8,7 @@ use raftcache_core::types::{
     Expiry, Flush, FlushTarget, FollowedSource, Reason, RoutingEpoch, ShardId, ShardRole, SlotSet,
     Transaction, TransactionStep,
 };
-use raftcache_raft::tests::kit::set;
+use raftcache_raft::testing::kit::set;
 
 use super::*;
 use crate::feed::FeedLimits;

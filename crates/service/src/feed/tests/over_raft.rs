@@ -14,7 +14,7 @@ use raftcache_core::types::limits::FEED_LEASE_MS;
 use raftcache_core::types::{Expiry, GroupId, NodeId, ReplicaId};
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_raft::tests::kit::{Cluster, GROUP, put, set};
+use raftcache_raft::testing::kit::{Cluster, GROUP, put, set};
 
 use super::*;
 use crate::feed::FeedHub;

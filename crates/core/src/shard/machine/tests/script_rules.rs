@@ -271,8 +271,11 @@ fn a_script_that_would_evict_unexpectedly_tells_its_growth_first() {
 
 #[test]
 fn a_script_that_meets_a_limit_leaves_nothing_for_the_next() {
-    let limits =
-        Limits { script_writes_max: 2, script_time_max: units::time::ms(5), ..Limits::default() };
+    let limits = Limits {
+        script_writes_max: 2,
+        script_time_max: crate::text::units::time::ms(5),
+        ..Limits::default()
+    };
     for (text, cause, limit) in [
         ("DEL a; SET b 1; LOOP", StopCause::Time, 5),
         ("DEL a; SET b 1; SET c 1", StopCause::Writes, 2),
@@ -445,7 +448,7 @@ fn keys_works_in_a_script_if_no_other_shard_can_match() {
 #[test]
 fn a_script_checks_its_time_after_each_long_read() {
     let mut machine = super::collection_limits::with_long_elements(1);
-    let limits = Limits { script_time_max: units::time::ms(1), ..Limits::default() };
+    let limits = Limits { script_time_max: crate::text::units::time::ms(1), ..Limits::default() };
     let reads = command(&["LINDEX k 0"; 110].join("; "), &limits);
     let stopped = Refusal::ScriptStopped { cause: StopCause::Time, limit: 1 };
     assert_eq!(eval(&mut machine, vec![reads.into()]), [Reply::Refused(stopped)]);

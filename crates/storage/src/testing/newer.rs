@@ -12,13 +12,13 @@ use crate::snapshot_format::{FRAME_HEAD_BYTES, Kind, MAGIC, frame_head};
 use crate::store_record as record;
 
 /// A chunk of a shard's snapshot, without records.
-pub(crate) fn shard_chunk(format: u8) -> Bytes {
+pub fn shard_chunk(format: u8) -> Bytes {
     let body = [&b"RCSN"[..], &[format], &[0; 13]].concat();
     [&body[..], &crc32c::crc32c(&body).to_le_bytes()].concat().into()
 }
 
 /// Raises the format in the header and in the trailer of a snapshot file.
-pub(crate) fn raise_snapshot_file(path: &Path) {
+pub fn raise_snapshot_file(path: &Path) {
     let mut bytes = std::fs::read(path).unwrap();
     bytes[FRAME_HEAD_BYTES + MAGIC.len() - 1] = 200;
     *bytes.last_mut().unwrap() = 200;
@@ -33,7 +33,7 @@ fn raised(key: &[u8]) -> Vec<u8> {
 }
 
 /// Writes the first batch of an empty store, with a newer "manifest", "head" or "record".
-pub(crate) fn write_raised(path: &Path, sled: bool, log: LogKey, part: &str) {
+pub fn write_raised(path: &Path, sled: bool, log: LogKey, part: &str) {
     let numbered = |key: &[u8]| Numbered::of_sealed(1, &raised(key));
     let value = match part {
         "record" => numbered(&record::record_key(log, 1)),
