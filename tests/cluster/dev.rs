@@ -86,7 +86,7 @@ async fn the_printed_commands_work_at_every_node_and_a_signal_ends_it() {
     shows_only_ports_progress_and_examples(&dev);
     for reflection in [Reflection::V1, Reflection::V1Alpha] {
         printed(&dev, reflection).await;
-        readme(&dev.grpc, reflection).await;
+        readme(&raftcache_tidy::pages::read("README.md"), &dev.grpc, reflection).await;
         every_node(&dev, reflection).await;
     }
     largest(&dev).await;

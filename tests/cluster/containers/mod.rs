@@ -38,7 +38,7 @@ async fn three_containers_survive_a_kill_and_keep_their_data() {
     let stack = Stack::build();
     up(&stack, "first");
     stack.is_confined();
-    readme(&stack.grpc, Reflection::V1).await;
+    readme(&raftcache_tidy::pages::read("README.md"), &stack.grpc, Reflection::V1).await;
     write(&stack, &[0, 1, 2], "before").await;
 
     stack.kill(1);

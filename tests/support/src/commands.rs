@@ -36,16 +36,15 @@ pub async fn run(
     answers
 }
 
-/// The commands of the README, at the nodes of a cluster of three by their gRPC addresses.
-pub async fn readme(grpc: &[String], reflection: Reflection) {
-    let text = std::fs::read_to_string(crate::repository().join("README.md")).unwrap();
+/// The commands in the `text` of the README, at the nodes of a cluster of three by their gRPC addresses.
+pub async fn readme(text: &str, grpc: &[String], reflection: Reflection) {
     let place = |addr: &str| match addr {
         "localhost:8080" => grpc[0].clone(),
         "localhost:8082" => grpc[1].clone(),
         "localhost:8084" => grpc[2].clone(),
         other => panic!("no node is at {other}"),
     };
-    let answers = run(grpcurls(&text), reflection, place).await;
+    let answers = run(grpcurls(text), reflection, place).await;
     let names: Vec<&str> = answers.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["Set", "Get", "Set", "Health"]);
     assert_eq!(answers[1].1["value"], "hello");

@@ -14,12 +14,7 @@ pub mod process;
 pub mod shard;
 pub mod skip;
 
-use std::path::{Path, PathBuf};
-
-/// The root of the workspace.
-pub fn repository() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).unwrap()
-}
+use std::path::PathBuf;
 
 /// The `raftcache` program that cargo built with the running test, which lies in `deps/` beside it.
 pub fn binary() -> PathBuf {

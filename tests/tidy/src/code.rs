@@ -1,57 +1,43 @@
 //! The shape of the source: direction of imports, purity of the core crate, length of files and functions,
 //! the place of unit tests, leftovers, the list of decisions. The rules are in CONTRIBUTING.md.
 
-use std::collections::BTreeMap;
-
-use crate::repository;
 use crate::source::{Source, sources};
+use crate::{none, repository};
 
-/// Layers from the bottom up; a module may use those of lower layers and itself. Those of L8
-/// (80 and above) build on each other in this order.
-const LAYERS: [(&str, u32); 21] = [
-    ("allocator", 0),
-    ("runtime", 0),
-    ("metrics", 10),
-    ("reply_budget", 20),
-    ("pb", 20),
-    ("tls", 20),
-    ("auth", 20),
-    ("diagnostics", 20),
-    ("trace", 20),
-    ("storage", 30),
-    ("transport", 30),
-    ("tier", 31),
-    ("pubsub", 35),
-    ("raft", 40),
-    ("service", 50),
-    ("controller", 60),
-    ("front", 70),
-    ("config", 80),
-    ("telemetry", 81),
-    ("node", 82),
-    ("cli", 90),
+/// The modules of a crate, from the bottom up. A module may use itself and lower layers. `*` stands for the crate's root
+/// and the modules not named, which may use each other.
+const LAYERS: [(&str, &[&[&str]]); 4] = [
+    (
+        "core",
+        &[
+            &["text"],
+            &["types"],
+            &["testing", "collection"],
+            &["redis"],
+            &["acl", "feed"],
+            &["shard", "cluster", "time"],
+            &["codec"],
+        ],
+    ),
+    (
+        "base",
+        &[
+            &["runtime"],
+            &["metrics"],
+            &["reply_budget", "tls", "auth", "diagnostics", "trace"],
+            &["transport"],
+            &["pubsub"],
+        ],
+    ),
+    ("storage", &[&["*"], &["tier"]]),
+    ("node", &[&["config"], &["telemetry"], &["*"]]),
 ];
 
-/// The same for the core crate. Its two state machines and its time do not know each other.
-const CORE_LAYERS: [(&str, u32); 10] = [
-    ("types", 0),
-    ("testing", 1),
-    ("collection", 1),
-    ("redis", 2),
-    ("acl", 3),
-    ("feed", 3),
-    ("shard", 4),
-    ("cluster", 4),
-    ("time", 4),
-    ("codec", 5),
-];
+/// The packages that act as clients of a cluster.
+const CLIENTS: [&str; 4] = ["cli", "jepsen-like", "loadgen", "raftcache"];
 
-/// What nodes may use of the client's crate; the client itself is for the command line. That neither it nor
-/// the load generator uses the server, cargo sees to: the server depends on both.
+/// What nodes may use of the client's crate; the client itself is for the command line.
 const SHARED_WITH_CLIENTS: [&str; 3] = ["Security", "pb", "shared"];
-
-/// Crates that the core crate must not depend on, directly or not.
-const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "prometheus", "openraft", "raftcache-client"];
 
 /// What the core crate must not know of. A `Duration` is only a number.
 const BANNED_IN_CORE: [&str; 11] = [
@@ -72,23 +58,6 @@ const BANNED_IN_CORE: [&str; 11] = [
 const FILE_LINES_MAX_WITHOUT_TESTS: usize = 600;
 const FILE_LINES_MAX: usize = 900;
 const FUNCTION_LINES_MAX: usize = 70;
-/// So that a name leads to its file.
-const FILES_OF_A_NAME_MAX: usize = 2;
-/// Names that stand for the same on every layer: families of commands, and what Rust and its tests expect.
-const NAMES_OF_EVERY_LAYER: [&str; 12] = [
-    "counters.rs",
-    "expiry.rs",
-    "fills.rs",
-    "keys.rs",
-    "lib.rs",
-    "locks.rs",
-    "main.rs",
-    "mod.rs",
-    "scan.rs",
-    "strings.rs",
-    "tests.rs",
-    "transaction.rs",
-];
 
 /// Files that may be longer, and why.
 const LONG_FILES: [(&str, &str); 0] = [];
@@ -96,11 +65,6 @@ const LONG_FILES: [(&str, &str); 0] = [];
 /// Functions that may be longer, as file and name, and why.
 const LONG_FUNCTIONS: [(&str, &str, &str); 1] =
     [("crates/base/src/metrics/mod.rs", "new", "one flat list of metrics, nothing to follow")];
-
-/// Fails with every finding at once.
-fn none(findings: Vec<String>, rule: &str) {
-    assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
-}
 
 #[test]
 fn imports_point_down() {
@@ -110,19 +74,17 @@ fn imports_point_down() {
             findings
                 .push(format!("{}:{line}: write crate:: instead of super::super::", source.path));
         }
-        let (module, layers) = match (source.module(), source.module_below("crates/core/src/")) {
-            (Some(module), _) => (module, &LAYERS[..]),
-            (_, Some(module)) => (module, &CORE_LAYERS[..]),
-            _ => continue,
-        };
-        let layer = |module: &str| layers.iter().find(|(name, _)| *name == module).map(|l| l.1);
+        let layers = LAYERS.iter().find(|(package, _)| *package == source.package());
+        let (Some((_, layers)), Some(module)) = (layers, source.module()) else { continue };
+        let named = |module: &str| layers.iter().position(|layer| layer.contains(&module));
+        let layer = |module: &str| named(module).or_else(|| named("*"));
         let Some(own) = layer(module) else {
             findings.push(format!("{}: module {module} has no layer", source.path));
             continue;
         };
         for (line, target) in source.crate_paths() {
-            let up = layer(&target).is_some_and(|layer| layer >= own) && target != module;
-            if up {
+            let is_own = target == module || (named(module), named(&target)) == (None, None);
+            if !is_own && layer(&target).is_some_and(|layer| layer >= own) {
                 findings.push(format!("{}:{line}: {module} must not use {target}", source.path));
             }
         }
@@ -134,7 +96,7 @@ fn imports_point_down() {
 fn nodes_are_no_clients() {
     let mut findings = Vec::new();
     for source in sources() {
-        if matches!(source.module(), None | Some("cli")) {
+        if CLIENTS.contains(&source.package()) {
             continue;
         }
         for (line, target) in source.paths_of("raftcache_client") {
@@ -169,47 +131,6 @@ fn core_is_pure() {
     }
     assert!(seen > 50, "only {seen} files of the core found");
     none(findings, "core is synchronous and deterministic");
-}
-
-/// Each crate that `cargo tree` lists for these arguments, as `name version [features]`.
-fn dependencies(arguments: &[&str]) -> Vec<String> {
-    let output = std::process::Command::new(env!("CARGO"))
-        .args(["tree", "--locked", "--prefix", "none", "--format", "{p} [{f}]"])
-        .args(arguments)
-        .current_dir(repository())
-        .output()
-        .expect("cargo starts");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let lines = String::from_utf8(output.stdout).expect("cargo prints UTF-8");
-    lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
-}
-
-#[test]
-fn no_runtime_stands_below_the_core() {
-    let mut crates = dependencies(&["--package", "raftcache-core", "--edges", "all"]);
-    assert!(crates.iter().any(|line| line.starts_with("bytes ")), "{crates:?}");
-    crates.retain(|line| NOT_BELOW_CORE.iter().any(|name| line.starts_with(&format!("{name} "))));
-    none(crates, "the core crate builds without the server's libraries");
-}
-
-#[test]
-fn only_tests_turn_the_test_hooks_on() {
-    let hooked = |edges: &str| {
-        let mut crates = dependencies(&["--workspace", "--edges", edges]);
-        crates.retain(|line| line.starts_with("raftcache") && line.contains("testing]"));
-        crates
-    };
-    assert!(!hooked("normal,build,dev").is_empty(), "the feature is not seen where it is on");
-    none(hooked("normal,build"), "`cargo build --workspace` leaves the feature `testing` off");
-}
-
-/// Otherwise `cargo test` after `make test` would compile libraries a second time.
-#[test]
-fn the_server_alone_has_the_features_of_the_workspace() {
-    let all = dependencies(&["--workspace"]);
-    let mut alone = dependencies(&["--package", "raftcache"]);
-    alone.retain(|line| !all.contains(line));
-    none(alone, "another member turns on more features of these crates");
 }
 
 #[test]
@@ -255,23 +176,6 @@ fn files_are_short() {
     none(
         findings,
         &format!("at most {FILE_LINES_MAX} lines, {FILE_LINES_MAX_WITHOUT_TESTS} without tests"),
-    );
-}
-
-#[test]
-fn a_name_leads_to_its_file() {
-    let mut paths: BTreeMap<String, Vec<String>> = BTreeMap::new();
-    for source in sources() {
-        let name = source.path.rsplit('/').next().expect("a file has a name").to_owned();
-        paths.entry(name).or_default().push(source.path);
-    }
-    for name in NAMES_OF_EVERY_LAYER {
-        assert!(paths.remove(name).is_some(), "no file is called {name}");
-    }
-    let findings = paths.into_iter().filter(|(_, paths)| paths.len() > FILES_OF_A_NAME_MAX);
-    none(
-        findings.map(|(name, paths)| format!("{name}: {}", paths.join(", "))).collect(),
-        "at most two files have one name",
     );
 }
 
@@ -457,7 +361,9 @@ mod tests {
 }
 "##;
     let source = Source::new("src/x/y.rs", text);
-    assert_eq!(source.module(), Some("x"));
+    assert_eq!((source.package(), source.module()), ("raftcache", Some("x")));
+    let root = Source::new("crates/raft/src/lib.rs", "");
+    assert_eq!((root.package(), root.module()), ("raft", None));
     let paths: Vec<String> = source.crate_paths().into_iter().map(|(_, path)| path).collect();
     assert_eq!(paths, ["raft", "types", "core"]);
     let functions: Vec<(String, usize)> =

@@ -8,13 +8,10 @@ use crate::repository;
 use crate::source::Source;
 
 /// First parts of a path that is one of this repository.
-const ROOTS: [&str; 15] = [
+const ROOTS: [&str; 12] = [
     "src/",
-    "core/",
-    "common/",
+    "crates/",
     "client/",
-    "loadgen/",
-    "script/",
     "examples/",
     "tests/",
     "docs/",
@@ -236,7 +233,7 @@ fn every_warning_and_error_in_the_log_has_a_row_in_the_runbook() {
     let mut messages = 0;
     for source in crate::source::sources() {
         let path = &source.path;
-        if !path.starts_with("src/") && !path.starts_with("client/src/") {
+        if source.package() == "jepsen-like" {
             continue;
         }
         for (line, level, message) in log_messages(&source, &read(path)) {

@@ -5,6 +5,8 @@
 mod code;
 #[cfg(test)]
 mod docs;
+#[cfg(test)]
+mod manifests;
 pub mod pages;
 pub mod source;
 
@@ -13,4 +15,10 @@ use std::path::Path;
 /// The root of the workspace.
 pub fn repository() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is in tests/tidy")
+}
+
+/// Fails with every finding at once.
+#[cfg(test)]
+fn none(findings: Vec<String>, rule: &str) {
+    assert!(findings.is_empty(), "{rule}:\n  {}", findings.join("\n  "));
 }

@@ -5,20 +5,25 @@ use std::path::{Path, PathBuf};
 
 use crate::repository;
 
+/// The directories of the workspace's packages outside `tests/`, sorted. The program's is empty.
+pub fn packages() -> Vec<PathBuf> {
+    let mut packages = vec![PathBuf::new()];
+    for parent in ["", "crates"] {
+        for entry in std::fs::read_dir(repository().join(parent)).expect("directory") {
+            packages.push(Path::new(parent).join(entry.expect("entry").file_name()));
+        }
+    }
+    packages.retain(|dir| repository().join(dir).join("Cargo.toml").is_file());
+    packages.sort();
+    packages
+}
+
 /// Every Rust file of the crates, sorted by path.
 pub fn sources() -> Vec<Source> {
     let root = repository();
     let mut paths = Vec::new();
-    for dir in [
-        "src",
-        "crates/core/src",
-        "crates/common/src",
-        "client/src",
-        "jepsen-like/src",
-        "crates/loadgen/src",
-        "crates/script/src",
-    ] {
-        collect(&root.join(dir), &mut paths);
+    for package in packages() {
+        collect(&root.join(package).join("src"), &mut paths);
     }
     paths.sort();
     assert!(paths.len() > 10, "only {} files found", paths.len());
@@ -74,14 +79,15 @@ impl Source {
         Source { path: path.to_owned(), stripped, tests_at }
     }
 
-    /// Top-level module of the server; `None` for `lib.rs`, `main.rs` and the other crates.
-    pub fn module(&self) -> Option<&str> {
-        self.module_below("src/")
+    /// The name of its package's directory, such as `raft` or `client`; `raftcache` for the program.
+    pub fn package(&self) -> &str {
+        let Some((dir, _)) = self.path.split_once("/src/") else { return "raftcache" };
+        dir.trim_start_matches("crates/")
     }
 
-    /// Top-level module of the crate whose sources are in `root`.
-    pub fn module_below(&self, root: &str) -> Option<&str> {
-        let rest = self.path.strip_prefix(root)?;
+    /// Top-level module of its crate; `None` for `lib.rs` and `main.rs`.
+    pub fn module(&self) -> Option<&str> {
+        let (_, rest) = self.path.split_once("src/")?;
         let module = rest.split('/').next()?.trim_end_matches(".rs");
         (module != "lib" && module != "main").then_some(module)
     }
