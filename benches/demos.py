@@ -242,7 +242,7 @@ def main() -> None:
             session = Session(args.binary, cluster)
             wait_until("a healthy cluster", lambda: session.status()["healthy"])
             DEMOS[args.demo](session)
-    except (DemoError, OSError, subprocess.SubprocessError) as error:
+    except (AssertionError, DemoError, OSError, subprocess.SubprocessError) as error:
         sys.exit(f"error: {error}")
     say("The nodes are stopped, and their data is removed.")
 

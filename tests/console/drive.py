@@ -11,7 +11,8 @@ from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
 
-from tests.libraries.cluster import PATIENCE_S, Cluster, Node, free_ports
+from benches.local_cluster import PATIENCE_S, Node, unused_ports
+from tests.libraries.cluster import Cluster
 
 MARKUP = "<img src=x onerror=console.error(1)>"
 PAGES = ("Overview", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Keys")
@@ -228,7 +229,7 @@ def drive(ui):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", required=True, type=Path)
-    binary, ports = parser.parse_args().binary.resolve(), free_ports()
+    binary, ports = parser.parse_args().binary.resolve(), unused_ports()
     expect.set_options(timeout=2 * PATIENCE_S * 1000)
     with tempfile.TemporaryDirectory() as temporary, sync_playwright() as playwright:
         directory = Path(temporary, "cluster")

@@ -26,12 +26,13 @@ import redis.asyncio
 import redlock
 import slowapi
 import throttled
-from cluster import PATIENCE_S
 from django_redis.cache import RedisCache
 from slowapi.errors import RateLimitExceeded
 from starlette.applications import Starlette
 from starlette.responses import Response
 from starlette.routing import Route
+
+from benches.local_cluster import PATIENCE_S
 
 HERE = Path(__file__).parent
 THREADS = 4

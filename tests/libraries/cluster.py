@@ -1,68 +1,20 @@
-"""A cluster of raftcache processes on loopback, and the kill of their leader."""
+"""A cluster with durability `wal`, and the kill of its leader."""
 
 import json
-import random
-import socket
 import subprocess
-import threading
-import time
-import urllib.request
 
-# Longest wait for any one thing. Far above a failover, so that a busy machine passes.
-PATIENCE_S = 30
-LISTENERS = ("grpc", "http", "resp", "peer", "resp_cluster")
-# Below the ephemeral ports, which any connection could take while a node is down, and above raftcache-jepsen's.
-PORTS = range(30_100, 32_768)
-HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+from benches.local_cluster import PATIENCE_S, LocalCluster, Node
 
 
-def free_ports():
-    for port in random.sample(PORTS, len(PORTS)):
-        try:
-            socket.create_server(("127.0.0.1", port)).close()
-        except OSError:
-            continue
-        yield port
-
-
-class Node:
-    def __init__(self, number, ports, directory):
-        self.number = number
-        self.address = {name: f"127.0.0.1:{next(ports)}" for name in LISTENERS}
-        self.data = directory / f"node{number}"
-        self.log = directory / f"node{number}.log"
-        self.process = None
-
-    def request(self, path, body=None):
-        data = None if body is None else json.dumps(body).encode()
-        url = f"http://{self.address['http']}{path}"
-        with HTTP.open(urllib.request.Request(url, data, {"Content-Type": "application/json"}), timeout=PATIENCE_S) as reply:
-            return reply.read()
-
-    def kill(self):
-        if self.process:
-            process, self.process = self.process, None
-            process.kill()
-            process.wait()
-
-    def terminate(self):
-        self.process.terminate()
-        assert self.process.wait(PATIENCE_S) == 0, f"node {self.number} did not stop gracefully"
-        self.process = None
-
-
-class Cluster:
+class Cluster(LocalCluster):
     """Clients use `entry`, which is never killed."""
 
     def __init__(self, binary, shards, ports, directory):
         directory.mkdir()
-        self.binary, self.shards = binary, shards
-        self.nodes = [Node(number, ports, directory) for number in (1, 2, 3)]
-        self.entry = self.nodes[0]
-        # Further settings of every node.
-        self.settings = {}
-        # Keeps a restart from following `stop`, which another thread calls.
-        self.lock, self.stopped = threading.Lock(), False
+        nodes = [Node(number, ports, directory) for number in (1, 2, 3)]
+        super().__init__(binary, nodes, ["--expected-nodes=3", "--durability=wal"], isolated=True)
+        self.defaults |= {"cluster.shards": shards, "clients.deadline_default": f"{PATIENCE_S // 2}s"}
+        self.shards, self.entry = shards, nodes[0]
 
     def start(self):
         for node in self.nodes:
@@ -73,44 +25,6 @@ class Cluster:
         self.nodes.append(node)
         self.launch(node)
         self.wait_ready()
-
-    def stop(self):
-        with self.lock:
-            self.stopped = True
-            for node in self.nodes:
-                node.kill()
-
-    def launch(self, node):
-        seeds = ",".join(other.address["peer"] for other in self.nodes)
-        command = [self.binary, "serve", f"--node-id={node.number}", f"--data-dir={node.data}", f"--seeds={seeds}"]
-        command += ["--expected-nodes=3", "--durability=wal"]
-        settings = {f"listen.{name}": address for name, address in node.address.items()}
-        settings["cluster.shards"] = self.shards
-        settings["runtime.worker_threads"] = 1
-        settings["clients.deadline_default"] = f"{PATIENCE_S // 2}s"
-        for key, value in (settings | self.settings).items():
-            command += ["--set", f"{key}={value}"]
-        with self.lock, node.log.open("ab") as log:
-            assert not self.stopped, "the cluster has stopped"
-            node.process = subprocess.Popen(command, env={}, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-    def assert_alive(self):
-        for node in self.nodes:
-            if node.process and node.process.poll() is not None:
-                tail = node.log.read_text(errors="replace")[-2000:]
-                raise AssertionError(f"node {node.number} exited with {node.process.returncode}:\n{tail}")
-
-    def wait(self, what, condition):
-        deadline, error = time.monotonic() + PATIENCE_S, None
-        while time.monotonic() < deadline:
-            self.assert_alive()
-            try:
-                if condition():
-                    return
-            except OSError as failure:
-                error = failure
-            time.sleep(0.1)
-        raise AssertionError(f"waited {PATIENCE_S} s for {what}; last error: {error}")
 
     def wait_ready(self):
         for node in self.nodes:

@@ -21,7 +21,9 @@ import checks
 import probes
 import queues
 from checks import Skip, node_redis
-from cluster import PATIENCE_S, Cluster, Node, free_ports
+from cluster import Cluster
+
+from benches.local_cluster import PATIENCE_S, Node, unused_ports
 
 CHECKS = checks.CHECKS | queues.CHECKS | caching.CHECKS
 SHARDS = (1, 6)
@@ -159,7 +161,7 @@ def run_removal(report, cluster, spare):
 
 
 def run_clusters(report, binary, selected, kills):
-    root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), free_ports()
+    root, ports = Path(tempfile.mkdtemp(prefix="raftcache-libraries-")), unused_ports()
     clusters = [Cluster(binary, shards, ports, root / f"shards{shards}") for shards in SHARDS]
     threads = [threading.Thread(target=run_cluster, args=(report, cluster, selected, kills), daemon=True) for cluster in clusters]
     if selected(REMOVAL_ROW):
@@ -187,7 +189,7 @@ def run_clusters(report, binary, selected, kills):
 
 def run_many_jobs(report, binary, selected, count):
     with tempfile.TemporaryDirectory(prefix="raftcache-jobs-") as root:
-        cluster = Cluster(binary, 1, free_ports(), Path(root, "cluster"))
+        cluster = Cluster(binary, 1, unused_ports(), Path(root, "cluster"))
         cluster.settings["cluster.eviction"] = "noeviction"
         target = Target("shards=1", cluster.entry.address["resp"], None, 1)
         try:

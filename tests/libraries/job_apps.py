@@ -7,7 +7,7 @@ import asyncio
 import sys
 import threading
 
-from cluster import PATIENCE_S
+from benches.local_cluster import PATIENCE_S
 
 
 def job(ledger, token):

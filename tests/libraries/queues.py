@@ -21,8 +21,9 @@ import redis
 import socketio
 import werkzeug.serving
 from checks import HERE, PAUSE_S, Skip, equal
-from cluster import PATIENCE_S
 from job_apps import APPS, BullMq
+
+from benches.local_cluster import PATIENCE_S
 
 JOBS_A_ROUND = 3
 BULK_JOBS = 300

@@ -32,4 +32,4 @@ exec 9>&-
 # Compiling the libraries at each start would take seconds. Their bytecode stays out of the tree.
 unset PYTHONDONTWRITEBYTECODE
 export PYTHONPYCACHEPREFIX="$venv/bytecode"
-exec "$venv/bin/python" "$here/driver.py" "$@"
+PYTHONPATH="$(realpath "$here/../..")" exec "$venv/bin/python" "$here/driver.py" "$@"

@@ -13,7 +13,8 @@ import time
 from contextlib import ExitStack
 from pathlib import Path
 
-from tests.libraries.cluster import PATIENCE_S, Cluster, free_ports
+from benches.local_cluster import PATIENCE_S, unused_ports
+from tests.libraries.cluster import Cluster
 from tests.monitoring.programs import ROOT, RULES, Prometheus, background, get, run
 
 SHARDS = 3
@@ -159,7 +160,7 @@ def check_failures(cluster, prometheus, queries, until_firing):
 
 def check_cluster(binary, until_firing):
     with tempfile.TemporaryDirectory() as name, ExitStack() as stack:
-        directory, ports = Path(name), free_ports()
+        directory, ports = Path(name), unused_ports()
         # Only the peers use TLS, so that there is a certificate to report.
         run(binary, "cert", "create", "--dir", directory)
         cluster = Cluster(binary, SHARDS, ports, directory / "cluster")

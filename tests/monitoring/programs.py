@@ -9,7 +9,7 @@ import urllib.parse
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.libraries.cluster import HTTP, PATIENCE_S
+from benches.local_cluster import HTTP, PATIENCE_S
 
 ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "deploy/prometheus/alerts.yml"
