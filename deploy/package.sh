@@ -4,7 +4,7 @@
 #     deploy/package.sh BINARY OUT_DIR
 #
 # DEBFULLNAME and DEBEMAIL set the package's maintainer. SOURCE_DATE_EPOCH sets the time of the files; the default is
-# the time of the last commit. Needs the Debian packages binutils, dpkg and dpkg-dev.
+# the time of the last commit. Needs cargo, and the Debian packages binutils, dpkg and dpkg-dev.
 set -euo pipefail
 umask 022
 
@@ -32,6 +32,7 @@ stage_common() {
   "$binary" completions zsh > "$share/zsh/site-functions/_raftcache"
   install -D -m 644 -t "$prefix/lib/systemd/system" "$static/raftcache.service"
   install -D -m 644 -t "$share/doc/raftcache" "$repository/README.md"
+  "$repository/deploy/licences.sh" "$share/doc/raftcache"
 }
 
 # build_tarball NAME: the archive has the layout of /usr/local, below one directory.

@@ -40,6 +40,7 @@ for library in $libraries; do
   esac
 done
 echo "hosts: files dns" > "$root/etc/nsswitch.conf"
+"$(dirname "$0")/image-licences.sh" "$root" $libraries
 
 # For TLS to a collector of traces, or to the source of an import. The paths are those of Debian, Fedora and SUSE.
 for roots in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem; do

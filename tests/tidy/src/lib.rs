@@ -7,6 +7,8 @@ mod code;
 mod docs;
 #[cfg(test)]
 mod manifests;
+#[cfg(all(test, target_os = "linux"))]
+mod packages;
 pub mod pages;
 pub mod source;
 
