@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Get, GroupId, NodeId, Query, ShardId, TransactionStep};
-use raftcache_service::{Admin, Multi, Operation};
+use raftcache_service::{Multi, Operation};
 use tokio::time::interval;
 
 use crate::cluster::Cluster;

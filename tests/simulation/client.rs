@@ -263,8 +263,9 @@ impl Client {
             trace: 0,
             budget: ReplyBudget::default(),
         };
-        let execute =
-            life.process.task("request", crate::spans::execute(&life.service, request, &self.book));
+        let execute = life
+            .process
+            .task("request", crate::spans::execute(&*life.service, request, &self.book));
         tokio::select! {
             biased;
             () = life.dead.cancelled() => Tried::Gone,

@@ -26,7 +26,7 @@ use raftcache_node::config::{self, Addresses, Config};
 use raftcache_node::{Environment, Node};
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::{Execute, NodeStatus, ReplicaStatus, Service};
+use raftcache_service::{NodeStatus, ReplicaStatus, SharedService};
 use raftcache_storage::directory_level::{DirectoryLevel as _, MemoryLevel};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
 use raftcache_storage::sim_files::{SimFiles, SimFilesBackup};
@@ -100,7 +100,7 @@ struct Store {
 /// One life of a node.
 pub struct Life {
     pub id: u64,
-    pub service: Service<ShardGroup>,
+    pub service: SharedService,
     pub process: SimProcess,
     /// What the network gives its frames to.
     pub handler: Arc<dyn Handler>,

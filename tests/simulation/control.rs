@@ -13,7 +13,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason, ShardId};
-use raftcache_service::{Admin, Execute, NodeStatus, Operation, Request};
+use raftcache_service::{NodeStatus, Operation, Request};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

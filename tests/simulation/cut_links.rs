@@ -6,7 +6,6 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::types::{GroupId, NodeId, Outcome};
-use raftcache_service::Execute as _;
 
 use crate::cluster::Cluster;
 use crate::disks::{get, put, simulate, until};

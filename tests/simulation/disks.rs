@@ -14,7 +14,7 @@ use raftcache_core::types::{
     ShardAnswer, ShardOp, Value, ValueKind,
 };
 use raftcache_raft::runtime::seed_thread;
-use raftcache_service::{Execute, NodeStatus, Operation, Request, Response};
+use raftcache_service::{NodeStatus, Operation, Request, Response};
 
 use crate::book::Book;
 use crate::cluster::{Cluster, RESERVE_BYTES};

@@ -73,7 +73,8 @@ impl Worker {
                 let life = life.ok_or(Reason::NotReady)?;
                 let args = Vec::from_iter(words.iter().map(|word| Bytes::from((*word).to_owned())));
                 let deadline = request_id.map(|_| now() + Duration::from_secs(2));
-                let wait = run_blocking(&life.service, &args, WaitOptions { deadline, request_id });
+                let wait =
+                    run_blocking(&*life.service, &args, WaitOptions { deadline, request_id });
                 return tokio::select! {
                     biased;
                     () = life.dead.cancelled() => crashed(),

@@ -10,7 +10,6 @@ use raftcache_core::cluster::hot_key_config::{HotKeyConfig, Mitigation};
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, NodeId};
-use raftcache_service::Admin;
 use tokio::time::{interval, sleep};
 use tokio_util::sync::CancellationToken;
 

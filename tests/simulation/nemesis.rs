@@ -11,7 +11,6 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Order};
 use raftcache_core::types::NodeId;
-use raftcache_service::{Admin, Execute};
 
 pub use self::deposed::MARGIN_PPM;
 use self::kinds::Fault::{self, *};

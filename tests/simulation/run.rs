@@ -17,7 +17,7 @@ use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::runtime::seed_thread;
-use raftcache_service::{Execute, ReplicaStatus};
+use raftcache_service::ReplicaStatus;
 use tokio_util::sync::CancellationToken;
 
 use crate::book::{Book, Counts};

@@ -17,7 +17,7 @@ use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{Command, Error, GroupId, NodeId, ShardId};
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::{Admin, Execute, Response};
+use raftcache_service::Response;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

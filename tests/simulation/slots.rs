@@ -13,7 +13,7 @@ use raftcache_core::types::limits::SESSION_IDLE_MS_MAX;
 use raftcache_core::types::{
     CallerRequestId, Command, Condition, Delete, Error, GroupId, Reason, RequestId, Sent, ShardId,
 };
-use raftcache_service::{Admin, Execute, Request};
+use raftcache_service::Request;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 

@@ -10,7 +10,7 @@ use raftcache_service::{Execute, Request, Response};
 use crate::book::Book;
 
 pub async fn execute(
-    service: &impl Execute,
+    service: &dyn Execute,
     request: Request,
     book: &Book,
 ) -> Result<Response, Error> {

@@ -12,7 +12,6 @@ use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
-use raftcache_service::Admin;
 
 use crate::book::Book;
 use crate::cluster::Cluster;

@@ -10,7 +10,6 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
-use raftcache_service::{Admin, Execute};
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::cluster::machine::ClusterCommand;
@@ -45,39 +46,42 @@ impl Controller {
     ///
     /// # Errors
     /// The frame is malformed, of another kind, or of another cluster.
-    pub async fn handle(
+    pub fn handle(
         &self,
         from: NodeId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> Result<Bytes, PeerRefusal> {
-        match kind {
-            FrameKind::Hello => self.on_hello(&decode(&payload, "hello")?),
-            FrameKind::Control => {
-                Ok(encode(&self.on_control(from, decode(&payload, "control")?).await))
+    ) -> BoxFuture<'_, Result<Bytes, PeerRefusal>> {
+        Box::pin(async move {
+            match kind {
+                FrameKind::Hello => self.on_hello(&decode(&payload, "hello")?),
+                FrameKind::Control => {
+                    Ok(encode(&self.on_control(from, decode(&payload, "control")?).await))
+                }
+                FrameKind::Table => {
+                    let request: TableRequest = decode(&payload, "table request")?;
+                    self.saw_epoch(from, request.epoch);
+                    Ok(self.on_table(request).await.encode())
+                }
+                FrameKind::Level => {
+                    Ok(encode(&self.on_level(decode(&payload, "level request")?).await?))
+                }
+                FrameKind::Script => {
+                    let request: ControlRequest = decode(&payload, "script request")?;
+                    let sha = ScriptSha(decode(&request.command, "name of a script")?);
+                    let read =
+                        self.read_script_here(sha, attempt_deadline(request.timeout_ms)).await;
+                    Ok(encode(&control_answer(read)))
+                }
+                FrameKind::FollowSecret => {
+                    let request: ControlRequest = decode(&payload, "credentials request")?;
+                    let epoch = decode(&request.command, "epoch of a role")?;
+                    Ok(encode(&control_answer(self.read_secret_here(epoch))))
+                }
+                FrameKind::Users => self.on_users(&payload).await,
+                kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
             }
-            FrameKind::Table => {
-                let request: TableRequest = decode(&payload, "table request")?;
-                self.saw_epoch(from, request.epoch);
-                Ok(self.on_table(request).await.encode())
-            }
-            FrameKind::Level => {
-                Ok(encode(&self.on_level(decode(&payload, "level request")?).await?))
-            }
-            FrameKind::Script => {
-                let request: ControlRequest = decode(&payload, "script request")?;
-                let sha = ScriptSha(decode(&request.command, "name of a script")?);
-                let read = self.read_script_here(sha, attempt_deadline(request.timeout_ms)).await;
-                Ok(encode(&control_answer(read)))
-            }
-            FrameKind::FollowSecret => {
-                let request: ControlRequest = decode(&payload, "credentials request")?;
-                let epoch = decode(&request.command, "epoch of a role")?;
-                Ok(encode(&control_answer(self.read_secret_here(epoch))))
-            }
-            FrameKind::Users => self.on_users(&payload).await,
-            kind => Err(PeerRefusal(format!("{kind:?} is not for the controller"))),
-        }
+        })
     }
 
     fn on_hello(&self, hello: &Hello) -> Result<Bytes, PeerRefusal> {

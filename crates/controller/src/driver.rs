@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, ReportLost};
 use raftcache_core::cluster::reconcile::{Action, abandoned, diff, wanted};
@@ -67,9 +68,11 @@ impl Driver {
     }
 
     /// Runs until cancelled. Replicas keep running afterwards: the node stops them in its own order.
-    pub async fn run(self, cancel: CancellationToken) {
-        let replacements = Replacements::new(self.controller.clone(), Arc::clone(&self.host));
-        tokio::join!(self.run_placed(&cancel), cancel.run_until_cancelled(replacements.run()));
+    pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let replacements = Replacements::new(self.controller.clone(), Arc::clone(&self.host));
+            tokio::join!(self.run_placed(&cancel), cancel.run_until_cancelled(replacements.run()));
+        })
     }
 
     async fn run_placed(mut self, cancel: &CancellationToken) {

@@ -13,7 +13,7 @@ use raftcache_core::cluster::machine::{ClusterCommand, EndMigration, ReportLost,
 use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
 use raftcache_core::codec::cluster_record::encode_command;
 use raftcache_core::types::{Error, GroupId, NodeId, ShardId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::replica::Replica;
 use tokio::time::sleep;
 
@@ -67,11 +67,7 @@ impl Controller {
     }
 
     /// Decides again on the locked table: a shard must not get slots between the check and the proposals.
-    async fn repair(
-        &self,
-        replica: &Replica<ClusterStateMachine>,
-        down: &DownNodes,
-    ) -> Result<(), Error> {
+    async fn repair(&self, replica: &ControllerGroup, down: &DownNodes) -> Result<(), Error> {
         let until = now() + REPORT_TIMEOUT;
         let (_locked, table) = self.lock_shards(replica, until).await?;
         for command in self.repairs(&table, down) {

@@ -13,8 +13,7 @@ use raftcache_base::transport::SharedTransport;
 use raftcache_core::cluster::machine::{Founder, Recover};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
-use raftcache_raft::replica::Replica;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_storage::directory_level::DirectoryLevel;
 use tokio::sync::{Notify, RwLock, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -76,7 +75,7 @@ pub(crate) struct Inner {
     pub(crate) saving: Mutex<()>,
     /// Wakes formation when a peer's hello arrives.
     pub(crate) hello_received: Notify,
-    pub(crate) replica: watch::Sender<Option<Replica<ClusterStateMachine>>>,
+    pub(crate) replica: watch::Sender<Option<ControllerGroup>>,
     pub(crate) table: watch::Sender<Arc<RoutingTable>>,
     pub(crate) join_state: watch::Sender<JoinState>,
     /// The newest epoch that a peer reported, and that peer.
@@ -268,7 +267,7 @@ impl Controller {
     }
 
     /// The controller's replica on this node, if it holds one and it runs.
-    pub fn replica(&self) -> Option<Replica<ClusterStateMachine>> {
+    pub fn replica(&self) -> Option<ControllerGroup> {
         self.inner.replica.borrow().clone()
     }
 

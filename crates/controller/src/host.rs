@@ -8,8 +8,8 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::types::{Error, LogKey, NodeId, ReplicaId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
-use raftcache_raft::replica::{Replica, members};
+use raftcache_raft::controller_group::ControllerGroup;
+use raftcache_raft::replica::members;
 
 use crate::balance::Leadership;
 
@@ -109,10 +109,7 @@ pub trait ControllerHost: Send + Sync + 'static {
     ///
     /// # Errors
     /// The caller retries a retryable error. Any other error means that the replica must not run.
-    fn open(
-        &self,
-        replica: ReplicaId,
-    ) -> BoxFuture<'static, Result<Replica<ClusterStateMachine>, HostError>>;
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>>;
 
     /// Waits until the replica opened last must end, because the disk under it failed.
     fn disk_failed(&self) -> BoxFuture<'static, ()> {

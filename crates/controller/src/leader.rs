@@ -13,7 +13,7 @@ use raftcache_core::codec::cluster_record::{
 };
 use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
 use raftcache_raft::cluster_machine::ClusterStateMachine;
-use raftcache_raft::replica::Replica;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::state_machine::Applied;
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout_at;
@@ -32,7 +32,7 @@ impl Controller {
     pub(crate) async fn propose_from(
         &self,
         from: NodeId,
-        replica: &Replica<ClusterStateMachine>,
+        replica: &ControllerGroup,
         command: Bytes,
         until: Instant,
     ) -> Result<Bytes, Error> {
@@ -88,7 +88,7 @@ impl Controller {
     /// Clients cause these commands, so they must leave room for the controller's own.
     async fn propose_for_client(
         &self,
-        replica: &Replica<ClusterStateMachine>,
+        replica: &ControllerGroup,
         command: Bytes,
         until: Instant,
     ) -> Result<Bytes, Error> {
@@ -110,7 +110,7 @@ impl Controller {
     /// Always `Rejected`: nothing was changed.
     pub(crate) async fn lock_shards(
         &self,
-        replica: &Replica<ClusterStateMachine>,
+        replica: &ControllerGroup,
         until: Instant,
     ) -> Result<(RwLockWriteGuard<'_, BTreeMap<NodeId, ShardsRead>>, Arc<RoutingTable>), Error>
     {
@@ -128,7 +128,7 @@ impl Controller {
     /// would stop every replica.
     pub(crate) async fn propose_here(
         &self,
-        replica: &Replica<ClusterStateMachine>,
+        replica: &ControllerGroup,
         command: Bytes,
         until: Instant,
     ) -> Result<Bytes, Error> {

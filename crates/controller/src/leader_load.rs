@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, LeaderShift, Reconfigure};
 use raftcache_core::cluster::table::RoutingTable;
@@ -34,25 +35,31 @@ const GAIN_MIN: f64 = 0.1;
 type ShardRates = BTreeMap<ShardId, f64>;
 
 /// Runs until cancelled.
-pub async fn run(controller: Controller, hot_keys: Arc<HotKeys>, cancel: CancellationToken) {
-    if !controller.inner.settings.cluster.spread_by_load {
-        return;
-    }
-    let mut spreader = LoadSpreader::default();
-    let work = async {
-        loop {
-            sleep(READING_INTERVAL).await;
-            if !controller.replica().is_some_and(|replica| replica.is_leader()) {
-                spreader.forget_load();
-                continue;
-            }
-            let table = Arc::clone(&controller.inner.table.borrow());
-            if let Some(shift) = spreader.observe(now(), &table, &hot_keys.view()) {
-                propose_shift(&controller, shift).await;
-            }
+pub fn run(
+    controller: Controller,
+    hot_keys: Arc<HotKeys>,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if !controller.inner.settings.cluster.spread_by_load {
+            return;
         }
-    };
-    cancel.run_until_cancelled(Box::pin(work)).await;
+        let mut spreader = LoadSpreader::default();
+        let work = async {
+            loop {
+                sleep(READING_INTERVAL).await;
+                if !controller.replica().is_some_and(|replica| replica.is_leader()) {
+                    spreader.forget_load();
+                    continue;
+                }
+                let table = Arc::clone(&controller.inner.table.borrow());
+                if let Some(shift) = spreader.observe(now(), &table, &hot_keys.view()) {
+                    propose_shift(&controller, shift).await;
+                }
+            }
+        };
+        cancel.run_until_cancelled(Box::pin(work)).await;
+    })
 }
 
 async fn propose_shift(controller: &Controller, shift: LeaderShift) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
@@ -28,29 +28,31 @@ const STORE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::fr
 
 impl Controller {
     /// Does the controller's work on this node until it is cancelled, then stops the replica.
-    pub async fn run(self) {
-        // Boxed: every task that runs it would carry its size on its stack.
-        let work = Box::pin(async {
-            tokio::join!(
-                self.run_formation(),
-                self.ensure_formed(),
-                self.run_recovery(),
-                self.run_registration(),
-                self.follow_table(),
-                self.update_addresses(),
-                self.log_waits(),
-                self.log_ignored_settings(),
-                self.log_alarms(),
-                self.repair_empty_shards(),
-                self.watch_builds(),
-                self.confirm_users(),
-                self.import_users(),
-            )
-        });
-        self.inner.cancel.run_until_cancelled(work).await;
-        if let Some(replica) = self.inner.replica.send_replace(None) {
-            replica.shutdown().await;
-        }
+    pub fn run(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            // Boxed: every task that runs it would carry its size on its stack.
+            let work = Box::pin(async {
+                tokio::join!(
+                    self.run_formation(),
+                    self.ensure_formed(),
+                    self.run_recovery(),
+                    self.run_registration(),
+                    self.follow_table(),
+                    self.update_addresses(),
+                    self.log_waits(),
+                    self.log_ignored_settings(),
+                    self.log_alarms(),
+                    self.repair_empty_shards(),
+                    self.watch_builds(),
+                    self.confirm_users(),
+                    self.import_users(),
+                )
+            });
+            self.inner.cancel.run_until_cancelled(work).await;
+            if let Some(replica) = self.inner.replica.send_replace(None) {
+                replica.shutdown().await;
+            }
+        })
     }
 
     /// Forms or finds the cluster, runs the controller's replica if there is one here, and sends hellos until every

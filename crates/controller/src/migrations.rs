@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -30,7 +31,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::runtime::draw;
 use raftcache_raft::shard_group::{Leaving, ShardGroup};
-use raftcache_service::{Execute as _, Service};
+use raftcache_service::SharedService;
 use tokio::time::{sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -71,7 +72,7 @@ enum MigrationRole {
 
 /// Shards that are led from here.
 pub(crate) fn led_shards(
-    service: &Service<ShardGroup>,
+    service: &SharedService,
 ) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
     let groups = service.registry().all().into_iter();
     let led_shards = groups.filter(|(_, group)| group.replica().is_leader());
@@ -81,7 +82,7 @@ pub(crate) fn led_shards(
 /// Drives the migrations of the shards that this node leads.
 pub struct Migrations {
     controller: Controller,
-    service: Service<ShardGroup>,
+    service: SharedService,
     /// Consecutive failed migrations, by source shard.
     failed: Mutex<BTreeMap<ShardId, u32>>,
     /// Reduced migration size in logical bytes, for shards whose writers outran `BYTES_MAX`. Kept until all slots have
@@ -90,7 +91,7 @@ pub struct Migrations {
 }
 
 impl Migrations {
-    pub fn new(controller: Controller, service: Service<ShardGroup>) -> Self {
+    pub fn new(controller: Controller, service: SharedService) -> Self {
         Migrations {
             controller,
             service,
@@ -100,34 +101,36 @@ impl Migrations {
     }
 
     /// Moves slots until cancelled, and raises `alarm` while they do not move.
-    pub async fn run(self, alarm: MoveAlarm, cancel: CancellationToken) {
-        let mut stalls = StallWatch::new(alarm, self.service.status().snapshot_rate_max);
-        let mut tables = self.controller.table();
-        let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
-        let (mut last, mut since) = (None, now());
-        loop {
-            let table = Arc::clone(&tables.borrow_and_update());
-            let turn = (table.last_migration, table.may_migrate(), table.target.is_empty());
-            if last != Some(turn) {
-                (last, since) = (Some(turn), now());
-            }
-            stalls.observe(&table);
-            if table.target.is_empty() {
-                self.portion_bytes.lock().clear();
-            }
-            for (shard, role, group) in self.due(&table, since.elapsed()) {
-                if busy.insert((shard, role)) {
-                    work.push(self.perform(Arc::clone(&table), shard, role, group));
+    pub fn run(self, alarm: MoveAlarm, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut stalls = StallWatch::new(alarm, self.service.status().snapshot_rate_max);
+            let mut tables = self.controller.table();
+            let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
+            let (mut last, mut since) = (None, now());
+            loop {
+                let table = Arc::clone(&tables.borrow_and_update());
+                let turn = (table.last_migration, table.may_migrate(), table.target.is_empty());
+                if last != Some(turn) {
+                    (last, since) = (Some(turn), now());
+                }
+                stalls.observe(&table);
+                if table.target.is_empty() {
+                    self.portion_bytes.lock().clear();
+                }
+                for (shard, role, group) in self.due(&table, since.elapsed()) {
+                    if busy.insert((shard, role)) {
+                        work.push(self.perform(Arc::clone(&table), shard, role, group));
+                    }
+                }
+                tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => return,
+                    Some(done) = work.next(), if !work.is_empty() => drop(busy.remove(&done)),
+                    changed = tables.changed() => if changed.is_err() { return },
+                    () = sleep(CHECK_EVERY) => {}
                 }
             }
-            tokio::select! {
-                biased;
-                () = cancel.cancelled() => return,
-                Some(done) = work.next(), if !work.is_empty() => drop(busy.remove(&done)),
-                changed = tables.changed() => if changed.is_err() { return },
-                () = sleep(CHECK_EVERY) => {}
-            }
-        }
+        })
     }
 
     /// The pending work of the groups that this node leads. `idle` is how long a migration could have started and none

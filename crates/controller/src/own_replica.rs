@@ -9,8 +9,7 @@ use std::sync::Arc;
 
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
-use raftcache_raft::replica::Replica;
+use raftcache_raft::controller_group::ControllerGroup;
 use tokio::time::sleep;
 
 use crate::handle::Controller;
@@ -124,14 +123,14 @@ impl Controller {
     }
 
     /// With `initialize`, makes the founders the group's first members. Never returns.
-    async fn initialize_then_wait(&self, replica: &Replica<ClusterStateMachine>, initialize: bool) {
+    async fn initialize_then_wait(&self, replica: &ControllerGroup, initialize: bool) {
         if initialize {
             self.initialize_founders(replica).await;
         }
         std::future::pending().await
     }
 
-    async fn initialize_founders(&self, replica: &Replica<ClusterStateMachine>) {
+    async fn initialize_founders(&self, replica: &ControllerGroup) {
         let mut backoff = BACKOFF;
         loop {
             match self.initialize(replica).await {
@@ -142,7 +141,7 @@ impl Controller {
         }
     }
 
-    async fn initialize(&self, replica: &Replica<ClusterStateMachine>) -> Result<(), Error> {
+    async fn initialize(&self, replica: &ControllerGroup) -> Result<(), Error> {
         if replica.is_initialized().await? {
             return Ok(());
         }

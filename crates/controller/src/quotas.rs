@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -19,7 +20,7 @@ use raftcache_core::types::{
     Command, Error, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
 };
 use raftcache_raft::shard_group::{LimitPlan, ShardGroup};
-use raftcache_service::{Admin as _, Service, ShardUsage};
+use raftcache_service::{Admin as _, ShardUsage, SharedService};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -40,7 +41,7 @@ const EVICTED_MAX: u64 = 1024 * 1024;
 /// Keeps the quotas of the groups of a node.
 pub struct Quotas {
     controller: Controller,
-    service: Service<ShardGroup>,
+    service: SharedService,
     /// The pool of the newest table, computed once for all groups. Held briefly, never across an await.
     pool: Mutex<(Arc<RoutingTable>, QuotaPool)>,
 }
@@ -96,25 +97,27 @@ impl LeaderState {
 }
 
 impl Quotas {
-    pub fn new(controller: Controller, service: Service<ShardGroup>) -> Self {
+    pub fn new(controller: Controller, service: SharedService) -> Self {
         Quotas { controller, service, pool: Mutex::default() }
     }
 
     /// Runs until cancelled.
-    pub async fn run(self, cancel: CancellationToken) {
-        let registry = self.service.registry();
-        loop {
-            let seen = registry.change();
-            let groups = registry.all().into_iter();
-            let groups = groups.filter_map(|(id, group)| Some(self.keep(id.shard()?, group)));
-            let mut all: FuturesUnordered<_> = groups.collect();
-            tokio::select! {
-                biased;
-                () = cancel.cancelled() => return,
-                () = registry.changed(seen) => {}
-                Some(()) = all.next() => return,
+    pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let registry = self.service.registry();
+            loop {
+                let seen = registry.change();
+                let groups = registry.all().into_iter();
+                let groups = groups.filter_map(|(id, group)| Some(self.keep(id.shard()?, group)));
+                let mut all: FuturesUnordered<_> = groups.collect();
+                tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => return,
+                    () = registry.changed(seen) => {}
+                    Some(()) = all.next() => return,
+                }
             }
-        }
+        })
     }
 
     /// Keeps the quota of one group until the node stops.

@@ -9,7 +9,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{Command, Error, SetLevel, ShardId, Write};
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::Service;
+use raftcache_service::SharedService;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -18,7 +18,7 @@ use crate::migrations::led_shards;
 use crate::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
 
 /// Runs until cancelled.
-pub async fn run(controller: Controller, service: Service<ShardGroup>, cancel: CancellationToken) {
+pub async fn run(controller: Controller, service: SharedService, cancel: CancellationToken) {
     let mut tables = controller.table();
     let work = async {
         loop {

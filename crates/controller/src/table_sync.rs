@@ -10,7 +10,7 @@ use raftcache_core::cluster::machine::lineage_of;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, NodeId, RoutingEpoch};
 use raftcache_raft::cluster_machine::ClusterStateMachine;
-use raftcache_raft::replica::Replica;
+use raftcache_raft::controller_group::ControllerGroup;
 use tokio::time::{sleep, timeout};
 
 use crate::founders::Founders;
@@ -103,7 +103,7 @@ impl Controller {
         }
     }
 
-    async fn follow(&self, replica: &Replica<ClusterStateMachine>) {
+    async fn follow(&self, replica: &ControllerGroup) {
         let mut index = 0;
         loop {
             self.publish(replica.with_machine(ClusterStateMachine::table));

@@ -22,10 +22,10 @@ use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable};
 use raftcache_core::types::Level;
 use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId, SLOTS, ShardId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::heartbeat::Heartbeats;
 use raftcache_raft::lost_replicas::LostReplicas;
-use raftcache_raft::replica::{Replica, ReplicaDeps};
+use raftcache_raft::replica::ReplicaDeps;
 use raftcache_raft::send_rate::SendRate;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::state_machine::StateMachine;
@@ -89,15 +89,12 @@ impl ControllerHost for Host {
         std::future::ready(Ok(())).boxed()
     }
 
-    fn open(
-        &self,
-        replica: ReplicaId,
-    ) -> BoxFuture<'static, Result<Replica<ClusterStateMachine>, HostError>> {
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>> {
         let (node, deps) = (self.node, self.deps.clone());
         self.started.lock().insert(replica);
         let key = LogKey { group: GroupId::CONTROLLER, replica };
         async move {
-            Replica::start(key, node, ClusterStateMachine::default(), false, deps)
+            ControllerGroup::open(key, node, false, deps)
                 .await
                 .map_err(|error| Error::from(Reason::Internal { detail: error.to_string() }).into())
         }

@@ -18,8 +18,8 @@ use crate::access::audit;
 ///
 /// # Errors
 /// The controller did not confirm a change.
-pub async fn run<S: Execute>(
-    service: &S,
+pub async fn run(
+    service: &dyn Execute,
     row: &Row,
     args: &[Bytes],
     (caller, from): (Option<&User>, Requester),

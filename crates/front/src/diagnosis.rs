@@ -23,7 +23,7 @@ pub struct DoctorPage {
 }
 
 impl DoctorPage {
-    pub async fn of(service: &impl Admin) -> Self {
+    pub async fn of(service: &dyn Admin) -> Self {
         let (started_us, node) = (SystemClock.wall_us(), service.status().node);
         let resp_addr = service.table().nodes.get(&node).map(|info| info.resp_addr.clone());
         let resp_addr = resp_addr.filter(|addr| !addr.is_empty());
@@ -50,7 +50,7 @@ pub struct LogLevelPage {
 }
 
 impl LogLevelOrder {
-    pub fn perform(self, service: &impl Execute) -> Result<LogLevelPage, Error> {
+    pub fn perform(self, service: &dyn Execute) -> Result<LogLevelPage, Error> {
         let duration = self.duration.as_deref().map(time::parse_or_seconds).transpose();
         let state = match (self.level, duration.map_err(|why| invalid("duration", why))?) {
             (Some(level), duration) => live_filter::change(&level, duration)?,

@@ -65,7 +65,7 @@ impl EvictionPage {
 impl EvictionOrder {
     pub async fn perform(
         self,
-        service: &impl Execute,
+        service: &dyn Execute,
         deadline: Instant,
     ) -> Result<EvictionPage, Error> {
         let change = self.change(staying_shards(&service.table()))?;

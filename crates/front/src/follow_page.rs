@@ -45,11 +45,11 @@ impl FollowPage {
     }
 
     /// Asks every node, unless the cluster follows nothing.
-    pub async fn gather(service: &impl Admin) -> Self {
+    pub async fn gather(service: &dyn Admin) -> Self {
         Self::gather_by(service, now() + 2 * NODE_TIMEOUT).await
     }
 
-    pub async fn gather_by(service: &impl Admin, deadline: Instant) -> Self {
+    pub async fn gather_by(service: &dyn Admin, deadline: Instant) -> Self {
         let (table, mut shards) = (service.table(), Vec::new());
         if table.follow.phase != FollowPhase::None {
             let own = service.status();
@@ -114,7 +114,7 @@ impl FollowStartOrder {
 
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<FollowPage, Error> {
         let rate = self.rate.as_deref().unwrap_or(RATE_DEFAULT).trim();
@@ -144,7 +144,7 @@ pub struct FollowStopOrder {}
 impl FollowStopOrder {
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<FollowPage, Error> {
         service.change_follow(FollowOrder::Stop, deadline).await?;
@@ -160,7 +160,7 @@ pub struct PromoteOrder {}
 impl PromoteOrder {
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<FollowPage, Error> {
         if let Some(why) = FollowPage::gather_by(service, deadline).await.incomplete_copy() {

@@ -37,8 +37,8 @@ pub type Checked = (Operation, Option<CallerRequestId>);
 
 /// The service behind a front end, with the front end's limits and measurements.
 #[derive(Debug)]
-pub struct FrontEnd<S> {
-    pub service: Arc<S>,
+pub struct FrontEnd {
+    pub service: Arc<dyn Execute>,
     pub limits: FrontLimits,
     pub tracer: Arc<Tracer>,
     shedder: Option<Arc<Shedder>>,
@@ -50,9 +50,9 @@ pub struct FrontEnd<S> {
     refused_on_connection: IntCounter,
 }
 
-/// The context of a call.
+/// Who sent a request, when, and with which deadline.
 #[derive(Clone, Copy, Debug)]
-pub struct Call<'a> {
+pub struct RequestContext<'a> {
     pub arrived: Instant,
     pub deadline: Instant,
     /// The caller's W3C `traceparent`, if it sent one.
@@ -72,7 +72,7 @@ pub trait NamedClient: Sync + std::fmt::Debug {
     fn name(&self) -> String;
 }
 
-impl<'a> Call<'a> {
+impl<'a> RequestContext<'a> {
     /// The sender, if its rights are still to be checked.
     pub fn unchecked_sender(&self) -> Option<Sender<'a>> {
         match self.authorization {
@@ -89,9 +89,9 @@ const OK: usize = 0;
 const CANCELLED: usize = 3;
 
 /// One call while it runs; counts it when dropped, also when the caller went away.
-struct Running<'a, S> {
-    front: &'a FrontEnd<S>,
-    call: &'a Call<'a>,
+struct Running<'a> {
+    front: &'a FrontEnd,
+    call: &'a RequestContext<'a>,
     kind: OperationKind,
     started: Instant,
     has_ended: bool,
@@ -102,7 +102,7 @@ struct Running<'a, S> {
     timeline: Timeline,
 }
 
-impl<S> Drop for Running<'_, S> {
+impl Drop for Running<'_> {
     fn drop(&mut self) {
         if !self.has_ended {
             self.end(None);
@@ -110,7 +110,7 @@ impl<S> Drop for Running<'_, S> {
     }
 }
 
-impl<S> Running<'_, S> {
+impl Running<'_> {
     /// `result` is `None` if the caller went away.
     fn end(&mut self, result: Option<&Result<Response, Error>>) {
         self.has_ended = true;
@@ -168,10 +168,10 @@ impl<S> Running<'_, S> {
     }
 }
 
-impl<S: Execute> FrontEnd<S> {
+impl FrontEnd {
     pub fn new(
         protocol: &'static str,
-        service: Arc<S>,
+        service: Arc<dyn Execute>,
         limits: FrontLimits,
         metrics: &Metrics,
     ) -> Self {
@@ -224,7 +224,7 @@ impl<S: Execute> FrontEnd<S> {
         &self,
         kind: OperationKind,
         checked: Result<Checked, Error>,
-        call: Call<'_>,
+        call: RequestContext<'_>,
         budget: &ReplyBudget,
     ) -> Result<Response, Error> {
         self.in_flight.inc();
@@ -266,12 +266,12 @@ impl<S: Execute> FrontEnd<S> {
         &self,
         kind: OperationKind,
         checked: Result<Checked, Error>,
-        call: &Call<'_>,
+        call: &RequestContext<'_>,
         budget: &ReplyBudget,
         (started, sampled): (Instant, Option<u128>),
         authorized: &mut Option<Arc<User>>,
     ) -> Result<Response, Error> {
-        let Call { arrived, deadline, trace, activity, authorization, .. } = *call;
+        let RequestContext { arrived, deadline, trace, activity, authorization, .. } = *call;
         let held = activity.map(Activity::operation).transpose();
         let _held = held.inspect_err(|_| self.refused_on_connection.inc())?;
         let (operation, mut request_id) = checked?;
@@ -303,7 +303,7 @@ impl<S: Execute> FrontEnd<S> {
         let (span, trace) = span(kind, sampled, trace);
         let budget = budget.clone();
         let request = Request { operation, request_id, arrived, deadline, trace, budget };
-        let execute = pin!(self.service.execute(request));
+        let execute = self.service.execute(request);
         let mut response = if span.is_disabled() {
             execute.await?
         } else {

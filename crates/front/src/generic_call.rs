@@ -23,10 +23,10 @@ use raftcache_core::types::{
     RespValue, ShardAnswer, ShardOp, TransactionStep,
 };
 use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
-use raftcache_service::{Execute, Multi, Operation, Response};
+use raftcache_service::{Multi, Operation, Response};
 
 use crate::access::Authorization;
-use crate::front_end::{Call, Checked, FrontEnd};
+use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::validate::invalid;
 use crate::{acl_commands, publishing, script_commands};
 
@@ -66,10 +66,10 @@ pub fn only_reads(args: &[Bytes]) -> bool {
 /// # Errors
 /// `InvalidArgument` for a command that `Call` does not serve; otherwise a failure of the service, as for
 /// [`FrontEnd::run`]. The outcome is `Unknown` if only some of the command's keys were changed.
-pub async fn run<S: Execute>(
-    front: &FrontEnd<S>,
+pub async fn run(
+    front: &FrontEnd,
     request: Result<GenericCall, Error>,
-    call: Call<'_>,
+    call: RequestContext<'_>,
     budget: &ReplyBudget,
 ) -> Result<RespValue, Error> {
     let refuse = async |error| {
@@ -107,7 +107,7 @@ pub async fn run<S: Execute>(
         ))
         .await;
     }
-    let call = Call { command: row.as_ref().ok().map(|row| row.name), ..call };
+    let call = RequestContext { command: row.as_ref().ok().map(|row| row.name), ..call };
     let planned = match planned(front, row.clone(), &request) {
         Ok(planned) => planned,
         Err(error) => return refuse(error).await,
@@ -122,11 +122,11 @@ pub async fn run<S: Execute>(
 
 /// Runs a blocking command within the call's deadline. Only its pops count as requests. A caller that leaves drops this
 /// future, and with it the wait.
-async fn block<S: Execute>(
-    front: &FrontEnd<S>,
+async fn block(
+    front: &FrontEnd,
     (command, row): (BlockingCommand, &'static Row),
     request: &GenericCall,
-    call: Call<'_>,
+    call: RequestContext<'_>,
     budget: &ReplyBudget,
 ) -> Result<RespValue, Error> {
     let options = WaitOptions { deadline: Some(call.deadline), request_id: request.request_id };
@@ -144,7 +144,7 @@ async fn block<S: Execute>(
             WaitStep::Run(operation, request_id) => (*operation, request_id),
         };
         let authorization = Authorization::Checked(user.as_deref());
-        let call = Call { arrived, authorization, ..call };
+        let call = RequestContext { arrived, authorization, ..call };
         let result = deliver(front, checked, call, budget).await;
         if let Some(reply) = waiter.finish(result)? {
             return Ok(reply);
@@ -153,10 +153,10 @@ async fn block<S: Execute>(
 }
 
 /// Runs an operation. A caller that leaves drops this future, which takes its pop back.
-async fn deliver<S: Execute>(
-    front: &FrontEnd<S>,
+async fn deliver(
+    front: &FrontEnd,
     checked: Checked,
-    call: Call<'_>,
+    call: RequestContext<'_>,
     budget: &ReplyBudget,
 ) -> Result<Response, Error> {
     let (delivery, own) = delivers_elements(&checked.0).then(|| Delivery::new(budget)).unzip();
@@ -169,14 +169,14 @@ async fn deliver<S: Execute>(
 }
 
 /// Runs a command that `user` may run.
-async fn execute<S: Execute>(
-    front: &FrontEnd<S>,
+async fn execute(
+    front: &FrontEnd,
     Planned { plan, context, request_id, writes }: Planned<'_>,
     user: Option<&User>,
-    call: Call<'_>,
+    call: RequestContext<'_>,
     budget: &ReplyBudget,
 ) -> Result<RespValue, Error> {
-    let mut call = Call { authorization: Authorization::Checked(user), ..call };
+    let mut call = RequestContext { authorization: Authorization::Checked(user), ..call };
     let plan = match plan {
         Plan::Script(script) => {
             let started = now();
@@ -211,8 +211,8 @@ async fn execute<S: Execute>(
 }
 
 /// Plans a command. Redis's error for a malformed one is a plan too.
-fn planned<'a, S: Execute>(
-    front: &'a FrontEnd<S>,
+fn planned<'a>(
+    front: &'a FrontEnd,
     row: Result<&'static Row, RespValue>,
     request: &GenericCall,
 ) -> Result<Planned<'a>, Error> {

@@ -40,7 +40,7 @@ pub struct HotKeyRow {
 }
 
 impl HotKeysPage {
-    pub fn of(service: &impl Admin) -> Self {
+    pub fn of(service: &dyn Admin) -> Self {
         let (view, table) = (service.hot_view(), service.table());
         HotKeysPage {
             config: table.hot_keys,
@@ -88,7 +88,7 @@ pub struct HotKeyOrder {
 impl HotKeyOrder {
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<HotKeyConfig, Error> {
         let config = self.applied_to(service.table().hot_keys)?;

@@ -168,7 +168,7 @@ fn node_id(field: &'static str, node: u64) -> Result<NodeId, Error> {
 }
 
 /// Refuses a drain whose replicas the other nodes cannot hold.
-async fn check_drain(service: &impl Admin, node: NodeId, order: Order) -> Result<(), Error> {
+async fn check_drain(service: &dyn Admin, node: NodeId, order: Order) -> Result<(), Error> {
     let table = service.table();
     // The controller refuses an invalid order, by a newer table.
     let moves = plan(&table, Some(order)).map_or_else(|_| Vec::new(), |plan| plan.moves);
@@ -190,7 +190,7 @@ impl NodeOrder {
     /// If there can be no node of that id; if data loss is accepted of a change that costs none; what the service says.
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<NodeAnswer, Error> {
         let node = node_id("node", self.node)?;
@@ -207,7 +207,7 @@ impl NodeOrder {
         };
         let order = Order::ChangeNode(ChangeNode { node, change });
         if self.change == Change::Drain {
-            Box::pin(check_drain(service, node, order)).await?;
+            check_drain(service, node, order).await?;
         }
         if self.dry_run {
             return Ok(NodeAnswer::Planned(MovesPage::planned(service, Some(order))?));
@@ -224,7 +224,7 @@ impl LeaderOrder {
     /// If there can be no such shard or node; what the service says.
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<WithPlan<ShardsPage, MovesPage>, Error> {
         let node = node_id("node", self.node)?;
@@ -242,11 +242,7 @@ impl RebalanceOrder {
     ///
     /// # Errors
     /// What the service says.
-    pub async fn perform(
-        self,
-        service: &impl Admin,
-        deadline: Instant,
-    ) -> Result<MovesPage, Error> {
+    pub async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<MovesPage, Error> {
         let moves = MovesPage::planned(service, Some(Order::SpreadLeaders))?;
         if !self.dry_run {
             service.order(Order::SpreadLeaders, deadline).await?;
@@ -262,7 +258,7 @@ impl SlotsOrder {
     /// If there can be no such shard, or several things are ordered; what the service says.
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<WithPlan<SlotsPage, SlotsPlan>, Error> {
         if self.dry_run {
@@ -272,7 +268,7 @@ impl SlotsOrder {
         Ok(WithPlan { state: SlotsPage::new(&*self.execute(service, deadline).await?), plan: None })
     }
 
-    async fn plan(self, service: &impl Admin) -> Result<SlotsPlan, Error> {
+    async fn plan(self, service: &dyn Admin) -> Result<SlotsPlan, Error> {
         let table = service.table();
         if table.slots.is_empty() {
             return Err(Reason::NotReady.into());
@@ -292,7 +288,7 @@ impl SlotsOrder {
     /// As `perform`; answers the table that shows the order.
     pub(crate) async fn execute(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
         let table = service.table();
@@ -345,7 +341,7 @@ impl ShardOrder {
     /// If there can be no such shard; what the service says.
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<ShardOrderAnswer, Error> {
         let shard = shard_id(self.shard)?;
@@ -366,11 +362,7 @@ impl RecoverOrder {
     ///
     /// # Errors
     /// If there can be no node of such an id; what the service says.
-    pub async fn perform(
-        self,
-        service: &impl Admin,
-        deadline: Instant,
-    ) -> Result<NodesPage, Error> {
+    pub async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<NodesPage, Error> {
         let gone = self.gone.iter().map(|node| node_id("gone", *node)).collect::<Result<_, _>>()?;
         let table = service.recover(gone, self.accept_data_loss, deadline).await?;
         Ok(NodesPage::new(&table))

@@ -10,17 +10,17 @@ use raftcache_core::types::{Error, Reason, RequestId, RespValue};
 use raftcache_service::{Execute, Permit};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::front_end::Call;
+use crate::front_end::RequestContext;
 
 /// Admits a pub/sub command, which publishes `messages` if it has any.
 ///
 /// # Errors
 /// The cluster's level, a rate limit, overload, or a node that starts or stops. All are `Rejected`.
-pub(crate) async fn admit<'s, S: Execute>(
-    service: &'s S,
+pub(crate) async fn admit<'s>(
+    service: &'s dyn Execute,
     messages: &[ChannelMessage],
     user: Option<&User>,
-    call: Call<'_>,
+    call: RequestContext<'_>,
 ) -> Result<(&'s Arc<Broker>, Permit<'s>), Error> {
     if let Some(shedder) = service.shedder() {
         let address = call.activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
@@ -45,12 +45,12 @@ pub(crate) async fn finish_script(broker: Option<&Arc<Broker>>, reply: RespValue
 ///
 /// # Errors
 /// As `admit`.
-pub(crate) async fn publish_once<S: Execute>(
-    service: &S,
+pub(crate) async fn publish_once(
+    service: &dyn Execute,
     message: ChannelMessage,
     id: Option<RequestId>,
     user: Option<&User>,
-    call: Call<'_>,
+    call: RequestContext<'_>,
 ) -> Result<RespValue, Error> {
     let retry_id = id.map(|id| user.map_or(id, |user| user.scope(id))).map(|id| {
         let mut hash =

@@ -16,8 +16,8 @@ static COMPILERS: Semaphore = Semaphore::const_new(2);
 ///
 /// # Errors
 /// The store cannot be reached by the deadline.
-pub async fn resolve<S: Execute>(
-    service: &S,
+pub async fn resolve(
+    service: &dyn Execute,
     plan: ScriptPlan,
     user: Option<&User>,
     context: &Context<'_>,
@@ -65,8 +65,8 @@ pub async fn resolve<S: Execute>(
 }
 
 /// Loads a script if it compiles.
-async fn load<S: Execute>(
-    service: &S,
+async fn load(
+    service: &dyn Execute,
     source: ScriptSource,
     deadline: Instant,
 ) -> Result<RespValue, Error> {

@@ -54,7 +54,7 @@ impl FinishOrder {
     /// As `Admin::finish_upgrade`.
     pub async fn perform(
         self,
-        service: &impl Admin,
+        service: &dyn Admin,
         deadline: Instant,
     ) -> Result<UpgradePage, Error> {
         service.finish_upgrade(deadline).await?;
@@ -64,7 +64,7 @@ impl FinishOrder {
 
 impl UpgradePage {
     /// Asks every node that has a data directory.
-    pub async fn of(service: &impl Admin, deadline: Instant) -> Self {
+    pub async fn of(service: &dyn Admin, deadline: Instant) -> Self {
         let (own, table) = (service.status(), service.table());
         let until = now() + NODE_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
         let others = table.stores().into_keys().filter(|node| *node != own.node);

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::FrontLimits;
 use crate::access::Sender;
-use crate::front_end::{Call, FrontEnd};
+use crate::front_end::{FrontEnd, RequestContext};
 use crate::socket::activity::Activity;
 use crate::validate::{self, invalid};
 
@@ -198,11 +198,11 @@ impl WatchCaller {
 /// Starts a watch. The call's deadline bounds only the start.
 ///
 /// # Errors
-/// Invalid parameters, a missing right, a rate limit, or the error of `Execute::watch`.
-pub(crate) async fn open<S: Execute>(
-    front: &FrontEnd<S>,
+/// Invalid parameters, a missing right, a rate limit, or the error of `Messaging::watch`.
+pub(crate) async fn open(
+    front: &FrontEnd,
     parameters: WatchParameters,
-    call: Call<'_>,
+    call: RequestContext<'_>,
     activity: Option<Arc<Activity>>,
 ) -> Result<WatchMessages, Error> {
     let (filter, (after, rights_suffix)) =
@@ -245,8 +245,8 @@ pub(crate) async fn open<S: Execute>(
     })))
 }
 
-struct WatchSession<S> {
-    service: Arc<S>,
+struct WatchSession {
+    service: Arc<dyn Execute>,
     parameters: WatchParameters,
     filter: Filter,
     caller: WatchCaller,
@@ -267,7 +267,7 @@ struct WatchSession<S> {
     bookmarked: Option<Cursor>,
 }
 
-impl<S: Execute> WatchSession<S> {
+impl WatchSession {
     async fn next(&mut self) -> Result<(WatchMessage, String), Error> {
         loop {
             if let Some(mut next) = self.queue.pop_front() {

@@ -26,7 +26,7 @@ use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
 use raftcache_service::follow::{FeederStatus, Feeders, SourceDialer};
 use raftcache_service::{
-    Execute as _, NodeLevels, Options, Registry, ReplicaStatus, Service, ServiceParts,
+    Execute as _, NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService,
     ShutdownPhase, StatusSource, Verified,
 };
 use raftcache_storage::replicas_started::ReplicasStarted;
@@ -164,7 +164,7 @@ impl StatusSource for NodeStatusSource {
 
 /// A running node.
 pub struct Node {
-    service: Service<ShardGroup>,
+    service: SharedService,
     controller: Controller,
     host: Arc<Host>,
     handler: Arc<dyn Handler>,
@@ -183,7 +183,11 @@ pub struct Node {
 
 impl Node {
     /// Starts a node. It forms or joins its cluster by itself; `handler` must be served to peers.
-    pub async fn start(config: &Config, environment: Environment) -> anyhow::Result<Self> {
+    pub fn start(config: &Config, environment: Environment) -> BoxFuture<'_, anyhow::Result<Self>> {
+        Box::pin(Self::assemble(config, environment))
+    }
+
+    async fn assemble(config: &Config, environment: Environment) -> anyhow::Result<Self> {
         let (cancel, driver_cancel) = (CancellationToken::new(), CancellationToken::new());
         let metrics = Arc::clone(&environment.metrics);
         let registry = Registry::<ShardGroup>::default();
@@ -193,7 +197,7 @@ impl Node {
         let (stops, move_alarm) = (Arc::new(Mutex::new(ShutdownPhase::No)), MoveAlarm::default());
         let epoch_seen = Arc::new(watch::Sender::new(RoutingEpoch(0)));
         let (control, feeders) = make_control(&controller, &host, Arc::clone(&environment.dialer));
-        let service = Service::new(ServiceParts {
+        let service = ServiceParts {
             node: NodeId(config.node.id),
             options: service_options(config),
             registry: registry.clone(),
@@ -212,7 +216,8 @@ impl Node {
             }),
             control,
             session_seed: environment.session_seed,
-        });
+        }
+        .build();
         if let Some(broker) = service.broker() {
             host.broker.get_or_init(|| Arc::clone(broker));
         }
@@ -251,7 +256,7 @@ impl Node {
         })
     }
 
-    pub fn service(&self) -> &Service<ShardGroup> {
+    pub fn service(&self) -> &SharedService {
         &self.service
     }
 
@@ -271,24 +276,26 @@ impl Node {
 
     /// First half of a graceful stop: not ready, leaderships handed over, requests finished. The
     /// front ends must still be open, and are closed after it.
-    pub async fn leave(&self, times: Shutdown) {
-        *self.stops.lock() = ShutdownPhase::Waits;
-        tokio::time::sleep(times.unready).await;
-        if !self.host.durable() && !times.heal_timeout.is_zero() {
-            let set_phase = |stops| *self.stops.lock() = stops;
-            last_majority::wait(&self.service, &set_phase, times.heal_timeout).await;
-        }
-        *self.stops.lock() = ShutdownPhase::Goes;
-        self.driver_cancel.cancel();
-        if !times.hand_over.is_zero() {
-            self.hand_over_all(now() + times.hand_over).await;
-        }
-        self.service.waiters().inspect(|waiters| waiters.stop());
-        self.service.feed_hub().stop();
-        self.service.admission().stop();
-        if tokio::time::timeout(times.drain, self.service.admission().drain()).await.is_err() {
-            tracing::warn!("requests still in flight were given up");
-        }
+    pub fn leave(&self, times: Shutdown) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            *self.stops.lock() = ShutdownPhase::Waits;
+            tokio::time::sleep(times.unready).await;
+            if !self.host.durable() && !times.heal_timeout.is_zero() {
+                let set_phase = |stops| *self.stops.lock() = stops;
+                last_majority::wait(&self.service, &set_phase, times.heal_timeout).await;
+            }
+            *self.stops.lock() = ShutdownPhase::Goes;
+            self.driver_cancel.cancel();
+            if !times.hand_over.is_zero() {
+                self.hand_over_all(now() + times.hand_over).await;
+            }
+            self.service.waiters().inspect(|waiters| waiters.stop());
+            self.service.feed_hub().stop();
+            self.service.admission().stop();
+            if tokio::time::timeout(times.drain, self.service.admission().drain()).await.is_err() {
+                tracing::warn!("requests still in flight were given up");
+            }
+        })
     }
 
     /// Transfers every leadership. A second round covers those that peers transfer here before they learn that this
@@ -324,19 +331,21 @@ impl Node {
     }
 
     /// Second half: stops every task and replica, and awaits them.
-    pub async fn stop(self) {
-        self.driver_cancel.cancel();
-        // A panicked task has been logged by its guard.
-        let _ = self.driver.await;
-        join_all(self.guards).await;
-        self.service.shutdown().await;
-        self.host.stop_all(true).await;
-        self.cancel.cancel();
-        let _ = self.controller_task.await;
-        let _ = self.clocks.await;
-        if let Some(tier) = &self.host.tier {
-            tier.close().await;
-        }
+    pub fn stop(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.driver_cancel.cancel();
+            // A panicked task has been logged by its guard.
+            let _ = self.driver.await;
+            join_all(self.guards).await;
+            self.service.shutdown().await;
+            self.host.stop_all(true).await;
+            self.cancel.cancel();
+            let _ = self.controller_task.await;
+            let _ = self.clocks.await;
+            if let Some(tier) = &self.host.tier {
+                tier.close().await;
+            }
+        })
     }
 }
 

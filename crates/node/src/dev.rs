@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::{task, watchdog};
 use tokio::runtime::Runtime;
@@ -39,37 +40,43 @@ async fn on<T: Send + 'static>(
 }
 
 /// Runs all nodes until `cancel`, then stops them gracefully.
-pub async fn run(configs: Vec<Config>, cancel: CancellationToken) -> anyhow::Result<()> {
-    let runtimes = configs
-        .iter()
-        .map(|config| task::runtime(Some(config.node.id), config.runtime.worker_threads));
-    let runtimes =
-        runtimes.collect::<std::io::Result<Vec<_>>>().context("cannot start a runtime")?;
-    let runtimes = Runtimes(runtimes);
-    let mut nodes = Vec::new();
-    for (config, runtime) in configs.iter().zip(&runtimes.0) {
-        let own = config.clone();
-        let node = on(runtime, async move {
-            watchdog::watch_process(own.runtime.watchdog())?;
-            serve::start(&own).await
-        });
-        nodes.push(node.await.with_context(|| format!("cannot start node {}", config.node.id))?);
-    }
-    let mut out = std::io::stdout();
-    tokio::select! {
-        biased;
-        () = cancel.cancelled() => {}
-        formed = wait_formed(&nodes, &mut out) => {
-            formed?;
-            greet(&configs, &mut out)?;
-            cancel.cancelled().await;
+pub fn run(
+    configs: Vec<Config>,
+    cancel: CancellationToken,
+) -> BoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(async move {
+        let runtimes = configs
+            .iter()
+            .map(|config| task::runtime(Some(config.node.id), config.runtime.worker_threads));
+        let runtimes =
+            runtimes.collect::<std::io::Result<Vec<_>>>().context("cannot start a runtime")?;
+        let runtimes = Runtimes(runtimes);
+        let mut nodes = Vec::new();
+        for (config, runtime) in configs.iter().zip(&runtimes.0) {
+            let own = config.clone();
+            let node = on(runtime, async move {
+                watchdog::watch_process(own.runtime.watchdog())?;
+                serve::start(&own).await
+            });
+            nodes
+                .push(node.await.with_context(|| format!("cannot start node {}", config.node.id))?);
         }
-    }
-    let stops = nodes.into_iter().zip(&runtimes.0);
-    let stops = stops.map(|(node, runtime)| on(runtime, node.stop_with_all()));
-    let results = futures_util::future::join_all(stops).await;
-    results.into_iter().collect::<anyhow::Result<Vec<()>>>()?;
-    Ok(())
+        let mut out = std::io::stdout();
+        tokio::select! {
+            biased;
+            () = cancel.cancelled() => {}
+            formed = wait_formed(&nodes, &mut out) => {
+                formed?;
+                greet(&configs, &mut out)?;
+                cancel.cancelled().await;
+            }
+        }
+        let stops = nodes.into_iter().zip(&runtimes.0);
+        let stops = stops.map(|(node, runtime)| on(runtime, node.stop_with_all()));
+        let results = futures_util::future::join_all(stops).await;
+        results.into_iter().collect::<anyhow::Result<Vec<()>>>()?;
+        Ok(())
+    })
 }
 
 async fn wait_formed(nodes: &[RunningNode], out: &mut impl Write) -> anyhow::Result<()> {

@@ -7,14 +7,14 @@ use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_controller::Controller;
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::{Execute as _, NodeStatus, Registry, Service};
+use raftcache_service::{Execute as _, NodeStatus, Registry, SharedService};
 
 use crate::host::Host;
 
 /// Routes each frame to a replica, the service or the controller.
 pub struct PeerHandler {
     pub(crate) registry: Registry<ShardGroup>,
-    pub(crate) service: Service<ShardGroup>,
+    pub(crate) service: SharedService,
     pub(crate) controller: Controller,
     pub(crate) host: std::sync::Arc<Host>,
 }
@@ -39,10 +39,7 @@ impl Handler for PeerHandler {
             | FrameKind::Confirm
             | FrameKind::Applied
             | FrameKind::Snapshot => self.raft(from, group, kind, payload),
-            FrameKind::Forward => {
-                let service = self.service.clone();
-                Box::pin(async move { service.handle_forward(from, group, payload).await })
-            }
+            FrameKind::Forward => self.service.handle_forward(from, group, payload),
             FrameKind::Hello
             | FrameKind::Control
             | FrameKind::Table
@@ -63,16 +60,16 @@ impl Handler for PeerHandler {
             }
             FrameKind::WaitCheck | FrameKind::WaitNotices => {
                 let waiters = self.service.waiters().expect("a node's service has waiters");
-                Box::pin(waiters.handle(from, group, kind, payload))
+                waiters.handle(from, group, kind, payload)
             }
-            FrameKind::Feed => Box::pin(self.service.feed_hub().handle(group, payload)),
+            FrameKind::Feed => self.service.feed_hub().handle(group, payload),
             FrameKind::HotKeys => {
                 let report = self.service.hot_keys().report();
                 Box::pin(async move { Ok(report) })
             }
             FrameKind::Publish | FrameKind::Census => {
                 let broker = self.service.broker().cloned().expect("a node's service has a broker");
-                Box::pin(broker.handle(from, kind, payload))
+                broker.handle(from, kind, payload)
             }
             FrameKind::Status => {
                 let counters = (payload == NodeStatus::WITH_COUNTERS)
@@ -94,16 +91,13 @@ impl PeerHandler {
         kind: FrameKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
-        let absent = move || PeerRefusal(format!("{group} does not run here"));
-        if group == GroupId::CONTROLLER {
-            let replica = self.host.controller_replica();
-            return Box::pin(async move {
-                replica.ok_or_else(absent)?.handle(from, kind, payload).await
-            });
-        }
-        let group = self.registry.get(group);
-        Box::pin(
-            async move { group.ok_or_else(absent)?.replica().handle(from, kind, payload).await },
-        )
+        let served = if group == GroupId::CONTROLLER {
+            self.host.controller_replica().map(|replica| replica.serve_frame(from, kind, payload))
+        } else {
+            self.registry.get(group).map(|shard| shard.serve_frame(from, kind, payload))
+        };
+        served.unwrap_or_else(|| {
+            Box::pin(std::future::ready(Err(PeerRefusal(format!("{group} does not run here")))))
+        })
     }
 }

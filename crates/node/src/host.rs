@@ -17,11 +17,11 @@ use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{MachineConfig, versions_from};
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::heartbeat::Heartbeats;
 use raftcache_raft::log::spill::LogTier;
 use raftcache_raft::lost_replicas::LostReplicas;
-use raftcache_raft::replica::{Replica, ReplicaDeps, StartError};
+use raftcache_raft::replica::{ReplicaDeps, StartError};
 use raftcache_raft::send_rate::SendRate;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
@@ -64,7 +64,7 @@ pub struct Host {
     /// Held while a replica is started: blocking file work, so a plain lock on a blocking thread.
     pub(crate) started: Arc<Mutex<ReplicasStarted>>,
     /// The controller's replica, once it runs. Held briefly.
-    pub(crate) controller: Mutex<Option<Replica<ClusterStateMachine>>>,
+    pub(crate) controller: Mutex<Option<ControllerGroup>>,
     /// Health reporter of the storage as it was when that replica was opened. Held briefly.
     pub(crate) control_storage: Mutex<Option<Reporter>>,
     /// True once no replica may start any more. Held while a shard replica starts or stops, so that `stop_all` misses
@@ -95,7 +95,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub(crate) fn controller_replica(&self) -> Option<Replica<ClusterStateMachine>> {
+    pub(crate) fn controller_replica(&self) -> Option<ControllerGroup> {
         self.controller.lock().clone()
     }
 

@@ -11,7 +11,7 @@ use raftcache_controller::{ControllerHost, HostError, ReplicaHost};
 use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::lost_replicas::LostReplica;
 use raftcache_raft::replica::{Replica, StartError, members};
 use raftcache_raft::state_machine::StateMachine;
@@ -149,10 +149,7 @@ impl ControllerHost for ControlHost {
         Box::pin(async move { host.last_controller(founder).await })
     }
 
-    fn open(
-        &self,
-        replica: ReplicaId,
-    ) -> BoxFuture<'static, Result<Replica<ClusterStateMachine>, HostError>> {
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>> {
         let host = Arc::clone(&self.0);
         Box::pin(async move { host.open_controller(replica).await })
     }
@@ -186,10 +183,7 @@ impl ControllerHost for ControlHost {
 }
 
 impl Host {
-    async fn open_controller(
-        &self,
-        replica: ReplicaId,
-    ) -> Result<Replica<ClusterStateMachine>, HostError> {
+    async fn open_controller(&self, replica: ReplicaId) -> Result<ControllerGroup, HostError> {
         let mut health = self.storage.health.watch();
         // Cannot fail: the host keeps the sender alive.
         let _still_open = health.wait_for(|health| health.stall.is_none()).await.is_ok();
@@ -202,8 +196,7 @@ impl Host {
         *self.control_storage.lock() = Some(storage.clone());
         // The same guard as for shards: a founder whose log is gone must not vote (INV-2).
         let ran = self.ran_before(key).await;
-        let machine = ClusterStateMachine::default();
-        let replica = Replica::start(key, self.node, machine, ran, deps).await;
+        let replica = ControllerGroup::open(key, self.node, ran, deps).await;
         let is_lost = |error: &StartError| match error {
             StartError::LogLost(_) => true,
             StartError::Wal(error) => error.is_damage() && !storage.is_over(),

@@ -9,8 +9,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, NodeId};
-use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::{Admin, Execute, NodeStatus, Service, ShutdownPhase};
+use raftcache_service::{NodeStatus, SharedService, ShutdownPhase};
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -56,11 +55,7 @@ fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTree
 pub(crate) type SetPhase<'a> = &'a (dyn Fn(ShutdownPhase) + Sync);
 
 /// Returns when no shard would lose its majority without this node, or after `longest`.
-pub(crate) async fn wait(
-    service: &Service<ShardGroup>,
-    set_phase: SetPhase<'_>,
-    longest: Duration,
-) {
+pub(crate) async fn wait(service: &SharedService, set_phase: SetPhase<'_>, longest: Duration) {
     let (began, mut log_at) = (now(), now() + LOG_INTERVAL);
     loop {
         let mut waits = poll_peers(service).await;
@@ -91,7 +86,7 @@ pub(crate) async fn wait(
 }
 
 /// Polls all peers; returns the shards that need this node.
-async fn poll_peers(service: &Service<ShardGroup>) -> BTreeSet<GroupId> {
+async fn poll_peers(service: &SharedService) -> BTreeSet<GroupId> {
     let (table, node) = (service.table(), service.status().node);
     let ask = table.nodes.keys().filter(|other| **other != node).map(async |other| {
         // A node that is down does not reply.

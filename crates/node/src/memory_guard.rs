@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use raftcache_base::metrics::Metrics;
 use raftcache_core::text::units::size;
-use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::Service;
+use raftcache_service::SharedService;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -95,7 +94,7 @@ fn parse_resident_bytes(status: &str) -> Option<u64> {
 
 /// Compares the memory use with the limit until cancelled.
 pub(crate) async fn run(
-    service: Service<ShardGroup>,
+    service: SharedService,
     metrics: std::sync::Arc<Metrics>,
     (taken, limit): (fn() -> Option<u64>, u64),
     cancel: CancellationToken,

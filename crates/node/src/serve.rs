@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::FutureExt as _;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::diagnostics::profiler::{self, ProfilerResources};
 use raftcache_base::runtime::task;
 use raftcache_base::runtime::task::spawn;
@@ -23,7 +23,6 @@ use raftcache_front::socket::listen::ClientPort;
 use raftcache_front::{
     FrontHandle, FrontLimits, RespListeners, serve_grpc, serve_http_with, serve_resp,
 };
-use raftcache_service::Execute;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
@@ -69,7 +68,11 @@ async fn open(config: Config) -> anyhow::Result<(Environment, DataDir, Arc<PeerS
 }
 
 /// Opens the data directory and the front ends, and starts the node.
-pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
+pub fn start(config: &Config) -> BoxFuture<'_, anyhow::Result<RunningNode>> {
+    Box::pin(start_serving(config))
+}
+
+async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
     let config = &memory_guard::fitted(config);
     let (environment, data, security) = open(config.clone()).await?;
     let listen = &config.listen;
@@ -112,7 +115,7 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
         let watch = certificates.watch(Arc::clone(&metrics));
         spawn("certificate reload", peers_cancel.clone().run_until_cancelled_owned(watch).map(drop))
     }));
-    let service = Arc::new(node.service().clone());
+    let service = Arc::clone(node.service());
     tasks.extend(exporter.map(|exporter| {
         spawn("trace export", exporter.run(service.tracer(), peers_cancel.clone()))
     }));
@@ -121,11 +124,11 @@ pub async fn start(config: &Config) -> anyhow::Result<RunningNode> {
         tasks.push(spawn("CPU guard", guard));
     }
     let front = front_limits(config);
-    let grpc = serve_grpc(grpc, Arc::clone(&service), front, &metrics, fronts_cancel.clone());
+    let grpc = serve_grpc(grpc, service.clone(), front, &metrics, fronts_cancel.clone());
     let http = serve_http_with(
         &config.http,
         http,
-        Arc::clone(&service),
+        service.clone(),
         front,
         &metrics,
         fronts_cancel.clone(),
@@ -147,29 +150,31 @@ fn front_limits(config: &Config) -> FrontLimits {
 }
 
 /// Runs one node until `cancel`, then stops it gracefully.
-pub async fn run(config: Config, cancel: CancellationToken) -> anyhow::Result<()> {
-    let served = start(&config).await?;
-    tracing::info!(
-            version = env!("CARGO_PKG_VERSION"),
-    build = raftcache_base::runtime::build_id::build_id(),
-            grpc = %config.listen.grpc,
-            http = %config.listen.http,
-            resp = %config.listen.resp,
-            resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
-            peer = %config.listen.peer,
-            durability = ?config.durability,
-            "node started"
-        );
-    let refused = tokio::select! {
-        biased;
-        () = cancel.cancelled() => None,
-        problem = served.refused() => Some(problem),
-    };
-    served.stop().await?;
-    match refused {
-        Some(problem) => anyhow::bail!(problem),
-        None => Ok(()),
-    }
+pub fn run(config: Config, cancel: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
+    Box::pin(async move {
+        let served = start(&config).await?;
+        tracing::info!(
+                version = env!("CARGO_PKG_VERSION"),
+        build = raftcache_base::runtime::build_id::build_id(),
+                grpc = %config.listen.grpc,
+                http = %config.listen.http,
+                resp = %config.listen.resp,
+                resp_cluster = config.listen.resp_cluster.map(tracing::field::display),
+                peer = %config.listen.peer,
+                durability = ?config.durability,
+                "node started"
+            );
+        let refused = tokio::select! {
+            biased;
+            () = cancel.cancelled() => None,
+            problem = served.refused() => Some(problem),
+        };
+        served.stop().await?;
+        match refused {
+            Some(problem) => anyhow::bail!(problem),
+            None => Ok(()),
+        }
+    })
 }
 
 impl RunningNode {
@@ -206,21 +211,23 @@ impl RunningNode {
     }
 
     /// Leaves gracefully: not ready, leaderships handed over, requests finished, logs flushed.
-    pub async fn stop(self) -> anyhow::Result<()> {
-        self.node.leave(self.times).await;
-        self.fronts_cancel.cancel();
-        let fronts = [(self.grpc, "gRPC"), (self.http, "HTTP"), (self.resp, "RESP")];
-        for (front, name) in fronts {
-            if let Ok(Some(Err(error))) = front.await {
-                tracing::warn!(%error, protocol = name, "front end did not close cleanly");
+    pub fn stop(self) -> BoxFuture<'static, anyhow::Result<()>> {
+        Box::pin(async move {
+            self.node.leave(self.times).await;
+            self.fronts_cancel.cancel();
+            let fronts = [(self.grpc, "gRPC"), (self.http, "HTTP"), (self.resp, "RESP")];
+            for (front, name) in fronts {
+                if let Ok(Some(Err(error))) = front.await {
+                    tracing::warn!(%error, protocol = name, "front end did not close cleanly");
+                }
             }
-        }
-        self.node.stop().await;
-        self.peers_cancel.cancel();
-        // A panicked task has been logged by its guard.
-        join_all(self.tasks).await;
-        let data = self.data;
-        task::spawn_blocking(move || data.close()).await?
+            self.node.stop().await;
+            self.peers_cancel.cancel();
+            // A panicked task has been logged by its guard.
+            join_all(self.tasks).await;
+            let data = self.data;
+            task::spawn_blocking(move || data.close()).await?
+        })
     }
 }
 

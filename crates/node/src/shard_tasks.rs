@@ -6,15 +6,14 @@ use raftcache_base::runtime::task;
 use raftcache_controller::{
     Controller, Migrations, MoveAlarm, Quotas, leader_load, shard_levels, shard_roles,
 };
-use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::Service;
+use raftcache_service::SharedService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 /// Moves slots and memory from shard to shard, raises their levels, finds their hot keys, and spreads their leaders.
 pub(crate) fn balance_shards(
     controller: &Controller,
-    service: &Service<ShardGroup>,
+    service: &SharedService,
     move_alarm: MoveAlarm,
     cancel: &CancellationToken,
 ) -> [JoinHandle<Option<()>>; 6] {

@@ -11,6 +11,7 @@ mod barrier;
 mod batcher;
 mod cache_machine;
 pub mod cluster_machine;
+pub mod controller_group;
 mod deferred_drop;
 pub mod delay;
 mod digests;

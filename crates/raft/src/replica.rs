@@ -179,7 +179,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// `ran_before` says that this replica id has been in use; then its log must be there. When this
     /// returns, a durable log holds at least a mark, so the caller may remember that it ran.
-    pub async fn start(
+    pub(crate) async fn start(
         key: LogKey,
         node: NodeId,
         machine: M,

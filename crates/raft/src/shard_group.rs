@@ -11,9 +11,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use prometheus::IntCounterVec;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
+use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
@@ -85,8 +87,20 @@ struct Inner {
 }
 
 impl ShardGroup {
-    /// Starts the replica and its queues (see `Replica::start`).
-    pub async fn start(
+    /// Starts the replica and its queues (see `Replica::start`). Boxed, so that openraft compiles in this crate and not
+    /// in the caller's.
+    pub fn start(
+        key: LogKey,
+        node: NodeId,
+        machine: MachineConfig,
+        initial: (SetEviction, ShardRole),
+        ran_before: bool,
+        deps: ReplicaDeps,
+    ) -> BoxFuture<'static, Result<Self, StartError>> {
+        Box::pin(Self::recover(key, node, machine, initial, ran_before, deps))
+    }
+
+    async fn recover(
         key: LogKey,
         node: NodeId,
         machine: MachineConfig,
@@ -104,7 +118,7 @@ impl ShardGroup {
         }
         let key_watches = Arc::<KeyWatches>::default();
         machine.watch(Arc::new(ShardWatchers(Arc::clone(&fill_tokens), Arc::clone(&key_watches))));
-        // Boxed: about 20 kB, which every caller would carry.
+        // Boxed: about 20 kB.
         let start = Box::pin(Replica::start(key, node, machine, ran_before, deps));
         let replica = start.await?;
         let (touches, quota) = (Arc::<Touches>::default(), Arc::<QuotaLink>::default());
@@ -174,6 +188,16 @@ impl ShardGroup {
     #[cfg(any(test, feature = "testing"))]
     pub fn damage(&self, key: &[u8], bits: u8) -> bool {
         self.inner.replica.tamper(|machine| machine.damage(key, bits))
+    }
+
+    /// Serves a Raft frame of a peer. Boxed, so that the follower's path compiles in this crate.
+    pub fn serve_frame(
+        self,
+        from: NodeId,
+        kind: FrameKind,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        Box::pin(async move { self.replica().handle(from, kind, payload).await })
     }
 
     pub fn replica(&self) -> &Replica<Machine> {

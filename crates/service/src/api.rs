@@ -1,7 +1,9 @@
 //! The request type that all front ends build, its response, and the node's status.
 
-use std::future::Future;
+use std::sync::Arc;
 
+use async_trait::async_trait;
+use futures_util::future::BoxFuture;
 use raftcache_base::auth::{Authenticator, UserChange};
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::pubsub::Broker;
@@ -21,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admission::Permit;
 use crate::blocking::Waiters;
+use crate::eviction_forecast::EvictionChanged;
 use crate::feed::{FeedWatch, WatchOptions};
 use crate::follow::FeederStatus;
 use crate::shedder::Shedder;
@@ -41,197 +44,163 @@ pub struct Request {
     pub budget: ReplyBudget,
 }
 
-/// The data path, and the view of the cluster that routing needs: the one entry of all front ends, which hold no
-/// semantics. Operators' calls are in [`Admin`](crate::Admin).
-pub trait Execute: Send + Sync + 'static {
+/// The data path: the one entry of all front ends, which hold no semantics. Operators' calls are in
+/// [`Admin`](crate::Admin).
+///
+/// Front ends hold it as a trait object, so that they and the service each compile once, in their own crate.
+pub trait Execute:
+    ClusterView + AccessControl + Messaging + Scripting + Configure + 'static
+{
     /// Runs one operation to its end or its deadline.
-    fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> + Send;
+    fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>>;
 
+    /// A caller has the reply of a pop in this slot, of about this many bytes. Its shard may free it.
+    fn acknowledge_reply(&self, _id: RequestId, _slot: Slot, _bytes: usize);
+
+    /// The traces and the slow log that all front ends of the node share.
+    fn tracer(&self) -> Arc<Tracer>;
+
+    /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
+    fn shedder(&self) -> Option<Arc<Shedder>>;
+
+    /// The blocking commands of this node; `None` if it serves none.
+    fn waiters(&self) -> Option<Arc<Waiters>>;
+}
+
+impl std::fmt::Debug for dyn Execute {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Execute")
+    }
+}
+
+/// What this node knows of itself and of the cluster.
+pub trait ClusterView: Send + Sync {
     fn status(&self) -> NodeStatus;
 
     /// True if the node serves every shard. Cheaper than `status`.
-    fn is_ready(&self) -> bool {
-        self.status().ready
-    }
+    fn is_ready(&self) -> bool;
 
     /// The routing table this node holds.
-    fn table(&self) -> std::sync::Arc<RoutingTable>;
+    fn table(&self) -> Arc<RoutingTable>;
 
     /// Node that leads the shard, as this node believes; `None` if it knows of none.
-    fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        let _ = shard;
-        None
-    }
+    fn leader(&self, shard: ShardId) -> Option<NodeId>;
 
     /// False if the shard has been without a quorum for too long.
-    fn has_quorum(&self, shard: ShardId) -> bool {
-        let _ = shard;
-        true
-    }
+    fn has_quorum(&self, shard: ShardId) -> bool;
 
     /// False if the other node cannot be reached now.
-    fn is_connected(&self, node: NodeId) -> bool {
-        let _ = node;
-        true
-    }
+    fn is_connected(&self, node: NodeId) -> bool;
 
     /// The highest level that the cluster may have. It is above the table's while a starting node catches up.
-    fn level(&self) -> Level {
-        self.table().level
-    }
+    fn level(&self) -> Level;
+}
 
-    /// A caller has the reply of a pop in this slot, of about this many bytes. Its shard may free it.
-    fn acknowledge_reply(&self, _id: RequestId, _slot: Slot, _bytes: usize) {}
-
-    /// The traces and the slow log that all front ends of the node share.
-    fn tracer(&self) -> std::sync::Arc<Tracer>;
-
-    /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
-    fn shedder(&self) -> Option<std::sync::Arc<Shedder>> {
-        None
-    }
-
-    /// The blocking commands of this node; `None` if it serves none.
-    fn waiters(&self) -> Option<std::sync::Arc<Waiters>> {
-        None
-    }
-
-    /// The node's pub/sub. A client's command passes `admit_pubsub` first.
-    fn broker(&self) -> Option<&std::sync::Arc<Broker>> {
-        None
-    }
-
-    /// Admits a pub/sub command of `bytes`, as `execute` admits an operation.
-    ///
-    /// # Errors
-    /// `LevelTooLow` below level 2; the node is overloaded, stops, or has not caught up by the deadline.
-    fn admit_pubsub(
-        &self,
-        bytes: usize,
-        arrived: Instant,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<Permit<'_>, Error>> + Send {
-        let _ = (bytes, arrived, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
-
-    /// Opens a watch. One from now gets every write that begins after the return. The caller checks the rights.
-    ///
-    /// # Errors
-    /// As `admit_pubsub`; too many watches; a watch from now has not reached all its shards by the deadline.
-    fn watch(
-        &self,
-        options: WatchOptions,
-        arrived: Instant,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<FeedWatch, Error>> + Send {
-        let _ = (options, arrived, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
-
+/// The users of the cluster.
+#[async_trait]
+pub trait AccessControl: Send + Sync {
     /// The users that this node knows.
-    fn auth(&self) -> &Authenticator {
-        Authenticator::without_users()
-    }
+    fn auth(&self) -> &Authenticator;
 
     /// False while a starting node may have missed users.
-    fn has_current_users(&self) -> bool {
-        true
-    }
+    fn has_current_users(&self) -> bool;
 
     /// Whether a command that was checked at this `Authenticator::version`, and then queued, may still run.
     ///
     /// # Errors
     /// `NotReady` if the node has since received users that it had missed at its start.
-    fn check_users_version(&self, checked: u64) -> Result<(), Error> {
-        let _ = checked;
-        Ok(())
-    }
+    fn check_users_version(&self, checked: u64) -> Result<(), Error>;
 
     /// Changes the users of the cluster, and waits until this node has them. Returns how many were set or removed.
     ///
     /// # Errors
     /// `InvalidArgument` with the field `user`; `LevelTooLow` below level 2; any error of the controller's group.
-    fn change_users(
-        &self,
-        change: UserChange,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<usize, Error>> + Send {
-        let _ = (change, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
+    async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error>;
+}
 
-    /// Changes the cluster's eviction policy or limits. Returns the table once every shard has applied the change.
+/// Pub/sub and watches.
+#[async_trait]
+pub trait Messaging: Send + Sync {
+    /// The node's pub/sub. A client's command passes `admit_pubsub` first.
+    fn broker(&self) -> Option<&Arc<Broker>>;
+
+    /// Admits a pub/sub command of `bytes`, as `execute` admits an operation.
     ///
     /// # Errors
-    /// `InvalidArgument` for a size that the nodes cannot hold; `LevelTooLow` below level 2; the deadline passed.
-    fn change_eviction(
+    /// `LevelTooLow` below level 2; the node is overloaded, stops, or has not caught up by the deadline.
+    async fn admit_pubsub(
         &self,
-        change: EvictionChange,
+        bytes: usize,
+        arrived: Instant,
         deadline: Instant,
-    ) -> impl Future<Output = Result<crate::EvictionChanged, Error>> + Send {
-        let _ = (change, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
+    ) -> Result<Permit<'_>, Error>;
 
-    /// Changes `notify-keyspace-events` for the cluster, and waits until this node has the change.
+    /// Opens a watch. One from now gets every write that begins after the return. The caller checks the rights.
     ///
     /// # Errors
-    /// `LevelTooLow` below level 2; any error of the controller's group.
-    fn set_keyspace_events(
+    /// As `admit_pubsub`; too many watches; a watch from now has not reached all its shards by the deadline.
+    async fn watch(
         &self,
-        events: KeyspaceEvents,
+        options: WatchOptions,
+        arrived: Instant,
         deadline: Instant,
-    ) -> impl Future<Output = Result<(), Error>> + Send {
-        let _ = (events, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
+    ) -> Result<FeedWatch, Error>;
+}
 
+/// The texts of scripts: this node's cache and the controller's store.
+#[async_trait]
+pub trait Scripting: Send + Sync {
     /// A script from this node's cache. Allocates nothing.
-    fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
-        let _ = sha;
-        None
-    }
+    fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource>;
 
     /// Puts a copy of a script into this node's cache, as `EVAL` does. Other nodes do not learn of it.
-    fn cache_script(&self, source: &ScriptSource) {
-        let _ = source;
-    }
+    fn cache_script(&self, source: &ScriptSource);
 
     /// Stores a script at the controller: afterwards `find_script` finds it at every node, until it is evicted.
     ///
     /// # Errors
     /// As `flush_scripts`; `InvalidArgument` above `limits.script_size_max`.
-    fn load_script(
-        &self,
-        source: ScriptSource,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<(), Error>> + Send {
-        let _ = (source, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
+    async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error>;
 
     /// A script from this node's cache, or else from the controller's leader. That one is then cached.
     ///
     /// # Errors
     /// As `flush_scripts`, but always `Rejected`.
-    fn find_script(
+    async fn find_script(
         &self,
         sha: ScriptSha,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Option<ScriptSource>, Error>> + Send {
-        let _ = (sha, deadline);
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
+    ) -> Result<Option<ScriptSource>, Error>;
 
     /// Empties the controller's store and this node's cache. Other nodes empty theirs with the next routing table.
     ///
     /// # Errors
     /// `LevelTooLow` below level 2; `ResourceExhausted` if too many callers wait; the deadline passed.
-    fn flush_scripts(&self, deadline: Instant) -> impl Future<Output = Result<(), Error>> + Send {
-        let _ = deadline;
-        std::future::ready(Err(raftcache_core::types::Reason::NotReady.into()))
-    }
+    async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error>;
+}
+
+/// The cluster settings that `CONFIG SET` changes.
+#[async_trait]
+pub trait Configure: Send + Sync {
+    /// Changes the cluster's eviction policy or limits. Returns the table once every shard has applied the change.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for a size that the nodes cannot hold; `LevelTooLow` below level 2; the deadline passed.
+    async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<EvictionChanged, Error>;
+
+    /// Changes `notify-keyspace-events` for the cluster, and waits until this node has the change.
+    ///
+    /// # Errors
+    /// `LevelTooLow` below level 2; any error of the controller's group.
+    async fn set_keyspace_events(
+        &self,
+        events: KeyspaceEvents,
+        deadline: Instant,
+    ) -> Result<(), Error>;
 }
 
 /// A node's status; the JSON of `/status` and `raftcache status --json`.

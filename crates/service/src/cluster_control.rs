@@ -125,7 +125,7 @@ pub trait ClusterControl: Send + Sync + 'static {
     /// The users of this node.
     fn users(&self) -> Arc<KnownUsers>;
 
-    /// As `Execute::change_users`.
+    /// As `AccessControl::change_users`.
     fn change_users(
         &self,
         change: UserChange,

@@ -59,7 +59,7 @@ impl PlannedLimits {
     }
 }
 
-/// Answer of `Execute::change_eviction`.
+/// Answer of `Configure::change_eviction`.
 #[derive(Debug)]
 pub struct EvictionChanged {
     pub table: Arc<RoutingTable>,

@@ -16,7 +16,9 @@ mod start_waits;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::pubsub::Broker;
@@ -40,7 +42,10 @@ use crate::abandoned_pops::AbandonedPops;
 use crate::acknowledger::Acknowledger;
 use crate::admin_api::Admin as _;
 use crate::admission::{Admission, Permit};
-use crate::api::{Execute, NodeStatus, Operation, Request, Response};
+use crate::api::{
+    AccessControl, ClusterView, Configure, Execute, Messaging, NodeStatus, Operation, Request,
+    Response, Scripting,
+};
 use crate::blocking::Waiters;
 use crate::check::{check, choose_read_mode, compress, stamp};
 use crate::cluster_control::ClusterControl;
@@ -249,10 +254,28 @@ impl<G: LocalGroup> Service<G> {
 }
 
 impl<G: LocalGroup> Execute for Service<G> {
-    fn execute(&self, request: Request) -> impl Future<Output = Result<Response, Error>> {
-        self.inner.execute(request)
+    fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
+        Box::pin(self.inner.execute(request))
     }
 
+    fn acknowledge_reply(&self, id: RequestId, slot: Slot, bytes: usize) {
+        self.inner.shards.acknowledger.on_receipt(&self.table(), id, slot, bytes);
+    }
+
+    fn tracer(&self) -> Arc<Tracer> {
+        Arc::clone(&self.inner.shards.tracer)
+    }
+
+    fn shedder(&self) -> Option<Arc<Shedder>> {
+        self.inner.shedder.clone()
+    }
+
+    fn waiters(&self) -> Option<Arc<Waiters>> {
+        Some(Arc::clone(&self.inner.waiters))
+    }
+}
+
+impl<G: LocalGroup> ClusterView for Service<G> {
     fn status(&self) -> NodeStatus {
         // A scrape reads the status first, so its gauges show a flush.
         self.inner.scripts.follow_table();
@@ -301,27 +324,31 @@ impl<G: LocalGroup> Execute for Service<G> {
     fn level(&self) -> Level {
         self.inner.level()
     }
+}
 
-    fn acknowledge_reply(&self, id: RequestId, slot: Slot, bytes: usize) {
-        self.inner.shards.acknowledger.on_receipt(&self.table(), id, slot, bytes);
-    }
-
-    fn tracer(&self) -> Arc<Tracer> {
-        Arc::clone(&self.inner.shards.tracer)
-    }
-
-    fn shedder(&self) -> Option<Arc<Shedder>> {
-        self.inner.shedder.clone()
-    }
-
-    fn waiters(&self) -> Option<Arc<Waiters>> {
-        Some(Arc::clone(&self.inner.waiters))
-    }
-
+#[async_trait]
+impl<G: LocalGroup> AccessControl for Service<G> {
     fn auth(&self) -> &Authenticator {
         self.inner.users.auth()
     }
 
+    fn has_current_users(&self) -> bool {
+        self.inner.users.is_confirmed() || self.inner.level() == Level::ONE
+    }
+
+    fn check_users_version(&self, checked: u64) -> Result<(), Error> {
+        self.inner.users.check_version(checked)
+    }
+
+    async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error> {
+        let _permit = self.inner.admission.admit(1, 0)?;
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.change_users(change, deadline).await
+    }
+}
+
+#[async_trait]
+impl<G: LocalGroup> Messaging for Service<G> {
     fn broker(&self) -> Option<&Arc<Broker>> {
         Some(&self.inner.broker)
     }
@@ -345,39 +372,10 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.shards.placed(deadline).await?;
         FeedWatch::open(&self.inner.feed, options, deadline).await
     }
+}
 
-    fn has_current_users(&self) -> bool {
-        self.inner.users.is_confirmed() || self.inner.level() == Level::ONE
-    }
-
-    fn check_users_version(&self, checked: u64) -> Result<(), Error> {
-        self.inner.users.check_version(checked)
-    }
-
-    async fn change_users(&self, change: UserChange, deadline: Instant) -> Result<usize, Error> {
-        let _permit = self.inner.admission.admit(1, 0)?;
-        self.inner.confirm_users(now(), deadline).await?;
-        self.inner.control.change_users(change, deadline).await
-    }
-
-    async fn change_eviction(
-        &self,
-        change: EvictionChange,
-        deadline: Instant,
-    ) -> Result<crate::EvictionChanged, Error> {
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
-        let (checked, usage) =
-            tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
-        checked?;
-        let table = self.order(Order::SetEviction(change), deadline).await?;
-        Ok(crate::EvictionChanged::logged(table, &usage))
-    }
-
-    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
-        self.inner.wait_for_level(Level::TWO, until).await?;
-        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
-    }
-
+#[async_trait]
+impl<G: LocalGroup> Scripting for Service<G> {
     fn cached_script(&self, sha: &ScriptSha) -> Option<ScriptSource> {
         self.inner.scripts.cached(sha)
     }
@@ -409,6 +407,27 @@ impl<G: LocalGroup> Execute for Service<G> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.wait_for_level(Level::TWO, deadline).await?;
         self.inner.scripts.flush(deadline).await
+    }
+}
+
+#[async_trait]
+impl<G: LocalGroup> Configure for Service<G> {
+    async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<crate::EvictionChanged, Error> {
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        let (checked, usage) =
+            tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
+        checked?;
+        let table = self.order(Order::SetEviction(change), deadline).await?;
+        Ok(crate::EvictionChanged::logged(table, &usage))
+    }
+
+    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_level(Level::TWO, until).await?;
+        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
     }
 }
 

@@ -28,6 +28,7 @@ mod import_needs;
 mod local_group;
 mod measure;
 mod multi;
+mod node_service;
 mod placed;
 mod rate_limit;
 mod registry;
@@ -53,8 +54,8 @@ pub use raftcache_core::types::commands::fields::Limits;
 pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
-    Execute, Multi, NodeLevels, NodeStatus, Operation, ReplicaStatus, Request, Response,
-    ScanRequest, ShutdownPhase, Verified,
+    AccessControl, ClusterView, Configure, Execute, Messaging, Multi, NodeLevels, NodeStatus,
+    Operation, ReplicaStatus, Request, Response, ScanRequest, Scripting, ShutdownPhase, Verified,
 };
 pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
 pub use eviction_forecast::{EvictionChanged, PlannedLimits};
@@ -62,6 +63,7 @@ pub use execute::{Service, ServiceParts};
 pub use import::{Import, Imported};
 pub use import_needs::ImportNeeds;
 pub use local_group::LocalGroup;
+pub use node_service::{NodeService, SharedService};
 pub use registry::Registry;
 pub use script_store::ScriptStore;
 pub use service_options::{ForwardLimits, Options};

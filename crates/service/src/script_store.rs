@@ -30,7 +30,7 @@ const READS_IN_FLIGHT_MAX: usize = 8;
 /// Callers of each of the two kinds, in flight or waiting. More are refused.
 const CALLERS_MAX: usize = 1024;
 
-/// A node's access to script texts. Front ends use it through [`Execute`](crate::Execute).
+/// A node's access to script texts. Front ends use it through [`Scripting`](crate::Scripting).
 pub struct ScriptStore {
     /// parking_lot: held for one look-up or insertion, never across an await.
     cache: Mutex<ScriptCache>,

@@ -1,5 +1,7 @@
 //! Fakes that run a [`Service`](crate::Service) over real state machines, without Raft.
 
+mod fake_service;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +27,8 @@ use crate::feed::FeedReplica;
 use crate::{
     LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
 };
+
+pub use fake_service::FakeService;
 
 /// How a [`MachineGroup`] behaves.
 #[derive(Clone, Debug)]

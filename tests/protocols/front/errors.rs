@@ -12,7 +12,7 @@ use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, ShardId};
 use raftcache_front::FrontLimits;
-use raftcache_front::front_end::{Call, FrontEnd};
+use raftcache_front::front_end::{FrontEnd, RequestContext};
 use raftcache_front::grpc::commands::ShardRequest as _;
 use raftcache_front::grpc::error_status;
 use raftcache_front::grpc::service::head;
@@ -200,7 +200,7 @@ async fn a_deadline_that_passes_says_what_may_have_happened() {
 #[tokio::test]
 async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
-    let front = FrontEnd::new("grpc", Arc::clone(&fake), FrontLimits::default(), &metrics);
+    let front = FrontEnd::new("grpc", fake.clone(), FrontLimits::default(), &metrics);
     let head = head(Arc::new(front));
     let asking = |timeout: &'static str| {
         let mut request = Request::new(());
@@ -219,9 +219,9 @@ async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
 async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_service() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
     let limits = FrontLimits::default();
-    let front = FrontEnd::new("grpc", Arc::clone(&fake), limits, &metrics);
+    let front = FrontEnd::new("grpc", fake.clone(), limits, &metrics);
     let checked = set("k").check(&limits).map(|(operation, id)| (operation.into(), id));
-    let call = Call {
+    let call = RequestContext {
         arrived: now(),
         deadline: now(),
         trace: None,

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::now;
-use raftcache_base::trace::Tracer;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
@@ -20,9 +19,8 @@ use raftcache_core::types::{
     Version, Write,
 };
 use raftcache_front::{FrontHandle, FrontLimits, serve_grpc, serve_http};
-use raftcache_service::{
-    Admin, Execute, NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase,
-};
+use raftcache_service::testing::FakeService;
+use raftcache_service::{NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -172,11 +170,7 @@ fn key_of(operation: &Operation) -> Option<&Bytes> {
     }
 }
 
-impl Execute for Fake {
-    fn tracer(&self) -> Arc<Tracer> {
-        Tracer::for_tests()
-    }
-
+impl FakeService for Fake {
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let left = request.deadline.saturating_duration_since(now());
         // What is kept here takes no room.
@@ -250,8 +244,6 @@ impl Execute for Fake {
     }
 }
 
-impl Admin for Fake {}
-
 fn table() -> RoutingTable {
     let info = |port: u16| NodeInfo {
         store_id: 1,
@@ -301,8 +293,8 @@ impl FrontEnds {
         let (grpc_addr, http_addr) = (grpc.local_addr().unwrap(), http.local_addr().unwrap());
         let service = || Arc::clone(&fake);
         FrontEnds {
-            grpc: serve_grpc(grpc, service(), limits, &metrics, cancel.clone()),
-            http: serve_http(http, service(), limits, &metrics, cancel.clone()),
+            grpc: serve_grpc(grpc.into(), service(), limits, &metrics, cancel.clone()),
+            http: serve_http(http.into(), service(), limits, &metrics, cancel.clone()),
             fake,
             metrics,
             grpc_addr,

@@ -28,7 +28,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (service, cancel) = (Arc::clone(&fronts.fake), fronts.cancel.clone());
-        let resp = serve_resp(listener, service, limits, NodeId(1), &fronts.metrics, cancel);
+        let resp = serve_resp(listener.into(), service, limits, NodeId(1), &fronts.metrics, cancel);
         Server { fronts, address, resp }
     }
 

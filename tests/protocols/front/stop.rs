@@ -99,7 +99,7 @@ async fn what_is_in_flight_is_answered_or_refused_on_every_protocol() {
         let address = listener.local_addr().unwrap();
         let (service, metrics, cancel) =
             (Arc::clone(&fronts.fake), &fronts.metrics, fronts.cancel.clone());
-        let resp_front = serve_resp(listener, service, limits, NodeId(1), metrics, cancel);
+        let resp_front = serve_resp(listener.into(), service, limits, NodeId(1), metrics, cancel);
         let counts: [Arc<AtomicUsize>; 3] = Default::default();
         let mut clients = Vec::new();
         for _ in 0..CLIENTS {
@@ -132,7 +132,8 @@ async fn who_connects_to_a_stopping_node_is_told_so_by_the_first_command() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (service, metrics) = (Arc::clone(&fronts.fake), &fronts.metrics);
-    let front = serve_resp(listener, service, limits, NodeId(1), metrics, fronts.cancel.clone());
+    let front =
+        serve_resp(listener.into(), service, limits, NodeId(1), metrics, fronts.cancel.clone());
     fronts.cancel.cancel();
     let mut socket = BufReader::new(TcpStream::connect(address).await.unwrap());
     let refused = "-TRYAGAIN the node is stopping\r\n";
@@ -161,7 +162,8 @@ async fn silent_connections_are_not_waited_for() {
     let address = listener.local_addr().unwrap();
     let (service, cancel) = (Arc::clone(&fronts.fake), fronts.cancel.clone());
     let limits = FrontLimits::default();
-    let resp_front = serve_resp(listener, service, limits, NodeId(1), &fronts.metrics, cancel);
+    let resp_front =
+        serve_resp(listener.into(), service, limits, NodeId(1), &fronts.metrics, cancel);
     let mut silent = vec![TcpStream::connect(fronts.grpc_addr).await.unwrap()];
     let live = "GET /live HTTP/1.1\r\nhost: n\r\n\r\n";
     for (address, asks) in [(address, "PING\r\n"), (fronts.http_addr, live)] {

@@ -10,7 +10,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::types::{OperationKind, Reason};
 use raftcache_front::FrontLimits;
-use raftcache_front::front_end::{Call, FrontEnd};
+use raftcache_front::front_end::{FrontEnd, RequestContext};
 use raftcache_front::grpc::commands::ShardRequest as _;
 use raftcache_front::grpc::error_status;
 use raftcache_front::socket::activity::{Activity, ConnTimeouts};
@@ -160,7 +160,7 @@ async fn a_connection_that_takes_no_answers_is_refused_more_and_others_are_not()
 async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
     let limits = FrontLimits::default();
-    let front = FrontEnd::new("grpc", Arc::clone(&fake), limits, &metrics);
+    let front = FrontEnd::new("grpc", fake.clone(), limits, &metrics);
     let share = NodeReplyBudget::new(64 << 20, 1_000, &metrics).share();
     let activity = Activity::new(ConnTimeouts::new(&limits.clients, None), 8, Arc::clone(&share));
     let run = async || {
@@ -170,7 +170,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             ..pb::SetRequest::default()
         };
         let deadline = now() + Duration::from_secs(60);
-        let call = Call {
+        let call = RequestContext {
             arrived: now(),
             deadline,
             trace: None,

@@ -10,7 +10,6 @@ use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId};
 use raftcache_node::config::{Config, Durability};
 use raftcache_node::serve::{RunningNode, start};
-use raftcache_service::Execute;
 use raftcache_test_support::ports::free_ports;
 use tonic::transport::Channel;
 

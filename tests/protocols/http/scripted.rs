@@ -6,11 +6,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Answer, Error, Freshness, NodeId, Reason, ShardAnswer};
 use raftcache_front::{FrontHandle, FrontLimits, serve_http};
-use raftcache_service::{Admin, Execute, NodeStatus, Request, Response};
+use raftcache_service::testing::FakeService;
+use raftcache_service::{NodeStatus, Request, Response};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -24,11 +24,7 @@ pub struct Scripted {
     pub seen: Mutex<Vec<(Request, Duration)>>,
 }
 
-impl Execute for Scripted {
-    fn tracer(&self) -> Arc<Tracer> {
-        Tracer::for_tests()
-    }
-
+impl FakeService for Scripted {
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let deadline = request.deadline;
         self.seen.lock().push((request, deadline.saturating_duration_since(now())));
@@ -64,9 +60,7 @@ impl Execute for Scripted {
         };
         Arc::new(RoutingTable { nodes: [(NodeId(2), info)].into(), ..RoutingTable::default() })
     }
-}
 
-impl Admin for Scripted {
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
         tokio::time::sleep_until(deadline).await;
         Err(format!("no answer from {node}"))
@@ -92,7 +86,7 @@ impl FrontEnd {
         let (metrics, cancel) = (Metrics::new(), CancellationToken::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let http = Caller::new(listener.local_addr().unwrap().to_string());
-        let handle = serve_http(listener, Arc::clone(&service), limits, &metrics, cancel.clone());
+        let handle = serve_http(listener.into(), service.clone(), limits, &metrics, cancel.clone());
         FrontEnd { service, metrics, http, cancel, handle }
     }
 

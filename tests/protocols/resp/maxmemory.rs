@@ -1,7 +1,5 @@
 //! The limit in entries, and `CONFIG SET` of the policy and the size.
 
-use raftcache_service::Execute as _;
-
 use crate::resp::client::{bulk, error, ok};
 use crate::resp::nodes::Nodes;
 

@@ -8,7 +8,6 @@ use raftcache_controller::Cluster;
 use raftcache_core::types::{NodeId, SLOTS, ShardId, Slot};
 use raftcache_node::config::{Config, Listen, Node};
 use raftcache_node::serve::{self, RunningNode};
-use raftcache_service::Execute;
 use raftcache_test_support::ports::free_ports;
 
 use crate::resp::client::Client;

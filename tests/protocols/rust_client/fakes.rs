@@ -9,17 +9,14 @@ use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
-use raftcache_base::trace::Tracer;
 use raftcache_client::{Client, Options};
 use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, RoutingTable, ShardPlacement};
 use raftcache_core::types::{
     Error, Generation, GroupId, NodeId, Reason, ReplicaId, RoutingEpoch, SLOTS, ShardId,
 };
 use raftcache_front::{FrontHandle, FrontLimits, serve_grpc};
-use raftcache_service::testing::{MachineGroup, MachineGroupOptions, standalone};
-use raftcache_service::{
-    Admin, Execute, NodeStatus, Registry, Request, Response, Service, ServiceParts,
-};
+use raftcache_service::testing::{FakeService, MachineGroup, MachineGroupOptions, standalone};
+use raftcache_service::{Execute, NodeStatus, Registry, Request, Response, Service, ServiceParts};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -105,11 +102,7 @@ pub struct FakeNode {
     pinned: Mutex<Option<Arc<RoutingTable>>>,
 }
 
-impl Execute for FakeNode {
-    fn tracer(&self) -> Arc<Tracer> {
-        Tracer::for_tests()
-    }
-
+impl FakeService for FakeNode {
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         self.served.fetch_add(1, Ordering::SeqCst);
         let act = self.script.lock().pop();
@@ -155,8 +148,6 @@ impl Execute for FakeNode {
     }
 }
 
-impl Admin for FakeNode {}
-
 /// Three nodes that serve, every slot in one shard, led by node 1.
 pub struct Nodes {
     pub world: Arc<World>,
@@ -177,7 +168,7 @@ impl Nodes {
             let node = Arc::new(FakeNode { id, world, script, served, pinned });
             let cancel = CancellationToken::new();
             let (limits, metrics) = (FrontLimits::default(), Metrics::new());
-            let mode = serve_grpc(listener, Arc::clone(&node), limits, &metrics, cancel.clone());
+            let mode = serve_grpc(listener.into(), node.clone(), limits, &metrics, cancel.clone());
             nodes.nodes.push(node);
             nodes.stop.push((cancel, Some(mode)));
         }

@@ -184,10 +184,10 @@ impl Operator {
         let perform = async {
             if order.get("node").is_some() {
                 let order: NodeOrder = from_value(order).unwrap();
-                order.perform(&life.service, deadline).await.map(drop)
+                order.perform(&*life.service, deadline).await.map(drop)
             } else {
                 let order: SlotsOrder = from_value(order).unwrap();
-                order.perform(&life.service, deadline).await.map(drop)
+                order.perform(&*life.service, deadline).await.map(drop)
             }
         };
         tokio::select! {

@@ -10,7 +10,6 @@ use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::EvictionPolicy;
-use raftcache_service::Execute;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

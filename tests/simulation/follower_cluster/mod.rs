@@ -15,7 +15,7 @@ use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
 use raftcache_front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
 use raftcache_service::follow::FeederState;
-use raftcache_service::{Admin as _, Execute as _, Response};
+use raftcache_service::{Admin as _, Response};
 use tokio::time::sleep;
 
 use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences};
@@ -57,18 +57,18 @@ impl Site {
             ..order
         };
         let life = self.cluster.life(1).unwrap();
-        Box::pin(order.perform(&life.service, now() + PATIENCE)).await.unwrap();
+        Box::pin(order.perform(&*life.service, now() + PATIENCE)).await.unwrap();
     }
 
     async fn promote(&self) {
         let life = self.cluster.life(1).unwrap();
-        Box::pin(PromoteOrder {}.perform(&life.service, now() + PATIENCE)).await.unwrap();
+        Box::pin(PromoteOrder {}.perform(&*life.service, now() + PATIENCE)).await.unwrap();
     }
 
     async fn wait_for(&self, is_done: impl Fn(&FollowPage) -> bool) {
         let (life, until) = (self.cluster.life(1).unwrap(), now() + PATIENCE);
         loop {
-            let page = Box::pin(FollowPage::gather(&life.service)).await;
+            let page = Box::pin(FollowPage::gather(&*life.service)).await;
             if is_done(&page) {
                 return;
             }

@@ -116,6 +116,6 @@ pub async fn serve_with(change: impl FnOnce(&mut FrontLimits)) -> Ours {
     let mut limits = FrontLimits::default();
     limits.resp.redirect = Redirect::Forward;
     change(&mut limits);
-    let front = serve_resp(listener, service, limits, NODE, &metrics, cancel.clone());
+    let front = serve_resp(listener.into(), service, limits, NODE, &metrics, cancel.clone());
     Ours { port, cancel, _front_end: front }
 }

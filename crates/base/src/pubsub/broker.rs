@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_core::cluster::table::RoutingTable;
@@ -223,30 +223,33 @@ impl Broker {
     ///
     /// # Errors
     /// The frame is malformed, or not the peer's newest.
-    pub async fn handle(
+    pub fn handle(
         self: Arc<Self>,
         from: NodeId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> Result<Bytes, PeerRefusal> {
-        if kind == FrameKind::Census {
-            let census = Census::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
-            return Ok(census.answer(&self.subscriptions).await);
-        }
-        let (number, messages) =
-            decode_frame(payload).map_err(|error| PeerRefusal(error.to_string()))?;
-        {
-            // A frame of a broken connection can arrive after those of the next connection.
-            let mut received = self.received.lock();
-            if received
-                .get(&from)
-                .is_some_and(|last| last.run == number.run && last.sequence >= number.sequence)
-            {
-                return Err(PeerRefusal("later messages were delivered already".to_owned()));
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        Box::pin(async move {
+            if kind == FrameKind::Census {
+                let census =
+                    Census::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
+                return Ok(census.answer(&self.subscriptions).await);
             }
-            received.insert(from, number);
-        }
-        let is_newest = || self.received.lock().get(&from) == Some(&number);
-        Ok(encode_counts(&self.subscriptions.deliver(&messages, is_newest).await))
+            let (number, messages) =
+                decode_frame(payload).map_err(|error| PeerRefusal(error.to_string()))?;
+            {
+                // A frame of a broken connection can arrive after those of the next connection.
+                let mut received = self.received.lock();
+                if received
+                    .get(&from)
+                    .is_some_and(|last| last.run == number.run && last.sequence >= number.sequence)
+                {
+                    return Err(PeerRefusal("later messages were delivered already".to_owned()));
+                }
+                received.insert(from, number);
+            }
+            let is_newest = || self.received.lock().get(&from) == Some(&number);
+            Ok(encode_counts(&self.subscriptions.deliver(&messages, is_newest).await))
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::RwLock;
 use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
@@ -127,38 +128,40 @@ impl Certificates {
     }
 
     /// Reloads the files when they change, and reports their expiry. Runs until it is dropped.
-    pub async fn watch(self: Arc<Self>, metrics: Arc<Metrics>) {
-        let (warned, mut previous, mut problem) = (LogLimit::new(WARNING_INTERVAL), None, None);
-        loop {
-            for (file, info) in &self.current().expiring {
-                metrics.tls_expiry.with_label_values(&[file]).set(info.not_after_s);
-                metrics.tls_lifetime.with_label_values(&[file]).set(info.lifetime_s());
-                if let Some(warning) = info.expiry_warning(now_s())
-                    && warned.allows(warning.clone())
-                {
-                    tracing::warn!("tls.{file}: {warning}");
+    pub fn watch(self: Arc<Self>, metrics: Arc<Metrics>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let (warned, mut previous, mut problem) = (LogLimit::new(WARNING_INTERVAL), None, None);
+            loop {
+                for (file, info) in &self.current().expiring {
+                    metrics.tls_expiry.with_label_values(&[file]).set(info.not_after_s);
+                    metrics.tls_lifetime.with_label_values(&[file]).set(info.lifetime_s());
+                    if let Some(warning) = info.expiry_warning(now_s())
+                        && warned.allows(warning.clone())
+                    {
+                        tracing::warn!("tls.{file}: {warning}");
+                    }
                 }
+                tokio::time::sleep(POLL_INTERVAL).await;
+                let (this, before) = (Arc::clone(&self), previous.take());
+                let poll = task::spawn_blocking(move || {
+                    let read = PemFiles::read(&this.settings);
+                    // Two equal reads: files that are being written may be valid and incomplete.
+                    let is_settled = before.as_ref() == Some(&read);
+                    (is_settled.then(|| this.reload(read.clone()?)), read)
+                });
+                // The panic hook has logged a panic.
+                let Ok((reloaded, read)) = poll.await else { continue };
+                previous = Some(read);
+                let Some(reloaded) = reloaded else { continue };
+                if let Err(error) = &reloaded
+                    && (warned.allows(error.to_string()) || problem.as_ref() != Some(error))
+                {
+                    tracing::warn!(%error, "the new TLS files are unusable; the node keeps the old ones");
+                }
+                problem = reloaded.err();
+                metrics.tls_reload_failing.set(problem.is_some().into());
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let (this, before) = (Arc::clone(&self), previous.take());
-            let poll = task::spawn_blocking(move || {
-                let read = PemFiles::read(&this.settings);
-                // Two equal reads: files that are being written may be valid and incomplete.
-                let is_settled = before.as_ref() == Some(&read);
-                (is_settled.then(|| this.reload(read.clone()?)), read)
-            });
-            // The panic hook has logged a panic.
-            let Ok((reloaded, read)) = poll.await else { continue };
-            previous = Some(read);
-            let Some(reloaded) = reloaded else { continue };
-            if let Err(error) = &reloaded
-                && (warned.allows(error.to_string()) || problem.as_ref() != Some(error))
-            {
-                tracing::warn!(%error, "the new TLS files are unusable; the node keeps the old ones");
-            }
-            problem = reloaded.err();
-            metrics.tls_reload_failing.set(problem.is_some().into());
-        }
+        })
     }
 
     fn reload(&self, files: PemFiles) -> Result<(), Error> {

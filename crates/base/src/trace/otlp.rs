@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use opentelemetry_proto::tonic::collector::trace::v1::trace_service_client::TraceServiceClient;
 use opentelemetry_proto::tonic::collector::trace::v1::{
     ExportTraceServiceRequest, ExportTraceServiceResponse,
@@ -97,32 +98,34 @@ impl Exporter {
             .then(|| format!("tracing.endpoint: {NO_ROOTS}; the node drops its spans"))
     }
 
-    pub async fn run(mut self, tracer: Arc<Tracer>, cancel: CancellationToken) {
-        tracing::info!(collector = self.address, "exporting traces");
-        let export = async {
-            loop {
-                let is_last = cancel.is_cancelled();
-                let is_healthy = self.drain(&tracer).await;
-                if is_last {
-                    return;
+    pub fn run(mut self, tracer: Arc<Tracer>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            tracing::info!(collector = self.address, "exporting traces");
+            let export = async {
+                loop {
+                    let is_last = cancel.is_cancelled();
+                    let is_healthy = self.drain(&tracer).await;
+                    if is_last {
+                        return;
+                    }
+                    tokio::select! {
+                        biased;
+                        () = cancel.cancelled() => {}
+                        () = tracer.filled.notified(), if is_healthy => {}
+                        () = tokio::time::sleep(EXPORT_INTERVAL) => {}
+                    }
                 }
-                tokio::select! {
-                    biased;
-                    () = cancel.cancelled() => {}
-                    () = tracer.filled.notified(), if is_healthy => {}
-                    () = tokio::time::sleep(EXPORT_INTERVAL) => {}
-                }
+            };
+            let give_up = async {
+                cancel.cancelled().await;
+                tokio::time::sleep(STOP_TIMEOUT).await;
+            };
+            tokio::select! {
+                biased;
+                () = export => {}
+                () = give_up => tracing::info!("stopping without exporting the last spans"),
             }
-        };
-        let give_up = async {
-            cancel.cancelled().await;
-            tokio::time::sleep(STOP_TIMEOUT).await;
-        };
-        tokio::select! {
-            biased;
-            () = export => {}
-            () = give_up => tracing::info!("stopping without exporting the last spans"),
-        }
+        })
     }
 
     /// Exports the queued spans. False if an export failed.

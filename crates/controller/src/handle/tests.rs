@@ -107,10 +107,7 @@ impl ControllerHost for NoHost {
         std::future::ready(founder).boxed()
     }
 
-    fn open(
-        &self,
-        replica: ReplicaId,
-    ) -> BoxFuture<'static, Result<Replica<ClusterStateMachine>, HostError>> {
+    fn open(&self, replica: ReplicaId) -> BoxFuture<'static, Result<ControllerGroup, HostError>> {
         panic!("{replica} must not run here")
     }
 

@@ -33,17 +33,18 @@ use crate::orders::{
 use crate::upgrade_page::{FinishOrder, UpgradePage};
 use crate::validate::invalid;
 
-/// Serves `cache.AdminService` by `S`.
+/// Serves `cache.AdminService`.
 #[derive(Debug)]
-pub struct AdminGrpc<S> {
-    front: Arc<FrontEnd<S>>,
+pub struct AdminGrpc {
+    front: Arc<FrontEnd>,
+    admin: Arc<dyn Admin>,
     cancel: CancellationToken,
 }
 
-impl<S: Admin> AdminGrpc<S> {
+impl AdminGrpc {
     /// Streams end when `cancel` is cancelled.
-    pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
-        AdminGrpc { front, cancel }
+    pub fn new(front: Arc<FrontEnd>, admin: Arc<dyn Admin>, cancel: CancellationToken) -> Self {
+        AdminGrpc { front, admin, cancel }
     }
 
     fn refused(&self, error: &Error) -> Status {
@@ -65,10 +66,7 @@ impl<S: Admin> AdminGrpc<S> {
         order: String,
     ) -> Result<(), Status> {
         let sender = sender(request.metadata().as_ref(), request.extensions());
-        sender
-            .audit(self.front.service.auth(), all_keys, order)
-            .await
-            .map_err(|error| self.refused(&error))
+        sender.audit(self.admin.auth(), all_keys, order).await.map_err(|error| self.refused(&error))
     }
 
     fn json(&self, page: Result<impl Serialize, Error>) -> Result<String, Status> {
@@ -114,13 +112,13 @@ impl<S: Admin> AdminGrpc<S> {
 }
 
 #[tonic::async_trait]
-impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
+impl pb::admin_service_server::AdminService for AdminGrpc {
     async fn alarm_list(
         &self,
         _request: Request<pb::AlarmListRequest>,
     ) -> Result<Response<pb::AlarmListResponse>, Status> {
         let alarms = self.front.table().alarms.active().iter().map(alarm).collect();
-        let move_stalled = self.front.service.status().move_stalled.unwrap_or_default();
+        let move_stalled = self.admin.status().move_stalled.unwrap_or_default();
         Ok(self.answer(pb::AlarmListResponse { alarms, move_stalled }))
     }
 
@@ -132,12 +130,12 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let active = match (Ack { ids: message.ids, all: message.all }).checked() {
-            Ok(which) => self.front.service.acknowledge(which, deadline).await,
+            Ok(which) => self.admin.acknowledge(which, deadline).await,
             Err(error) => Err(error),
         };
         let active = active.map_err(|error| self.refused(&error))?;
         let alarms = active.iter().map(alarm).collect();
-        let move_stalled = self.front.service.status().move_stalled.unwrap_or_default();
+        let move_stalled = self.admin.status().move_stalled.unwrap_or_default();
         Ok(self.answer(pb::AlarmAckResponse { alarms, move_stalled }))
     }
 
@@ -163,7 +161,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let (node, dry_run) = (message.node_id, message.dry_run);
         let accept_data_loss = message.accept_data_loss;
         let order = NodeOrder { node, change, accept_data_loss, dry_run };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::NodeChangeResponse { json }))
     }
 
@@ -176,7 +174,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let deadline = deadline(&self.front, &extensions);
         let order =
             LeaderOrder { shard: message.shard_id.into(), node: message.node_id, dry_run: false };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::LeaderTransferResponse { json }))
     }
 
@@ -188,7 +186,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order = RebalanceOrder { dry_run: message.dry_run };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::RebalanceResponse { json }))
     }
 
@@ -197,7 +195,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::CheckRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
         self.audit(&request, None).await?;
-        let json = self.json(Ok(CheckPage::of(&*self.front.service).await))?;
+        let json = self.json(Ok(CheckPage::of(&*self.admin).await))?;
         Ok(self.answer(pb::CheckResponse { json }))
     }
 
@@ -206,7 +204,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::DoctorRequest>,
     ) -> Result<Response<pb::DoctorResponse>, Status> {
         self.audit(&request, None).await?;
-        let json = self.json(Ok(DoctorPage::of(&*self.front.service).await))?;
+        let json = self.json(Ok(DoctorPage::of(&*self.admin).await))?;
         Ok(self.answer(pb::DoctorResponse { json }))
     }
 
@@ -218,7 +216,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
             self.audit(&request, None).await?;
         }
         let pb::LogLevelRequest { level, duration } = request.into_inner();
-        let json = self.json(LogLevelOrder { level, duration }.perform(&*self.front.service))?;
+        let json = self.json(LogLevelOrder { level, duration }.perform(&*self.admin))?;
         Ok(self.answer(pb::LogLevelResponse { json }))
     }
 
@@ -227,7 +225,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::UpgradeStatusRequest>,
     ) -> Result<Response<pb::UpgradeStatusResponse>, Status> {
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(Ok(UpgradePage::of(&*self.front.service, deadline).await))?;
+        let json = self.json(Ok(UpgradePage::of(&*self.admin, deadline).await))?;
         Ok(self.answer(pb::UpgradeStatusResponse { json }))
     }
 
@@ -237,7 +235,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
         self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(FinishOrder {}.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(FinishOrder {}.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::UpgradeFinishResponse { json }))
     }
 
@@ -254,7 +252,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let deadline = deadline(&self.front, request.extensions());
         let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
         let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::EvictionSetResponse { json }))
     }
 
@@ -264,7 +262,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     ) -> Result<Response<pb::HotKeysResponse>, Status> {
         // Checks the right again: the message may have come much later than the head.
         self.audit(&request, Some(Access::READ)).await?;
-        let json = self.json(Ok(HotKeysPage::of(&*self.front.service)))?;
+        let json = self.json(Ok(HotKeysPage::of(&*self.admin)))?;
         Ok(self.answer(pb::HotKeysResponse { json }))
     }
 
@@ -282,7 +280,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
             mitigation_strategy: given.mitigation_strategy,
             limit_requests_per_second: given.limit_requests_per_second,
         };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::HotKeyConfigSetResponse { json }))
     }
 
@@ -295,7 +293,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let deadline = deadline(&self.front, &extensions);
         let accept_data_loss = message.accept_data_loss;
         let order = RecoverOrder { gone: message.gone_node_ids, accept_data_loss };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::ControllerRecoverResponse { json }))
     }
 
@@ -309,7 +307,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
         let replica = Some(replica_id).filter(|replica| *replica != 0);
         let order = ShardOrder { shard: shard_id.into(), empty, replica, next, allow_eviction };
-        let json = self.json(order.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::ShardRecoverResponse { json }))
     }
 
@@ -331,7 +329,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
             Some(Wire::SplitShard(shard)) => SlotsOrder { split: Some(shard.into()), ..none },
             Some(Wire::Stop(stop)) => SlotsOrder { stop, ..none },
         };
-        let table = order.execute(&*self.front.service, deadline).await;
+        let table = order.execute(&*self.admin, deadline).await;
         let table = table.map_err(|error| self.refused(&error))?;
         let json = self.json(Ok(SlotsPage::new(&table)))?;
         let planned = table.planned_slots().into_iter();
@@ -348,7 +346,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         self.audit(&request, Some(Access::READ)).await?;
         let deadline = deadline(&self.front, request.extensions());
         let chunks = match shard_id(request.get_ref().shard_id.into()) {
-            Ok(shard) => self.front.service.back_up(shard, deadline).await,
+            Ok(shard) => self.admin.back_up(shard, deadline).await,
             Err(error) => Err(error),
         };
         self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })
@@ -361,7 +359,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::ReplicateRequest>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
         self.audit_as(&request, Some(Access::READ), "Replicate".to_owned()).await?;
-        let chunks = self.front.service.replicate(request.get_ref().request.clone());
+        let chunks = self.admin.replicate(request.get_ref().request.clone());
         self.stream_keys(request, chunks, |chunk| pb::ReplicateChunk { chunk })
     }
 
@@ -372,7 +370,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let request = request.map(start_order);
         self.audit_as(&request, Some(Access::WRITE), request.get_ref().audited()).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(request.into_inner().perform(&*self.front.service, deadline).await)?;
+        let json = self.json(request.into_inner().perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -381,7 +379,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         request: Request<pb::FollowStatusRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(Ok(FollowPage::gather_by(&*self.front.service, deadline).await))?;
+        let json = self.json(Ok(FollowPage::gather_by(&*self.admin, deadline).await))?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -391,7 +389,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     ) -> Result<Response<pb::FollowResponse>, Status> {
         self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(FollowStopOrder {}.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(FollowStopOrder {}.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -401,7 +399,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
     ) -> Result<Response<pb::FollowResponse>, Status> {
         self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(PromoteOrder {}.perform(&*self.front.service, deadline).await)?;
+        let json = self.json(PromoteOrder {}.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -412,7 +410,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         self.audit(&request, Some(Access::WRITE)).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let raised = self.front.service.raise_versions(Version(message.above), deadline).await;
+        let raised = self.admin.raise_versions(Version(message.above), deadline).await;
         let above = raised.map_err(|error| self.refused(&error))?.0;
         Ok(self.answer(pb::VersionsRaiseResponse { above }))
     }
@@ -424,8 +422,8 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
         self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
-        let (service, deadline) = (&self.front.service, deadline(&self.front, &extensions));
-        let database = import::database(&metadata, self.front.service.level());
+        let (service, deadline) = (&self.admin, deadline(&self.front, &extensions));
+        let database = import::database(&metadata, self.admin.level());
         let database = database.map_err(|error| self.refused(&error))?;
         import::check_counts(&message).map_err(|error| self.refused(&error))?;
         let mut answer = pb::RestoreCheckResponse::default();
@@ -448,10 +446,10 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let database = import::database(&metadata, self.front.service.level());
+        let database = import::database(&metadata, self.admin.level());
         let import = database.and_then(|database| import::check(message, database));
         let import = import.map_err(|error| self.refused(&error))?;
-        let imported = self.front.service.import(import, deadline).await;
+        let imported = self.admin.import(import, deadline).await;
         Ok(self.answer(import::response(imported.map_err(|error| self.refused(&error))?)))
     }
 
@@ -462,9 +460,9 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
         self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
-        let import = import::check_pieces(message, &metadata, self.front.service.level());
+        let import = import::check_pieces(message, &metadata, self.admin.level());
         let import = import.map_err(|error| self.refused(&error))?;
-        let imported = self.front.service.import(import, deadline(&self.front, &extensions)).await;
+        let imported = self.admin.import(import, deadline(&self.front, &extensions)).await;
         Ok(self.answer(import::pieces_response(imported.map_err(|error| self.refused(&error))?)))
     }
 
@@ -472,7 +470,7 @@ impl<S: Admin> pb::admin_service_server::AdminService for AdminGrpc<S> {
         &self,
         _request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let page = StatusPage::new(self.front.service.status(), &self.front.table());
+        let page = StatusPage::new(self.admin.status(), &self.front.table());
         Ok(self.answer(pb::StatusResponse { json: self.json(Ok(page))? }))
     }
 }

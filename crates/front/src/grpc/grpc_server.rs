@@ -42,9 +42,9 @@ const RESET_STREAMS_MAX: usize = 32;
 /// Serves `cache.CacheService` (also as `pb.CacheService`), `cache.AdminService`, health and reflection (v1 and
 /// v1alpha) on `listener` until `cancel` is cancelled; then pipelines stop reading, after `shutdown.quiet` no
 /// connection is accepted, and the task ends when the requests in flight are answered or the grace has passed.
-pub fn serve_grpc<S: Admin>(
-    listener: impl Into<ClientPort>,
-    service: Arc<S>,
+pub fn serve_grpc(
+    listener: ClientPort,
+    service: Arc<dyn Admin>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
@@ -52,19 +52,20 @@ pub fn serve_grpc<S: Admin>(
     let greeting = Some(HTTP2_GREETING_BYTES);
     let quiet = quiet_after(&cancel, &limits);
     let listener =
-        Listener::new(listener.into(), "grpc", greeting, limits.clients, metrics, quiet.clone());
-    let front = Arc::new(FrontEnd::new("grpc", service, limits, metrics));
+        Listener::new(listener, "grpc", greeting, limits.clients, metrics, quiet.clone());
+    let front = Arc::new(FrontEnd::new("grpc", service.clone(), limits, metrics));
     spawn("grpc front end", async move {
         tokio::select! {
             biased;
-            result = serve_router(&front, listener, &cancel, quiet) => Ok(result?),
+            result = serve_router(&front, service, listener, &cancel, quiet) => Ok(result?),
             () = grace(&cancel, limits, "grpc") => Ok(()),
         }
     })
 }
 
-async fn serve_router<S: Admin>(
-    front: &Arc<FrontEnd<S>>,
+async fn serve_router(
+    front: &Arc<FrontEnd>,
+    admin: Arc<dyn Admin>,
     listener: Listener,
     cancel: &CancellationToken,
     quiet: CancellationToken,
@@ -75,7 +76,7 @@ async fn serve_router<S: Admin>(
         .max_decoding_message_size(limits.clients.message_max)
         .accept_compressed(CompressionEncoding::Gzip);
     let cache = InterceptedService::new(LongStreams(cache), head(Arc::clone(front)));
-    let admin = AdminServiceServer::new(AdminGrpc::new(Arc::clone(front), cancel.clone()))
+    let admin = AdminServiceServer::new(AdminGrpc::new(Arc::clone(front), admin, cancel.clone()))
         .max_decoding_message_size(limits.clients.message_max);
     let admin = InterceptedService::new(admin, head(Arc::clone(front)));
     let health = HealthServer::new(HealthGrpc::new(Arc::clone(&front.service), cancel.clone()));

@@ -25,14 +25,14 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Answers health checks from the node's readiness.
 #[derive(Debug)]
-pub struct HealthGrpc<S> {
-    service: Arc<S>,
+pub struct HealthGrpc {
+    service: Arc<dyn Execute>,
     cancel: CancellationToken,
 }
 
-impl<S: Execute> HealthGrpc<S> {
+impl HealthGrpc {
     /// Health of `service`; not serving, and watches end, when `cancel` is cancelled.
-    pub fn new(service: Arc<S>, cancel: CancellationToken) -> Self {
+    pub fn new(service: Arc<dyn Execute>, cancel: CancellationToken) -> Self {
         HealthGrpc { service, cancel }
     }
 
@@ -46,12 +46,9 @@ impl<S: Execute> HealthGrpc<S> {
 }
 
 /// The whole server is asked for by an empty name.
-fn is_known<S: Execute>(name: &str) -> bool {
-    let services = [
-        CacheServiceServer::<CacheGrpc<S>>::NAME,
-        alias::NAME,
-        AdminServiceServer::<AdminGrpc<S>>::NAME,
-    ];
+fn is_known(name: &str) -> bool {
+    let services =
+        [CacheServiceServer::<CacheGrpc>::NAME, alias::NAME, AdminServiceServer::<AdminGrpc>::NAME];
     name.is_empty() || services.contains(&name)
 }
 
@@ -63,12 +60,12 @@ type WatchStream =
     Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send + 'static>>;
 
 #[tonic::async_trait]
-impl<S: Execute> Health for HealthGrpc<S> {
+impl Health for HealthGrpc {
     async fn check(
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        if !is_known::<S>(&request.get_ref().service) {
+        if !is_known(&request.get_ref().service) {
             return Err(Status::not_found("service not registered"));
         }
         Ok(Response::new(response(self.status())))
@@ -80,7 +77,7 @@ impl<S: Execute> Health for HealthGrpc<S> {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<WatchStream>, Status> {
-        let known = is_known::<S>(&request.get_ref().service);
+        let known = is_known(&request.get_ref().service);
         let health = HealthGrpc::new(Arc::clone(&self.service), self.cancel.clone());
         let stream = stream::unfold((health, None), move |(health, last)| async move {
             let next = health.change(known, last).await?;
@@ -90,7 +87,7 @@ impl<S: Execute> Health for HealthGrpc<S> {
     }
 }
 
-impl<S: Execute> HealthGrpc<S> {
+impl HealthGrpc {
     /// Waits until the status differs from `last`; `None` after the last one of a stopping node.
     async fn change(&self, known: bool, last: Option<ServingStatus>) -> Option<ServingStatus> {
         loop {

@@ -14,14 +14,13 @@ use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
 use raftcache_core::types::{Error, Reason};
-use raftcache_service::Execute;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
 
 use super::commands::{PipelineResult, read};
 use super::{error_status, fields};
 use crate::access::Authorization;
-use crate::front_end::{Call, FrontEnd};
+use crate::front_end::{FrontEnd, RequestContext};
 use crate::socket::activity::Activity;
 use crate::validate;
 
@@ -43,14 +42,13 @@ pub struct Caller {
 
 /// Answers the operations of `input` until it ends, breaks, or `cancel` is cancelled; then those
 /// in flight are finished.
-pub fn run<S, I>(
-    front: Arc<FrontEnd<S>>,
+pub fn run<I>(
+    front: Arc<FrontEnd>,
     input: I,
     caller: Caller,
     cancel: CancellationToken,
 ) -> PipelineStream
 where
-    S: Execute,
     I: Stream<Item = Result<pb::PipelineRequest, Status>> + Send + Unpin + 'static,
 {
     let stream_deadline = caller.timeout.and_then(|timeout| now().checked_add(timeout));
@@ -236,8 +234,8 @@ where
 }
 
 /// Runs one operation; its failure is a reply as well.
-async fn one<S: Execute>(
-    front: Arc<FrontEnd<S>>,
+async fn one(
+    front: Arc<FrontEnd>,
     request: pb::PipelineRequest,
     weight: Weight,
     times: (Instant, Option<Instant>),
@@ -256,8 +254,8 @@ async fn one<S: Execute>(
     Completion { weight, reply, budget }
 }
 
-async fn answer<S: Execute>(
-    front: &FrontEnd<S>,
+async fn answer(
+    front: &FrontEnd,
     request: pb::PipelineRequest,
     (arrived, stream_deadline): (Instant, Option<Instant>),
     caller: &Caller,
@@ -269,7 +267,7 @@ async fn answer<S: Execute>(
         stream_deadline.map_or(deadline, |stream_deadline| stream_deadline.min(deadline));
     let (trace, activity) = (caller.trace.as_deref(), caller.activity.as_deref());
     let authorization = Authorization::Header(&caller.authorization);
-    let call = Call {
+    let call = RequestContext {
         arrived,
         deadline,
         trace,

@@ -10,11 +10,10 @@ use raftcache_core::redis::{command_table, pops};
 use raftcache_core::types::packed_resp::INLINE_BYTES_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, RespValue, SLOTS, Slot};
-use raftcache_service::Execute;
 use tonic::metadata::MetadataMap;
 
 use super::commands::generic_call::{check, response};
-use crate::front_end::{Call, FrontEnd};
+use crate::front_end::{FrontEnd, RequestContext};
 use crate::generic_call::{self, GenericCall};
 use crate::validate::invalid;
 
@@ -22,11 +21,11 @@ use crate::validate::invalid;
 pub(super) const RECEIPT: &str = "raftcache-receipt";
 
 /// Runs a command and issues its receipt, or takes a receipt back.
-pub(super) async fn serve_call<S: Execute>(
-    front: &FrontEnd<S>,
+pub(super) async fn serve_call(
+    front: &FrontEnd,
     message: pb::CallRequest,
     metadata: &MetadataMap,
-    call: Call<'_>,
+    call: RequestContext<'_>,
     budget: &ReplyBudget,
 ) -> Result<(pb::CallResponse, Option<u64>), Error> {
     let request = check(message);

@@ -57,19 +57,13 @@ pub(super) fn sender<'a>(headers: &'a HeaderMap, extensions: &'a Extensions) -> 
 }
 
 /// Refuses a call whose sender lacks its category.
-#[derive(Debug)]
-pub(super) struct Guarded<S, I> {
-    pub(super) service: Arc<S>,
+#[derive(Clone, Debug)]
+pub(super) struct Guarded<I> {
+    pub(super) service: Arc<dyn Execute>,
     pub(super) inner: I,
 }
 
-impl<S, I: Clone> Clone for Guarded<S, I> {
-    fn clone(&self) -> Self {
-        Guarded { service: Arc::clone(&self.service), inner: self.inner.clone() }
-    }
-}
-
-impl<S: Execute, I> Service<Request<Body>> for Guarded<S, I>
+impl<I> Service<Request<Body>> for Guarded<I>
 where
     I: Service<Request<Body>, Response = Response<Body>, Future: Send> + Clone + Send + 'static,
 {

@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, OperationKind, Reason};
-use raftcache_service::{self as service, Execute, NodeStatus};
+use raftcache_service::{self as service, NodeStatus};
 use tokio_util::sync::CancellationToken;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
@@ -20,7 +20,7 @@ use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, routing, stream_buffers, watch_rpc};
 use crate::access::{Authorization, authorization};
-use crate::front_end::{Call, Checked, FrontEnd};
+use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::socket::tracking::ConnectionHandle;
 use crate::{FrontLimits, validate, watch_session};
 
@@ -37,8 +37,8 @@ struct CallInfo {
 /// Tonic starts its own timer of `grpc-timeout` at that moment and, when it ends, answers CANCELLED
 /// without an outcome; ours must end before it. A caller that does not wait at all is refused here,
 /// because that timer would end before the message is read.
-pub fn head<S: Execute>(
-    front: Arc<FrontEnd<S>>,
+pub fn head(
+    front: Arc<FrontEnd>,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |mut request| {
         let timeout = match grpc_timeout(request.metadata()) {
@@ -59,21 +59,21 @@ fn call_info(extensions: &Extensions) -> CallInfo {
 }
 
 /// When a call of another service behind `head` must be answered.
-pub(super) fn deadline<S: Execute>(front: &FrontEnd<S>, extensions: &Extensions) -> Instant {
+pub(super) fn deadline(front: &FrontEnd, extensions: &Extensions) -> Instant {
     let CallInfo { arrived, timeout, .. } = call_info(extensions);
     front.deadline(arrived, timeout)
 }
 
-/// Serves `cache.CacheService` by `S`.
+/// Serves `cache.CacheService`.
 #[derive(Debug)]
-pub struct CacheGrpc<S> {
-    front: Arc<FrontEnd<S>>,
+pub struct CacheGrpc {
+    front: Arc<FrontEnd>,
     cancel: CancellationToken,
 }
 
-impl<S: Execute> CacheGrpc<S> {
+impl CacheGrpc {
     /// Pipelines end when `cancel` is cancelled.
-    pub fn new(front: Arc<FrontEnd<S>>, cancel: CancellationToken) -> Self {
+    pub fn new(front: Arc<FrontEnd>, cancel: CancellationToken) -> Self {
         CacheGrpc { front, cancel }
     }
 
@@ -123,8 +123,8 @@ impl<S: Execute> CacheGrpc<S> {
     }
 
     /// The context of a unary call.
-    fn context<'a>(&self, info: &'a CallInfo, metadata: &'a MetadataMap) -> Call<'a> {
-        Call {
+    fn context<'a>(&self, info: &'a CallInfo, metadata: &'a MetadataMap) -> RequestContext<'a> {
+        RequestContext {
             arrived: info.arrived,
             deadline: self.front.deadline(info.arrived, info.timeout),
             trace: traceparent(metadata),
@@ -160,7 +160,7 @@ impl<S: Execute> CacheGrpc<S> {
 }
 
 #[tonic::async_trait]
-impl<S: Execute> pb::cache_service_server::CacheService for CacheGrpc<S> {
+impl pb::cache_service_server::CacheService for CacheGrpc {
     async fn set(
         &self,
         request: Request<pb::SetRequest>,

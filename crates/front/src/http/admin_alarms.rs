@@ -2,29 +2,28 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use raftcache_service::{Admin, Execute};
 
 use super::handler::{Http, Shared, respond};
 use super::page::AlarmsPage;
 use super::problem::Problem;
 use crate::alarm_ack::Ack;
 
-pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn list(State(http): Shared) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
-    axum::Json(AlarmsPage::new(alarms, http.front.service.status())).into_response()
+    axum::Json(AlarmsPage::new(alarms, http.admin.status())).into_response()
 }
 
-pub(super) async fn ack<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn ack(State(http): Shared, request: Request) -> Response {
     respond(http.ack(request).await)
 }
 
-impl<S: Admin> Http<S> {
+impl Http {
     async fn ack(&self, request: Request) -> Result<Response, Problem> {
         let (ack, deadline) = self.read_order::<Ack>(request).await?;
         let refused = |error| self.problem(&error);
         let which = ack.checked().map_err(refused)?;
-        let acknowledged = self.front.service.acknowledge(which, deadline).await;
+        let acknowledged = self.admin.acknowledge(which, deadline).await;
         let alarms = acknowledged.map_err(refused)?;
-        Ok(axum::Json(AlarmsPage::new(alarms, self.front.service.status())).into_response())
+        Ok(axum::Json(AlarmsPage::new(alarms, self.admin.status())).into_response())
     }
 }

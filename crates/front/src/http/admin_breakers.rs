@@ -4,7 +4,6 @@ use axum::Json;
 use axum::extract::State;
 use raftcache_core::types::NodeId;
 use raftcache_core::types::database::split_stored_key;
-use raftcache_service::Admin;
 use raftcache_service::breakers::{
     BreakerState, Breakers, ClusterBreaker, KeyBreaker, PeerBreaker,
 };
@@ -35,8 +34,8 @@ fn row(KeyBreaker { stored_key, access, state }: KeyBreaker) -> KeyBreakerRow {
     KeyBreakerRow { key: escaped(key), database: database.number(), access: access.into(), state }
 }
 
-pub(super) async fn list<S: Admin>(State(http): Shared<S>) -> Json<BreakersPage> {
-    let Breakers { cluster, peers, keys } = http.front.service.breakers();
+pub(super) async fn list(State(http): Shared) -> Json<BreakersPage> {
+    let Breakers { cluster, peers, keys } = http.admin.breakers();
     let keys = keys.into_iter().map(row).collect();
     Json(BreakersPage { node: http.front.tracer.node, cluster, peers, keys })
 }

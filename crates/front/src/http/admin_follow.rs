@@ -3,23 +3,22 @@
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use raftcache_core::acl::Access;
-use raftcache_service::Admin;
 
 use super::handler::{Shared, respond};
 use crate::follow_page::{FollowPage, FollowStartOrder};
 
-pub(super) async fn status<S: Admin>(State(http): Shared<S>) -> Response {
+pub(super) async fn status(State(http): Shared) -> Response {
     match http.admit_gather() {
-        Ok(_permit) => axum::Json(FollowPage::gather(&*http.front.service).await).into_response(),
+        Ok(_permit) => axum::Json(FollowPage::gather(&*http.admin).await).into_response(),
         Err(error) => http.problem(&error).into_response(),
     }
 }
 
 /// Unlike other orders, its body is not logged: it holds credentials.
-pub(super) async fn start<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn start(State(http): Shared, request: Request) -> Response {
     let answer = async {
         let (order, head, _) = http.parse_order::<FollowStartOrder>(request).await?;
-        let (service, refused) = (&*http.front.service, |error| http.problem(&error));
+        let (service, refused) = (&*http.admin, |error| http.problem(&error));
         head.sender()
             .audit(service.auth(), Some(Access::WRITE), order.audited())
             .await

@@ -2,11 +2,10 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
-use raftcache_service::Execute;
 
 use super::handler::Shared;
 use super::page::NodesPage;
 
-pub(super) async fn list<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn list(State(http): Shared) -> Response {
     axum::Json(NodesPage::new(&http.front.table())).into_response()
 }

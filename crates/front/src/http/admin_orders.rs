@@ -7,7 +7,6 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::Error;
-use raftcache_service::{Admin, Execute};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -26,10 +25,10 @@ use crate::upgrade_page::FinishOrder;
 /// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
-        pub(super) async fn $name<S: Admin>(State(http): Shared<S>, request: Request) -> Response {
+        pub(super) async fn $name(State(http): Shared, request: Request) -> Response {
             let answer = match http.read_order::<$order>(request).await {
                 Ok((order, deadline)) => {
-                    http.done(order.perform(&*http.front.service, deadline).await)
+                    http.done(order.perform(&*http.admin, deadline).await)
                 }
                 Err(problem) => Err(problem),
             };
@@ -52,18 +51,18 @@ orders! {
     promote: PromoteOrder;
 }
 
-pub(super) async fn eviction<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn eviction(State(http): Shared) -> Response {
     axum::Json(EvictionPage::new(&http.front.table())).into_response()
 }
 
-pub(super) async fn check<S: Admin>(State(http): Shared<S>, head: Parts) -> Response {
+pub(super) async fn check(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
-        Ok(()) => axum::Json(CheckPage::of(&*http.front.service).await).into_response(),
+        Ok(()) => axum::Json(CheckPage::of(&*http.admin).await).into_response(),
         Err(problem) => problem.into_response(),
     }
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     /// Reads the order in the body, and its deadline.
     pub(super) async fn read_order<T: DeserializeOwned>(
         &self,
@@ -94,7 +93,7 @@ impl<S: Execute> Http<S> {
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
         let order = format!("{} {} {body}", head.method(), head.uri().path());
         head.sender()
-            .audit(self.front.service.auth(), None, order)
+            .audit(self.admin.auth(), None, order)
             .await
             .map_err(|error| self.problem(&error))
     }

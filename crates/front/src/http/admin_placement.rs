@@ -6,7 +6,6 @@ use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::preview::{Move, plan};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch, ShardId, Slot};
-use raftcache_service::Admin;
 use serde::Serialize;
 
 use super::handler::Shared;
@@ -41,7 +40,7 @@ struct PendingMove {
     running: bool,
 }
 
-pub(super) async fn page<S: Admin>(State(http): Shared<S>) -> Response {
+pub(super) async fn page(State(http): Shared) -> Response {
     let shared = std::sync::Arc::clone(&http);
     // Planning thousands of moves would hold up a worker. The permit outlives a caller that gives up.
     let page = task::spawn_blocking(move || {

@@ -6,7 +6,6 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use raftcache_base::trace::SlowEntry;
 use raftcache_core::types::NodeId;
-use raftcache_service::Execute;
 use serde::{Deserialize, Serialize};
 
 use super::handler::Shared;
@@ -78,7 +77,7 @@ fn row((id, request): SlowEntry) -> SlowLogRow {
     }
 }
 
-pub(super) async fn list<S: Execute>(State(http): Shared<S>, uri: Uri) -> Response {
+pub(super) async fn list(State(http): Shared, uri: Uri) -> Response {
     let count = match Parameters::of(&uri, &["count"]).and_then(|given| given.number("count")) {
         Ok(count) => count.unwrap_or(COUNT_DEFAULT),
         Err(error) => return http.problem(&error).into_response(),
@@ -88,7 +87,7 @@ pub(super) async fn list<S: Execute>(State(http): Shared<S>, uri: Uri) -> Respon
     axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response()
 }
 
-pub(super) async fn reset<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
+pub(super) async fn reset(State(http): Shared, head: Parts) -> Response {
     if let Err(error) = Parameters::of(&head.uri, &[]) {
         return http.problem(&error).into_response();
     }

@@ -6,7 +6,7 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
 use raftcache_core::types::{Consistency, Error, OperationKind, Reply, ShardAnswer, Watch};
-use raftcache_service::{self as service, Execute, Multi, Operation};
+use raftcache_service::{self as service, Multi, Operation};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
@@ -25,11 +25,11 @@ use crate::FrontLimits;
 use crate::front_end::Checked;
 use crate::validate::invalid;
 
-pub(super) async fn batch<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn batch(State(http): Shared, request: Request) -> Response {
     respond(http.batch(request).await)
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     async fn batch(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
         precondition::of_unversioned(&parts.method, &parts.headers)?;

@@ -8,7 +8,7 @@ use raftcache_core::types::{
     Command, Condition, Delete, Error, Found, Freshness, Get, OperationKind, Query, Reply,
     ShardAnswer, TransactionStep, ValueKind, Watch,
 };
-use raftcache_service::{self as service, Execute, Multi, Operation};
+use raftcache_service::{self as service, Multi, Operation};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -26,19 +26,19 @@ use crate::validate::invalid;
 
 const RAW: &str = "raw";
 
-pub(super) async fn get<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn get(State(http): Shared, request: Request) -> Response {
     respond(http.get(RequestHead::new(request.into_parts().0)).await)
 }
 
-pub(super) async fn delete<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn delete(State(http): Shared, request: Request) -> Response {
     respond(http.delete(RequestHead::new(request.into_parts().0)).await)
 }
 
-pub(super) async fn increment<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn increment(State(http): Shared, request: Request) -> Response {
     respond(http.increment(request).await)
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     async fn get(&self, head: RequestHead) -> Result<Response, Problem> {
         let options = GetOptions::of(self.limits(), &head);
         let (checked, options) = match options {

@@ -4,7 +4,6 @@ use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
 use raftcache_core::types::{Error, OperationKind, RespValue};
-use raftcache_service::Execute;
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -20,11 +19,11 @@ use super::value::{Base64, Text, of_base64};
 use crate::generic_call::{self, ARGUMENTS_MAX, GenericCall};
 use crate::validate::invalid;
 
-pub(super) async fn call<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn call(State(http): Shared, request: Request) -> Response {
     respond(http.generic_call(request).await)
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     async fn generic_call(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
         let head = RequestHead::new(parts);

@@ -9,7 +9,7 @@ use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
-use raftcache_service::{Admin, ReplicaStatus};
+use raftcache_service::ReplicaStatus;
 use serde::Serialize;
 use tokio::sync::SemaphorePermit;
 
@@ -94,23 +94,22 @@ struct Replica {
     digest: Option<String>,
 }
 
-pub(super) async fn page<S: Admin>(State(http): Shared<S>) -> Response {
+pub(super) async fn page(State(http): Shared) -> Response {
     match http.cluster_status().await {
         Ok(page) => axum::Json(page).into_response(),
         Err(problem) => problem.into_response(),
     }
 }
 
-pub(super) async fn upgrade<S: Admin>(State(http): Shared<S>) -> Response {
+pub(super) async fn upgrade(State(http): Shared) -> Response {
     let _permit = match http.admit_gather() {
         Ok(permit) => permit,
         Err(error) => return http.problem(&error).into_response(),
     };
-    axum::Json(UpgradePage::of(&*http.front.service, now() + 2 * NODE_TIMEOUT).await)
-        .into_response()
+    axum::Json(UpgradePage::of(&*http.admin, now() + 2 * NODE_TIMEOUT).await).into_response()
 }
 
-impl<S: Admin> Http<S> {
+impl Http {
     pub(super) fn admit_gather(&self) -> Result<SemaphorePermit<'_>, Error> {
         self.gathers.try_acquire().map_err(|_| {
             self.refused_gathers.inc();
@@ -120,7 +119,7 @@ impl<S: Admin> Http<S> {
 
     async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
         let _permit = self.admit_gather().map_err(|error| self.problem(&error))?;
-        let service = &self.front.service;
+        let service = &self.admin;
         let mut own = StatusPage::new(service.status(), &service.table());
         own.status = own.status.with_counters(Some(self.scrape.counters()));
         let answered_by = own.status.node;

@@ -12,7 +12,6 @@ use raftcache_base::diagnostics::{flame_graph, pprof_format, threads};
 use raftcache_base::runtime::task;
 use raftcache_core::text::units::time;
 use raftcache_core::types::{Error, Reason};
-use raftcache_service::Execute;
 
 use super::handler::{Http, Shared, respond};
 use super::path::Parameters;
@@ -37,11 +36,11 @@ const INDEX: &str = r#"<!doctype html>
 /// A content type, and the function that renders a profile in it.
 type ProfileFormat = (&'static str, fn(&CpuProfile) -> Vec<u8>);
 
-pub(super) async fn index<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn index(State(http): Shared) -> Response {
     http.debug_page(async { Ok(("text/html; charset=utf-8", INDEX.into())) }).await
 }
 
-pub(super) async fn profile<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
+pub(super) async fn profile(State(http): Shared, head: Parts) -> Response {
     http.debug_page(async {
         let refused = |error| http.problem(&error);
         let (duration, (content_type, render)) = profile_parameters(&head).map_err(refused)?;
@@ -72,7 +71,7 @@ fn profile_parameters(head: &Parts) -> Result<(Duration, ProfileFormat), Error> 
     }
 }
 
-pub(super) async fn heap<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn heap(State(http): Shared) -> Response {
     http.debug_page(async {
         let statistics = mimalloc::MiMalloc::stats_json().map_err(|error| http.fault(&error))?;
         Ok(("application/json", statistics.to_bytes().to_vec()))
@@ -80,7 +79,7 @@ pub(super) async fn heap<S: Execute>(State(http): Shared<S>) -> Response {
     .await
 }
 
-pub(super) async fn threads<S: Execute>(State(http): Shared<S>) -> Response {
+pub(super) async fn threads(State(http): Shared) -> Response {
     http.debug_page(async {
         let dump = task::spawn_blocking(|| threads::dump(&tokio::runtime::Handle::current()));
         Ok(("text/plain; charset=utf-8", dump.await.map_err(|error| http.fault(&error))?.into()))
@@ -88,7 +87,7 @@ pub(super) async fn threads<S: Execute>(State(http): Shared<S>) -> Response {
     .await
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     /// Runs `page`, which yields a content type and a body, if profiling is on.
     async fn debug_page(
         &self,

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{Error, OperationKind, ShardAnswer};
-use raftcache_service::{self as service, Execute};
+use raftcache_service::{self as service, Admin};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
@@ -20,8 +20,9 @@ use super::scrape::Scrape;
 use crate::FrontLimits;
 use crate::front_end::{Checked, FrontEnd};
 
-pub(super) struct Http<S> {
-    pub(super) front: FrontEnd<S>,
+pub(super) struct Http {
+    pub(super) front: FrontEnd,
+    pub(super) admin: Arc<dyn Admin>,
     pub(super) scrape: Scrape,
     pub(super) bodies: Bodies,
     /// How many may ask the whole cluster at the same time.
@@ -29,12 +30,17 @@ pub(super) struct Http<S> {
     pub(super) refused_gathers: IntCounter,
 }
 
-pub(super) type Shared<S> = axum::extract::State<Arc<Http<S>>>;
+pub(super) type Shared = axum::extract::State<Arc<Http>>;
 
-impl<S: Execute> Http<S> {
-    pub(super) fn new(service: Arc<S>, limits: FrontLimits, metrics: &Arc<Metrics>) -> Self {
+impl Http {
+    pub(super) fn new(
+        service: Arc<dyn Admin>,
+        limits: FrontLimits,
+        metrics: &Arc<Metrics>,
+    ) -> Self {
         Http {
-            front: FrontEnd::new("http", service, limits, metrics),
+            front: FrontEnd::new("http", service.clone(), limits, metrics),
+            admin: service,
             scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
             bodies: Bodies::new(&limits.clients, metrics),
             gathers: Semaphore::new(GATHERS_MAX),

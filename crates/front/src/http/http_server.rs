@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::task::spawn;
-use raftcache_service::{Admin, Execute};
+use raftcache_service::Admin;
 use tokio_util::sync::CancellationToken;
 
 use super::browser::{BrowserPolicy, is_browser, without_password_prompt};
@@ -24,9 +24,9 @@ use crate::socket::listen::{ClientPort, Listener};
 use crate::socket::tracking::{ConnectionHandle, track_request};
 
 /// [`serve_http_with`] the default options.
-pub fn serve_http<S: Admin>(
-    listener: impl Into<ClientPort>,
-    service: Arc<S>,
+pub fn serve_http(
+    listener: ClientPort,
+    service: Arc<dyn Admin>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
@@ -37,24 +37,23 @@ pub fn serve_http<S: Admin>(
 /// Serves `/cache` and the admin pages on `listener` until `cancel` is cancelled. Then each connection closes after its
 /// next response, which announces that, or after `shutdown.quiet` of idleness. HTTP/1.1 has no other way to tell a
 /// client that a request in transit will not be served (RFC 9112, section 9.6).
-pub fn serve_http_with<S: Admin>(
+pub fn serve_http_with(
     options: &HttpOptions,
-    listener: impl Into<ClientPort>,
-    service: Arc<S>,
+    listener: ClientPort,
+    service: Arc<dyn Admin>,
     limits: FrontLimits,
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
     let quiet = quiet_after(&cancel, &limits);
-    let listener =
-        Listener::new(listener.into(), "http", None, limits.clients, metrics, quiet.clone());
+    let listener = Listener::new(listener, "http", None, limits.clients, metrics, quiet.clone());
     let gate = Gate {
         service: Arc::clone(&service),
         browsers: BrowserPolicy::new(options, sysinfo::System::host_name()),
         refused: metrics.refused.with_label_values(&["browser"]),
         cancel: cancel.clone(),
     };
-    let gate = middleware::from_fn_with_state(Arc::new(gate), pass_gate::<S>);
+    let gate = middleware::from_fn_with_state(Arc::new(gate), pass_gate);
     let router =
         router(service, limits, metrics).layer(gate).layer(middleware::from_fn(track_request));
     let router = router.into_make_service_with_connect_info::<ConnectionHandle>();
@@ -70,8 +69,8 @@ pub fn serve_http_with<S: Admin>(
 }
 
 /// The state of `pass_gate`.
-struct Gate<S> {
-    service: Arc<S>,
+struct Gate {
+    service: Arc<dyn Admin>,
     browsers: BrowserPolicy,
     refused: IntCounter,
     cancel: CancellationToken,
@@ -80,11 +79,7 @@ struct Gate<S> {
 /// Refuses the requests of web pages and of senders without the route's category. Tells a client of a stopping node that
 /// its connection ends behind this answer (HTTP/2 says so by itself). One layer does it all: each layer costs
 /// allocations for every request.
-async fn pass_gate<S: Execute>(
-    State(gate): State<Arc<Gate<S>>>,
-    request: Request,
-    next: Next,
-) -> Response {
+async fn pass_gate(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
     let tells = request.version() <= Version::HTTP_11;
     let mut answer = if is_browser(request.headers())
         && let Err(problem) =

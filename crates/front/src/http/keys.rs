@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftcache_core::types::{Database, Error, KeyScope, OperationKind, Reply, ShardAnswer};
-use raftcache_service::{self as service, Execute, Operation, ScanRequest};
+use raftcache_service::{self as service, Operation, ScanRequest};
 use serde::Serialize;
 
 use super::handler::{Http, Shared, respond};
@@ -23,11 +23,11 @@ const CONFIRM: &str = "confirm";
 /// Keys to look at if the caller does not say.
 const COUNT_DEFAULT: u32 = 100;
 
-pub(super) async fn scan<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn scan(State(http): Shared, request: Request) -> Response {
     respond(http.scan(RequestHead::new(request.into_parts().0)).await)
 }
 
-pub(super) async fn flush<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn flush(State(http): Shared, request: Request) -> Response {
     respond(http.flush(RequestHead::new(request.into_parts().0)).await)
 }
 
@@ -55,7 +55,7 @@ impl<'a> ScanPage<'a> {
     }
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     async fn scan(&self, head: RequestHead) -> Result<Response, Problem> {
         let checked = scan_of(&head).map(|scan| (Operation::Scan(scan), None));
         match self.run(&head, OperationKind::Scan, checked).await? {

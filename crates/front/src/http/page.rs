@@ -197,7 +197,7 @@ pub struct CheckPage {
 
 impl CheckPage {
     /// Verifies the replicas of the node behind `service`.
-    pub async fn of(service: &impl Admin) -> Self {
+    pub async fn of(service: &dyn Admin) -> Self {
         CheckPage { node: service.status().node, replicas: service.verify().await }
     }
 }
@@ -217,7 +217,7 @@ impl MovesPage {
     ///
     /// # Errors
     /// `InvalidArgument` if the order cannot be; `NotReady` before the cluster has formed.
-    pub fn planned(service: &impl Execute, order: Option<Order>) -> Result<Self, Error> {
+    pub fn planned(service: &dyn Execute, order: Option<Order>) -> Result<Self, Error> {
         let (table, status) = (service.table(), service.status());
         if table.cluster_id == 0 {
             return Err(Reason::NotReady.into());

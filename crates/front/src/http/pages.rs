@@ -10,7 +10,7 @@ use axum::response::{IntoResponse, Response};
 use raftcache_base::runtime::watchdog;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::Reason;
-use raftcache_service::{Admin, Execute, NodeStatus};
+use raftcache_service::{Execute, NodeStatus};
 use serde_json::{Value, json};
 
 use super::handler::Shared;
@@ -19,7 +19,7 @@ use super::problem::Problem;
 use super::route_access::sender;
 
 /// The status that a probe may tell its sender: to a stranger, only whether the node is ready.
-async fn probe_status<S: Execute>(service: &S, head: &Parts) -> NodeStatus {
+async fn probe_status(service: &dyn Execute, head: &Parts) -> NodeStatus {
     match sender(head).user(service.auth()).await {
         Ok(_) => service.status(),
         Err(_) => NodeStatus { ready: service.is_ready(), ..NodeStatus::default() },
@@ -27,8 +27,8 @@ async fn probe_status<S: Execute>(service: &S, head: &Parts) -> NodeStatus {
 }
 
 /// The process lives: its runtime makes progress. Says nothing of the cluster.
-pub(super) async fn health<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
-    let status = probe_status(&*http.front.service, &head).await;
+pub(super) async fn health(State(http): Shared, head: Parts) -> Response {
+    let status = probe_status(&*http.admin, &head).await;
     let (code, page) = liveness(&status, watchdog::current_stall());
     (code, Json(page)).into_response()
 }
@@ -49,8 +49,8 @@ fn liveness(status: &NodeStatus, standstill: Option<Duration>) -> (StatusCode, V
 }
 
 /// 200 if the node takes requests, 503 with the reasons otherwise.
-pub(super) async fn ready<S: Execute>(State(http): Shared<S>, head: Parts) -> Response {
-    let status = probe_status(&*http.front.service, &head).await;
+pub(super) async fn ready(State(http): Shared, head: Parts) -> Response {
+    let status = probe_status(&*http.admin, &head).await;
     let code = if status.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let page = ReadyPage {
         ready: status.ready,
@@ -60,9 +60,9 @@ pub(super) async fn ready<S: Execute>(State(http): Shared<S>, head: Parts) -> Re
     (code, Json(page)).into_response()
 }
 
-pub(super) async fn metrics_text<S: Admin>(State(http): Shared<S>) -> Response {
-    http.scrape.count_breakers(&http.front.service.breakers());
-    match http.scrape.render(&http.front.service.status(), &http.front.table()) {
+pub(super) async fn metrics_text(State(http): Shared) -> Response {
+    http.scrape.count_breakers(&http.admin.breakers());
+    match http.scrape.render(&http.admin.status(), &http.front.table()) {
         Ok(text) => ([(header::CONTENT_TYPE, prometheus::TEXT_FORMAT)], text).into_response(),
         Err(error) => {
             tracing::error!(%error, "metrics cannot be rendered");
@@ -72,8 +72,8 @@ pub(super) async fn metrics_text<S: Admin>(State(http): Shared<S>) -> Response {
     }
 }
 
-pub(super) async fn status<S: Execute>(State(http): Shared<S>) -> Response {
-    Json(StatusPage::new(http.front.service.status(), &http.front.service.table())).into_response()
+pub(super) async fn status(State(http): Shared) -> Response {
+    Json(StatusPage::new(http.admin.status(), &http.admin.table())).into_response()
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftcache_core::types::{
     Command, Condition, Error, Expiry, OperationKind, Reply, Set, ShardAnswer, Value, ValueKind,
 };
-use raftcache_service::{Execute, Operation};
+use raftcache_service::Operation;
 use serde::Deserialize;
 use serde_json::json;
 use serde_json::value::RawValue;
@@ -27,11 +27,11 @@ use crate::validate::{self, invalid};
 
 const TTL: &str = "ttl";
 
-pub(super) async fn put<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn put(State(http): Shared, request: Request) -> Response {
     respond(http.put(request).await)
 }
 
-impl<S: Execute> Http<S> {
+impl Http {
     async fn put(&self, request: Request) -> Result<Response, Problem> {
         let (parts, body) = request.into_parts();
         let head = RequestHead::new(parts);

@@ -9,12 +9,11 @@ use axum::http::request::Parts;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Error};
-use raftcache_service::Execute;
 
 use super::path::Parameters;
 use super::{route_access, seconds};
 use crate::access::{Authorization, Sender, authorization};
-use crate::front_end::{Call, FrontEnd};
+use crate::front_end::{FrontEnd, RequestContext};
 use crate::socket::activity::Activity;
 use crate::socket::tracking::ConnectionHandle;
 use crate::validate::{self, invalid};
@@ -65,20 +64,20 @@ impl RequestHead {
     ///
     /// # Errors
     /// If the header that gives its time is malformed.
-    pub(super) fn call<S: Execute>(&self, front: &FrontEnd<S>) -> Result<Call<'_>, Error> {
+    pub(super) fn call(&self, front: &FrontEnd) -> Result<RequestContext<'_>, Error> {
         let timeout = self.timeout()?;
         Ok(self.call_within(front, timeout))
     }
 
     /// As `call`, with the default time-out.
-    pub(super) fn call_by_default<S: Execute>(&self, front: &FrontEnd<S>) -> Call<'_> {
+    pub(super) fn call_by_default(&self, front: &FrontEnd) -> RequestContext<'_> {
         self.call_within(front, None)
     }
 
-    fn call_within<S: Execute>(&self, front: &FrontEnd<S>, timeout: Option<Duration>) -> Call<'_> {
+    fn call_within(&self, front: &FrontEnd, timeout: Option<Duration>) -> RequestContext<'_> {
         // Queueing starts when the last byte was read. The time to send the body is the client's own.
         let arrived = self.handle.as_ref().map_or_else(now, |handle| handle.0.read_at());
-        Call {
+        RequestContext {
             arrived,
             deadline: front.deadline(arrived, timeout),
             trace: self.text("traceparent"),

@@ -13,7 +13,6 @@ use futures_util::{StreamExt as _, stream};
 use raftcache_core::feed::{Content, KeyEffect, KeyMatch};
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::{Error, SlotSet};
-use raftcache_service::Execute;
 use serde::Serialize;
 
 use super::handler::{Http, Shared, respond};
@@ -32,7 +31,7 @@ const PROGRESS_INTERVAL: &str = "progress_interval";
 /// A stream without progress sends a comment this often, so that proxies keep it and a dead client is noticed.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-pub(super) async fn watch<S: Execute>(State(http): Shared<S>, request: Request) -> Response {
+pub(super) async fn watch(State(http): Shared, request: Request) -> Response {
     let head = RequestHead::new(request.into_parts().0);
     let messages = match open(&http, &head).await {
         Ok(messages) => messages,
@@ -69,7 +68,7 @@ fn is_temporary(problem: &Problem) -> bool {
     problem.retryable || problem.status >= 500
 }
 
-async fn open<S: Execute>(http: &Http<S>, head: &RequestHead) -> Result<WatchMessages, Error> {
+async fn open(http: &Http, head: &RequestHead) -> Result<WatchMessages, Error> {
     let (parameters, call) = (parameters(head)?, head.call(&http.front)?);
     watch_session::open(&http.front, parameters, call, head.activity()).await
 }

@@ -117,11 +117,7 @@ impl ChangeRelay {
     }
 
     /// Runs until `stop` is cancelled. A panic counts as a gap.
-    pub(super) async fn serve<S: Execute>(
-        self: Arc<Self>,
-        service: Arc<S>,
-        stop: CancellationToken,
-    ) {
+    pub(super) async fn serve(self: Arc<Self>, service: Arc<dyn Execute>, stop: CancellationToken) {
         loop {
             let run = pin!(stop.run_until_cancelled(self.run(&*service)));
             if guarded("resp change relay", run).await.is_some() {
@@ -134,7 +130,7 @@ impl ChangeRelay {
         }
     }
 
-    async fn run<S: Execute>(&self, service: &S) {
+    async fn run(&self, service: &dyn Execute) {
         while self.wait_for_need(service, true).await.is_some() {
             let fresh_at = Mutex::new(now());
             tokio::select! {
@@ -146,7 +142,7 @@ impl ChangeRelay {
         }
     }
 
-    async fn wait_for_need<S: Execute>(&self, service: &S, wanted: bool) -> Option<()> {
+    async fn wait_for_need(&self, service: &dyn Execute, wanted: bool) -> Option<()> {
         let (mut state, mut routing) = (self.state.subscribe(), service.broker()?.watch_routing());
         loop {
             let is_notifying = routing.borrow_and_update().keyspace_events.is_on();
@@ -170,7 +166,7 @@ impl ChangeRelay {
     }
 
     /// `fresh_at`: no client caches a value that was overwritten before this time.
-    async fn bound_staleness<S: Execute>(&self, service: &S, fresh_at: &Mutex<Instant>) {
+    async fn bound_staleness(&self, service: &dyn Execute, fresh_at: &Mutex<Instant>) {
         let mut users_version = None;
         loop {
             tokio::time::sleep(TICK).await;
@@ -187,7 +183,7 @@ impl ChangeRelay {
         }
     }
 
-    async fn keep_open<S: Execute>(&self, service: &S, fresh_at: &Mutex<Instant>) {
+    async fn keep_open(&self, service: &dyn Execute, fresh_at: &Mutex<Instant>) {
         loop {
             let ended = self.read_feed(service, fresh_at).await;
             self.state.send_modify(|state| state.opened = Some(ended));
@@ -197,15 +193,15 @@ impl ChangeRelay {
     }
 
     /// Returns only with an error.
-    async fn read_feed<S: Execute>(
+    async fn read_feed(
         &self,
-        service: &S,
+        service: &dyn Execute,
         fresh_at: &Mutex<Instant>,
     ) -> Result<(), Error> {
         let mut options = WatchOptions::new(Filter::default(), WatchStart::Now);
         options.progress_interval = TICK;
         let began = now();
-        let mut watch = Box::pin(service.watch(options, began, began + OPEN_TIMEOUT)).await?;
+        let mut watch = service.watch(options, began, began + OPEN_TIMEOUT).await?;
         // For the clients that could not wait.
         *fresh_at.lock() = now();
         self.tracked.lock().reset_all();
@@ -227,7 +223,7 @@ impl ChangeRelay {
         }
     }
 
-    pub(super) async fn relay<S: Execute>(&self, service: &S, events: &[FeedEvent]) {
+    pub(super) async fn relay(&self, service: &dyn Execute, events: &[FeedEvent]) {
         let setting = self.has_listeners().then(|| service.table().keyspace_events);
         let setting = setting.filter(|setting| setting.is_on());
         let (auth, mut notifications) = (service.auth(), Notifications::default());
@@ -265,7 +261,7 @@ impl ChangeRelay {
     }
 
     /// Pub/sub has no message for a gap. Its clients know that they miss messages while they are disconnected.
-    fn close_listeners<S: Execute>(&self, service: &S) {
+    fn close_listeners(&self, service: &dyn Execute) {
         if service.table().keyspace_events.is_on() {
             let listeners = std::mem::take(&mut *self.listeners.lock());
             if !listeners.is_empty() {

@@ -19,7 +19,6 @@ use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::Reason;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
-use raftcache_service::Execute;
 
 use super::action::Action;
 use super::budget::BufferShare;
@@ -34,8 +33,8 @@ use super::{dispatch, server};
 use crate::socket::activity::Activity;
 use crate::socket::connection::Connection;
 
-pub(super) struct RespConnection<S> {
-    resp: Arc<Resp<S>>,
+pub(super) struct RespConnection {
+    resp: Arc<Resp>,
     activity: Arc<Activity>,
     wire: Wire,
     parser: Parser,
@@ -65,8 +64,8 @@ enum Exit {
     Killed,
 }
 
-impl<S: Execute> RespConnection<S> {
-    pub(super) fn new(resp: Arc<Resp<S>>, socket: Connection, peer: SocketAddr) -> Self {
+impl RespConnection {
+    pub(super) fn new(resp: Arc<Resp>, socket: Connection, peer: SocketAddr) -> Self {
         let activity = socket.handle().0;
         let parser = Parser::new(resp.front.limits.resp.command);
         let endpoints = Endpoints { peer, local: socket.local_address(), fd: socket.descriptor() };
@@ -173,7 +172,7 @@ impl<S: Execute> RespConnection<S> {
     /// Executes a batch of commands, and sets `since` to the time of the last reply.
     async fn answer(
         &mut self,
-        resp: &Resp<S>,
+        resp: &Resp,
         client: &Client,
         mut requests: VecDeque<Parsed>,
         since: &mut Instant,

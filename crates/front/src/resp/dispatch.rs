@@ -12,7 +12,6 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
-use raftcache_service::Execute;
 
 use super::action::Action;
 use super::session::{Session, detach};
@@ -22,11 +21,7 @@ use crate::FrontLimits;
 
 /// Looks up and checks one command, and returns the action that it needs. Call `Session::end_burst` before the next
 /// wait.
-pub(super) fn dispatch<S: Execute>(
-    resp: &Resp<S>,
-    session: &mut Session,
-    request: &Parsed,
-) -> Action {
+pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> Action {
     session.burst.commands += 1;
     session.command = "";
     let args = match request {
@@ -74,8 +69,8 @@ pub(super) fn dispatch<S: Execute>(
 }
 
 /// Calls a checked command, outside `MULTI` or from `EXEC`.
-pub(super) fn call<S: Execute>(
-    resp: &Resp<S>,
+pub(super) fn call(
+    resp: &Resp,
     session: &mut Session,
     command: &'static Row,
     args: &[Bytes],
@@ -113,11 +108,7 @@ pub(super) fn call<S: Execute>(
 /// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
 /// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current. Nor is a tracked read: the
 /// invalidation of a stale value may have passed already.
-pub(super) fn context<'a, S>(
-    resp: &'a Resp<S>,
-    session: &mut Session,
-    writes: bool,
-) -> Context<'a> {
+pub(super) fn context<'a>(resp: &'a Resp, session: &mut Session, writes: bool) -> Context<'a> {
     let limits = &resp.front.limits;
     let consistency = match writes || !session.readonly || session.tracking.is_some() {
         true => Consistency::Linearizable,
@@ -201,12 +192,7 @@ fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
 }
 
 /// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
-fn queue<S: Execute>(
-    resp: &Resp<S>,
-    session: &mut Session,
-    command: &'static Row,
-    args: &[Bytes],
-) -> Action {
+fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Bytes]) -> Action {
     let limits = &resp.front.limits.commands;
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
     let plan = command.plan(args, &context(resp, session, command.writes));

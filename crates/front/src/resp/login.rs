@@ -67,7 +67,7 @@ impl Login {
     }
 
     /// Refuses a command that has waited since its check, if a starting node has meanwhile received users that it missed.
-    pub(super) fn check_not_outdated(&self, service: &impl Execute) -> Result<(), Error> {
+    pub(super) fn check_not_outdated(&self, service: &dyn Execute) -> Result<(), Error> {
         service.check_users_version(self.users_version)
     }
 

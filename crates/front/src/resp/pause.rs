@@ -163,7 +163,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn clients_wait_for_the_later_end_and_some_do_not_wait() {
-        let resp = front(FrontLimits::default());
+        let (resp, _) = front(FrontLimits::default());
         let (session, pause) = (session(&resp), &resp.clients.pause);
         let (get, set) = (request("GET k"), request("SET k v"));
         let began = now();

@@ -27,7 +27,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{Consistency, TransactionStep};
-use raftcache_service::{Execute, Response};
+use raftcache_service::Response;
 
 use super::action::{Action, SessionChange};
 use super::pending::{PendingReply, unexpected_reply};
@@ -37,12 +37,12 @@ use super::shared::Resp;
 use super::transaction::{self, Exec};
 use super::{dispatch, procedure, server};
 use crate::access::Authorization;
-use crate::front_end::Call;
+use crate::front_end::RequestContext;
 use crate::socket::activity::Activity;
 use crate::{access, acl_commands, publishing, script_commands};
 
-pub(super) struct Pipeline<'a, S, O> {
-    resp: &'a Resp<S>,
+pub(super) struct Pipeline<'a, O> {
+    resp: &'a Resp,
     session: &'a mut Session,
     sink: &'a mut O,
     activity: Option<&'a Activity>,
@@ -72,9 +72,9 @@ struct QueuedReply {
     command: &'static str,
 }
 
-impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
+impl<'a, O: ReplySink> Pipeline<'a, O> {
     pub(super) fn new(
-        resp: &'a Resp<S>,
+        resp: &'a Resp,
         session: &'a mut Session,
         sink: &'a mut O,
         activity: Option<&'a Activity>,
@@ -338,8 +338,10 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
                 }
                 let authorization = Authorization::Checked(self.session.login.user());
                 let client = Some(&*self.session.registration.client as _);
-                let (call, budget) =
-                    (Call { authorization, client, ..self.call() }, self.reply_budget(usize::MAX));
+                let (call, budget) = (
+                    RequestContext { authorization, client, ..self.call() },
+                    self.reply_budget(usize::MAX),
+                );
                 let run = Box::pin(procedure::run(procedure, self.resp, call, &budget));
                 let done = self.sink.write_during(run).await;
                 self.waited = Duration::ZERO;

@@ -11,10 +11,10 @@ use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{
     Consistency, Error, KeyScope, OperationKind, SLOTS, ShardAnswer, Slot,
 };
-use raftcache_service::{Execute, Operation, Response, ScanRequest};
+use raftcache_service::{Operation, Response, ScanRequest};
 
 use super::shared::Resp;
-use crate::front_end::{Call, FrontEnd};
+use crate::front_end::{FrontEnd, RequestContext};
 use crate::validate;
 
 /// What a key counts for in an answer of `KEYS` besides its bytes.
@@ -25,10 +25,10 @@ const KEY_OVERHEAD_BYTES: usize = 32;
 const RANDOM_AMONG: u32 = 16;
 
 /// Runs a procedure until it finishes or the call's deadline passes.
-pub(super) async fn run<S: Execute>(
+pub(super) async fn run(
     procedure: Procedure,
-    resp: &Resp<S>,
-    call: Call<'_>,
+    resp: &Resp,
+    call: RequestContext<'_>,
     budget: &ReplyBudget,
 ) -> RespValue {
     let done = match procedure {
@@ -42,9 +42,9 @@ pub(super) async fn run<S: Execute>(
     done.inspect_err(|error| budget.refused(error)).unwrap_or_else(|error| error_reply(&error))
 }
 
-async fn keys<S: Execute>(
-    resp: &Resp<S>,
-    (mut call, budget): (Call<'_>, &ReplyBudget),
+async fn keys(
+    resp: &Resp,
+    (mut call, budget): (RequestContext<'_>, &ReplyBudget),
     scope: KeyScope,
     pattern: Option<Bytes>,
     consistency: Consistency,
@@ -83,9 +83,9 @@ async fn keys<S: Execute>(
 }
 
 /// Begins at a random position and goes round once, so that it finds a key if there is one.
-async fn random_key<S: Execute>(
-    front: &FrontEnd<S>,
-    (mut call, budget): (Call<'_>, &ReplyBudget),
+async fn random_key(
+    front: &FrontEnd,
+    (mut call, budget): (RequestContext<'_>, &ReplyBudget),
     scope: KeyScope,
     consistency: Consistency,
 ) -> Result<RespValue, Error> {
@@ -116,9 +116,9 @@ async fn random_key<S: Execute>(
     Ok(RespValue::Null)
 }
 
-async fn scanned<S: Execute>(
-    front: &FrontEnd<S>,
-    (call, budget): (&mut Call<'_>, &ReplyBudget),
+async fn scanned(
+    front: &FrontEnd,
+    (call, budget): (&mut RequestContext<'_>, &ReplyBudget),
     scan: ScanRequest,
 ) -> Result<(u64, Vec<Bytes>), Error> {
     let checked = Ok((Operation::Scan(scan), None));

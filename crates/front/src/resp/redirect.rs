@@ -9,7 +9,6 @@ use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
-use raftcache_service::Execute;
 
 use super::session::{Burst, Session};
 use super::shared::Resp;
@@ -22,8 +21,8 @@ pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the
 ///
 /// On the cluster port, `EXEC` has the keys of its queue, as in Redis: the leader may have changed since they were
 /// queued. The caller discards the transaction then.
-pub(super) fn check<S: Execute>(
-    resp: &Resp<S>,
+pub(super) fn check(
+    resp: &Resp,
     session: &mut Session,
     command: &Row,
     args: &[Bytes],
@@ -57,8 +56,8 @@ pub(super) fn is_exec(command: &Row) -> bool {
     matches!(command.run, Run::Server(ServerCommand::Exec))
 }
 
-fn check_keys<'a, S: Execute>(
-    resp: &Resp<S>,
+fn check_keys<'a>(
+    resp: &Resp,
     burst: &mut Burst,
     mut keys: impl Iterator<Item = &'a Bytes>,
     may_be_stale: bool,
@@ -98,11 +97,7 @@ fn replicas(table: &RoutingTable, shard: ShardId) -> impl Iterator<Item = NodeId
     placed.map(|replica| replica.node)
 }
 
-fn connected_replica<S: Execute>(
-    resp: &Resp<S>,
-    table: &RoutingTable,
-    shard: ShardId,
-) -> Option<NodeId> {
+fn connected_replica(resp: &Resp, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
     replicas(table, shard).find(|node| resp.front.service.is_connected(*node))
 }
 
@@ -110,7 +105,7 @@ fn connected_replica<S: Execute>(
 ///
 /// A node without a replica only remembers who answered it last. That node is not named once it has lost its replica
 /// too: the two could redirect to each other for ever.
-fn leader<S: Execute>(resp: &Resp<S>, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
+fn leader(resp: &Resp, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
     let leader = resp.front.service.leader(shard)?;
     let is_current = || replicas(table, shard).any(|node| node == resp.node || node == leader);
     let is_named = leader == resp.node || (is_current() && resp.front.service.is_connected(leader));
@@ -119,11 +114,7 @@ fn leader<S: Execute>(resp: &Resp<S>, table: &RoutingTable, shard: ShardId) -> O
 
 /// The node that clients see as the master of a shard's slots: its leader, or else the replica that is most likely to
 /// become it.
-pub(super) fn master<S: Execute>(
-    resp: &Resp<S>,
-    table: &RoutingTable,
-    shard: ShardId,
-) -> Option<NodeId> {
+pub(super) fn master(resp: &Resp, table: &RoutingTable, shard: ShardId) -> Option<NodeId> {
     leader(resp, table, shard)
         .or_else(|| connected_replica(resp, table, shard))
         .or_else(|| replicas(table, shard).next())
@@ -131,7 +122,7 @@ pub(super) fn master<S: Execute>(
 
 /// The slots of which `CLUSTER SLOTS` shows this node as the master. A shard has a master during an election too, so
 /// that a `FLUSHALL` to every master waits for that shard and does not skip it.
-pub(super) fn own_slots<S: Execute>(resp: &Resp<S>) -> SlotSet {
+pub(super) fn own_slots(resp: &Resp) -> SlotSet {
     let table = resp.front.table();
     if table.slots.is_empty() {
         // The cluster has not formed. The command fails as on the plain port.
@@ -154,6 +145,8 @@ pub(super) fn address(info: &NodeInfo) -> Option<(&str, u16)> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use raftcache_core::cluster::table::{ReplicaPlacement, ShardPlacement};
     use raftcache_core::types::{Generation, ReplicaId};
 
@@ -163,13 +156,13 @@ mod tests {
 
     /// Node 1's cluster port. The keys `b` (slot 3300) and `a` (15495) belong to shards 0 and 1, which are placed on
     /// these nodes.
-    fn cluster_port(low: &[u64], high: &[u64]) -> Resp<Noting> {
-        let resp = Resp { is_cluster_port: true, ..front(FrontLimits::default()) };
-        place(&resp, low, high);
-        resp
+    fn cluster_port(low: &[u64], high: &[u64]) -> (Resp, Arc<Noting>) {
+        let (resp, service) = front(FrontLimits::default());
+        place(&service, low, high);
+        (Resp { is_cluster_port: true, ..resp }, service)
     }
 
-    fn place(resp: &Resp<Noting>, low: &[u64], high: &[u64]) {
+    fn place(service: &Noting, low: &[u64], high: &[u64]) {
         let placement = |nodes: &[u64]| {
             let replica =
                 |id: &u64| ReplicaPlacement { node: NodeId(*id), replica: ReplicaId(*id) };
@@ -178,7 +171,7 @@ mod tests {
         let node = |id: u64| {
             (NodeId(id), NodeInfo { resp_addr: format!("node{id}:7101"), ..NodeInfo::default() })
         };
-        *resp.front.service.table.lock() = RoutingTable {
+        *service.table.lock() = RoutingTable {
             nodes: (1..=3).map(node).collect(),
             shards: [(ShardId(0), placement(low)), (ShardId(1), placement(high))].into(),
             slots: (0..SLOTS).map(|slot| ShardId(slot / (SLOTS / 2))).collect(),
@@ -190,7 +183,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_cluster_port_always_redirects() {
-        let resp = cluster_port(&[1, 2], &[2, 1]);
+        let (resp, _) = cluster_port(&[1, 2], &[2, 1]);
         let mut session = session(&resp);
         assert_eq!(ask(&resp, &mut session, &["GET b"]).await, "$-1\r\n");
         for line in ["GET a", "WATCH a", "EVAL return 1 a"] {
@@ -206,22 +199,22 @@ mod tests {
 
     #[tokio::test]
     async fn exec_is_redirected_and_discarded_after_a_leader_change() {
-        let resp = cluster_port(&[1, 2], &[1, 2]);
+        let (resp, service) = cluster_port(&[1, 2], &[1, 2]);
         let mut session = session(&resp);
         let replies = ask(&resp, &mut session, &["MULTI", "GET a", "GET b", "EXEC"]).await;
         assert!(replies.ends_with(&format!("+QUEUED\r\n-{CROSS_SLOT}\r\n")), "{replies}");
         let replies = ask(&resp, &mut session, &["WATCH a", "MULTI", "DEL a"]).await;
         assert_eq!(replies, "+OK\r\n+OK\r\n+QUEUED\r\n");
-        place(&resp, &[1, 2], &[2, 1]);
+        place(&service, &[1, 2], &[2, 1]);
         assert_eq!(ask(&resp, &mut session, &["EXEC"]).await, MOVED_A);
         assert!(session.queue.is_none() && session.watches.is_empty());
-        assert_eq!(resp.front.service.seen.lock().len(), 1, "only WATCH was executed");
+        assert_eq!(service.seen.lock().len(), 1, "only WATCH was executed");
     }
 
     #[tokio::test]
     async fn no_client_is_sent_to_a_leader_that_is_not_connected() {
-        let resp = cluster_port(&[3, 1], &[3, 2]);
-        resp.front.service.away.lock().push(NodeId(3));
+        let (resp, service) = cluster_port(&[3, 1], &[3, 2]);
+        service.away.lock().push(NodeId(3));
         let mut session = session(&resp);
         assert_eq!(ask(&resp, &mut session, &["GET b"]).await, "$-1\r\n", "a replica waits");
         assert_eq!(ask(&resp, &mut session, &["GET a"]).await, MOVED_A);
@@ -232,16 +225,16 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_owns_the_slots_that_it_leads() {
-        let resp = cluster_port(&[2, 1], &[1, 2]);
+        let (resp, service) = cluster_port(&[2, 1], &[1, 2]);
         assert_eq!(own_slots(&resp).ranges(), [(Slot(8192), Slot(16383))]);
-        place(&resp, &[2, 3], &[3, 2]);
+        place(&service, &[2, 3], &[3, 2]);
         assert!(own_slots(&resp).is_empty());
     }
 
     /// As Redis prints an IPv6 address: without brackets, also before a port.
     #[tokio::test]
     async fn an_ipv6_address_has_no_brackets() {
-        let resp = front(FrontLimits::default());
+        let (resp, service) = front(FrontLimits::default());
         let info = NodeInfo {
             store_id: 1,
             peer_addr: "[fd00::2]:9001".to_owned(),
@@ -251,7 +244,7 @@ mod tests {
         let replicas = vec![ReplicaPlacement { node: NodeId(2), replica: ReplicaId(1) }];
         let generation = Generation::default();
         let placement = ShardPlacement::new(generation, 1, 1, replicas);
-        *resp.front.service.table.lock() = RoutingTable {
+        *service.table.lock() = RoutingTable {
             nodes: [(NodeId(2), info)].into(),
             shards: [(ShardId(0), placement)].into(),
             slots: vec![ShardId(0); usize::from(SLOTS)],

@@ -40,15 +40,15 @@ impl From<TcpListener> for RespListeners {
 /// Serves Redis clients on `listeners` until `cancel` is cancelled. Then each connection answers the commands
 /// it is working on, refuses those that are on their way, and ends; those that come in within
 /// `shutdown.quiet` as well. The task ends with the last of them or when the grace has passed.
-pub fn serve_resp<S: Execute>(
-    listeners: impl Into<RespListeners>,
-    service: Arc<S>,
+pub fn serve_resp(
+    listeners: RespListeners,
+    service: Arc<dyn Execute>,
     limits: FrontLimits,
     node: NodeId,
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let RespListeners { plain, cluster } = listeners.into();
+    let RespListeners { plain, cluster } = listeners;
     let quiet = quiet_after(&cancel, &limits);
     let clients = Arc::<Clients>::default();
     let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
@@ -95,8 +95,8 @@ pub fn serve_resp<S: Execute>(
 }
 
 /// Accepts the connections of one port, and closes the port when `quiet` is cancelled.
-async fn accept<S: Execute>(
-    resp: Arc<Resp<S>>,
+async fn accept(
+    resp: Arc<Resp>,
     mut listener: Listener,
     connections: &TaskTracker,
     quiet: &CancellationToken,

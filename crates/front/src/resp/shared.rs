@@ -12,8 +12,8 @@ use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use crate::front_end::FrontEnd;
 
-pub(super) struct Resp<S> {
-    pub(super) front: FrontEnd<S>,
+pub(super) struct Resp {
+    pub(super) front: FrontEnd,
     pub(super) node: NodeId,
     pub(super) clients: Arc<Clients>,
     pub(super) budget: Arc<BufferBudget>,

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, SystemClock, now};
-use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::encode::{Output, Protocol, SLICES_MAX};
 use raftcache_core::codec::resp::parse::Parsed;
@@ -20,7 +19,8 @@ use raftcache_core::types::{
     Answer, Error, Freshness, NodeId, Query, Reason, Reply, ShardAnswer, ShardId, ShardOp,
     TransactionStep,
 };
-use raftcache_service::{Execute, NodeStatus, Operation, Request, Response};
+use raftcache_service::testing::FakeService;
+use raftcache_service::{NodeStatus, Operation, Request, Response};
 use tokio_util::sync::CancellationToken;
 
 use super::budget::BufferBudget;
@@ -51,11 +51,7 @@ pub(super) struct Noting {
     pub(super) away: Mutex<Vec<NodeId>>,
 }
 
-impl Execute for Noting {
-    fn tracer(&self) -> Arc<Tracer> {
-        Tracer::for_tests()
-    }
-
+impl FakeService for Noting {
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         let (operation, deadline) = (request.operation.clone(), request.deadline);
         self.seen.lock().push(request);
@@ -115,10 +111,10 @@ fn read(query: &Query) -> ShardAnswer {
 }
 
 /// A front end over such a service.
-pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
+pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
     let (service, metrics) = (Arc::<Noting>::default(), Metrics::new());
-    Resp {
-        front: FrontEnd::new("resp", service, limits, &metrics),
+    let resp = Resp {
+        front: FrontEnd::new("resp", service.clone(), limits, &metrics),
         node: NodeId(1),
         clients: Arc::default(),
         budget: BufferBudget::new(limits.resp.buffers_size_max, &metrics),
@@ -128,7 +124,8 @@ pub(super) fn front(limits: FrontLimits) -> Resp<Noting> {
         port: 0,
         is_cluster_port: false,
         cancel: CancellationToken::new(),
-    }
+    };
+    (resp, service)
 }
 
 /// A client that takes everything when all is done.
@@ -168,7 +165,7 @@ impl ReplySink for Output {
 }
 
 /// A connection to it.
-pub(super) fn session(resp: &Resp<Noting>) -> Session {
+pub(super) fn session(resp: &Resp) -> Session {
     let clients: &Arc<Clients> = &resp.clients;
     let peer: SocketAddr = ([127, 0, 0, 1], 1).into();
     let ends = Endpoints { peer, local: None, fd: 0 };
@@ -176,7 +173,7 @@ pub(super) fn session(resp: &Resp<Noting>) -> Session {
 }
 
 /// Has the connection send these lines together; what is on the wire then.
-pub(super) async fn ask(resp: &Resp<Noting>, session: &mut Session, lines: &[&str]) -> String {
+pub(super) async fn ask(resp: &Resp, session: &mut Session, lines: &[&str]) -> String {
     let words =
         |line: &&str| line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     let mut requests: VecDeque<Parsed> = lines.iter().map(words).map(Parsed::Arguments).collect();

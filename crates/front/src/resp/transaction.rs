@@ -105,8 +105,8 @@ impl Exec {
     ///
     /// # Errors
     /// The reply, if there is nothing to execute or something of it was refused before.
-    pub(super) async fn of<S: Execute>(
-        resp: &Resp<S>,
+    pub(super) async fn of(
+        resp: &Resp,
         session: &mut Session,
         deadline: Instant,
     ) -> Result<Self, RespValue> {
@@ -174,7 +174,7 @@ impl Exec {
     /// is known to have committed. `answered` is `None` if no request was needed.
     pub(super) async fn finish(
         self,
-        service: &impl Execute,
+        service: &dyn Execute,
         answered: Option<Result<Response, Error>>,
         session: &mut Session,
     ) -> RespValue {

@@ -87,7 +87,7 @@ impl Waiter {
     /// # Errors
     /// `LevelTooLow`; `ResourceExhausted` if the node has too many blocked clients.
     pub fn new(
-        service: &impl Execute,
+        service: &dyn Execute,
         command: BlockingCommand,
         options: WaitOptions,
     ) -> Result<Self, Error> {
@@ -393,8 +393,8 @@ fn reply_of(response: Response) -> Result<RespValue, Error> {
 /// # Panics
 /// If `args` is no well-formed blocking command.
 #[cfg(any(test, feature = "testing"))]
-pub async fn run_blocking<S: Execute>(
-    service: &S,
+pub async fn run_blocking(
+    service: &dyn Execute,
     args: &[bytes::Bytes],
     options: WaitOptions,
 ) -> Result<RespValue, Error> {

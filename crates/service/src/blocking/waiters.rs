@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
@@ -251,23 +252,28 @@ impl Waiters {
     ///
     /// # Errors
     /// Only if the frame cannot be decoded.
-    pub async fn handle(
+    pub fn handle(
         self: Arc<Self>,
         from: NodeId,
         group: GroupId,
         kind: FrameKind,
         payload: Bytes,
-    ) -> Result<Bytes, PeerRefusal> {
-        let refusal = |error: raftcache_core::types::wire::Error| PeerRefusal(error.to_string());
-        if kind == FrameKind::WaitCheck {
-            let check = wait_frames::decode_check(payload).map_err(refusal)?;
-            let answer = self.serve(from, group, check, now() + FRAME_TIMEOUT).await;
-            return Ok(wait_frames::encode_answer(&answer));
-        }
-        let notices = wait_frames::decode_notices(payload).map_err(refusal)?;
-        let state = &mut *self.state.lock();
-        notices.into_iter().for_each(|(notice, waiter)| self.receive(state, from, notice, waiter));
-        Ok(Bytes::new())
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        Box::pin(async move {
+            let refusal =
+                |error: raftcache_core::types::wire::Error| PeerRefusal(error.to_string());
+            if kind == FrameKind::WaitCheck {
+                let check = wait_frames::decode_check(payload).map_err(refusal)?;
+                let answer = self.serve(from, group, check, now() + FRAME_TIMEOUT).await;
+                return Ok(wait_frames::encode_answer(&answer));
+            }
+            let notices = wait_frames::decode_notices(payload).map_err(refusal)?;
+            let state = &mut *self.state.lock();
+            notices
+                .into_iter()
+                .for_each(|(notice, waiter)| self.receive(state, from, notice, waiter));
+            Ok(Bytes::new())
+        })
     }
 
     /// Lists the waiter and then reads its keys, so that every later change wakes it.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use bytes::Bytes;
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -25,6 +26,7 @@ use crate::shard_recovery::{RecoverShard, ShardRecovery};
 use crate::shards::Shards;
 use crate::usage::{ImportCheck, ShardUsage};
 
+#[async_trait]
 impl<G: LocalGroup> Admin for Service<G> {
     async fn acknowledge(&self, which: AckAlarms, deadline: Instant) -> Result<Vec<Alarm>, Error> {
         self.inner.confirm_users(now(), deadline).await?;
@@ -97,13 +99,13 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     fn replicate(&self, request: Bytes) -> Result<Replication, Error> {
-        follow::replicate(self.clone(), request)
+        follow::replicate(Arc::new(self.clone()), request)
     }
 
     async fn start_following(&self, start: StartFollowing, deadline: Instant) -> Result<(), Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.wait_for_level(Level::TWO, deadline).await?;
-        Box::pin(self.inner.start_following(start, deadline)).await
+        self.inner.start_following(start, deadline).await
     }
 
     async fn change_follow(&self, order: FollowOrder, deadline: Instant) -> Result<(), Error> {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
@@ -79,14 +80,16 @@ impl FeedHub {
     ///
     /// # Errors
     /// Only if the frame cannot be decoded.
-    pub async fn handle(
+    pub fn handle(
         self: Arc<Self>,
         group: GroupId,
         payload: Bytes,
-    ) -> Result<Bytes, PeerRefusal> {
-        let call =
-            feed_frames::decode_call(payload).map_err(|error| PeerRefusal(error.to_string()))?;
-        Ok(feed_frames::encode_answer(&self.feeds.serve(group, call).await))
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        Box::pin(async move {
+            let call = feed_frames::decode_call(payload)
+                .map_err(|error| PeerRefusal(error.to_string()))?;
+            Ok(feed_frames::encode_answer(&self.feeds.serve(group, call).await))
+        })
     }
 
     /// Ends all watches of this node with `Stopping`. Peers are still served.

@@ -13,7 +13,7 @@ use raftcache_raft::testing::kit::soon;
 use tokio::time::timeout_at;
 
 use super::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
-use crate::Execute;
+use crate::{ClusterView, Execute, Messaging};
 
 fn raise_level() -> Vec<Write> {
     vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()]

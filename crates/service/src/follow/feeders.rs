@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use raftcache_base::metrics::follow_metrics::FollowMetrics;
 use raftcache_base::runtime::{task, watch};
@@ -62,21 +63,23 @@ impl Feeders {
     }
 
     /// In a cluster that follows nothing, it only waits for the next routing table.
-    pub async fn run(self: Arc<Self>, cancel: CancellationToken) {
-        let mut tables = self.tables.clone();
-        loop {
-            let table = Arc::clone(&tables.borrow_and_update());
-            self.reconcile(&table.follow);
-            tokio::select! {
-                biased;
-                () = cancel.cancelled() => break,
-                Ok(()) = tables.changed() => {}
-                () = tokio::time::sleep(LEADERS_INTERVAL), if table.follow.role.source.is_some() => {}
+    pub fn run(self: Arc<Self>, cancel: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let mut tables = self.tables.clone();
+            loop {
+                let table = Arc::clone(&tables.borrow_and_update());
+                self.reconcile(&table.follow);
+                tokio::select! {
+                    biased;
+                    () = cancel.cancelled() => break,
+                    Ok(()) = tables.changed() => {}
+                    () = tokio::time::sleep(LEADERS_INTERVAL), if table.follow.role.source.is_some() => {}
+                }
             }
-        }
-        self.led.lock().clear();
-        self.tasks.close();
-        self.tasks.wait().await;
+            self.led.lock().clear();
+            self.tasks.close();
+            self.tasks.wait().await;
+        })
     }
 
     /// The shards that this node leads, with their terms; none unless the cluster follows.

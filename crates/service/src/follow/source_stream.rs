@@ -1,6 +1,7 @@
 //! The source's side of the link: turns a watch into messages. It waits for no acknowledgement.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -34,7 +35,7 @@ const WITHOUT_PROGRESS_MAX: Duration = Duration::from_secs(30);
 pub type Replication = BoxStream<'static, Result<Bytes, Error>>;
 
 /// See `Admin::replicate`.
-pub(crate) fn replicate(service: impl Execute, request: Bytes) -> Result<Replication, Error> {
+pub(crate) fn replicate(service: Arc<dyn Execute>, request: Bytes) -> Result<Replication, Error> {
     let request =
         LinkRequest::decode(request).map_err(|error| invalid("request", error.to_string()))?;
     let (mut source, greeted) = (identity(&service.table())?, now());
@@ -76,8 +77,8 @@ fn identity(table: &RoutingTable) -> Result<SourceIdentity, Error> {
     }
 }
 
-struct SourceStream<S> {
-    service: S,
+struct SourceStream {
+    service: Arc<dyn Execute>,
     watch: FeedWatch,
     /// The stream ends when the source leaves this level: the next one may have deltas.
     level: Level,
@@ -94,8 +95,12 @@ struct SourceStream<S> {
     gone: SlotSet,
 }
 
-impl<S: Execute> SourceStream<S> {
-    async fn open(service: S, request: LinkRequest, greeted: Instant) -> Result<Self, Error> {
+impl SourceStream {
+    async fn open(
+        service: Arc<dyn Execute>,
+        request: LinkRequest,
+        greeted: Instant,
+    ) -> Result<Self, Error> {
         let LinkRequest { slots, cursor: sent, is_extended, .. } = request;
         let level = service.table().level;
         let detail =

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use parking_lot::RwLock;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::hot_key_metrics::HotKeyMetrics;
@@ -93,12 +93,14 @@ impl HotKeys {
     }
 
     /// Keeps the list up to date until `cancel`.
-    pub async fn run(
+    pub fn run(
         self: Arc<Self>,
         table: watch::Receiver<Arc<RoutingTable>>,
         cancel: CancellationToken,
-    ) {
-        cancel.run_until_cancelled(self.detect(table)).await;
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            cancel.run_until_cancelled(self.detect(table)).await;
+        })
     }
 
     async fn detect(&self, table: watch::Receiver<Arc<RoutingTable>>) {

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::Instant;
-use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
     Answer, Command, Error, Found, Freshness, NodeId, Query, Reply, ShardAnswer, ShardOp,
@@ -18,7 +17,8 @@ use raftcache_front::FrontLimits;
 use raftcache_front::http::router;
 use raftcache_front::http::value::{JsonValue, of_json};
 use raftcache_service::feed::{FeedWatch, WatchOptions};
-use raftcache_service::{Admin, Execute, NodeStatus, Operation, Request, Response};
+use raftcache_service::testing::FakeService;
+use raftcache_service::{NodeStatus, Operation, Request, Response};
 use tower::ServiceExt as _;
 
 use super::Target;
@@ -48,11 +48,7 @@ fn reply(command: &Command) -> ShardAnswer {
     })
 }
 
-impl Execute for Yes {
-    fn tracer(&self) -> Arc<Tracer> {
-        Tracer::for_tests()
-    }
-
+impl FakeService for Yes {
     async fn execute(&self, request: Request) -> Result<Response, Error> {
         Ok(match request.operation {
             Operation::Shard(ShardOp::Write(Write { command, .. })) => {
@@ -95,8 +91,6 @@ impl Execute for Yes {
         Arc::default()
     }
 }
-
-impl Admin for Yes {}
 
 /// A request as text: method and target, headers, an empty line, the body.
 fn request(input: &[u8]) -> Option<http::Request<Body>> {

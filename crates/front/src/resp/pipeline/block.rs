@@ -9,15 +9,15 @@ use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::{Error, Reason, RespValue};
+use raftcache_service::Operation;
 use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
-use raftcache_service::{Execute, Operation};
 
 use super::Pipeline;
 use crate::resp::clients::BlockedClient;
 use crate::resp::reply_sink::ReplySink;
 use crate::resp::session::ReplyMode;
 
-impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
+impl<O: ReplySink> Pipeline<'_, O> {
     pub(super) async fn block(
         &mut self,
         command: BlockingCommand,

@@ -12,7 +12,7 @@ use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, printable};
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage, check_channels};
 use raftcache_core::types::RespValue;
-use raftcache_service::{Execute, Permit};
+use raftcache_service::Permit;
 
 use super::Pipeline;
 use crate::publishing::{self, count_reply};
@@ -23,7 +23,7 @@ use crate::resp::push_feed::PushFeed;
 use crate::resp::reply_sink::ReplySink;
 use crate::resp::subscriptions::{Confirmation, Subscriptions, confirm};
 
-impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
+impl<'a, O: ReplySink> Pipeline<'a, O> {
     /// Runs and answers a command. `PUBLISH` takes those that directly follow it from `requests`.
     pub(super) async fn pubsub(&mut self, action: PubSubAction, requests: &mut VecDeque<Parsed>) {
         self.flush().await;

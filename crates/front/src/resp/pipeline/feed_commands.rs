@@ -5,7 +5,6 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::pubsub::ChannelKind;
 use raftcache_core::types::RespValue;
-use raftcache_service::Execute;
 
 use super::Pipeline;
 use crate::access::audit;
@@ -15,7 +14,7 @@ use crate::resp::reply_sink::ReplySink;
 use crate::resp::server::enable_tracking;
 use crate::resp::tracking::TrackingOptions;
 
-impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
+impl<O: ReplySink> Pipeline<'_, O> {
     pub(super) async fn track(&mut self, options: TrackingOptions) -> Result<RespValue, RespValue> {
         let _admitted = self.admit_pubsub(&[]).await?;
         let _demand = self.resp.relay.demand(FeedNeed::Always);

@@ -5,14 +5,14 @@
 
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
-use raftcache_service::{Execute, Multi, Operation, Response, Shedder};
+use raftcache_service::{Multi, Operation, Response, Shedder};
 
 use super::{Pipeline, QueuedReply};
 use crate::resp::parts::{Part, StepBatch};
 use crate::resp::pending::missing_result;
 use crate::resp::reply_sink::ReplySink;
 
-impl<S: Execute, O: ReplySink> Pipeline<'_, S, O> {
+impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batched steps and encodes the replies. Each part gets a new deadline unless it continues a
     /// command, so a command has one deadline however many parts it takes.
     pub(super) async fn flush(&mut self) {

@@ -7,15 +7,15 @@ use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::types::{Error, Reason};
-use raftcache_service::{Execute, Operation, Response};
+use raftcache_service::{Operation, Response};
 
 use super::Pipeline;
 use super::pop_delivery::{deliver, is_blocking};
 use crate::access::Authorization;
-use crate::front_end::Call;
+use crate::front_end::RequestContext;
 use crate::resp::reply_sink::ReplySink;
 
-impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
+impl<'a, O: ReplySink> Pipeline<'a, O> {
     /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
     /// its own reservation.
     pub(super) fn reply_budget(&self, bytes_max: usize) -> ReplyBudget {
@@ -70,7 +70,7 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         let kind = operation.kind();
         let authorization = Authorization::Checked(self.session.login.user());
         let client = Some(&*self.session.registration.client as _);
-        let mut call = Call { authorization, client, continues, ..self.call() };
+        let mut call = RequestContext { authorization, client, continues, ..self.call() };
         call.deadline = *deadline.get_or_insert(call.deadline);
         // After `CLIENT REPLY OFF`, a pop is meant to discard its elements.
         let pops = delivers_elements(&operation) && !self.has_silent_reply();
@@ -108,11 +108,11 @@ impl<'a, S: Execute, O: ReplySink> Pipeline<'a, S, O> {
         }
     }
 
-    pub(super) fn call(&self) -> Call<'a> {
+    pub(super) fn call(&self) -> RequestContext<'a> {
         let at = now();
         let arrived = at.checked_sub(self.waited).unwrap_or(at);
         let deadline = self.resp.front.deadline(arrived, None);
-        Call {
+        RequestContext {
             arrived,
             deadline,
             trace: None,

@@ -27,24 +27,24 @@ fn keys(request: &Request) -> usize {
 
 #[tokio::test]
 async fn a_write_command_that_only_reads_is_never_stale() {
-    let resp = front(FrontLimits::default());
+    let (resp, service) = front(FrontLimits::default());
     let mut session = session(&resp);
     let stale = Consistency::Bounded { staleness_ms_max: 5_000 };
     let writes = ["GETEX k", "SETRANGE k 3 ", "GETEX k EX 0"];
     for line in writes {
         ask(&resp, &mut session, &["READONLY", line]).await;
-        let seen = resp.front.service.seen.lock().pop().expect("it was asked");
+        let seen = service.seen.lock().pop().expect("it was asked");
         assert_eq!(freshness(&seen), Consistency::Linearizable, "{line}");
     }
     for line in ["GET k", "STRLEN k", "MGET k l", "OBJECT ENCODING k"] {
         ask(&resp, &mut session, &[line]).await;
-        let seen = resp.front.service.seen.lock().pop().expect("it was asked");
+        let seen = service.seen.lock().pop().expect("it was asked");
         assert_eq!(freshness(&seen), stale, "{line}");
     }
     // Side by side each keeps its own, and what is alike stays together.
-    resp.front.service.seen.lock().clear();
+    service.seen.lock().clear();
     ask(&resp, &mut session, &["GET a", "SET b 1", "GET c", "GETEX k", "SET d 1", "GET e"]).await;
-    let seen = std::mem::take(&mut *resp.front.service.seen.lock());
+    let seen = std::mem::take(&mut *service.seen.lock());
     let parts: Vec<_> = seen.iter().map(|part| (keys(part), freshness(part))).collect();
     assert_eq!(parts, [(3, stale), (2, Consistency::Linearizable), (1, stale)]);
 }
@@ -55,9 +55,8 @@ fn line(name: &str, keys: usize) -> String {
 
 #[tokio::test(start_paused = true)]
 async fn a_command_of_many_parts_has_one_deadline() {
-    let resp = front(FrontLimits::default());
+    let (resp, service) = front(FrontLimits::default());
     let mut session = session(&resp);
-    let service = &resp.front.service;
     service.takes_ms.store(1_000, Ordering::Relaxed);
     let began = now();
     let (mget, del) = (line("MGET", 3_000), line("DEL", 1_500));
@@ -77,14 +76,14 @@ async fn a_command_of_many_parts_has_one_deadline() {
 
 #[tokio::test(start_paused = true)]
 async fn past_its_deadline_nothing_more_of_a_command_is_done() {
-    let resp = front(FrontLimits::default());
+    let (resp, service) = front(FrontLimits::default());
     let mut session = session(&resp);
-    resp.front.service.takes_ms.store(2_000, Ordering::Relaxed);
+    service.takes_ms.store(2_000, Ordering::Relaxed);
     let began = now();
     let answer = ask(&resp, &mut session, &[&line("DEL", 20_000), "ECHO b"]).await;
     assert!(now() - began < Duration::from_millis(5_100), "{:?}", now() - began);
     assert!(answer.starts_with("-UNKNOWN ") && answer.ends_with("$1\r\nb\r\n"), "{answer}");
-    let seen = std::mem::take(&mut *resp.front.service.seen.lock());
+    let seen = std::mem::take(&mut *service.seen.lock());
     assert_eq!(seen.len(), 3, "the third was under way when the time was over");
     let answer = ask(&resp, &mut session, &[&line("EXISTS", 20_000)]).await;
     assert!(answer.starts_with("-UNKNOWN ") || answer.starts_with("-TRYAGAIN "), "{answer}");
@@ -93,9 +92,8 @@ async fn past_its_deadline_nothing_more_of_a_command_is_done() {
 /// What a long walk waits for is itself, which must not look like a node that keeps it waiting.
 #[tokio::test(start_paused = true)]
 async fn each_scan_of_keys_has_come_in_when_the_last_one_ended() {
-    let resp = front(FrontLimits::default());
+    let (resp, service) = front(FrontLimits::default());
     let mut session = session(&resp);
-    let service = &resp.front.service;
     service.takes_ms.store(1_000, Ordering::Relaxed);
     service.scans.lock().extend([(7, vec!["a".into()]), (8, vec!["b".into()])]);
     let began = now();
@@ -109,22 +107,22 @@ async fn each_scan_of_keys_has_come_in_when_the_last_one_ended() {
 /// Nobody knows how long values are: more are asked for at once as long as they find room.
 #[tokio::test]
 async fn a_pipeline_goes_in_few_requests_and_then_in_one() {
-    let resp = front(FrontLimits::default());
+    let (resp, service) = front(FrontLimits::default());
     let mut session = session(&resp);
     let lines: Vec<String> =
         (0..500).flat_map(|key| [format!("GET k{key}"), format!("SET k{key} v")]).collect();
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
     for expected in [&[64, 128, 256, 512, 40][..], &[1_000]] {
         ask(&resp, &mut session, &lines).await;
-        let seen = std::mem::take(&mut *resp.front.service.seen.lock());
+        let seen = std::mem::take(&mut *service.seen.lock());
         assert_eq!(seen.iter().map(keys).collect::<Vec<_>>(), expected);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn exec_aborts_while_a_key_whose_watch_failed_is_unwatched() {
-    let resp = front(FrontLimits::default());
-    let (mut session, takes_ms) = (session(&resp), &resp.front.service.takes_ms);
+    let (resp, service) = front(FrontLimits::default());
+    let (mut session, takes_ms) = (session(&resp), &service.takes_ms);
     for (between, aborts) in
         [("PING", true), ("WATCH a", true), ("WATCH a b", false), ("UNWATCH", false)]
     {

@@ -9,7 +9,6 @@ use raftcache_core::redis::parse::printable;
 use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::{Reason, RespValue};
-use raftcache_service::Execute;
 
 use super::client_tracking;
 use crate::resp::action::Action;
@@ -21,12 +20,7 @@ use crate::resp::shared::Resp;
 /// Longest name of a client or its library, bytes: each is kept.
 const NAME_BYTES_MAX: usize = 256;
 
-pub(super) fn run<S: Execute>(
-    resp: &Resp<S>,
-    session: &mut Session,
-    command: &Row,
-    args: &[Bytes],
-) -> Action {
+pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) -> Action {
     let first = args.get(2);
     let reply = match (command.name, first) {
         ("client|id", _) => {
@@ -151,7 +145,7 @@ fn kill_filter(auth: &Authenticator, mut args: &[Bytes]) -> Result<(Filter, bool
 }
 
 /// `CLIENT KILL ip:port`, which may be the connection that asks, or `CLIENT KILL option value ...`.
-fn kill<S: Execute>(resp: &Resp<S>, session: &mut Session, args: &[Bytes]) -> RespValue {
+fn kill(resp: &Resp, session: &mut Session, args: &[Bytes]) -> RespValue {
     let (filter, skips_own, counts) = match args {
         [address] => (Filter { peer: text(address), ..Filter::default() }, false, false),
         args => match kill_filter(resp.front.service.auth(), args) {
@@ -179,7 +173,7 @@ fn too_many(args: &[Bytes]) -> RespValue {
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`: about the Redis clients of this node.
-fn pause<S>(resp: &Resp<S>, session: &mut Session, length: &Bytes, args: &[Bytes]) -> RespValue {
+fn pause(resp: &Resp, session: &mut Session, length: &Bytes, args: &[Bytes]) -> RespValue {
     let all = match args.get(3..).unwrap_or_default() {
         [] => true,
         [arg] if is(arg, "all") => true,
@@ -201,7 +195,7 @@ fn pause<S>(resp: &Resp<S>, session: &mut Session, length: &Bytes, args: &[Bytes
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`.
-fn unblock<S>(resp: &Resp<S>, id: &Bytes, args: &[Bytes]) -> RespValue {
+fn unblock(resp: &Resp, id: &Bytes, args: &[Bytes]) -> RespValue {
     let reply = match args.get(3..).unwrap_or_default() {
         [] => RespValue::NullArray,
         [arg] if is(arg, "timeout") => RespValue::NullArray,

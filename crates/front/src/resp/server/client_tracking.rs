@@ -4,14 +4,13 @@ use bytes::Bytes;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::types::{Level, Reason, RespValue};
-use raftcache_service::Execute;
 
 use crate::resp::action::{Action, PubSubAction};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 use crate::resp::tracking::{Tracking, TrackingMode, TrackingOptions};
 
-pub(super) fn switch<S>(resp: &Resp<S>, session: &Session, args: &[Bytes]) -> Action {
+pub(super) fn switch(resp: &Resp, session: &Session, args: &[Bytes]) -> Action {
     let current = session.tracking.as_ref().map(|tracking| &tracking.options);
     match TrackingOptions::parse(args, current, &resp.clients) {
         Ok(Some(options)) => Action::PubSub(PubSubAction::Track(Box::new(options))),
@@ -23,8 +22,8 @@ pub(super) fn switch<S>(resp: &Resp<S>, session: &Session, args: &[Bytes]) -> Ac
     }
 }
 
-pub(in crate::resp) fn enable_tracking<S: Execute>(
-    resp: &Resp<S>,
+pub(in crate::resp) fn enable_tracking(
+    resp: &Resp,
     session: &mut Session,
     options: TrackingOptions,
 ) -> RespValue {

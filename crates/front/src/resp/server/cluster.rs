@@ -23,7 +23,7 @@ use raftcache_core::types::{
     Answer, Consistency, Database, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size,
     Slot,
 };
-use raftcache_service::{Execute, Operation, Response};
+use raftcache_service::{Operation, Response};
 
 use crate::resp::action::Action;
 use crate::resp::pending::unexpected_reply;
@@ -31,12 +31,7 @@ use crate::resp::redirect::{address, master};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 
-pub(super) fn run<S: Execute>(
-    resp: &Resp<S>,
-    session: &mut Session,
-    command: &Row,
-    args: &[Bytes],
-) -> Action {
+pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) -> Action {
     if matches!(command.name, "cluster|slots" | "cluster|shards" | "cluster|nodes") {
         session.asked_slots = true;
     }
@@ -126,7 +121,7 @@ struct Topology {
 }
 
 impl Topology {
-    fn of<S: Execute>(resp: &Resp<S>) -> Topology {
+    fn of(resp: &Resp) -> Topology {
         let table = resp.front.table();
         let leader = |shard: &ShardId| {
             let leader = master(resp, &table, *shard)?;

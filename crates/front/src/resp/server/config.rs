@@ -10,7 +10,6 @@ use raftcache_core::text::glob;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
-use raftcache_service::Execute;
 use tracing::Level;
 
 use super::{maxmemory, slowlog};
@@ -22,12 +21,7 @@ use crate::validate;
 
 const KEYSPACE_EVENTS: &str = "notify-keyspace-events";
 
-pub(super) fn run<S: Execute>(
-    resp: &Resp<S>,
-    session: &Session,
-    command: &Row,
-    args: &[Bytes],
-) -> Action {
+pub(super) fn run(resp: &Resp, session: &Session, command: &Row, args: &[Bytes]) -> Action {
     let args = args.get(2..).unwrap_or_default();
     if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())
         && pairs.iter().any(|[name, _]| maxmemory::is_setting(name))
@@ -68,7 +62,7 @@ fn set_keyspace_events(pairs: &[[Bytes; 2]]) -> Action {
 }
 
 /// What Redis would say, where this cache has something like it.
-fn settings<S: Execute>(resp: &Resp<S>) -> Vec<(&'static str, String)> {
+fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     let limits = &resp.front.limits;
     let status = resp.front.service.status();
     let table = resp.front.table();
@@ -119,7 +113,7 @@ fn set_log_level(session: &Session, level: &[u8]) -> RespValue {
     }
 }
 
-fn get<S: Execute>(resp: &Resp<S>, patterns: &[Bytes]) -> RespValue {
+fn get(resp: &Resp, patterns: &[Bytes]) -> RespValue {
     let count = patterns.len();
     if count > CONFIG_PATTERNS_MAX {
         let problem = format!("are {count}; at most {CONFIG_PATTERNS_MAX} are allowed");
@@ -139,7 +133,7 @@ fn get<S: Execute>(resp: &Resp<S>, patterns: &[Bytes]) -> RespValue {
     )
 }
 
-fn set<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
+fn set(resp: &Resp, args: &[Bytes]) -> RespValue {
     let immutable = args.iter().step_by(2).find(|name| !slowlog::is_setting(name));
     if let (None, (pairs, [])) = (immutable, args.as_chunks()) {
         return slowlog::configure(&resp.front.tracer.slow_log, pairs);

@@ -11,7 +11,7 @@ use raftcache_base::metrics::process;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::parse::is;
 use raftcache_core::types::{Database, RespValue};
-use raftcache_service::{Execute, NodeStatus};
+use raftcache_service::NodeStatus;
 
 use super::hello::REDIS_VERSION;
 use super::replication_role;
@@ -36,7 +36,7 @@ const SECTIONS: [&str; 10] = [
 const NOT_BY_DEFAULT: &str = "commandstats";
 
 /// `INFO [section ...]`. The caller has awaited the earlier commands.
-pub(in crate::resp) fn info<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
+pub(in crate::resp) fn info(resp: &Resp, args: &[Bytes]) -> RespValue {
     let asked = args.get(1..).unwrap_or_default();
     let is_asked = |names: &[&str]| asked.iter().any(|arg| names.iter().any(|name| is(arg, name)));
     let all = is_asked(&["all", "everything"]);
@@ -66,7 +66,7 @@ pub(in crate::resp) fn info<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespV
     RespValue::verbatim(text)
 }
 
-fn fields<S: Execute>(resp: &Resp<S>, section: &str, status: &NodeStatus) -> Fields {
+fn fields(resp: &Resp, section: &str, status: &NodeStatus) -> Fields {
     match section {
         "server" => server(resp, status),
         "clients" => named([
@@ -101,7 +101,7 @@ fn named<const N: usize>(fields: [(&str, String); N]) -> Fields {
     fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-fn server<S>(resp: &Resp<S>, status: &NodeStatus) -> Fields {
+fn server(resp: &Resp, status: &NodeStatus) -> Fields {
     let uptime_s = resp.clients.uptime_ms() / 1_000;
     named([
         ("redis_version", REDIS_VERSION.to_owned()),
@@ -159,7 +159,7 @@ fn replication(status: &NodeStatus, table: &RoutingTable) -> Fields {
     fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
-fn stats<S>(resp: &Resp<S>) -> Fields {
+fn stats(resp: &Resp) -> Fields {
     let (clients, metrics) = (&resp.clients, &resp.metrics);
     let [channels, patterns, sharded] = &metrics.pubsub.channels;
     let [_, tracked_keys, tracked_prefixes] = resp.relay.tracked.lock().counts();
@@ -179,7 +179,7 @@ fn stats<S>(resp: &Resp<S>) -> Fields {
     ])
 }
 
-fn command_stats<S>(resp: &Resp<S>) -> Fields {
+fn command_stats(resp: &Resp) -> Fields {
     let line = |(name, calls): (&str, crate::resp::usage::Calls)| {
         let us = calls.time.as_micros();
         let each = us as f64 / calls.calls.max(1) as f64;

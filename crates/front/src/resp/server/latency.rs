@@ -11,7 +11,7 @@ use crate::resp::usage::Calls;
 /// More than there are commands. Bounds the comparisons of one call.
 const NAMES_MAX: usize = 1_024;
 
-pub(super) fn run<S>(resp: &Resp<S>, command: &Row, args: &[Bytes]) -> RespValue {
+pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
     match command.name {
         "latency|histogram" => histograms(resp, args.get(2..).unwrap_or_default()),
         "latency|history" | "latency|latest" => RespValue::Array(Vec::new()),
@@ -21,7 +21,7 @@ pub(super) fn run<S>(resp: &Resp<S>, command: &Row, args: &[Bytes]) -> RespValue
 }
 
 /// No name selects all commands, and a container selects its subcommands.
-fn histograms<S>(resp: &Resp<S>, names: &[Bytes]) -> RespValue {
+fn histograms(resp: &Resp, names: &[Bytes]) -> RespValue {
     let count = names.len();
     if count > NAMES_MAX {
         return RespValue::error(format!("ERR {count} commands; at most {NAMES_MAX} are allowed"));

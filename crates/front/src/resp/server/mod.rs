@@ -21,15 +21,14 @@ use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
-use raftcache_service::Execute;
 
 use super::action::{Action, PubSubAction};
 use super::session::Session;
 use super::shared::Resp;
 
 /// Runs a connection, server or cluster command.
-pub(super) fn run<S: Execute>(
-    resp: &Resp<S>,
+pub(super) fn run(
+    resp: &Resp,
     session: &mut Session,
     (command, server_command): (&'static Row, ServerCommand),
     args: Vec<Bytes>,

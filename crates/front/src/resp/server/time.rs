@@ -5,7 +5,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_core::redis::parse::{is, parse_i64};
 use raftcache_core::types::RespValue;
-use raftcache_service::Execute;
 
 use crate::resp::action::Action;
 use crate::resp::shared::Resp;
@@ -14,13 +13,13 @@ use crate::resp::shared::Resp;
 const SLEEP_S_MAX: f64 = 60.0;
 
 /// Seconds and microseconds since the Unix epoch, by the wall clock of this node.
-pub(super) fn time<S>(resp: &Resp<S>) -> RespValue {
+pub(super) fn time(resp: &Resp) -> RespValue {
     RespValue::time(resp.clock.wall_ms())
 }
 
 /// `WAIT`: on how many other replicas everything that was acknowledged surely is. A write is
 /// acknowledged once a majority has it, so nothing is left to wait for.
-pub(super) fn wait<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
+pub(super) fn wait(resp: &Resp, args: &[Bytes]) -> RespValue {
     for arg in args.get(1..3).unwrap_or_default() {
         if let Err(error) = parse_i64(arg) {
             return error;
@@ -35,7 +34,7 @@ pub(super) fn wait<S: Execute>(resp: &Resp<S>, args: &[Bytes]) -> RespValue {
 }
 
 /// `DEBUG SLEEP`, where the configuration allows it: holds up this connection alone.
-pub(super) fn debug<S>(resp: &Resp<S>, args: &[Bytes]) -> Action {
+pub(super) fn debug(resp: &Resp, args: &[Bytes]) -> Action {
     if !resp.front.limits.resp.debug_commands {
         return Action::error(
             "ERR DEBUG command not allowed: it is for tests, which set resp.debug_commands",

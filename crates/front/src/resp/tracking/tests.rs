@@ -32,7 +32,7 @@ fn words(line: &str) -> Vec<Bytes> {
 
 impl CachingClient {
     fn new(options: &str) -> Self {
-        let resp = front(FrontLimits::default());
+        let (resp, _) = front(FrontLimits::default());
         let (mut session, relay) = (session(&resp), ChangeRelay::new(BYTES_MAX, &resp.metrics));
         let options =
             TrackingOptions::parse(&words(options), None, &resp.clients).unwrap().unwrap();
@@ -163,16 +163,16 @@ async fn a_full_table_invalidates_its_oldest_key_and_a_full_queue_everything() {
 
 #[tokio::test]
 async fn a_resync_invalidates_everything() {
-    let (mut client, resp) = (CachingClient::new("on"), front(FrontLimits::default()));
+    let (mut client, (_, service)) = (CachingClient::new("on"), front(FrontLimits::default()));
     client.play("GET a, settle");
     let resync = FeedEvent::Resync { slots: SlotSet::all(), reason: ResyncReason::TooOld };
-    client.relay.relay(&*resp.front.service, &[resync]).await;
+    client.relay.relay(&*service, &[resync]).await;
     client.play("=*");
 }
 
 #[tokio::test]
 async fn a_tracked_read_is_never_stale() {
-    let (mut client, resp) = (CachingClient::new("on"), front(FrontLimits::default()));
+    let (mut client, (resp, _)) = (CachingClient::new("on"), front(FrontLimits::default()));
     client.session.readonly = true;
     let context = dispatch::context(&resp, &mut client.session, false);
     assert_eq!(context.consistency, Consistency::Linearizable);
@@ -181,8 +181,8 @@ async fn a_tracked_read_is_never_stale() {
 /// `Noting::find_script` asserts it.
 #[tokio::test]
 async fn invalidations_are_written_while_exec_waits_for_a_script() {
-    let resp = front(FrontLimits::default());
-    resp.front.service.table.lock().level = Level::TWO;
+    let (resp, service) = front(FrontLimits::default());
+    service.table.lock().level = Level::TWO;
     let script = format!("EVALSHA {} 1 a", "0".repeat(40));
     let replies = ask(&resp, &mut session(&resp), &["MULTI", &script, "EXEC"]).await;
     assert!(replies.contains("*1\r\n-NOSCRIPT"), "{replies}");

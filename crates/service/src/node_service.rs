@@ -1,0 +1,113 @@
+//! The service over Raft groups, as the node and its controller hold it.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::transport::PeerRefusal;
+use raftcache_core::types::{Command, Consistency, Error, GroupId, NodeId, Query, Reply, ShardId};
+use raftcache_raft::shard_group::ShardGroup;
+
+use crate::feed::FeedHub;
+use crate::hot_keys::HotKeys;
+use crate::{Admin, Admission, Registry, Service, ServiceParts};
+
+pub type SharedService = Arc<dyn NodeService>;
+
+impl ServiceParts<ShardGroup> {
+    /// Builds the service of a node. A generic or `async` function compiles in the crate that uses it; behind the trait
+    /// object, the whole request path compiles here.
+    pub fn build(self) -> SharedService {
+        Arc::new(Service::new(self))
+    }
+}
+
+/// The calls that no front end makes. Each is described at the method of [`Service`] with its name.
+#[async_trait]
+pub trait NodeService: Admin {
+    fn registry(&self) -> &Registry<ShardGroup>;
+
+    fn feed_hub(&self) -> Arc<FeedHub>;
+
+    fn hot_keys(&self) -> &Arc<HotKeys>;
+
+    fn admission(&self) -> &Admission;
+
+    async fn run_internal(
+        &self,
+        shard: ShardId,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Reply, Error>;
+
+    async fn serves_slots(
+        &self,
+        shard: ShardId,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<bool, Error>;
+
+    fn handle_forward(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
+
+    async fn shutdown(&self);
+}
+
+#[async_trait]
+impl NodeService for Service<ShardGroup> {
+    fn registry(&self) -> &Registry<ShardGroup> {
+        Service::registry(self)
+    }
+
+    fn feed_hub(&self) -> Arc<FeedHub> {
+        Service::feed_hub(self)
+    }
+
+    fn hot_keys(&self) -> &Arc<HotKeys> {
+        Service::hot_keys(self)
+    }
+
+    fn admission(&self) -> &Admission {
+        Service::admission(self)
+    }
+
+    async fn run_internal(
+        &self,
+        shard: ShardId,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
+        Service::run_internal(self, shard, command, deadline).await
+    }
+
+    async fn serves_slots(
+        &self,
+        shard: ShardId,
+        query: Query,
+        consistency: Consistency,
+        deadline: Instant,
+    ) -> Result<bool, Error> {
+        Service::serves_slots(self, shard, query, consistency, deadline).await
+    }
+
+    fn handle_forward(
+        &self,
+        from: NodeId,
+        group: GroupId,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
+        let service = self.clone();
+        Box::pin(async move { service.handle_forward(from, group, payload).await })
+    }
+
+    async fn shutdown(&self) {
+        Service::shutdown(self).await
+    }
+}
