@@ -14,20 +14,20 @@ if [[ -z "$changed" ]]; then
   exit
 fi
 
-manifests="$(while read -r path; do
+packages="$(while read -r path; do
   until path="$(dirname "$path")"; [[ -f "$path/Cargo.toml" ]]; do :; done
-  # That crate is empty without the server's tests.
-  if [[ "$path" == tests/support ]]; then path=.; fi
-  echo "$path/Cargo.toml"
+  awk -F '"' '/^name = / { print $2; exit }' "$path/Cargo.toml"
 done <<< "$changed" | sort -u)"
+echo "== ${packages//$'\n'/ }"
 
+# With raftcache-features, the commands reuse what `make verify` has built. Cargo wants a library among the packages.
+selection=(--locked --package raftcache-features --package raftcache-common)
+for package in $packages; do selection+=(--package "$package"); done
 long=()
-while read -r name; do long+=(--skip "$name"); done < <(grep -F '::tests::' tests/long-tier)
-for manifest in $manifests; do
-  echo "== $manifest"
-  "$cargo" clippy --locked --manifest-path "$manifest" --all-targets -- -D warnings
-  # Only the server has integration tests that take long.
-  targets=--tests
-  if [[ "$manifest" == ./Cargo.toml ]]; then targets=--lib; fi
-  "$cargo" test --quiet --locked --manifest-path "$manifest" "$targets" -- "${long[@]}"
-done
+while read -r name; do long+=(--skip "$name"); done < <(grep -E '(^|::)tests::' tests/long-tier)
+# Integration tests and benchmarks need many crates, so they are linted only if one has changed.
+targets=(--lib --bins --profile test)
+if grep -qE '^((crates/)?[a-z-]+/)?(tests|benches|examples)/' <<< "$changed"; then targets=(--all-targets); fi
+
+"$cargo" clippy "${selection[@]}" "${targets[@]}" -- -D warnings
+"$cargo" test --quiet "${selection[@]}" --lib --bins -- "${long[@]}"
