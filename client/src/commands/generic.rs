@@ -170,6 +170,14 @@ mod tests {
     use crate::Options;
 
     #[test]
+    fn the_blocking_commands_are_those_of_the_server() {
+        for row in raftcache_core::redis::command_table::commands() {
+            let args = [row.name, "BLOCK"].map(Bytes::from);
+            assert_eq!(may_block(&args), row.blocks, "{}", row.name);
+        }
+    }
+
+    #[test]
     fn a_change_of_users_is_not_sent_again_after_a_lost_attempt() {
         for (words, sent, is_retried) in [
             (["ACL", "SETUSER"], true, false),

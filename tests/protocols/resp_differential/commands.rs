@@ -8,7 +8,7 @@ use crate::resp_differential::redis::Redis;
 use crate::resp_differential::reply::Reply;
 
 /// Younger than Redis 7.0, or ours alone.
-const NOT_THERE: [&str; 8] = [
+pub(super) const NOT_THERE: &[&str] = &[
     "client|no-touch",
     "client|redirect",
     "client|setinfo",

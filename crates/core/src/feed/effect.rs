@@ -3,9 +3,8 @@
 use bytes::Bytes;
 
 use super::value_delta::ValueDelta;
-use crate::types::{
-    Cause, CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Value, Version,
-};
+use crate::redis::cause::Cause;
+use crate::types::{CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Value, Version};
 
 /// A follower copies this many bytes of an edited value in about the time that one byte of an effect takes.
 const COPIED_BYTES_PER_BYTE: usize = 64;

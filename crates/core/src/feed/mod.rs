@@ -14,7 +14,7 @@ mod reader;
 mod topology;
 mod value_delta;
 
-pub use crate::types::Cause;
+pub use crate::redis::cause::Cause;
 pub use cursor::Cursor;
 pub use effect::{Content, Effect, EffectKind, KeyEffect, ValueType};
 pub use event::{FeedEvent, ResyncReason};

@@ -48,7 +48,7 @@ fn sample_effect(content: Content) -> KeyEffect {
         value_type: ValueType::String,
         deadline: Deadline::new(7, Some(8)),
         is_new: true,
-        cause: Cause::Set,
+        cause: Cause::SET,
         content,
     }
 }

@@ -7,29 +7,42 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::call::{Db, Ttl, View};
+use super::cause::{Cause, causes};
 use super::parse::{c_string, is, parse_i64, syntax_error};
 use super::row::access::{READ, READ_UPDATE};
 use super::row::{KeyAccess, Row};
+use crate::types::CallEffect::Strings;
 use crate::types::{Level, RespValue};
+
+causes! {
+    SETBIT = 17, [("setbit", b'$')], Del;
+}
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("setbit", 4, 1, Level::TWO, set_bit).flags(&["write", "denyoom"]).key(&[READ_UPDATE])
-        .makes_length(length_of_set_bit).about("bitmap", "Set or clear one bit of a string"),
+        .makes_length(length_of_set_bit).about("bitmap", "Set or clear one bit of a string")
+        .effect(Strings).cause(Cause::SETBIT),
     Row::read("getbit", 3, 2, Level::TWO, get_bit).flags(&["readonly", "fast"]).key(&[READ])
-        .about("bitmap", "Get one bit of a string"),
+        .about("bitmap", "Get one bit of a string")
+        .effect(Strings),
     Row::read("bitcount", -2, 3, Level::TWO, bit_count).flags(&["readonly"]).key(&[READ])
-        .about("bitmap", "Count the set bits of a string"),
+        .about("bitmap", "Count the set bits of a string")
+        .effect(Strings),
     Row::read("bitpos", -3, 4, Level::TWO, bit_pos).flags(&["readonly"]).key(&[READ])
-        .about("bitmap", "Find the first set or clear bit of a string"),
+        .about("bitmap", "Find the first set or clear bit of a string")
+        .effect(Strings),
     Row::write("bitop", -4, 5, Level::TWO, bit_op).flags(&["write", "denyoom"])
         .keys(2, -1, 1, &[&["OW", "update"], READ])
-        .about("bitmap", "Combine strings bit by bit and store the result"),
+        .about("bitmap", "Combine strings bit by bit and store the result")
+        .effect(Strings).cause(Cause::SET),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
-        .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string"),
+        .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")
+        .effect(Strings).cause(Cause::SETBIT),
     Row::read("bitfield_ro", -2, 7, Level::TWO, bit_field_ro).flags(&["readonly", "fast"]).key(&[READ])
-        .about("bitmap", "Get integers inside a string"),
+        .about("bitmap", "Get integers inside a string")
+        .effect(Strings),
 ];
 
 /// `SETBIT key offset 0|1`.

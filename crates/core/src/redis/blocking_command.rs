@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::arguments::{multi_pop, timeout_ms, timeout_seconds};
-use super::parse::{is, parse_i64};
+use super::arguments::{multi_pop, timeout_seconds};
 use super::plan::{Context, Plan};
 use super::row::Row;
 use super::{command_table, stream_arguments};
@@ -18,6 +17,9 @@ use crate::types::{
     Answer, Call, Command, Consistency, Database, Error, Query, Reason, RespValue, ShardAnswer,
     TransactionStep,
 };
+
+/// The blocking form of a row. It returns `None` as `BlockingCommand::parse` does.
+pub(super) type BlockingFn = fn(Arc<Call>) -> Option<BlockingCommand>;
 
 /// A well-formed command that waits if its keys have nothing for it.
 #[derive(Clone, Debug)]
@@ -36,44 +38,37 @@ pub struct BlockingCommand {
 impl BlockingCommand {
     /// `None` if the command never waits: it has no `BLOCK`, or its row will refuse its arguments.
     pub fn parse(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Option<Self> {
-        let call = call_of(row.blocks.then(|| row.plan(args, context))?.ok()?)?;
-        let is_end = |arg: &Bytes| is(arg, "left") || is(arg, "right");
-        let keys = call.keys.len();
-        let (awaited, timeout, keys, count) = match (row.name, &call.args[..]) {
-            ("xread", _) => return Self::parse_xread(call),
-            ("blpop" | "brpop", [timeout]) => (Awaited::List, timeout, keys, None),
-            ("bzpopmin" | "bzpopmax", [timeout]) => (Awaited::SortedSet, timeout, keys, None),
-            ("brpoplpush", [timeout]) => (Awaited::List, timeout, 1, None),
-            ("blmove", [from, to, timeout]) if is_end(from) && is_end(to) => {
-                (Awaited::List, timeout, 1, None)
-            }
-            ("blmpop", [timeout, _, rest @ ..]) => {
-                (Awaited::List, timeout, keys, Some(multi_pop(rest, ["left", "right"]).ok()?.1))
-            }
-            ("bzmpop", [timeout, _, rest @ ..]) => {
-                (Awaited::SortedSet, timeout, keys, Some(multi_pop(rest, ["min", "max"]).ok()?.1))
-            }
-            _ => return None,
-        };
-        let timeout_ms = timeout_seconds(timeout).ok()?;
-        let wanted = vec![Some(count.unwrap_or(1) as u128); keys];
-        Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: count.map(|_| 1) })
+        let form = row.as_call()?.blocking?;
+        form(call_of(row.plan(args, context).ok()?)?)
     }
 
-    fn parse_xread(call: Arc<Call>) -> Option<Self> {
-        let ids = id_positions(&call);
-        let mut block = None;
-        for option in call.args[..ids.start.checked_sub(1)?].chunks(2) {
-            match option {
-                [name, value] if is(name, "block") => block = Some(timeout_ms(value).ok()?),
-                [name, value] if is(name, "count") && parse_i64(value).is_ok() => {}
-                _ => return None,
-            }
-        }
+    /// Waits for one element in any key. The last argument is the timeout.
+    pub(super) fn of_pop(call: Arc<Call>, awaited: Awaited) -> Option<Self> {
+        let timeout_ms = timeout_seconds(call.args.last()?).ok()?;
+        let wanted = vec![Some(1); call.keys.len()];
+        Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: None })
+    }
+
+    /// As `of_pop`, but the second key is a destination.
+    pub(super) fn of_move(call: Arc<Call>, awaited: Awaited) -> Option<Self> {
+        let mut command = Self::of_pop(call, awaited)?;
+        command.wanted.truncate(1);
+        Some(command)
+    }
+
+    /// For `timeout numkeys key... end [COUNT count]`.
+    pub(super) fn of_multi_pop(call: Arc<Call>, awaited: Awaited, ends: [&str; 2]) -> Option<Self> {
+        let [timeout, _, rest @ ..] = &call.args[..] else { return None };
+        let timeout_ms = timeout_seconds(timeout).ok()?;
+        let wanted = vec![Some(multi_pop(rest, ends).ok()?.1 as u128); call.keys.len()];
+        Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: Some(1) })
+    }
+
+    /// Waits for entries after the ids that end the arguments.
+    pub(super) fn of_streams(call: Arc<Call>, timeout_ms: Option<u64>) -> Option<Self> {
         let after = |id: &Bytes| if id == "$" { Some(None) } else { entry_id(id).map(Some) };
-        let wanted = call.args[ids].iter().map(after).collect::<Option<_>>()?;
-        let awaited = Awaited::Stream;
-        Some(BlockingCommand { awaited, timeout_ms: block?, wanted, call, count_at: None })
+        let wanted = call.args[id_positions(&call)].iter().map(after).collect::<Option<_>>()?;
+        Some(BlockingCommand { awaited: Awaited::Stream, timeout_ms, wanted, call, count_at: None })
     }
 
     /// The stored keys that the command waits for, in its order of preference.

@@ -4,14 +4,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::blocking_command::BlockingFn;
+use super::cause::Cause;
 use super::error_reply::error_reply;
 use super::parse::key;
 use super::plan::{Context, Plan};
+use super::pops::IfAbandoned;
 use super::render;
 use super::row::Row;
 use crate::collection::{Collection, CollectionRef};
 use crate::types::{
-    Call, CallEffect, CallOrigin, Cause, CollectionType, Command, Level, Query, Reason, RespValue,
+    Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
     TransactionStep,
 };
 
@@ -89,7 +92,7 @@ pub trait View {
 /// What a call can change. Each write gets a version of its own, and nothing is evicted before the call ends. A write
 /// stays if the call fails later, so a call checks all that it can first.
 pub trait Db: View {
-    /// Names the cause of the next writes for the change feed, in place of `Cause::of_row`.
+    /// Names the cause of the next writes for the change feed, in place of the row's.
     fn set_cause(&mut self, cause: Cause);
 
     /// Checks that a string of this length can be stored, before it is built.
@@ -163,30 +166,28 @@ pub struct CallRow {
     pub id: u16,
     pub level: Level,
     pub run: CallFn,
+    /// See `Row::effect`.
+    pub effect: CallEffect,
+    /// See `Row::cause`.
+    pub cause: Option<Cause>,
+    pub(super) if_abandoned: IfAbandoned,
+    pub(super) blocking: Option<BlockingFn>,
     /// See `Row::makes_length`.
     pub(super) length: Option<fn(&[Bytes]) -> u64>,
 }
 
 impl CallRow {
-    pub(super) const fn write(id: u16, level: Level, run: WriteFn) -> Self {
-        CallRow { id, level, run: CallFn::Write(run), length: None }
-    }
-
-    pub(super) const fn read(id: u16, level: Level, run: ReadFn) -> Self {
-        CallRow { id, level, run: CallFn::Read(run), length: None }
-    }
-}
-
-/// The effect follows from the group, the flags and the name that Redis gives a command.
-fn effect_of(row: &Row) -> CallEffect {
-    match row.name {
-        _ if row.group == "bitmap" => CallEffect::Strings,
-        _ if !row.writes => CallEffect::Reads,
-        name if name.ends_with("move") || name.ends_with("poplpush") => CallEffect::Moves,
-        name if name.ends_with("store") => CallEffect::Stores,
-        _ if row.has_flag("denyoom") => CallEffect::Adds,
-        name if name.contains("pop") => CallEffect::Pops,
-        _ => CallEffect::Removes,
+    pub(super) const fn new(id: u16, level: Level, run: CallFn) -> Self {
+        CallRow {
+            id,
+            level,
+            run,
+            effect: CallEffect::Reads,
+            cause: None,
+            if_abandoned: IfAbandoned::Finish,
+            blocking: None,
+            length: None,
+        }
     }
 }
 
@@ -216,7 +217,7 @@ pub(super) fn plan(
         length_max: length.unwrap_or(0) as usize,
         value_bytes_max: 0,
         new_ttl_ms: None,
-        effect: effect_of(row),
+        effect: call.effect,
         origin: CallOrigin::Request,
     });
     let step = match call.run {

@@ -1,11 +1,12 @@
-//! Finds the rows of all families by name, and calls by id.
+//! Finds the rows of all families by name, calls by id, and causes by tag.
 
 use std::sync::LazyLock;
 
 use bytes::Bytes;
 use hashbrown::HashTable;
 
-use super::call::CallFn;
+use super::call::{CallFn, CallRow};
+use super::cause::{self, CauseRow};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
@@ -29,6 +30,16 @@ const FAMILIES: &[&[Row]] = &[
     sorted_sets::ROWS,
     streams::ROWS,
     strings::ROWS,
+];
+
+const CAUSES: &[&[CauseRow]] = &[
+    cause::CAUSES,
+    bits::CAUSES,
+    hashes::CAUSES,
+    lists::CAUSES,
+    sets::CAUSES,
+    sorted_sets::CAUSES,
+    streams::CAUSES,
 ];
 
 /// Longest command name that a lookup accepts, bytes.
@@ -97,6 +108,29 @@ pub fn row_of(id: u16) -> Option<&'static Row> {
     *BY_ID.get(usize::from(id))?
 }
 
+/// The declarations of the call row with this id.
+pub fn call_row(id: u16) -> Option<&'static CallRow> {
+    row_of(id)?.as_call()
+}
+
+pub(super) fn cause_row(tag: u8) -> Option<&'static CauseRow> {
+    static BY_TAG: [Option<&CauseRow>; 256] = {
+        let mut rows: [Option<&CauseRow>; 256] = [None; 256];
+        let mut families = CAUSES;
+        while let [family, later @ ..] = families {
+            let mut causes = *family;
+            while let [row, rest @ ..] = causes {
+                assert!(rows[row.tag as usize].is_none(), "two causes have the same tag");
+                rows[row.tag as usize] = Some(row);
+                causes = rest;
+            }
+            families = later;
+        }
+        rows
+    };
+    BY_TAG[usize::from(tag)]
+}
+
 /// The function of a logged call.
 ///
 /// # Errors
@@ -110,7 +144,7 @@ pub fn function_of(call: &Call) -> Result<CallFn, RespValue> {
 
 /// Whether `name` is a Redis command that this server does not implement. Ignores case.
 pub fn is_unsupported(name: &[u8]) -> bool {
-    find(name).is_none() && unsupported::refusal(name).is_some()
+    unsupported::refusal(name).is_some()
 }
 
 /// Whether an ACL rule may name this command or subcommand, in lower case. Those of Redis that have no row count too, so
@@ -149,6 +183,8 @@ pub fn unknown(args: &[Bytes]) -> RespValue {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::redis::pops::{IfAbandoned, may_pop};
+    use crate::types::CallEffect;
 
     fn args(words: &[&'static str]) -> Vec<Bytes> {
         words.iter().map(|word| Bytes::from_static(word.as_bytes())).collect()
@@ -179,6 +215,35 @@ mod tests {
                 assert_eq!(row.writes, matches!(call.run, CallFn::Write(_)), "{}", row.name);
                 assert!(!ids.contains(&call.id), "{}", row.name);
                 ids.push(call.id);
+            }
+        }
+    }
+
+    #[test]
+    fn declarations_agree_with_the_flags() {
+        for row in commands().iter().copied().chain(subcommands()) {
+            let name = row.name;
+            assert_eq!(
+                row.blocks,
+                row.as_call().is_some_and(|call| call.blocking.is_some()),
+                "{name}"
+            );
+            let Some(call) = row.as_call() else { continue };
+            if call.effect != CallEffect::Strings {
+                assert_eq!(row.writes, call.effect != CallEffect::Reads, "the effect of {name}");
+            }
+            if let Some(cause) = call.cause {
+                assert!(row.writes && cause_row(cause.tag()).is_some(), "the cause of {name}");
+            }
+            if call.effect.returns_elements() {
+                assert!(may_pop(row), "the reply of {name} must be pinned");
+            }
+            match call.if_abandoned {
+                IfAbandoned::Finish => {}
+                IfAbandoned::Cancel => assert_eq!(call.effect, CallEffect::Moves, "{name}"),
+                IfAbandoned::PutBack(_) | IfAbandoned::PutBackByKey(_) => {
+                    assert_eq!(call.effect, CallEffect::Pops, "{name}");
+                }
             }
         }
     }

@@ -10,18 +10,22 @@ use bytes::Bytes;
 use super::parse::{key, parse_i64};
 use super::plan::{Context, Plan};
 use super::render;
-use super::row::Row;
+use super::row::{ChangeProof, Row};
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::typed("decr", 2, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
-        .about("string", "Decrement the integer value of a key by one"),
+        .about("string", "Decrement the integer value of a key by one")
+        .proof(ChangeProof::Integer),
     Row::typed("decrby", 3, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
-        .about("string", "Decrement the integer value of a key by the given number"),
+        .about("string", "Decrement the integer value of a key by the given number")
+        .proof(ChangeProof::Integer),
     Row::typed("incr", 2, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
-        .about("string", "Increment the integer value of a key by one"),
+        .about("string", "Increment the integer value of a key by one")
+        .proof(ChangeProof::Integer),
     Row::typed("incrby", 3, increment).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
-        .about("string", "Increment the integer value of a key by the given amount"),
+        .about("string", "Increment the integer value of a key by the given amount")
+        .proof(ChangeProof::Integer),
     Row::typed("incrbyfloat", 3, increment_float).flags(&["write", "denyoom", "fast"])
         .key(&[&["RW", "access", "update"]])
         .about("string", "Increment the float value of a key by the given amount"),

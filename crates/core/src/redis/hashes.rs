@@ -4,30 +4,45 @@ use bytes::Bytes;
 
 use super::arguments::{self, ScanOptions, scan_reply};
 use super::call::{Db, View};
+use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
 use super::parse::parse_i64;
 use super::picks;
-use super::row::Row;
 use super::row::access::{DELETE, INSERT, LENGTH, READ, READ_UPDATE, UPDATE};
+use super::row::{ChangeProof, Row};
 use crate::collection::{CollectionRef, HashMut, HashRef};
 use crate::text::decimal::ParsedFloat;
+use crate::types::CallEffect::{Adds, Removes};
 use crate::types::limits::FLOAT_BYTES_MAX;
 use crate::types::{CollectionType, FlatShape, Level, RespValue};
+
+causes! {
+    HSET = 18, [("hset", b'h')], Del;
+    HINCRBY = 19, [("hincrby", b'h')], Del;
+    HINCRBYFLOAT = 20, [("hincrbyfloat", b'h')], Del;
+    HDEL = 21, [("hdel", b'h')], Both;
+}
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("hset", -4, 100, Level::TWO, hset).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about("hash", "Set fields of a hash"),
+        .about("hash", "Set fields of a hash")
+        .effect(Adds).cause(Cause::HSET).proof(ChangeProof::Integer),
     Row::write("hmset", -4, 101, Level::TWO, hmset).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about("hash", "Set fields of a hash and reply OK"),
+        .about("hash", "Set fields of a hash and reply OK")
+        .effect(Adds).cause(Cause::HSET).proof(ChangeProof::Status),
     Row::write("hsetnx", 4, 102, Level::TWO, hsetnx).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("hash", "Set a field of a hash if it is absent"),
+        .about("hash", "Set a field of a hash if it is absent")
+        .effect(Adds).cause(Cause::HSET).proof(ChangeProof::Positive),
     Row::write("hdel", -3, 103, Level::TWO, hdel).flags(&["write", "fast"]).key(&[DELETE])
-        .about("hash", "Remove fields from a hash"),
+        .about("hash", "Remove fields from a hash")
+        .effect(Removes).cause(Cause::HDEL).proof(ChangeProof::Positive),
     Row::write("hincrby", 4, 104, Level::TWO, hincrby).flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
-        .about("hash", "Add an integer to a field of a hash"),
+        .about("hash", "Add an integer to a field of a hash")
+        .effect(Adds).cause(Cause::HINCRBY).proof(ChangeProof::Integer),
     Row::write("hincrbyfloat", 4, 105, Level::TWO, hincrbyfloat).flags(&["write", "denyoom", "fast"])
-        .key(&[READ_UPDATE]).about("hash", "Add a decimal number to a field of a hash"),
+        .key(&[READ_UPDATE]).about("hash", "Add a decimal number to a field of a hash")
+        .effect(Adds).cause(Cause::HINCRBYFLOAT),
     Row::read("hget", 3, 106, Level::TWO, hget).flags(&["readonly", "fast"]).key(&[READ])
         .about("hash", "Get one field of a hash"),
     Row::read("hmget", -3, 107, Level::TWO, hmget).flags(&["readonly", "fast"]).key(&[READ])

@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::parse::{database, is, key, parse_i64, syntax_error};
 use super::plan::{Context, Plan};
-use super::row::Row;
+use super::row::{ChangeProof, Row};
 use super::strings::{compared, comparison};
 use super::{render, steps};
 
@@ -20,7 +20,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("copy", -3, copy).flags(&["write", "denyoom"]).keys(1, 2, 1, &[&["RO", "access"], &["OW", "update"]])
         .about("generic", "Copy a key"),
     Row::typed("del", -2, del).flags(&["write"]).keys(1, -1, 1, &[&["RM", "delete"]])
-        .about("generic", "Delete a key"),
+        .about("generic", "Delete a key")
+        .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2),
     Row::typed("delex", -2, del_ex).flags(&["write", "fast"])
         .key(&[&["RW", "delete", "variable_flags"]]).access_of_call(key_flags_of_delex)
         .about("string", "Delete a key, if its value is this one or another"),
@@ -48,7 +49,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("type", 2, type_of).flags(&["readonly", "fast"]).key(&[&["RO"]])
         .about("generic", "Determine the type stored at key"),
     Row::typed("unlink", -2, del).flags(&["write", "fast"]).keys(1, -1, 1, &[&["RM", "delete"]])
-        .about("generic", "Delete a key asynchronously in another thread. Otherwise it is just as DEL, but non blocking."),
+        .about("generic", "Delete a key asynchronously in another thread. Otherwise it is just as DEL, but non blocking.")
+        .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2),
 ];
 
 #[rustfmt::skip]

@@ -2,66 +2,110 @@
 //!
 //! The function of a blocking row is the command as it runs inside `MULTI`: it never waits.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::arguments::{
     at_least, is_second, magnitude, multi_pop, multi_pop_keys_error, negatable, pop_count,
     rank_range, timeout_seconds,
 };
+use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
+use super::cause::{Cause, causes};
 use super::elements::{aggregate, number, optional, total_bytes};
 use super::parse::{is, parse_i64, syntax_error};
-use super::row::Row;
+use super::pops::IfAbandoned::{Cancel, PutBack, PutBackByKey};
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, UPDATE};
+use super::row::{ChangeProof, Row};
 use crate::collection::{CollectionRef, ListMut, ListRef};
+use crate::types::CallEffect::{Adds, Moves, Pops, Removes};
+use crate::types::commands::PopSource;
 use crate::types::database::client_key;
-use crate::types::{Cause, CollectionType, FlatShape, Level, RespValue};
+use crate::types::waiting::Awaited;
+use crate::types::{Call, CollectionType, FlatShape, Level, RespValue};
 use ListEnd::{Left, Right};
+
+causes! {
+    LPUSH = 22, [("lpush", b'l')], Del;
+    RPUSH = 23, [("rpush", b'l')], Del;
+    LSET = 24, [("lset", b'l')], Del;
+    LINSERT = 25, [("linsert", b'l')], Del;
+    LPUSH_LPOP = 26, [("lpush", b'l'), ("lpop", b'l')], Del;
+    LPUSH_RPOP = 27, [("lpush", b'l'), ("rpop", b'l')], Del;
+    RPUSH_LPOP = 28, [("rpush", b'l'), ("lpop", b'l')], Del;
+    RPUSH_RPOP = 29, [("rpush", b'l'), ("rpop", b'l')], Del;
+    LPOP = 30, [("lpop", b'l')], Both;
+    RPOP = 31, [("rpop", b'l')], Both;
+    LREM = 32, [("lrem", b'l')], Both;
+    LTRIM = 33, [("ltrim", b'l')], Both;
+}
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("lpush", -3, 200, Level::TWO, |db, keys, args| push(db, &keys[0], args, Left))
-        .flags(&["write", "denyoom", "fast"]).key(&[INSERT]).about("list", "Add elements at the head of a list"),
+        .flags(&["write", "denyoom", "fast"]).key(&[INSERT]).about("list", "Add elements at the head of a list")
+        .effect(Adds).cause(Cause::LPUSH).proof(ChangeProof::Integer),
     Row::write("rpush", -3, 201, Level::TWO, |db, keys, args| push(db, &keys[0], args, Right))
-        .flags(&["write", "denyoom", "fast"]).key(&[INSERT]).about("list", "Add elements at the tail of a list"),
+        .flags(&["write", "denyoom", "fast"]).key(&[INSERT]).about("list", "Add elements at the tail of a list")
+        .effect(Adds).cause(Cause::RPUSH).proof(ChangeProof::Integer),
     Row::write("lpushx", -3, 202, Level::TWO, |db, keys, args| pushx(db, &keys[0], args, Left))
         .flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("list", "Add elements at the head of an existing list"),
+        .about("list", "Add elements at the head of an existing list")
+        .effect(Adds).cause(Cause::LPUSH),
     Row::write("rpushx", -3, 203, Level::TWO, |db, keys, args| pushx(db, &keys[0], args, Right))
         .flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("list", "Add elements at the tail of an existing list"),
+        .about("list", "Add elements at the tail of an existing list")
+        .effect(Adds).cause(Cause::RPUSH),
     Row::write("lpop", -2, 204, Level::TWO, |db, keys, args| pop(db, &keys[0], args, Left)).flags(&["write", "fast"])
-        .key(&[POP]).about("list", "Pop elements from the head of a list"),
+        .key(&[POP]).about("list", "Pop elements from the head of a list")
+        .effect(Pops).cause(Cause::LPOP).if_abandoned(PutBack(PopSource::ListHead)),
     Row::write("rpop", -2, 205, Level::TWO, |db, keys, args| pop(db, &keys[0], args, Right)).flags(&["write", "fast"])
-        .key(&[POP]).about("list", "Pop elements from the tail of a list"),
+        .key(&[POP]).about("list", "Pop elements from the tail of a list")
+        .effect(Pops).cause(Cause::RPOP).if_abandoned(PutBack(PopSource::ListTail)),
     Row::write("blpop", -3, 206, Level::TWO, |db, keys, args| blocking_pop(db, keys, args, Left))
         .flags(&["write", "blocking"]).keys(1, -2, 1, &[POP])
-        .about("list", "Pop the head of the first non-empty list, or wait for one"),
+        .about("list", "Pop the head of the first non-empty list, or wait for one")
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::ListHead))
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::List)),
     Row::write("brpop", -3, 207, Level::TWO, |db, keys, args| blocking_pop(db, keys, args, Right))
         .flags(&["write", "blocking"]).keys(1, -2, 1, &[POP])
-        .about("list", "Pop the tail of the first non-empty list, or wait for one"),
+        .about("list", "Pop the tail of the first non-empty list, or wait for one")
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::ListTail))
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::List)),
     Row::write("lmpop", -4, 208, Level::TWO, lmpop).flags(&["write", "movablekeys"]).counted_keys(1, 1, &[POP])
-        .keys_error(multi_pop_keys_error).about("list", "Pop elements from the first non-empty list"),
+        .keys_error(multi_pop_keys_error).about("list", "Pop elements from the first non-empty list")
+        .effect(Pops).if_abandoned(PutBackByKey(named_end)),
     Row::write("blmpop", -5, 209, Level::TWO, blmpop).flags(&["write", "blocking", "movablekeys"])
         .counted_keys(2, 1, &[POP]).keys_error(multi_pop_keys_error)
-        .about("list", "Pop elements from the first non-empty list, or wait for one"),
+        .about("list", "Pop elements from the first non-empty list, or wait for one")
+        .effect(Pops).if_abandoned(PutBackByKey(named_end))
+        .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::List, ["left", "right"])),
     Row::write("lmove", 5, 210, Level::TWO, lmove).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
-        .about("list", "Move an element between lists"),
+        .about("list", "Move an element between lists")
+        .effect(Moves).if_abandoned(Cancel),
     Row::write("blmove", 6, 211, Level::TWO, lmove).flags(&["write", "denyoom", "blocking"])
-        .keys(1, 2, 1, &[POP, INSERT]).about("list", "Move an element between lists, or wait for one"),
+        .keys(1, 2, 1, &[POP, INSERT]).about("list", "Move an element between lists, or wait for one")
+        .effect(Moves).if_abandoned(Cancel).blocking(blocking_move),
     Row::write("rpoplpush", 3, 212, Level::TWO, rpoplpush).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
-        .about("list", "Move the tail of a list to the head of another"),
+        .about("list", "Move the tail of a list to the head of another")
+        .effect(Moves).if_abandoned(Cancel),
     Row::write("brpoplpush", 4, 213, Level::TWO, rpoplpush).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT])
-        .about("list", "Move the tail of a list to the head of another, or wait for one"),
+        .about("list", "Move the tail of a list to the head of another, or wait for one")
+        .effect(Moves).if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List)),
     Row::write("lset", 4, 214, Level::TWO, lset).flags(&["write", "denyoom"]).key(&[UPDATE])
-        .about("list", "Replace the element at an index"),
+        .about("list", "Replace the element at an index")
+        .effect(Adds).cause(Cause::LSET),
     Row::write("linsert", 5, 215, Level::TWO, linsert).flags(&["write", "denyoom"]).key(&[INSERT])
-        .about("list", "Insert an element next to another"),
+        .about("list", "Insert an element next to another")
+        .effect(Adds).cause(Cause::LINSERT),
     Row::write("lrem", 4, 216, Level::TWO, lrem).flags(&["write"]).key(&[DELETE])
-        .about("list", "Remove the elements that equal a value"),
+        .about("list", "Remove the elements that equal a value")
+        .effect(Removes).cause(Cause::LREM),
     Row::write("ltrim", 4, 217, Level::TWO, ltrim).flags(&["write"]).key(&[DELETE])
-        .about("list", "Keep only a range of a list"),
+        .about("list", "Keep only a range of a list")
+        .effect(Removes).cause(Cause::LTRIM),
     Row::read("llen", 2, 218, Level::TWO, llen).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("list", "Count the elements of a list"),
     Row::read("lindex", 3, 219, Level::TWO, lindex).flags(&["readonly"]).key(&[READ])
@@ -98,7 +142,7 @@ impl ListEnd {
     }
 
     fn pop_cause(self) -> Cause {
-        if self == Left { Cause::Lpop } else { Cause::Rpop }
+        if self == Left { Cause::LPOP } else { Cause::RPOP }
     }
 
     fn peek(self, list: ListRef<'_>) -> Option<&[u8]> {
@@ -264,10 +308,10 @@ fn move_element(
     let element = Bytes::copy_from_slice(element);
     if source == destination {
         db.set_cause(match (to, from) {
-            (Left, Left) => Cause::LpushLpop,
-            (Left, Right) => Cause::LpushRpop,
-            (Right, Left) => Cause::RpushLpop,
-            (Right, Right) => Cause::RpushRpop,
+            (Left, Left) => Cause::LPUSH_LPOP,
+            (Left, Right) => Cause::LPUSH_RPOP,
+            (Right, Left) => Cause::RPUSH_LPOP,
+            (Right, Right) => Cause::RPUSH_RPOP,
         });
         // In one update, so that a list of one element is not deleted with its deadline.
         update(db, source, &mut |list| {
@@ -276,7 +320,7 @@ fn move_element(
         })?;
     } else {
         db.check_growth(destination, 1, element.len())?;
-        db.set_cause(if to == Left { Cause::Lpush } else { Cause::Rpush });
+        db.set_cause(if to == Left { Cause::LPUSH } else { Cause::RPUSH });
         update(db, destination, &mut |list| to.push(list, &element))?;
         db.set_cause(from.pop_cause());
         update(db, source, &mut |list| from.remove(list, 1))?;
@@ -426,4 +470,15 @@ fn lpos(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Resp
     }
     db.charge_reply(found.len(), found.len() * size_of::<i64>())?;
     Ok(RespValue::Array(found.collect()))
+}
+
+/// The blocking form of `BLMOVE`.
+fn blocking_move(call: Arc<Call>) -> Option<BlockingCommand> {
+    let has_ends = call.args.iter().take(2).all(|arg| is(arg, "left") || is(arg, "right"));
+    BlockingCommand::of_move(call, Awaited::List).filter(|_| has_ends)
+}
+
+/// The end that `LMPOP` or `BLMPOP` pops from.
+fn named_end(args: &[Bytes]) -> PopSource {
+    if args.iter().any(|arg| is(arg, "right")) { PopSource::ListTail } else { PopSource::ListHead }
 }

@@ -9,6 +9,7 @@ pub mod arguments;
 mod bits;
 pub mod blocking_command;
 pub mod call;
+pub mod cause;
 pub mod command_table;
 mod counters;
 mod elements;
@@ -39,5 +40,7 @@ mod unsupported;
 
 pub(crate) use strings::TOO_LONG;
 
+#[cfg(test)]
+mod released_rows;
 #[cfg(test)]
 pub(crate) mod tests;

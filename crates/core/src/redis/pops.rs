@@ -5,15 +5,25 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::command_table;
-use super::parse::is;
 use super::row::{Row, Run};
 use crate::types::commands::{PopSource, PopStep, PutBack};
 use crate::types::database::client_key;
 use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::request::Operation;
-use crate::types::{
-    Call, CallEffect, CallOrigin, Command, RequestId, RespValue, ShardOp, TransactionStep,
-};
+use crate::types::{Call, CallOrigin, Command, RequestId, RespValue, ShardOp, TransactionStep};
+
+/// What the node does with a call whose client has left (docs/adr/0029-blocking.md).
+#[derive(Clone, Copy, Debug)]
+pub(super) enum IfAbandoned {
+    /// The call runs to its end, as any other write does.
+    Finish,
+    /// No further attempt starts. For a move, whose element is safe in the destination.
+    Cancel,
+    /// As `Cancel`, and the elements in the reply return to the call's key.
+    PutBack(PopSource),
+    /// The same for a reply that begins with the key that the call chose. The function gets `Call::args`.
+    PutBackByKey(fn(&[Bytes]) -> PopSource),
+}
 
 /// Whether the write has a call that removes elements. That includes `LTRIM` and `ZREM`: a transaction or a script may
 /// read the elements first. A script is judged by its result.
@@ -37,7 +47,7 @@ fn removes(command: &Command) -> bool {
 pub fn may_pop(row: &Row) -> bool {
     match row.run {
         Run::Call(_) => row_removes(row),
-        _ => matches!(row.name, "eval" | "evalsha"),
+        _ => row.runs_writing_script(),
     }
 }
 
@@ -45,12 +55,15 @@ fn row_removes(row: &Row) -> bool {
     row.access.iter().any(|flags| flags.contains(&"delete"))
 }
 
-/// The call, if its purpose is to hand elements to its client.
+/// The call, if it hands elements to its client and stops without one.
 #[inline]
 fn as_pop(command: &Command) -> Option<&Call> {
     let Command::Call(call) = command else { return None };
-    let is_smove = || command_table::row_of(call.id).is_some_and(|row| row.name == "smove");
-    (call.effect.returns_elements() && !is_smove()).then_some(&**call)
+    let finishes = || {
+        command_table::call_row(call.id)
+            .is_some_and(|row| matches!(row.if_abandoned, IfAbandoned::Finish))
+    };
+    (call.effect.returns_elements() && !finishes()).then_some(&**call)
 }
 
 /// The command itself, or the writes of its transaction, with their indices.
@@ -133,18 +146,10 @@ pub fn put_backs(command: &Command, id: RequestId, part: u16) -> Vec<PutBack> {
 
 /// `None` for a move: its element is safe in the destination.
 fn step_of(call: &Call, index: usize) -> Option<PopStep> {
-    let (source, names_key) = match command_table::row_of(call.id)?.name {
-        "lpop" => (PopSource::ListHead, false),
-        "rpop" => (PopSource::ListTail, false),
-        "lmpop" | "blmpop" if call.args.iter().any(|arg| is(arg, "right")) => {
-            (PopSource::ListTail, true)
-        }
-        "blpop" | "lmpop" | "blmpop" => (PopSource::ListHead, true),
-        "brpop" => (PopSource::ListTail, true),
-        "spop" => (PopSource::Set, false),
-        "zpopmin" | "zpopmax" => (PopSource::SortedSet, false),
-        "bzpopmin" | "bzpopmax" | "zmpop" | "bzmpop" => (PopSource::SortedSet, true),
-        _ => return None,
+    let (source, names_key) = match command_table::call_row(call.id)?.if_abandoned {
+        IfAbandoned::Finish | IfAbandoned::Cancel => return None,
+        IfAbandoned::PutBack(source) => (source, false),
+        IfAbandoned::PutBackByKey(source) => (source(&call.args), true),
     };
     Some(PopStep { index, source, names_key })
 }
@@ -168,7 +173,7 @@ pub fn inverse_of(pop: PopStep, key: &Bytes, reply: RespValue) -> Option<Call> {
             "zadd"
         }
     };
-    let Run::Call(row) = &command_table::find(name.as_bytes())?.run else { return None };
+    let row = command_table::find(name.as_bytes())?.as_call()?;
     Some(Call {
         id: row.id,
         level: row.level,
@@ -177,7 +182,7 @@ pub fn inverse_of(pop: PopStep, key: &Bytes, reply: RespValue) -> Option<Call> {
         length_max: 0,
         value_bytes_max: VALUE_BYTES_MAX,
         new_ttl_ms: None,
-        effect: CallEffect::Adds,
+        effect: row.effect,
         // Apply refuses no call of this origin for its size.
         origin: CallOrigin::Script { seed: 0 },
     })

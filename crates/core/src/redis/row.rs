@@ -4,12 +4,15 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::call::{self, CallRow, ReadFn, WriteFn};
+use super::blocking_command::BlockingFn;
+use super::call::{self, CallFn, CallRow, ReadFn, WriteFn};
+use super::cause::Cause;
 use super::parse::{is, parse_i64, printable, syntax_error};
 use super::plan::{Context, Plan};
+use super::pops::IfAbandoned;
 use super::server::ServerCommand;
 use super::unsupported;
-use crate::types::{Level, RespValue};
+use crate::types::{CallEffect, Level, RespValue};
 
 /// Plans a command whose arity is right. `args[0]` is its name.
 pub type Translation = fn(&'static Row, &[Bytes], &Context<'_>) -> Result<Plan, RespValue>;
@@ -39,6 +42,26 @@ pub enum Run {
     Typed(Translation),
     Call(CallRow),
     Server(ServerCommand),
+}
+
+/// The replies which prove that a write has changed each of its keys. `CLIENT TRACKING NOLOOP` hides only such changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ChangeProof {
+    None,
+    Status,
+    Integer,
+    Positive,
+}
+
+impl ChangeProof {
+    pub fn holds_for(self, reply: &RespValue) -> bool {
+        matches!(
+            (self, reply),
+            (Self::Status, RespValue::Simple(_) | RespValue::Status(_))
+                | (Self::Integer, RespValue::Integer(_))
+                | (Self::Positive, RespValue::Integer(1..))
+        )
+    }
 }
 
 /// Where the keys stand among the arguments. Index 0 is the command's name.
@@ -96,6 +119,9 @@ pub struct Row {
     pub access: &'static [KeyAccess],
     /// The access of one call, where it depends on the arguments.
     access_of_call: Option<fn(&[Bytes]) -> KeyAccess>,
+    pub change_proof: ChangeProof,
+    /// Whether `change_proof` does not apply to this command line.
+    pub lacks_proof: fn(&[Bytes]) -> bool,
     /// Its group in `COMMAND DOCS`.
     pub group: &'static str,
     /// One line for `COMMAND DOCS`.
@@ -123,6 +149,8 @@ impl Row {
             key_positions: KeyPositions::None,
             access: &[],
             access_of_call: None,
+            change_proof: ChangeProof::None,
+            lacks_proof: |_| false,
             group: "",
             summary: "",
             categories: None,
@@ -144,7 +172,7 @@ impl Row {
         level: Level,
         run: WriteFn,
     ) -> Self {
-        Self::new(name, arity, Run::Call(CallRow::write(id, level, run)))
+        Self::new(name, arity, Run::Call(CallRow::new(id, level, CallFn::Write(run))))
     }
 
     /// A call that only reads. A transaction logs it, so the rule for ids holds here too.
@@ -155,7 +183,7 @@ impl Row {
         level: Level,
         run: ReadFn,
     ) -> Self {
-        Self::new(name, arity, Run::Call(CallRow::read(id, level, run)))
+        Self::new(name, arity, Run::Call(CallRow::new(id, level, CallFn::Read(run))))
     }
 
     pub(super) const fn server(name: &'static str, arity: i32, command: ServerCommand) -> Self {
@@ -215,8 +243,38 @@ impl Row {
     /// For a call that can make a value longer than its arguments and its keys' values: the longest that it makes, in
     /// bytes, from the arguments besides the keys. Quotas and the limit on work need it before the call runs.
     pub(super) const fn makes_length(self, length: fn(&[Bytes]) -> u64) -> Self {
-        let Run::Call(call) = self.run else { panic!("only a call has a length") };
-        Row { run: Run::Call(CallRow { length: Some(length), ..call }), ..self }
+        Row { run: Run::Call(CallRow { length: Some(length), ..self.call() }), ..self }
+    }
+
+    /// The log holds the effect with each call. The default suits only a read of collections.
+    pub(super) const fn effect(self, effect: CallEffect) -> Self {
+        Row { run: Run::Call(CallRow { effect, ..self.call() }), ..self }
+    }
+
+    /// The cause of a call's changes, which names their keyspace events. Without one, its function calls `Db::set_cause`.
+    pub(super) const fn cause(self, cause: Cause) -> Self {
+        Row { run: Run::Call(CallRow { cause: Some(cause), ..self.call() }), ..self }
+    }
+
+    pub(super) const fn if_abandoned(self, if_abandoned: IfAbandoned) -> Self {
+        Row { run: Run::Call(CallRow { if_abandoned, ..self.call() }), ..self }
+    }
+
+    /// For a call with the flag `blocking`.
+    pub(super) const fn blocking(self, form: BlockingFn) -> Self {
+        Row { run: Run::Call(CallRow { blocking: Some(form), ..self.call() }), ..self }
+    }
+
+    const fn call(&self) -> CallRow {
+        *self.as_call().expect("only a call row declares this")
+    }
+
+    pub(super) const fn proof(self, change_proof: ChangeProof) -> Self {
+        Row { change_proof, ..self }
+    }
+
+    pub(super) const fn no_proof_if(self, lacks_proof: fn(&[Bytes]) -> bool) -> Self {
+        Row { lacks_proof, ..self }
     }
 
     pub(super) const fn about(self, group: &'static str, summary: &'static str) -> Self {
@@ -237,6 +295,18 @@ impl Row {
 }
 
 impl Row {
+    pub const fn as_call(&self) -> Option<&CallRow> {
+        match &self.run {
+            Run::Call(call) => Some(call),
+            Run::Typed(_) | Run::Server(_) => None,
+        }
+    }
+
+    /// Whether it runs a script that may write. Redis does not give such a command the flag `write`.
+    pub fn runs_writing_script(&self) -> bool {
+        self.has_flag("no_mandatory_keys") && !self.has_flag("readonly")
+    }
+
     pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.contains(&flag)
     }

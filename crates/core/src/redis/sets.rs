@@ -6,24 +6,41 @@ use super::arguments::{
     self, ScanOptions, at_least, negatable, numkeys_error, pop_count, scan_reply,
 };
 use super::call::{Db, View};
+use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
 use super::parse::{is, syntax_error};
 use super::picks;
-use super::row::Row;
+use super::pops::IfAbandoned::PutBack;
 use super::row::access::{DELETE, INSERT, LENGTH, OVERWRITE, POP, READ, UPDATE};
+use super::row::{ChangeProof, Row};
 use crate::collection::{Collection, CollectionRef, SetMut, SetRef};
-use crate::types::{Cause, CollectionType, FlatShape, Level, RespValue};
+use crate::types::CallEffect::{Adds, Moves, Pops, Removes, Stores};
+use crate::types::commands::PopSource;
+use crate::types::{CollectionType, FlatShape, Level, RespValue};
+
+causes! {
+    SADD = 34, [("sadd", b's')], Del;
+    SINTERSTORE = 35, [("sinterstore", b's')], Del;
+    SUNIONSTORE = 36, [("sunionstore", b's')], Del;
+    SDIFFSTORE = 37, [("sdiffstore", b's')], Del;
+    SREM = 38, [("srem", b's')], Both;
+    SPOP = 39, [("spop", b's')], Both;
+}
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("sadd", -3, 300, Level::TWO, sadd).flags(&["write", "denyoom", "fast"]).key(&[INSERT])
-        .about("set", "Add members to a set"),
+        .about("set", "Add members to a set")
+        .effect(Adds).cause(Cause::SADD).proof(ChangeProof::Positive),
     Row::write("srem", -3, 301, Level::TWO, srem).flags(&["write", "fast"]).key(&[DELETE])
-        .about("set", "Remove members from a set"),
+        .about("set", "Remove members from a set")
+        .effect(Removes).cause(Cause::SREM).proof(ChangeProof::Positive),
     Row::write("smove", 4, 302, Level::TWO, smove).flags(&["write", "fast"]).keys(1, 2, 1, &[POP, INSERT])
-        .about("set", "Move a member between sets"),
+        .about("set", "Move a member between sets")
+        .effect(Moves),
     Row::write("spop", -2, 303, Level::TWO, spop).flags(&["write", "fast"]).key(&[POP])
-        .about("set", "Pop random members from a set"),
+        .about("set", "Pop random members from a set")
+        .effect(Pops).cause(Cause::SPOP).if_abandoned(PutBack(PopSource::Set)),
     Row::read("scard", 2, 304, Level::TWO, scard).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("set", "Count the members of a set"),
     Row::read("sismember", 3, 305, Level::TWO, sismember).flags(&["readonly", "fast"]).key(&[LENGTH])
@@ -43,11 +60,14 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("sdiff", -2, 312, Level::TWO, |db, keys, _| combine(db, keys, difference)).flags(&["readonly"])
         .keys(1, -1, 1, &[READ]).about("set", "Get the difference of sets"),
     Row::write("sinterstore", -3, 313, Level::TWO, |db, keys, _| store(db, keys, intersection))
-        .flags(&["write", "denyoom"]).keys(1, -1, 1, &[UPDATE, READ]).about("set", "Store the intersection of sets"),
+        .flags(&["write", "denyoom"]).keys(1, -1, 1, &[UPDATE, READ]).about("set", "Store the intersection of sets")
+        .effect(Stores).cause(Cause::SINTERSTORE),
     Row::write("sunionstore", -3, 314, Level::TWO, |db, keys, _| store(db, keys, union)).flags(&["write", "denyoom"])
-        .keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the union of sets"),
+        .keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the union of sets")
+        .effect(Stores).cause(Cause::SUNIONSTORE),
     Row::write("sdiffstore", -3, 315, Level::TWO, |db, keys, _| store(db, keys, difference))
-        .flags(&["write", "denyoom"]).keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the difference of sets"),
+        .flags(&["write", "denyoom"]).keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the difference of sets")
+        .effect(Stores).cause(Cause::SDIFFSTORE),
     Row::read("sintercard", -3, 316, Level::TWO, sintercard).flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(sintercard_keys_error).about("set", "Count the intersection of sets"),
 ];
@@ -106,9 +126,9 @@ fn smove(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, R
     let is_member = source.contains(&args[0]);
     if is_member && keys[0] != keys[1] {
         // Only the addition can be refused, so it comes first.
-        db.set_cause(Cause::Sadd);
+        db.set_cause(Cause::SADD);
         sadd(db, &keys[1..], args)?;
-        db.set_cause(Cause::Srem);
+        db.set_cause(Cause::SREM);
         srem(db, keys, args)?;
     }
     Ok(flag(is_member))

@@ -1,10 +1,14 @@
 //! Streams, without consumer groups. An emptied stream keeps its key and its last id.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::arguments::timeout_ms;
+use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
+use super::cause::{Cause, causes};
 use super::parse::{is, parse_i64, printable, syntax_error};
 use super::plan::{Context, Plan};
 use super::render::{self, integer};
@@ -12,15 +16,26 @@ use super::row::Row;
 use super::row::access::{DELETE, LENGTH, READ, UPDATE};
 use super::stream_arguments::{NewEntryId, StreamWrite, entry_id, id_range, read_options};
 use crate::collection::{CollectionRef, StreamFields, StreamId, StreamMeta, StreamMut, StreamRef};
+use crate::types::CallEffect::{Adds, Removes};
 use crate::types::database::client_key;
-use crate::types::{Cause, CollectionType, FlatBuilder, FlatShape, Level, RespValue};
+use crate::types::{Call, CollectionType, FlatBuilder, FlatShape, Level, RespValue};
+
+causes! {
+    XADD = 52, [("xadd", b't')], Del;
+    XADD_XTRIM = 53, [("xadd", b't'), ("xtrim", b't')], Del;
+    XTRIM = 54, [("xtrim", b't')], Del;
+    XDEL = 55, [("xdel", b't')], Del;
+    XSETID = 56, [("xsetid", b't')], Del;
+}
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("xadd", -5, 500, Level::TWO, add).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about("stream", "Append an entry"),
+        .about("stream", "Append an entry")
+        .effect(Adds).cause(Cause::XADD),
     Row::write("xdel", -3, 501, Level::TWO, delete).flags(&["write", "fast"]).key(&[DELETE])
-        .about("stream", "Remove entries by their ids"),
+        .about("stream", "Remove entries by their ids")
+        .effect(Removes).cause(Cause::XDEL),
     Row::typed("xinfo", -2, help).categories(&[]).subcommands(XINFO)
         .about("stream", "A container for commands that describe a stream"),
     Row::read("xlen", 2, 502, Level::TWO, length).flags(&["readonly", "fast"]).key(&[LENGTH])
@@ -30,14 +45,17 @@ pub(super) const ROWS: &[Row] = &[
         .about("stream", "Get the entries in a range of ids"),
     Row::read("xread", -4, 504, Level::TWO, read).flags(&["readonly", "blocking", "movablekeys"])
         .stream_keys(&[READ]).keys_error(read_keys_error)
-        .about("stream", "Get the entries after an id from several streams, or wait for one"),
+        .about("stream", "Get the entries after an id from several streams, or wait for one")
+        .blocking(blocking_read),
     Row::read("xrevrange", -4, 505, Level::TWO, |view, keys, args| range(view, keys, args, true))
         .flags(&["readonly"]).key(&[READ])
         .about("stream", "Get the entries in a range of ids, newest first"),
     Row::write("xsetid", -3, 506, Level::TWO, set_id).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about("stream", "Set the last id and the counters of a stream"),
+        .about("stream", "Set the last id and the counters of a stream")
+        .effect(Adds).cause(Cause::XSETID),
     Row::write("xtrim", -4, 507, Level::TWO, trim).flags(&["write"]).key(&[DELETE])
-        .about("stream", "Remove the oldest entries"),
+        .about("stream", "Remove the oldest entries")
+        .effect(Removes).cause(Cause::XTRIM),
 ];
 
 #[rustfmt::skip]
@@ -128,7 +146,7 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
             db.check_growth(key, 0, growth as usize)?;
         }
     }
-    db.set_cause(if trimmed > 0 { Cause::XaddXtrim } else { Cause::Xadd });
+    db.set_cause(if trimmed > 0 { Cause::XADD_XTRIM } else { Cause::XADD });
     change(db, key, &mut edit)?;
     Ok(id_reply(id))
 }
@@ -322,4 +340,17 @@ fn help(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue
         "HELP",
         "    Prints this help.",
     ]))
+}
+
+/// The blocking form of `XREAD`.
+fn blocking_read(call: Arc<Call>) -> Option<BlockingCommand> {
+    let mut block = None;
+    for option in call.args[..call.args.len().checked_sub(call.keys.len() + 1)?].chunks(2) {
+        match option {
+            [name, value] if is(name, "block") => block = Some(timeout_ms(value).ok()?),
+            [name, value] if is(name, "count") && parse_i64(value).is_ok() => {}
+            _ => return None,
+        }
+    }
+    BlockingCommand::of_streams(call, block?)
 }

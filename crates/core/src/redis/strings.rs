@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::error_reply::{error_reply, partial_error_reply};
 use super::parse::{is, key, parse_i64, syntax_error, value};
 use super::plan::{Context, Plan};
-use super::row::Row;
+use super::row::{ChangeProof, Row};
 use super::time::Unit;
 use super::{render, steps};
 use crate::types::request::{Multi, Operation, Response};
@@ -34,21 +34,26 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("mget", -2, mget).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO", "access"]])
         .about("string", "Get the values of all the given keys"),
     Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
-        .about("string", "Set multiple keys to multiple values"),
+        .about("string", "Set multiple keys to multiple values")
+        .proof(ChangeProof::Status),
     Row::typed("msetex", -4, mset_ex).flags(&["write", "denyoom", "movablekeys"])
         .counted_keys(1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys with one expiration, optionally only if none or all of them exist"),
     Row::typed("msetnx", -3, mset_nx).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "insert"]])
         .about("string", "Set multiple keys to multiple values, only if none of the keys exist"),
     Row::typed("psetex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
-        .about("string", "Set the value and expiration in milliseconds of a key"),
+        .about("string", "Set the value and expiration in milliseconds of a key")
+        .proof(ChangeProof::Status),
     Row::typed("set", -3, set).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(key_flags_of_set)
-        .about("string", "Set the string value of a key"),
+        .about("string", "Set the string value of a key")
+        .proof(ChangeProof::Status).no_proof_if(has_absolute_deadline),
     Row::typed("setex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
-        .about("string", "Set the value and expiration of a key"),
+        .about("string", "Set the value and expiration of a key")
+        .proof(ChangeProof::Status),
     Row::typed("setnx", 3, set_nx).flags(&["write", "denyoom", "fast"]).key(&[&["OW", "insert"]])
-        .about("string", "Set the value of a key, only if the key does not exist"),
+        .about("string", "Set the value of a key, only if the key does not exist")
+        .proof(ChangeProof::Positive),
     Row::typed("setrange", 4, set_range).flags(&["write", "denyoom"]).key(&[&["RW", "update"]])
         .about("string", "Overwrite part of a string at key starting at the specified offset"),
     Row::typed("strlen", 2, strlen).flags(&["readonly", "fast"]).key(&[&["RO"]])
@@ -408,6 +413,11 @@ fn set_all(result: Result<Response, Error>) -> RespValue {
         Some(error) => partial_error_reply(&error, set),
         None => RespValue::Integer(1),
     }
+}
+
+/// With a deadline in the past, `SET` replies `OK` and leaves an absent key unchanged.
+fn has_absolute_deadline(args: &[Bytes]) -> bool {
+    args[3..].iter().any(|option| is(option, "exat") || is(option, "pxat"))
 }
 
 #[cfg(test)]

@@ -1,8 +1,9 @@
 //! Redis commands that have no row. Their error names the missing feature, and ACL rules may name them.
 
+use super::command_table;
 use crate::types::RespValue;
 
-/// Each missing feature with its commands.
+/// Each missing feature with its commands. A row takes precedence over a name here.
 #[rustfmt::skip]
 const FEATURES: &[(&str, &[&str])] = &[
     ("consumer groups", &[
@@ -37,10 +38,16 @@ pub(super) const SUBCOMMANDS: &[&str] = &[
     "latency|graph", "memory|doctor", "memory|malloc-stats", "memory|purge", "memory|stats", "script|debug",
 ];
 
+pub(super) fn has_row(name: &str) -> bool {
+    command_table::find(name.as_bytes()).is_some()
+        || command_table::subcommands().any(|row| row.name == name)
+}
+
 /// The error for a command, or a `container|subcommand`, of a missing feature. Ignores case.
 pub(super) fn refusal(name: &[u8]) -> Option<RespValue> {
     FEATURES.iter().find_map(|(feature, names)| {
-        let found = names.iter().find(|other| other.as_bytes().eq_ignore_ascii_case(name))?;
+        let found = names.iter().find(|other| other.as_bytes().eq_ignore_ascii_case(name));
+        let found = found.filter(|name| !has_row(name))?;
         let name = found.to_ascii_uppercase().replace('|', " ");
         Some(RespValue::error(format!(
             "ERR '{name}' is not served: raftcache has no {feature}; COMMAND LIST names the supported commands"

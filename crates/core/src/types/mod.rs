@@ -1,6 +1,5 @@
 //! Ids, commands (the log format), replies, errors and limits.
 
-pub mod cause;
 pub mod collection_type;
 pub mod commands;
 pub mod compression;
@@ -28,7 +27,6 @@ pub mod validate;
 pub mod waiting;
 pub mod wire;
 
-pub use cause::{Cause, KeyspaceEvent};
 pub use collection_type::CollectionType;
 pub use commands::{
     Append, Call, CallEffect, CallOrigin, Command, Condition, CopyKey, Delete, Expire,

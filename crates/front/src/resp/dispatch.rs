@@ -126,7 +126,7 @@ pub(super) fn context<'a>(resp: &'a Resp, session: &mut Session, writes: bool) -
 pub(super) fn may_write(command: &Row) -> bool {
     command.writes
         || matches!(command.run, Run::Server(ServerCommand::Publish(_)))
-        || command.has_flag("no_mandatory_keys") && !command.has_flag("readonly")
+        || command.runs_writing_script()
 }
 
 /// Commands that a connection between `MULTI` and `EXEC` does not queue.

@@ -15,6 +15,7 @@ use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 
 use super::client::{Words, words};
+use super::commands::NOT_THERE;
 use super::redis::Redis;
 use super::variable;
 use comparison::{Comparison, Wrapping, ends_batch};
@@ -75,6 +76,7 @@ impl Family {
         rows.filter(|row| row.group == self.group && matches!(row.run, Run::Call(_)))
             .filter(|row| !row.blocks || wrapping == Wrapping::Transaction)
             .map(|row| row.name)
+            .filter(|name| !NOT_THERE.contains(name))
             .collect()
     }
 }

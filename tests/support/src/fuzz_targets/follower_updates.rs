@@ -34,7 +34,7 @@ fn listed(key: &'static str, version: u64) -> FeedEvent {
         value_type: ValueType::String,
         deadline: Deadline::new(90, Some(7)),
         is_new: true,
-        cause: Cause::Set,
+        cause: Cause::SET,
         content: Content::String(Value { data: "value".into(), kind: ValueKind::Text }),
     })
 }

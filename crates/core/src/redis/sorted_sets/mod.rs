@@ -11,34 +11,62 @@ use self::ranges::RangeBy;
 use self::scored_members::ScoreOrder::{self, Ascending, Descending};
 use self::scored_members::{change, members_reply, remove_ranks, sorted_set, stored_score};
 use super::arguments::{self, ScanOptions};
+use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
+use super::cause::{Cause, causes};
 use super::elements::{is_scanned, number};
 use super::parse::{is, syntax_error};
 use super::picks;
-use super::row::Row;
+use super::pops::IfAbandoned::{PutBack, PutBackByKey};
 use super::row::access::{DELETE, LENGTH, OVERWRITE, POP, READ, READ_UPDATE, UPDATE};
+use super::row::{ChangeProof, Row};
 use crate::collection::{CollectionRef, SortedSetRef};
+use crate::types::CallEffect::{Adds, Pops, Removes, Stores};
+use crate::types::commands::PopSource;
 use crate::types::database::client_key;
 use crate::types::double::{DoubleText, parse_double};
-use crate::types::{Cause, FlatBuilder, FlatShape, Level, RespValue};
+use crate::types::waiting::Awaited;
+use crate::types::{FlatBuilder, FlatShape, Level, RespValue};
 
 const GROUP: &str = "sorted-set";
+
+causes! {
+    ZADD = 40, [("zadd", b'z')], Del;
+    ZINCR = 41, [("zincr", b'z')], Del;
+    ZINTERSTORE = 42, [("zinterstore", b'z')], Del;
+    ZUNIONSTORE = 43, [("zunionstore", b'z')], Del;
+    ZDIFFSTORE = 44, [("zdiffstore", b'z')], Del;
+    ZRANGESTORE = 45, [("zrangestore", b'z')], Del;
+    ZREM = 46, [("zrem", b'z')], Both;
+    ZPOPMIN = 47, [("zpopmin", b'z')], Both;
+    ZPOPMAX = 48, [("zpopmax", b'z')], Both;
+    ZREMRANGEBYLEX = 49, [("zremrangebylex", b'z')], Both;
+    ZREMRANGEBYRANK = 50, [("zremrangebyrank", b'z')], Both;
+    ZREMRANGEBYSCORE = 51, [("zremrangebyscore", b'z')], Both;
+}
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::write("bzmpop", -5, 400, Level::TWO, pop_many_blocking)
         .flags(&["write", "blocking", "movablekeys"])
         .counted_keys(2, 1, &[POP]).keys_error(arguments::multi_pop_keys_error)
-        .about(GROUP, "Pop members from the first sorted set that has any, or wait for one"),
+        .about(GROUP, "Pop members from the first sorted set that has any, or wait for one")
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
+        .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::SortedSet, ["min", "max"])),
     Row::write("bzpopmax", -3, 401, Level::TWO, |db, keys, args| pop_blocking(db, keys, args, Descending))
         .flags(&["write", "blocking", "fast"]).keys(1, -2, 1, &[POP])
-        .about(GROUP, "Pop the member with the highest score, or wait for one"),
+        .about(GROUP, "Pop the member with the highest score, or wait for one")
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet)),
     Row::write("bzpopmin", -3, 402, Level::TWO, |db, keys, args| pop_blocking(db, keys, args, Ascending))
         .flags(&["write", "blocking", "fast"]).keys(1, -2, 1, &[POP])
-        .about(GROUP, "Pop the member with the lowest score, or wait for one"),
+        .about(GROUP, "Pop the member with the lowest score, or wait for one")
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet)),
     Row::write("zadd", -4, 403, Level::TWO, |db, keys, args| add(db, keys, args, false))
         .flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
-        .about(GROUP, "Add members, or change their scores"),
+        .about(GROUP, "Add members, or change their scores")
+        .effect(Adds).cause(Cause::ZADD).proof(ChangeProof::Positive),
     Row::read("zcard", 2, 404, Level::TWO, cardinality)
         .flags(&["readonly", "fast"]).key(&[LENGTH])
         .about(GROUP, "Count the members"),
@@ -52,10 +80,12 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zdiffstore", -4, 407, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Difference))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Store the members that only the first sorted set has"),
+        .about(GROUP, "Store the members that only the first sorted set has")
+        .effect(Stores).cause(Cause::ZDIFFSTORE),
     Row::write("zincrby", 4, 408, Level::TWO, |db, keys, args| add(db, keys, args, true))
         .flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
-        .about(GROUP, "Add to the score of a member"),
+        .about(GROUP, "Add to the score of a member")
+        .effect(Adds),
     Row::read("zinter", -3, 409, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Intersection))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
@@ -67,23 +97,27 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zinterstore", -4, 411, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Intersection))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Store the intersection of sorted sets"),
+        .about(GROUP, "Store the intersection of sorted sets")
+        .effect(Stores).cause(Cause::ZINTERSTORE),
     Row::read("zlexcount", 4, 412, Level::TWO, |view, keys, args| ranges::count(view, keys, args, RangeBy::Lex))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Count the members in a lexicographical range"),
     Row::write("zmpop", -4, 413, Level::TWO, pop_many)
         .flags(&["write", "movablekeys"])
         .counted_keys(1, 1, &[POP]).keys_error(arguments::multi_pop_keys_error)
-        .about(GROUP, "Pop members from the first sorted set that has any"),
+        .about(GROUP, "Pop members from the first sorted set that has any")
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet)),
     Row::read("zmscore", -3, 414, Level::TWO, scores)
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the scores of several members"),
     Row::write("zpopmax", -2, 415, Level::TWO, |db, keys, args| pop(db, keys, args, Descending))
         .flags(&["write", "fast"]).key(&[POP])
-        .about(GROUP, "Pop the members with the highest scores"),
+        .about(GROUP, "Pop the members with the highest scores")
+        .effect(Pops).cause(Cause::ZPOPMAX).if_abandoned(PutBack(PopSource::SortedSet)),
     Row::write("zpopmin", -2, 416, Level::TWO, |db, keys, args| pop(db, keys, args, Ascending))
         .flags(&["write", "fast"]).key(&[POP])
-        .about(GROUP, "Pop the members with the lowest scores"),
+        .about(GROUP, "Pop the members with the lowest scores")
+        .effect(Pops).cause(Cause::ZPOPMIN).if_abandoned(PutBack(PopSource::SortedSet)),
     Row::read("zrandmember", -2, 417, Level::TWO, random_members)
         .flags(&["readonly"]).key(&[READ])
         .about(GROUP, "Get random members"),
@@ -100,22 +134,27 @@ pub(super) const ROWS: &[Row] = &[
         .about(GROUP, "Get the members in a range of scores"),
     Row::write("zrangestore", -5, 421, Level::TWO, ranges::store)
         .flags(&["write", "denyoom"]).keys(1, 2, 1, &[OVERWRITE, READ])
-        .about(GROUP, "Store a range of members"),
+        .about(GROUP, "Store a range of members")
+        .effect(Stores).cause(Cause::ZRANGESTORE),
     Row::read("zrank", 3, 422, Level::TWO, |view, keys, args| rank(view, keys, args, Ascending))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the rank of a member, from the lowest score"),
     Row::write("zrem", -3, 423, Level::TWO, remove)
         .flags(&["write", "fast"]).key(&[DELETE])
-        .about(GROUP, "Remove members"),
+        .about(GROUP, "Remove members")
+        .effect(Removes).cause(Cause::ZREM).proof(ChangeProof::Positive),
     Row::write("zremrangebylex", 4, 424, Level::TWO, |db, keys, args| ranges::remove(db, keys, args, RangeBy::Lex))
         .flags(&["write"]).key(&[DELETE])
-        .about(GROUP, "Remove the members in a lexicographical range"),
+        .about(GROUP, "Remove the members in a lexicographical range")
+        .effect(Removes).cause(Cause::ZREMRANGEBYLEX),
     Row::write("zremrangebyrank", 4, 425, Level::TWO, |db, keys, args| ranges::remove(db, keys, args, RangeBy::Rank))
         .flags(&["write"]).key(&[DELETE])
-        .about(GROUP, "Remove the members in a range of ranks"),
+        .about(GROUP, "Remove the members in a range of ranks")
+        .effect(Removes).cause(Cause::ZREMRANGEBYRANK),
     Row::write("zremrangebyscore", 4, 426, Level::TWO, |db, keys, args| ranges::remove(db, keys, args, RangeBy::Score))
         .flags(&["write"]).key(&[DELETE])
-        .about(GROUP, "Remove the members in a range of scores"),
+        .about(GROUP, "Remove the members in a range of scores")
+        .effect(Removes).cause(Cause::ZREMRANGEBYSCORE),
     Row::read("zrevrange", -4, 427, Level::TWO,
         |view, keys, args| ranges::read(view, keys, args, Some((RangeBy::Rank, Descending))))
         .flags(&["readonly"]).key(&[READ])
@@ -144,7 +183,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zunionstore", -4, 434, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Union))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Store the union of sorted sets"),
+        .about(GROUP, "Store the union of sorted sets")
+        .effect(Stores).cause(Cause::ZUNIONSTORE),
 ];
 
 /// The options of `ZADD`.
@@ -252,7 +292,7 @@ fn increment(
     if new.is_nan() {
         return Err(RespValue::error("ERR resulting score is not a number (NaN)"));
     }
-    db.set_cause(Cause::Zincr);
+    db.set_cause(Cause::ZINCR);
     change(db, key, &mut |set| set.insert(member, stored_score(new)) != Some(new))?;
     Ok(RespValue::Double(new))
 }
@@ -434,8 +474,8 @@ fn take(
         .map(|(member, score)| Ok([db.bulk(member)?, RespValue::Double(score)]))
         .collect::<Result<_, RespValue>>()?;
     db.set_cause(match order {
-        Ascending => Cause::Zpopmin,
-        Descending => Cause::Zpopmax,
+        Ascending => Cause::ZPOPMIN,
+        Descending => Cause::ZPOPMAX,
     });
     remove_ranks(db, key, ranks)?;
     Ok(popped)

@@ -10,12 +10,13 @@ use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_m
 use crate::collection::{Collection, CollectionRef, Form};
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
+use crate::redis::cause::Cause;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
 use crate::shard::popped_keys::PoppedKey;
 use crate::types::limits::{WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
 use crate::types::{
-    Call, CallEffect, CallOrigin, Cause, CollectionType, Condition, Refusal, RespValue, ValueKind,
+    Call, CallEffect, CallOrigin, CollectionType, Condition, Refusal, RespValue, ValueKind,
 };
 
 /// The elements of a reply share buffers of this size.

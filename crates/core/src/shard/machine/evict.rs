@@ -4,10 +4,11 @@
 //! and the excess goes in bounded steps.
 
 use super::Machine;
+use crate::redis::cause::Cause;
 use crate::shard::eviction::EvictionStep;
 use crate::shard::keyspace::{EntryId, EntryRef};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Cause, Level, Reply, SetEviction};
+use crate::types::{Level, Reply, SetEviction};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -248,7 +249,7 @@ impl Machine {
                 EvictionStep::Requeue(id, grade) => self.requeue(id, grade),
                 EvictionStep::Evict(id) => {
                     self.evictions += 1;
-                    self.remove_for(id, Some(Cause::Evicted));
+                    self.remove_for(id, Some(Cause::EVICTED));
                     return true;
                 }
             }

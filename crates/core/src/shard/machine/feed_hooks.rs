@@ -3,7 +3,8 @@
 use super::Machine;
 use crate::collection::Large;
 use crate::feed::{Effect, EffectKind, Point, RecordBody};
-use crate::redis::command_table::row_of;
+use crate::redis::cause::Cause;
+use crate::redis::command_table::call_row;
 use crate::shard::keyspace::{EntryId, EntryRef, slot_of_position};
 use crate::shard::ownership::{Ownership, SlotState};
 use crate::shard::recording::effect_ring::{Attachment, EffectHeader};
@@ -12,8 +13,8 @@ use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::recording::value_changes::{tree_patch, value_edit};
 use crate::types::limits::FEED_RING_BYTES_DEFAULT;
 use crate::types::{
-    Call, Cause, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, Level, MigrationId,
-    RecordFeed, Reply, Version,
+    Call, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, Level, MigrationId, RecordFeed,
+    Reply, Version,
 };
 
 /// The machine's part of the change feed. Only the lease is replicated.
@@ -148,20 +149,20 @@ impl Machine {
     pub(super) fn feed_command(&mut self, command: &Command) {
         let Some(recorder) = &mut self.feed.recorder else { return };
         recorder.cause = match command {
-            Command::Delete(_) | Command::GetDelete(_) | Command::Unlock(_) => Cause::Del,
+            Command::Delete(_) | Command::GetDelete(_) | Command::Unlock(_) => Cause::DEL,
             Command::Expire(expire) | Command::GetExpire(expire)
                 if expire.expiry == Expiry::Never =>
             {
-                Cause::Persist
+                Cause::PERSIST
             }
-            Command::Expire(_) | Command::GetExpire(_) | Command::Renew(_) => Cause::Expire,
-            Command::Increment(_) => Cause::Incrby,
-            Command::IncrementFloat(_) => Cause::Incrbyfloat,
-            Command::Append(_) => Cause::Append,
-            Command::SetRange(_) => Cause::Setrange,
-            Command::Lock(_) => Cause::SetExpire,
+            Command::Expire(_) | Command::GetExpire(_) | Command::Renew(_) => Cause::EXPIRE,
+            Command::Increment(_) => Cause::INCRBY,
+            Command::IncrementFloat(_) => Cause::INCRBYFLOAT,
+            Command::Append(_) => Cause::APPEND,
+            Command::SetRange(_) => Cause::SETRANGE,
+            Command::Lock(_) => Cause::SET_EXPIRE,
             Command::Fill(fill) => Cause::of_set(fill.expiry),
-            Command::RestorePiece(_) => Cause::Restore,
+            Command::RestorePiece(_) => Cause::RESTORE,
             // These may remove more keys than one message holds, and promise no atomicity.
             Command::Tick
             | Command::SetLimit(_)
@@ -169,15 +170,14 @@ impl Machine {
             | Command::Migrate(_) => {
                 return recorder.begin_group(false);
             }
-            _ => Cause::Set,
+            _ => Cause::SET,
         };
     }
 
     #[inline]
     pub(super) fn feed_call(&mut self, call: &Call) {
         self.if_recording(|recorder| {
-            recorder.cause =
-                row_of(call.id).and_then(|row| Cause::of_row(row.name)).unwrap_or_default();
+            recorder.cause = call_row(call.id).and_then(|row| row.cause).unwrap_or_default();
         });
     }
 
@@ -209,7 +209,7 @@ impl Machine {
             // A diff against an unrelated collection would compare all elements.
             (Some(new), _) => tree_patch(old?.tree().filter(|old| old.is_same(new))?, new),
             // The whole value is the change.
-            (None, Cause::Set | Cause::SetExpire) => None,
+            (None, Cause::SET | Cause::SET_EXPIRE) => None,
             (None, _) if self.level < Level::THREE => None,
             (None, _) => value_edit(old, entry),
         }
@@ -257,8 +257,8 @@ impl Machine {
             header.version = recorder.emptied.take().unwrap_or(header.version);
             header.cause = cause.unwrap_or(recorder.cause).for_removal();
             header.kind = match header.cause {
-                Cause::Expired => EffectKind::Expire,
-                Cause::Evicted => EffectKind::Evict,
+                Cause::EXPIRED => EffectKind::Expire,
+                Cause::EVICTED => EffectKind::Evict,
                 _ => EffectKind::Delete,
             };
             record(recorder, &self.ownership, header, &entry, None, self.log_time_ms);
@@ -269,7 +269,7 @@ impl Machine {
     pub(super) fn record_expired_arrival(&mut self, entry: &EntryRef<'_>) {
         let Some(recorder) = &mut self.feed.recorder else { return };
         let mut header = EffectHeader::of(entry, None);
-        (header.kind, header.cause) = (EffectKind::Expire, Cause::Expired);
+        (header.kind, header.cause) = (EffectKind::Expire, Cause::EXPIRED);
         // The entry's deadline is in the source's log time.
         header.deadline = Deadline::new(self.log_time_ms, self.wall_offset_ms);
         recorder.record_key(header, entry, None, self.log_time_ms);

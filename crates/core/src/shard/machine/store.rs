@@ -6,11 +6,12 @@ use std::sync::Arc;
 use super::Machine;
 use super::evict::Footprint;
 use crate::collection::Large;
+use crate::redis::cause::Cause;
 use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER, Shape};
 use crate::shard::packed::PACKED_BYTES_MAX;
-use crate::types::{Cause, Found, Value, Version};
+use crate::types::{Found, Value, Version};
 
 /// Entries that one log entry may move in memory, besides one for each hole that it made.
 const COMPACT_STEP: usize = 16;
@@ -112,7 +113,7 @@ impl Machine {
 
     pub(super) fn remove_expired(&mut self, id: EntryId) {
         self.expirations += 1;
-        self.remove_for(id, Some(Cause::Expired));
+        self.remove_for(id, Some(Cause::EXPIRED));
     }
 
     pub(super) fn remove_for(&mut self, id: EntryId, cause: Option<Cause>) {
@@ -222,7 +223,7 @@ impl Machine {
         let mut held: Vec<EntryId> = held.map(|(id, _)| id).collect();
         // Ids differ between replicas, and the order of effects must not.
         held.sort_unstable_by_key(|id| self.keyspace.get(*id).key());
-        self.feed_cause(Cause::Expire);
+        self.feed_cause(Cause::EXPIRE);
         for id in held {
             let lock = self.keyspace.get(id);
             let (deadline_ms, token) = (lock.deadline_ms.saturating_add(guessed_ms), lock.version);

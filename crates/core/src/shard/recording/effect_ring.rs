@@ -14,10 +14,11 @@ use crate::collection::Large;
 use crate::feed::{
     Content, Detail, EffectKind, KeyEffect, Point, RecordBody, ValueDelta, ValueType,
 };
+use crate::redis::cause::Cause;
 use crate::shard::PACKED_BYTES_MAX;
 use crate::shard::keyspace::{EntryRef, ValueBytes, position_of};
 use crate::types::limits::{FEED_INLINE_TREE_BYTES_MAX, TRANSFER_PAGE_BYTES};
-use crate::types::{Cause, Deadline, SLOTS, Value, ValueKind, Version};
+use crate::types::{Deadline, SLOTS, Value, ValueKind, Version};
 
 const SEGMENT_BYTES: usize = 64 * 1024;
 /// A small ring has smaller segments, so that dropping one keeps most effects.
@@ -50,7 +51,7 @@ impl EffectHeader {
             deadline: Deadline::new(entry.deadline_ms, wall_offset_ms),
             scan_position: position_of(entry),
             kind: EffectKind::Set,
-            cause: Cause::Set,
+            cause: Cause::SET,
             is_new: false,
             value_type: match entry.collection() {
                 Some(value) => ValueType::Collection(value.collection_type()),

@@ -8,8 +8,9 @@ use bytes::Bytes;
 use super::effect_ring::{Attachment, EffectHeader, EffectRing};
 use super::pinned_trees::PinnedTrees;
 use crate::feed::{Content, Detail, Point, RecordBody};
+use crate::redis::cause::Cause;
 use crate::shard::keyspace::{EntryRef, slot_of_position};
-use crate::types::{Cause, MigrationId, SlotSet, Version};
+use crate::types::{MigrationId, SlotSet, Version};
 
 /// Incoming migrations whose points are remembered.
 const ARRIVALS_MAX: usize = 1024;

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
-use raftcache_core::redis::parse::is;
-use raftcache_core::redis::row::Row;
+use raftcache_core::redis::row::{ChangeProof, Row};
 use raftcache_core::redis::script_reads::attached_reads;
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::types::{Error, Level, RespValue};
@@ -27,34 +26,9 @@ pub struct Tracking {
     /// The keys of the writes in flight.
     written: Vec<Bytes>,
     /// `NOLOOP`: the writes whose replies are to come, in order, and those of their keys that the table counts.
-    unanswered: VecDeque<(&'static str, Vec<Bytes>)>,
+    unanswered: VecDeque<(&'static str, ChangeProof, Vec<Bytes>)>,
     /// `NOLOOP`: the changes that replies have proved.
     own_changes: BTreeMap<Bytes, i64>,
-}
-
-/// Whether a reply proves that the command changed each of its keys.
-fn proves_change(command: &str, reply: &RespValue) -> bool {
-    match command {
-        "set" | "setex" | "psetex" | "mset" => *reply == RespValue::OK,
-        "hmset" => matches!(reply, RespValue::Simple(_) | RespValue::Status(_)),
-        "incr" | "decr" | "incrby" | "decrby" | "hset" | "hincrby" | "lpush" | "rpush" => {
-            matches!(reply, RespValue::Integer(_))
-        }
-        "del" | "unlink" | "setnx" | "hsetnx" | "hdel" | "sadd" | "srem" | "zadd" | "zrem" => {
-            matches!(reply, RespValue::Integer(1..))
-        }
-        _ => false,
-    }
-}
-
-/// Whether `proves_change` does not hold for these arguments.
-fn is_ambiguous(command: &str, args: &[Bytes]) -> bool {
-    match command {
-        // With a deadline in the past, it leaves an absent key unchanged.
-        "set" => args[3..].iter().any(|option| is(option, "exat") || is(option, "pxat")),
-        "del" | "unlink" => args.len() > 2,
-        _ => false,
-    }
 }
 
 impl Tracking {
@@ -140,22 +114,22 @@ impl Tracking {
             let mut counted = self.written[first..].to_vec();
             counted.sort_unstable();
             counted.dedup();
-            let (mut table, is_ambiguous) = (tracked.lock(), is_ambiguous(row.name, args));
+            let (mut table, is_ambiguous) = (tracked.lock(), (row.lacks_proof)(args));
             counted.retain(|key| !is_ambiguous && table.begin_own_write(id, key));
             for key in &counted {
                 self.own_changes.entry(key.clone()).or_default();
             }
-            self.unanswered.push_back((row.name, counted));
+            self.unanswered.push_back((row.name, row.change_proof, counted));
         }
     }
 
     /// Call this for all replies in order, or for none until `settle`.
     #[inline(never)]
     pub fn on_reply(&mut self, command: &str, reply: &RespValue) {
-        if self.unanswered.front().is_some_and(|(name, _)| *name == command)
+        if self.unanswered.front().is_some_and(|(name, ..)| *name == command)
             && *reply != RespValue::Simple("QUEUED")
-            && let Some((_, keys)) = self.unanswered.pop_front()
-            && proves_change(command, reply)
+            && let Some((_, proof, keys)) = self.unanswered.pop_front()
+            && proof.holds_for(reply)
         {
             keys.into_iter().for_each(|key| *self.own_changes.entry(key).or_default() += 1);
         }

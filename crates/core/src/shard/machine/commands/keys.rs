@@ -1,11 +1,12 @@
 //! Commands on keys: delete, and copy or rename within the shard, keeping the deadline (Redis's `COPY`, `RENAME`
 //! and `RENAMENX`).
 
+use crate::redis::cause::Cause;
 use crate::shard::keyspace::{Entry, EntryParts, Shape};
 use crate::shard::machine::call_budget::collection_too_large;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
-use crate::types::{Cause, CopyKey, Database, Delete, Refusal, Reply, Version};
+use crate::types::{CopyKey, Database, Delete, Refusal, Reply, Version};
 
 impl Machine {
     pub(super) fn delete(&mut self, delete: &Delete, version: u64) -> Reply {
@@ -104,11 +105,11 @@ impl Machine {
         };
         let is_move = Database::of(&copy.key) != Database::of(&copy.to);
         let (leaves, arrives) = if is_move {
-            (Cause::MoveFrom, Cause::MoveTo)
+            (Cause::MOVE_FROM, Cause::MOVE_TO)
         } else {
-            (Cause::RenameFrom, Cause::RenameTo)
+            (Cause::RENAME_FROM, Cause::RENAME_TO)
         };
-        self.feed_cause(if rename { arrives } else { Cause::CopyTo });
+        self.feed_cause(if rename { arrives } else { Cause::COPY_TO });
         if rename {
             self.remove_for(from, Some(leaves));
             self.note_removal(&copy.key, version);

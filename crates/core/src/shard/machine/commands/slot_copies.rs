@@ -103,7 +103,7 @@ impl Machine {
         ids.sort_unstable_by_key(|id| self.keyspace.link(*id).mark);
         for id in ids {
             self.feed_group();
-            self.feed_cause(Cause::Del);
+            self.feed_cause(Cause::DEL);
             self.remove(id);
         }
         self.removals.note_all(self.version);

@@ -249,7 +249,7 @@ impl Machine {
         if effect.content == Content::None {
             if effect.kind == EffectKind::Set {
                 // A lock has taken the key's place.
-                self.feed_cause(Cause::Del);
+                self.feed_cause(Cause::DEL);
             }
             found.into_iter().for_each(|id| self.remove(id));
             self.note_removal(key, self.version);

@@ -1,10 +1,11 @@
 //! String commands: set, append and set a range.
 
+use crate::redis::cause::Cause;
 use crate::shard::keyspace::{EntryId, EntryParts, NEVER, ValueBytes};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds, is_wrong_kind_for};
 use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Append, Cause, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
+use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
 
 impl Machine {
     pub(super) fn set(&mut self, set: &Set, version: u64) -> Reply {
