@@ -1,4 +1,4 @@
-//! The differences that `docs/reference/redis.md` names. Each function refers to the row that does.
+//! The differences that the reference names. Each function refers to the row that does.
 
 use crate::resp_differential::client::Words;
 use crate::resp_differential::reply::Reply;
@@ -8,7 +8,7 @@ const DIGITS_MAX: usize = 309;
 
 /// A difference: what it is called in the document, and whether it is this one.
 pub struct Exemption {
-    /// A text that stands in `docs/reference/redis.md`.
+    /// A text that stands in the reference.
     pub row: &'static str,
     matches: fn(&Words, &Reply, &Reply) -> bool,
 }

@@ -1,5 +1,5 @@
 //! The same random commands to a real redis-server and to our front end: every reply is the same, byte for
-//! byte, but for what `docs/reference/redis.md` names.
+//! byte, but for what the reference names.
 //!
 //! `RAFTCACHE_DIFFERENTIAL` says how many commands (20,000 without it), `RAFTCACHE_SEED` repeats a run.
 
@@ -111,7 +111,7 @@ async fn random_commands_are_answered_as_redis_does() {
         sent += commands.len();
         seed = seed.wrapping_add(1);
     }
-    println!("{sent} commands, {} answers differed as docs/reference/redis.md says", pair.named);
+    println!("{sent} commands, {} answers differed as the reference says", pair.named);
 }
 
 /// What random commands leave out because the servers would go apart: it differs as the document says.
@@ -138,9 +138,11 @@ async fn what_is_left_out_differs_as_the_document_says() {
     }
 }
 
+/// The reference: the differences of all commands, and those of each.
 fn document() -> String {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference/redis.md");
-    std::fs::read_to_string(path).expect("docs/reference/redis.md")
+    ["docs/reference/redis.md", "docs/reference/commands.md"]
+        .map(raftcache_tidy::pages::read)
+        .concat()
 }
 
 /// The first cells of the document's tables.
@@ -161,7 +163,7 @@ fn every_command_has_its_row() {
         .map(|command| command.name)
         .filter(|name| !has(name))
         .collect();
-    assert!(missing.is_empty(), "docs/reference/redis.md has no row for {missing:?}");
+    assert!(missing.is_empty(), "the reference has no row for {missing:?}");
 }
 
 #[test]
@@ -170,7 +172,7 @@ fn every_exemption_is_named() {
     for exemption in exempt::EXEMPTIONS {
         assert!(
             document.contains(exemption.row),
-            "docs/reference/redis.md says nothing of {}",
+            "the reference says nothing of {}",
             exemption.row
         );
     }

@@ -22,7 +22,11 @@ causes! {
 pub(super) const ROWS: &[Row] = &[
     Row::write("setbit", 4, 1, Level::TWO, set_bit).flags(&["write", "denyoom"]).key(&[READ_UPDATE])
         .makes_length(length_of_set_bit).about("bitmap", "Set or clear one bit of a string")
-        .effect(Strings).cause(Cause::SETBIT),
+        .effect(Strings).cause(Cause::SETBIT)
+        .note("A write beyond the value size limit returns `ERR string exceeds maximum allowed size \
+            (proto-max-bulk-len)`. With 1 MiB, the highest offset is 8,388,607. Each change copies the whole \
+            value, so split a large bitmap that changes often. A `SETBIT` that changes nothing does not abort a \
+            `WATCH`."),
     Row::read("getbit", 3, 2, Level::TWO, get_bit).flags(&["readonly", "fast"]).key(&[READ])
         .about("bitmap", "Get one bit of a string")
         .effect(Strings),
@@ -35,11 +39,14 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("bitop", -4, 5, Level::TWO, bit_op).flags(&["write", "denyoom"])
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result")
-        .effect(Strings).cause(Cause::SET),
+        .effect(Strings).cause(Cause::SET)
+        .note("One shard. At most 1,024 keys, and 64 MiB of values above 16 KiB."),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")
-        .effect(Strings).cause(Cause::SETBIT),
+        .effect(Strings).cause(Cause::SETBIT)
+        .note("The size limit and the copy are as for `SETBIT`. A `#n` offset that overflows 64 bits is refused. It \
+            goes through the log even if it only has `GET`; `BITFIELD_RO` does not."),
     Row::read("bitfield_ro", -2, 7, Level::TWO, bit_field_ro).flags(&["readonly", "fast"]).key(&[READ])
         .about("bitmap", "Get integers inside a string")
         .effect(Strings),

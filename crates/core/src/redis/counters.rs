@@ -28,7 +28,10 @@ pub(super) const ROWS: &[Row] = &[
         .proof(ChangeProof::Integer),
     Row::typed("incrbyfloat", 3, increment_float).flags(&["write", "denyoom", "fast"])
         .key(&[&["RW", "access", "update"]])
-        .about("string", "Increment the float value of a key by the given amount"),
+        .about("string", "Increment the float value of a key by the given amount")
+        .note("The sum is exact and rounded to 17 decimals, so that all replicas agree. Redis uses `long double`, so \
+            its last digits can differ. A number has at most 512 bytes and 309 digits before the point. \
+            Hexadecimal numbers are refused."),
 ];
 
 /// `INCR key`, `DECR key`, `INCRBY key number`, `DECRBY key number`.

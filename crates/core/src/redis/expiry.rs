@@ -16,19 +16,23 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("expire", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
         .about("generic", "Set a key's time to live in seconds"),
     Row::typed("expireat", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
-        .about("generic", "Set the expiration for a key as a UNIX timestamp"),
+        .about("generic", "Set the expiration for a key as a UNIX timestamp")
+        .note("Returns `TRYAGAIN` while no majority of the nodes agrees on the wall-clock time. So do the options \
+            `EXAT` and `PXAT`."),
     Row::typed("expiretime", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
-        .about("generic", "Get the expiration Unix timestamp for a key"),
+        .about("generic", "Get the expiration Unix timestamp for a key").note("As `EXPIREAT`."),
     Row::typed("getex", -2, get_ex).flags(&["write", "fast"]).key(&[&["RW", "access", "update"]])
-        .about("string", "Get the value of a key and optionally set its expiration"),
+        .about("string", "Get the value of a key and optionally set its expiration")
+        .note("Never returns a stale value, even without options after `READONLY`."),
     Row::typed("persist", 2, persist).flags(&["write", "fast"]).key(&[&["RW", "update"]])
         .about("generic", "Remove the expiration from a key"),
     Row::typed("pexpire", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
         .about("generic", "Set a key's time to live in milliseconds"),
     Row::typed("pexpireat", -3, expire).flags(&["write", "fast"]).key(&[&["RW", "update"]])
-        .about("generic", "Set the expiration for a key as a UNIX timestamp specified in milliseconds"),
+        .about("generic", "Set the expiration for a key as a UNIX timestamp specified in milliseconds")
+        .note("As `EXPIREAT`."),
     Row::typed("pexpiretime", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
-        .about("generic", "Get the expiration Unix timestamp for a key in milliseconds"),
+        .about("generic", "Get the expiration Unix timestamp for a key in milliseconds").note("As `EXPIREAT`."),
     Row::typed("pttl", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
         .about("generic", "Get the time to live for a key in milliseconds"),
     Row::typed("ttl", 2, ttl).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])

@@ -42,7 +42,8 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Adds).cause(Cause::HINCRBY).proof(ChangeProof::Integer),
     Row::write("hincrbyfloat", 4, 105, Level::TWO, hincrbyfloat).flags(&["write", "denyoom", "fast"])
         .key(&[READ_UPDATE]).about("hash", "Add a decimal number to a field of a hash")
-        .effect(Adds).cause(Cause::HINCRBYFLOAT),
+        .effect(Adds).cause(Cause::HINCRBYFLOAT)
+        .note("The sum is exact, as for `INCRBYFLOAT`."),
     Row::read("hget", 3, 106, Level::TWO, hget).flags(&["readonly", "fast"]).key(&[READ])
         .about("hash", "Get one field of a hash"),
     Row::read("hmget", -3, 107, Level::TWO, hmget).flags(&["readonly", "fast"]).key(&[READ])
@@ -54,15 +55,21 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("hlen", 2, 110, Level::TWO, hlen).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("hash", "Count the fields of a hash"),
     Row::read("hgetall", 2, 111, Level::TWO, hgetall).flags(&["readonly"]).key(&[READ])
-        .about("hash", "Get a whole hash"),
+        .about("hash", "Get a whole hash")
+        .note("The fields of a large hash come in another order, as do the keys of a map that a script returns. A \
+            small hash keeps the order of insertion."),
     Row::read("hkeys", 2, 112, Level::TWO, hkeys).flags(&["readonly"]).key(&[READ])
-        .about("hash", "List the fields of a hash"),
+        .about("hash", "List the fields of a hash")
+        .note("The order is that of `HGETALL`."),
     Row::read("hvals", 2, 113, Level::TWO, hvals).flags(&["readonly"]).key(&[READ])
-        .about("hash", "List the values of a hash"),
+        .about("hash", "List the values of a hash")
+        .note("The order is that of `HGETALL`."),
     Row::read("hrandfield", -2, 114, Level::TWO, hrandfield).flags(&["readonly"]).key(&[READ])
-        .about("hash", "Pick random fields of a hash"),
+        .about("hash", "Pick random fields of a hash").note("Picks as `SRANDMEMBER` does."),
     Row::read("hscan", -3, 115, Level::TWO, hscan).flags(&["readonly"]).key(&[READ])
-        .about("hash", "Read a hash page by page"),
+        .about("hash", "Read a hash page by page")
+        .note("Has other cursors and other pages. `COUNT` is capped at 4,096, and a pattern has at most 1,024 bytes. \
+            A small collection is one page."),
 ];
 
 /// The hash at `key`; empty if the key is absent.

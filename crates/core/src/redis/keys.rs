@@ -18,15 +18,18 @@ use super::{render, steps};
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::typed("copy", -3, copy).flags(&["write", "denyoom"]).keys(1, 2, 1, &[&["RO", "access"], &["OW", "update"]])
-        .about("generic", "Copy a key"),
+        .about("generic", "Copy a key").note("One shard."),
     Row::typed("del", -2, del).flags(&["write"]).keys(1, -1, 1, &[&["RM", "delete"]])
         .about("generic", "Delete a key")
-        .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2),
+        .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2)
+        .note("Applied shard by shard. If a shard fails, the error says how many keys were deleted."),
     Row::typed("delex", -2, del_ex).flags(&["write", "fast"])
         .key(&[&["RW", "delete", "variable_flags"]]).access_of_call(key_flags_of_delex)
-        .about("string", "Delete a key, if its value is this one or another"),
+        .about("string", "Delete a key, if its value is this one or another")
+        .note("As in Redis 8.4, with `IFEQ`, `IFNE`, `IFDEQ` and `IFDNE`. The last two need level 2 and a digest of \
+            16 hexadecimal digits. An invalid condition is an error even if the key is absent."),
     Row::typed("delifeq", 3, del_if_eq).flags(&["write", "fast"]).key(&[&["RM", "access", "delete"]])
-        .about("string", "Delete a key if its value is this one"),
+        .about("string", "Delete a key if its value is this one").note("As in Valkey 9.0."),
     Row::typed("exists", -2, exists).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO"]])
         .about("generic", "Determine if a key exists"),
     Row::typed("getdel", 2, get_del).flags(&["write", "fast"]).key(&[&["RW", "access", "delete"]])
@@ -35,22 +38,26 @@ pub(super) const ROWS: &[Row] = &[
         .about("server", "A container for memory diagnostics commands")
         .subcommands(MEMORY),
     Row::typed("move", 3, move_key).flags(&["write", "fast"]).key(&[&["RW", "access", "update"]])
-        .about("generic", "Move a key to another database"),
+        .about("generic", "Move a key to another database")
+        .note("A key has the same slot in every database, so it stays in its shard."),
     Row::typed("object", -2, object)
         .about("generic", "A container for object introspection commands")
         .categories(&[]).subcommands(OBJECT),
     Row::typed("rename", 3, rename).flags(&["write"]).keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "update"]])
-        .about("generic", "Rename a key"),
+        .about("generic", "Rename a key")
+        .note("One shard. The value is copied."),
     Row::typed("renamenx", 3, rename).flags(&["write", "fast"])
         .keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "insert"]])
-        .about("generic", "Rename a key, only if the new key does not exist"),
+        .about("generic", "Rename a key, only if the new key does not exist")
+        .note("One shard. The value is copied."),
     Row::typed("touch", -2, touch).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO"]])
-        .about("generic", "Alters the last access time of a key(s). Returns the number of existing keys specified."),
+        .about("generic", "Alters the last access time of a key(s). Returns the number of existing keys specified.")
+        .note("Goes through the log, because the LRU order is replicated."),
     Row::typed("type", 2, type_of).flags(&["readonly", "fast"]).key(&[&["RO"]])
         .about("generic", "Determine the type stored at key"),
     Row::typed("unlink", -2, del).flags(&["write", "fast"]).keys(1, -1, 1, &[&["RM", "delete"]])
         .about("generic", "Delete a key asynchronously in another thread. Otherwise it is just as DEL, but non blocking.")
-        .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2),
+        .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2).note("As `DEL`."),
 ];
 
 #[rustfmt::skip]
@@ -58,21 +65,30 @@ const MEMORY: &[Row] = &[
     Row::typed("memory|help", 2, memory).flags(&["loading", "stale"])
         .about("server", "Show helpful text about the different subcommands"),
     Row::typed("memory|usage", -3, memory).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
-        .about("server", "Estimate the memory usage of a key"),
+        .about("server", "Estimate the memory usage of a key")
+        .note("Returns the logical bytes that the key and value count against the shard's limit, after \
+            [compression](../operate/compression.md)."),
 ];
 
 #[rustfmt::skip]
 const OBJECT: &[Row] = &[
     Row::typed("object|encoding", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
-        .about("generic", "Inspect the internal encoding of a Redis object"),
+        .about("generic", "Inspect the internal encoding of a Redis object")
+        .note("For a string, returns `int`, `embstr` or `raw`. The result only depends on the bytes of the value. In \
+            Redis, it also depends on the command that wrote them. A collection has Redis's names, but changes its \
+            form at other sizes. It is one packed string up to 512 elements and 8 KiB (hash, set), 128 and 4 KiB \
+            (sorted set), or 128 and 1 KiB (list). Past either threshold it becomes a tree, and stays one. A \
+            stream is always a tree."),
     Row::typed("object|freq", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
-        .about("generic", "Get the logarithmic access frequency counter of a Redis object"),
+        .about("generic", "Get the logarithmic access frequency counter of a Redis object")
+        .note("Under an [LFU policy](../guide/eviction.md), a counter from 0 to 31. A new key has 0."),
     Row::typed("object|help", 2, object).flags(&["loading", "stale"])
         .about("generic", "Show helpful text about the different subcommands"),
     Row::typed("object|idletime", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
-        .about("generic", "Get the time since a Redis object was last accessed"),
+        .about("generic", "Get the time since a Redis object was last accessed")
+        .note("Returns an error if the key exists, because the LRU order has no timestamps."),
     Row::typed("object|refcount", 3, object).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
-        .about("generic", "Get the number of references to the value of the key"),
+        .about("generic", "Get the number of references to the value of the key").note("The result is always 1."),
 ];
 
 /// Redis's text, but for the digests.

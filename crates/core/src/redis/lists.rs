@@ -67,33 +67,38 @@ pub(super) const ROWS: &[Row] = &[
         .flags(&["write", "blocking"]).keys(1, -2, 1, &[POP])
         .about("list", "Pop the head of the first non-empty list, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::ListHead))
-        .blocking(|call| BlockingCommand::of_pop(call, Awaited::List)),
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::List))
+        .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("brpop", -3, 207, Level::TWO, |db, keys, args| blocking_pop(db, keys, args, Right))
         .flags(&["write", "blocking"]).keys(1, -2, 1, &[POP])
         .about("list", "Pop the tail of the first non-empty list, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::ListTail))
-        .blocking(|call| BlockingCommand::of_pop(call, Awaited::List)),
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::List))
+        .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("lmpop", -4, 208, Level::TWO, lmpop).flags(&["write", "movablekeys"]).counted_keys(1, 1, &[POP])
         .keys_error(multi_pop_keys_error).about("list", "Pop elements from the first non-empty list")
-        .effect(Pops).if_abandoned(PutBackByKey(named_end)),
+        .effect(Pops).if_abandoned(PutBackByKey(named_end)).note("One shard."),
     Row::write("blmpop", -5, 209, Level::TWO, blmpop).flags(&["write", "blocking", "movablekeys"])
         .counted_keys(2, 1, &[POP]).keys_error(multi_pop_keys_error)
         .about("list", "Pop elements from the first non-empty list, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(named_end))
-        .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::List, ["left", "right"])),
+        .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::List, ["left", "right"]))
+        .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("lmove", 5, 210, Level::TWO, lmove).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move an element between lists")
-        .effect(Moves).if_abandoned(Cancel),
+        .effect(Moves).if_abandoned(Cancel).note("One shard."),
     Row::write("blmove", 6, 211, Level::TWO, lmove).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT]).about("list", "Move an element between lists, or wait for one")
-        .effect(Moves).if_abandoned(Cancel).blocking(blocking_move),
+        .effect(Moves).if_abandoned(Cancel).blocking(blocking_move)
+        .note("One shard. See [blocking commands](blocking.md)."),
     Row::write("rpoplpush", 3, 212, Level::TWO, rpoplpush).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another")
-        .effect(Moves).if_abandoned(Cancel),
+        .effect(Moves).if_abandoned(Cancel).note("One shard."),
     Row::write("brpoplpush", 4, 213, Level::TWO, rpoplpush).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another, or wait for one")
-        .effect(Moves).if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List)),
+        .effect(Moves).if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List))
+        .note("One shard. See [blocking commands](blocking.md)."),
     Row::write("lset", 4, 214, Level::TWO, lset).flags(&["write", "denyoom"]).key(&[UPDATE])
         .about("list", "Replace the element at an index")
         .effect(Adds).cause(Cause::LSET),
@@ -105,7 +110,8 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Removes).cause(Cause::LREM),
     Row::write("ltrim", 4, 217, Level::TWO, ltrim).flags(&["write"]).key(&[DELETE])
         .about("list", "Keep only a range of a list")
-        .effect(Removes).cause(Cause::LTRIM),
+        .effect(Removes).cause(Cause::LTRIM)
+        .note("If it removes nothing, it does not abort a `WATCH`."),
     Row::read("llen", 2, 218, Level::TWO, llen).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("list", "Count the elements of a list"),
     Row::read("lindex", 3, 219, Level::TWO, lindex).flags(&["readonly"]).key(&[READ])
@@ -113,7 +119,8 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("lrange", 4, 220, Level::TWO, lrange).flags(&["readonly"]).key(&[READ])
         .about("list", "Get a range of a list"),
     Row::read("lpos", -3, 221, Level::TWO, lpos).flags(&["readonly"]).key(&[READ])
-        .about("list", "Find the indices of a value in a list"),
+        .about("list", "Find the indices of a value in a list")
+        .note("`RANK -9223372036854775808` is refused."),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use crate::types::commands::ScriptSettings;
 use crate::types::database::key_in_slot;
 use crate::types::request::{Operation, Response};
 use crate::types::script::{ScriptSha, ScriptSource};
-use crate::types::{Command, Reply, RespValue, Script, ShardAnswer, Slot, TransactionStep};
+use crate::types::{Command, Level, Reply, RespValue, Script, ShardAnswer, Slot, TransactionStep};
 
 const EVAL_FLAGS: &[&str] =
     &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
@@ -21,13 +21,17 @@ const EVAL_RO_FLAGS: &[&str] =
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::typed("eval", -3, eval).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
-        .about("scripting", "Run a Lua script"),
+        .about("scripting", "Run a Lua script").needs(Level::TWO)
+        .note("One shard. The interpreter is Luau, so the wording of Lua syntax and runtime errors differs. A script \
+            that meets a limit has no effect. [Lua scripts](scripts.md) has the limits and all differences."),
     Row::typed("eval_ro", -3, eval).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
-        .about("scripting", "Run a Lua script that only reads"),
+        .about("scripting", "Run a Lua script that only reads").needs(Level::TWO)
+        .note("As `EVAL`. Goes through the leader's log, even after `READONLY`."),
     Row::typed("evalsha", -3, eval_sha).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
-        .about("scripting", "Run a loaded Lua script"),
+        .about("scripting", "Run a loaded Lua script").needs(Level::TWO).note("As `EVAL`."),
     Row::typed("evalsha_ro", -3, eval_sha).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
-        .about("scripting", "Run a loaded Lua script that only reads"),
+        .about("scripting", "Run a loaded Lua script that only reads").needs(Level::TWO)
+        .note("As `EVAL`. Goes through the leader's log, even after `READONLY`."),
     Row::typed("script", -2, help).about("scripting", "A container for script management commands")
         .categories(&[]).subcommands(SCRIPT),
 ];
@@ -35,17 +39,20 @@ pub(super) const ROWS: &[Row] = &[
 #[rustfmt::skip]
 const SCRIPT: &[Row] = &[
     Row::typed("script|exists", -3, exists).flags(&["noscript"])
-        .about("scripting", "Tell which of these scripts are loaded"),
+        .about("scripting", "Tell which of these scripts are loaded").needs(Level::TWO),
     Row::typed("script|flush", -2, flush).flags(&["noscript"])
-        .about("scripting", "Forget all loaded scripts"),
+        .about("scripting", "Forget all loaded scripts").needs(Level::TWO).note("Covers the whole cluster."),
     Row::typed("script|help", 2, help).flags(&["loading", "stale"])
         .about("scripting", "Show helpful text about the different subcommands"),
     Row::typed("script|kill", 2, kill).flags(&["noscript", "allow_busy"])
-        .about("scripting", "End the scripts that are busy").not_in_multi(),
+        .about("scripting", "End the scripts that are busy").not_in_multi().needs(Level::TWO)
+        .note("Covers the whole cluster. Also stops a script that has written."),
     Row::typed("script|load", 3, load).flags(&["noscript", "stale"])
-        .about("scripting", "Load a script for EVALSHA at every node"),
+        .about("scripting", "Load a script for EVALSHA at every node").needs(Level::TWO)
+        .note("Covers the whole cluster."),
     Row::typed("script|show", 3, show).flags(&["noscript"])
-        .about("scripting", "Show the text of a loaded script").not_in_multi(),
+        .about("scripting", "Show the text of a loaded script").not_in_multi().needs(Level::TWO)
+        .note("Not in Redis 7.0."),
 ];
 
 /// Redis's text for a digest that names no loaded script.

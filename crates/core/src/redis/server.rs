@@ -4,6 +4,7 @@ use ServerCommand::*;
 
 use super::pubsub::ChannelKind;
 use super::row::Row;
+use crate::types::Level;
 
 /// The commands that the front end runs. A container stands for all its subcommands except `HELP`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,19 +47,28 @@ pub enum ServerCommand {
 pub(super) const ROWS: &[Row] = &[
     Row::server("acl", -2, Acl)
         .about("server", "A container for commands on users and their rights")
-        .subcommands(ACL),
+        .subcommands(ACL)
+        .note("Users belong to the whole cluster. [Security](../operate/security.md#differences-from-redis) lists the \
+            differences."),
     Row::server("asking", 1, Asking).flags(&["fast"])
         .about("cluster", "Sent by cluster clients after an -ASK redirect")
-        .categories(&["@connection"]),
+        .categories(&["@connection"])
+        .note("Accepted, but not needed: a slot changes its shard in one step."),
     Row::server("auth", -2, Auth).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Authenticate to the server")
-        .not_in_multi(),
+        .not_in_multi()
+        .note("Users belong to the whole cluster. [Security](../operate/security.md#differences-from-redis) lists the \
+            differences."),
     Row::server("client", -2, Client)
         .about("connection", "A container for client connection commands")
-        .categories(&[]).subcommands(CLIENT),
+        .categories(&[]).subcommands(CLIENT)
+        .note("Covers the connections of this node."),
     Row::server("cluster", -2, Cluster)
         .about("cluster", "A container for cluster commands")
-        .subcommands(CLUSTER),
+        .subcommands(CLUSTER)
+        .note("Shows each node as the master of the slots that it leads. Clients keep one role per node, so a node \
+            appears as a replica only if it leads no shard and is not about to lead one. IPv6 addresses have no \
+            brackets, here and in `MOVED`."),
     Row::server("command", -1, Command).flags(&["loading", "stale"])
         .about("server", "Get array of Redis command details")
         .categories(&["@connection"]).not_in_multi().subcommands(COMMAND),
@@ -67,31 +77,48 @@ pub(super) const ROWS: &[Row] = &[
         .subcommands(CONFIG),
     Row::server("debug", -2, Debug).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "A container for debugging commands")
-        .not_in_multi(),
+        .not_in_multi()
+        .note("Only `SLEEP`, and only with `resp.debug_commands`."),
     Row::server("discard", 1, Discard).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Discard all commands issued after MULTI"),
     Row::server("echo", 2, Echo).flags(&["loading", "stale", "fast"])
         .about("connection", "Echo the given string"),
     Row::server("exec", 1, Exec).flags(&["noscript", "loading", "stale", "skip_slowlog"])
-        .about("transactions", "Execute all commands issued after MULTI"),
+        .about("transactions", "Execute all commands issued after MULTI")
+        .note("One shard and one log entry, with at most 1,024 keys and 1.5 MiB. Refused without any change if its \
+            replies would have more than 2 MiB of values; a `GET` behind the last write may fail alone instead. \
+            Also refused if it would touch more than 64 MiB of values above 16 KiB; `COPY`, `APPEND`, `EXPIRE` and \
+            similar commands count the whole value."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
-        .not_in_multi(),
+        .not_in_multi()
+        .note("Reports version 7.4.0 in RESP3, for [client-side caching](../guide/client-caching.md)."),
     Row::server("info", -1, Info).flags(&["loading", "stale"])
         .about("server", "Get information and statistics about the server")
-        .categories(&["@dangerous"]).not_in_multi(),
+        .categories(&["@dangerous"]).not_in_multi()
+        .note("Returns the fields that apply to raftcache. `db0` to `db15`, `expired_keys`, `evicted_keys`, \
+            `keyspace_hits` and `keyspace_misses` cover the shards that this node leads, over all protocols, so \
+            the nodes add up to the cluster's total. `used_memory` counts the keys and values of all replicas on \
+            this node, and `used_memory_rss` the process. `loading` is 1 until the node has its first routing \
+            table. `usec` in `commandstats` is the time until the reply; pipelined commands share their time \
+            equally."),
     Row::server("latency", -2, Latency)
         .about("server", "A container for latency diagnostics commands")
         .subcommands(LATENCY),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
-        .about("transactions", "Mark the start of a transaction block"),
+        .about("transactions", "Mark the start of a transaction block")
+        .note("Commands with large replies cannot be queued. Their rows say so."),
     Row::server("ping", -1, Ping).flags(&["fast"])
         .about("connection", "Ping the server"),
     Row::server("quit", -1, Quit).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
-        .about("connection", "Close the connection"),
+        .about("connection", "Close the connection")
+        .note("The node ignores further input. It waits up to `clients.stall_timeout` for the client to close the \
+            connection."),
     Row::server("readonly", 1, ReadOnly).flags(&["loading", "stale", "fast"])
         .about("cluster", "Enables read queries for a connection to a cluster replica node")
-        .categories(&["@connection"]),
+        .categories(&["@connection"])
+        .note("The node serves reads from its own replica, at most `resp.readonly_staleness` old. Commands that Redis \
+            flags as writes are never stale."),
     Row::server("readwrite", 1, ReadWrite).flags(&["loading", "stale", "fast"])
         .about("cluster", "Disables read queries for a connection to a cluster replica node")
         .categories(&["@connection"]),
@@ -99,22 +126,35 @@ pub(super) const ROWS: &[Row] = &[
         .about("connection", "Reset the connection"),
     Row::server("role", 1, Role).flags(&["noscript", "loading", "stale", "fast"])
         .about("server", "Return the role of the instance in the context of replication")
-        .categories(&["@admin", "@dangerous"]),
+        .categories(&["@admin", "@dangerous"])
+        .note("`master` without replicas, or `slave` in a [follower \
+            cluster](../operate/follower.md#what-a-follower-serves). The offset is 0."),
     Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
-        .about("connection", "Change the selected database for the current connection"),
+        .about("connection", "Change the selected database for the current connection")
+        .note("Databases 0 to 15. All but 0 need cluster level 2. They share the memory limits. gRPC and HTTP see \
+            database 0."),
     Row::server("slowlog", -2, SlowLog)
         .about("server", "A container for slow log commands")
-        .subcommands(SLOWLOG),
+        .subcommands(SLOWLOG)
+        .note("This node's [slow requests](../operate/tracing.md#read-the-slow-log) of all protocols, with their \
+            stages and without values."),
     Row::server("time", 1, Time).flags(&["loading", "stale", "fast"])
-        .about("server", "Return the current server time"),
+        .about("server", "Return the current server time")
+        .note("Returns the clock of this node."),
     Row::server("unwatch", 1, Unwatch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Forget about all watched keys"),
     Row::server("wait", 3, Wait).flags(&["noscript"])
         .about("generic", "Wait for the synchronous replication of all the write commands sent in the context of the current connection")
-        .categories(&["@connection"]),
+        .categories(&["@connection"])
+        .note("Returns at once. The result is the number of followers in a majority: 1 with three replicas."),
     Row::server("watch", -2, Watch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .keys(1, -1, 1, &[&["RO"]])
-        .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block"),
+        .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
+        .note("The shard compares versions at apply. It never misses a change, even if an absent key is created and \
+            deleted again. `EXEC` can return nil although a key stayed absent: after a flush, or a deletion of \
+            that key or of another in the same of 16,384 hash buckets. If `WATCH` fails with a rate limit, \
+            overload or time-out, the next `EXEC` answers `EXECABORT`. `UNWATCH`, `DISCARD` or a successful \
+            `WATCH` of the same keys clears this state."),
 ];
 
 #[rustfmt::skip]
@@ -122,7 +162,7 @@ const ACL: &[Row] = &[
     Row::server("acl|cat", -2, Acl).flags(&["noscript", "loading", "stale"])
         .about("server", "List the categories, or the commands of one").not_in_multi(),
     Row::server("acl|deluser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Remove users from the cluster").not_in_multi(),
+        .about("server", "Remove users from the cluster").not_in_multi().needs(Level::TWO),
     Row::server("acl|dryrun", -4, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Tell whether a user may run a command").not_in_multi(),
     Row::server("acl|genpass", -2, Acl).flags(&["noscript", "loading", "stale"])
@@ -140,7 +180,7 @@ const ACL: &[Row] = &[
     Row::server("acl|save", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Without effect: every change of a user is stored").not_in_multi(),
     Row::server("acl|setuser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Create or change a user of the cluster").not_in_multi(),
+        .about("server", "Create or change a user of the cluster").not_in_multi().needs(Level::TWO),
     Row::server("acl|users", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "List the names of the users").not_in_multi(),
     Row::server("acl|whoami", 2, Acl).flags(&["noscript", "loading", "stale"])
@@ -165,28 +205,36 @@ const CLIENT: &[Row] = &[
         .about("connection", "Kill the connection of a client"),
     Row::server("client|list", -2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Get the list of client connections")
-        .not_in_multi(),
+        .not_in_multi()
+        .note("Also takes `ADDR`, as in Valkey 8.1. Lists each client once, ordered by id. Never shows the flag `d`."),
     Row::server("client|no-evict", 3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Set client eviction mode for the current connection"),
     Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys"),
+        .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
+        .note("Not in Redis 7.0."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
-        .about("connection", "Stop processing commands from clients for some time"),
+        .about("connection", "Stop processing commands from clients for some time")
+        .note("Does not block `UNPAUSE`, gRPC clients, HTTP clients or the clients of other nodes."),
     Row::server("client|redirect", 3, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Whether this connection is told which node leads a key: MOVED, FORWARD or AUTO"),
+        .about("connection", "Whether this connection is told which node leads a key: MOVED, FORWARD or AUTO")
+        .note("Only in raftcache. `MOVED`, `FORWARD` or `AUTO` overrides \
+            [`resp.redirect`](redis.md#choose-a-plain-or-a-cluster-client) for the connection. The cluster port \
+            accepts only `MOVED`."),
     Row::server("client|reply", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Instruct the server whether to reply to commands")
         .not_in_multi(),
     Row::server("client|setinfo", 4, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Set client or connection specific info"),
+        .about("connection", "Set client or connection specific info").note("Not in Redis 7.0."),
     Row::server("client|setname", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Set the current connection name"),
     Row::server("client|tracking", -3, Client).flags(&["noscript", "loading", "stale"])
-        .about("connection", "Enable or disable server assisted client side caching support"),
+        .about("connection", "Enable or disable server assisted client side caching support").needs(Level::TWO)
+        .note("Covers the whole cluster. [Client-side caching](../guide/client-caching.md) lists the differences."),
     Row::server("client|trackinginfo", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Return information about server assisted client side caching for the current connection"),
     Row::server("client|unblock", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
-        .about("connection", "Unblock a client blocked in a blocking command from a different connection"),
+        .about("connection", "Unblock a client blocked in a blocking command from a different connection")
+        .note("Ends a [blocking command](blocking.md) at this node. Returns 0 once the pop has begun."),
     Row::server("client|unpause", 2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Resume processing of clients that were paused"),
 ];
@@ -202,17 +250,20 @@ const CLUSTER: &[Row] = &[
     Row::server("cluster|help", 2, Help).flags(&["loading", "stale"])
         .about("cluster", "Show helpful text about the different subcommands"),
     Row::server("cluster|info", 2, Cluster).flags(&["stale"])
-        .about("cluster", "Provides info about Redis Cluster node state"),
+        .about("cluster", "Provides info about Redis Cluster node state")
+        .note("Reports `cluster_state:fail` while a shard has no leader or quorum."),
     Row::server("cluster|keyslot", 3, Cluster).flags(&["stale"])
         .about("cluster", "Returns the hash slot of the specified key"),
     Row::server("cluster|myid", 2, Cluster).flags(&["stale"])
         .about("cluster", "Return the node id"),
     Row::server("cluster|nodes", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get Cluster config for the node")
-        .not_in_multi(),
+        .not_in_multi()
+        .note("Marks unreachable nodes with `fail?` or `fail`."),
     Row::server("cluster|shards", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get array of cluster slots to node mappings")
-        .not_in_multi(),
+        .not_in_multi()
+        .note("Marks unreachable nodes with `fail?` or `fail`."),
     Row::server("cluster|slots", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get array of Cluster slot to node mappings")
         .not_in_multi(),
@@ -240,19 +291,27 @@ const COMMAND: &[Row] = &[
         .categories(&["@connection"]).not_in_multi(),
     Row::server("command|list", -2, Command).flags(&["loading", "stale"])
         .about("server", "Get an array of Redis command names")
-        .categories(&["@connection"]).not_in_multi(),
+        .categories(&["@connection"]).not_in_multi()
+        .note("`FILTERBY MODULE` finds nothing."),
 ];
 
 #[rustfmt::skip]
 const CONFIG: &[Row] = &[
     Row::server("config|get", -3, Config).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Get the values of configuration parameters"),
+        .about("server", "Get the values of configuration parameters")
+        .note("Answers the queries of common tools. Takes at most 64 patterns of 1,024 bytes."),
     Row::server("config|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "Show helpful text about the different subcommands"),
     Row::server("config|resetstat", 2, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Reset the stats returned by INFO"),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Set configuration parameters to the given values"),
+        .about("server", "Set configuration parameters to the given values")
+        .note("Changes [`maxmemory` and `maxmemory-policy`](../operate/resize-cache.md), or \
+            [`notify-keyspace-events`](../guide/pubsub.md#receive-keyspace-notifications), for the whole cluster \
+            (without other settings, and not in `MULTI`). On one node it changes \
+            [`loglevel`](../operate/diagnose.md#change-the-log-level) (in a command of its own), \
+            `slowlog-log-slower-than` and `slowlog-max-len`. Other settings belong in the [configuration \
+            file](configuration.md)."),
 ];
 
 #[rustfmt::skip]
@@ -260,13 +319,17 @@ const LATENCY: &[Row] = &[
     Row::server("latency|help", 2, Help).flags(&["loading", "stale"])
         .about("server", "Show helpful text about the different subcommands"),
     Row::server("latency|histogram", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Return the latency histograms of commands").not_in_multi(),
+        .about("server", "Return the latency histograms of commands").not_in_multi()
+        .note("Takes at most 1,024 names. Counts time as `usec` of `INFO` does."),
     Row::server("latency|history", 3, Latency).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Return no samples: the latency monitor is off"),
+        .about("server", "Return no samples: the latency monitor is off")
+        .note("Finds no events: the latency monitor is always off."),
     Row::server("latency|latest", 2, Latency).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Return no events: the latency monitor is off"),
+        .about("server", "Return no events: the latency monitor is off")
+        .note("Finds no events: the latency monitor is always off."),
     Row::server("latency|reset", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Without effect: the latency monitor is off"),
+        .about("server", "Without effect: the latency monitor is off")
+        .note("Finds no events: the latency monitor is always off."),
 ];
 
 #[rustfmt::skip]

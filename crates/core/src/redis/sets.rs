@@ -37,10 +37,10 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Removes).cause(Cause::SREM).proof(ChangeProof::Positive),
     Row::write("smove", 4, 302, Level::TWO, smove).flags(&["write", "fast"]).keys(1, 2, 1, &[POP, INSERT])
         .about("set", "Move a member between sets")
-        .effect(Moves),
+        .effect(Moves).note("One shard."),
     Row::write("spop", -2, 303, Level::TWO, spop).flags(&["write", "fast"]).key(&[POP])
         .about("set", "Pop random members from a set")
-        .effect(Pops).cause(Cause::SPOP).if_abandoned(PutBack(PopSource::Set)),
+        .effect(Pops).cause(Cause::SPOP).if_abandoned(PutBack(PopSource::Set)).note("Picks as `SRANDMEMBER` does."),
     Row::read("scard", 2, 304, Level::TWO, scard).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("set", "Count the members of a set"),
     Row::read("sismember", 3, 305, Level::TWO, sismember).flags(&["readonly", "fast"]).key(&[LENGTH])
@@ -48,28 +48,32 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("smismember", -3, 306, Level::TWO, smismember).flags(&["readonly", "fast"]).key(&[READ])
         .about("set", "Test several members of a set"),
     Row::read("smembers", 2, 307, Level::TWO, smembers).flags(&["readonly"]).key(&[READ])
-        .about("set", "Get a whole set"),
+        .about("set", "Get a whole set")
+        .note("The members come in another order, here and in the other commands on sets. A small set of integers \
+            ascends."),
     Row::read("srandmember", -2, 308, Level::TWO, srandmember).flags(&["readonly"]).key(&[READ])
-        .about("set", "Pick random members of a set"),
+        .about("set", "Pick random members of a set")
+        .note("Picks other random elements. The picks follow from replicated state, so do not use them as secrets."),
     Row::read("sscan", -3, 309, Level::TWO, sscan).flags(&["readonly"]).key(&[READ])
-        .about("set", "Read a set page by page"),
+        .about("set", "Read a set page by page").note("As `HSCAN`."),
     Row::read("sinter", -2, 310, Level::TWO, |db, keys, _| combine(db, keys, intersection)).flags(&["readonly"])
-        .keys(1, -1, 1, &[READ]).about("set", "Get the intersection of sets"),
+        .keys(1, -1, 1, &[READ]).about("set", "Get the intersection of sets").note("One shard."),
     Row::read("sunion", -2, 311, Level::TWO, |db, keys, _| combine(db, keys, union)).flags(&["readonly"])
-        .keys(1, -1, 1, &[READ]).about("set", "Get the union of sets"),
+        .keys(1, -1, 1, &[READ]).about("set", "Get the union of sets").note("One shard."),
     Row::read("sdiff", -2, 312, Level::TWO, |db, keys, _| combine(db, keys, difference)).flags(&["readonly"])
-        .keys(1, -1, 1, &[READ]).about("set", "Get the difference of sets"),
+        .keys(1, -1, 1, &[READ]).about("set", "Get the difference of sets").note("One shard."),
     Row::write("sinterstore", -3, 313, Level::TWO, |db, keys, _| store(db, keys, intersection))
         .flags(&["write", "denyoom"]).keys(1, -1, 1, &[UPDATE, READ]).about("set", "Store the intersection of sets")
-        .effect(Stores).cause(Cause::SINTERSTORE),
+        .effect(Stores).cause(Cause::SINTERSTORE).note("One shard."),
     Row::write("sunionstore", -3, 314, Level::TWO, |db, keys, _| store(db, keys, union)).flags(&["write", "denyoom"])
         .keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the union of sets")
-        .effect(Stores).cause(Cause::SUNIONSTORE),
+        .effect(Stores).cause(Cause::SUNIONSTORE).note("One shard."),
     Row::write("sdiffstore", -3, 315, Level::TWO, |db, keys, _| store(db, keys, difference))
         .flags(&["write", "denyoom"]).keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the difference of sets")
-        .effect(Stores).cause(Cause::SDIFFSTORE),
+        .effect(Stores).cause(Cause::SDIFFSTORE).note("One shard."),
     Row::read("sintercard", -3, 316, Level::TWO, sintercard).flags(&["readonly", "movablekeys"])
-        .counted_keys(1, 1, &[READ]).keys_error(sintercard_keys_error).about("set", "Count the intersection of sets"),
+        .counted_keys(1, 1, &[READ]).keys_error(sintercard_keys_error).about("set", "Count the intersection of sets")
+        .note("One shard."),
 ];
 
 /// The set at `key`; empty if the key is absent.

@@ -32,7 +32,10 @@ causes! {
 pub(super) const ROWS: &[Row] = &[
     Row::write("xadd", -5, 500, Level::TWO, add).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about("stream", "Append an entry")
-        .effect(Adds).cause(Cause::XADD),
+        .effect(Adds).cause(Cause::XADD)
+        .note("The id `*` takes its time from the log entry. Ids grow even if a clock goes back. It trims as `XTRIM` \
+            does. If `ms-*` has no sequence number left, the error says that the id is too small; Redis 7.0 says \
+            that the elements are too large."),
     Row::write("xdel", -3, 501, Level::TWO, delete).flags(&["write", "fast"]).key(&[DELETE])
         .about("stream", "Remove entries by their ids")
         .effect(Removes).cause(Cause::XDEL),
@@ -46,16 +49,19 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("xread", -4, 504, Level::TWO, read).flags(&["readonly", "blocking", "movablekeys"])
         .stream_keys(&[READ]).keys_error(read_keys_error)
         .about("stream", "Get the entries after an id from several streams, or wait for one")
-        .blocking(blocking_read),
+        .blocking(blocking_read)
+        .note("One shard without `BLOCK`. See [blocking commands](blocking.md)."),
     Row::read("xrevrange", -4, 505, Level::TWO, |view, keys, args| range(view, keys, args, true))
         .flags(&["readonly"]).key(&[READ])
         .about("stream", "Get the entries in a range of ids, newest first"),
     Row::write("xsetid", -3, 506, Level::TWO, set_id).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about("stream", "Set the last id and the counters of a stream")
-        .effect(Adds).cause(Cause::XSETID),
+        .effect(Adds).cause(Cause::XSETID)
+        .note("A change aborts a transaction that watches the stream."),
     Row::write("xtrim", -4, 507, Level::TWO, trim).flags(&["write"]).key(&[DELETE])
         .about("stream", "Remove the oldest entries")
-        .effect(Removes).cause(Cause::XTRIM),
+        .effect(Removes).cause(Cause::XTRIM)
+        .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more."),
 ];
 
 #[rustfmt::skip]
@@ -63,7 +69,8 @@ const XINFO: &[Row] = &[
     Row::typed("xinfo|help", 2, help).flags(&["loading", "stale"])
         .about("stream", "List the subcommands"),
     Row::read("xinfo|stream", -3, 508, Level::TWO, info).flags(&["readonly"]).keys(2, 2, 1, &[READ])
-        .about("stream", "Describe a stream"),
+        .about("stream", "Describe a stream")
+        .note("`radix-tree-keys` and `radix-tree-nodes` are 0."),
 ];
 
 /// Entries that `XINFO STREAM FULL` lists without `COUNT`.

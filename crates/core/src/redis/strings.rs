@@ -24,7 +24,9 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("append", 3, append).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "insert"]])
         .about("string", "Append a value to a key"),
     Row::typed("digest", 2, digest).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
-        .about("string", "Get the digest of the value stored in a key"),
+        .about("string", "Get the digest of the value stored in a key")
+        .note("As in Redis 8.4: the 64-bit XXH3 hash of the value, as 16 hexadecimal digits. The node reads the whole \
+            value, as for `GET`."),
     Row::typed("get", 2, get).flags(&["readonly", "fast"]).key(&[&["RO", "access"]])
         .about("string", "Get the value of a key"),
     Row::typed("getrange", 4, get_range).flags(&["readonly"]).key(&[&["RO", "access"]])
@@ -32,22 +34,33 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("getset", 3, get_set).flags(&["write", "denyoom", "fast"]).key(&[&["RW", "access", "update"]])
         .about("string", "Set the string value of a key and return its old value"),
     Row::typed("mget", -2, mget).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO", "access"]])
-        .about("string", "Get the values of all the given keys"),
+        .about("string", "Get the values of all the given keys")
+        .note("Not a snapshot: each key can be read at a different moment."),
     Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys to multiple values")
-        .proof(ChangeProof::Status),
+        .proof(ChangeProof::Status)
+        .note("Atomic for keys of one shard, up to 1,024 keys, 1.5 MiB, and 64 MiB of replaced values. If one of \
+            several shards fails, the error says how many keys changed."),
     Row::typed("msetex", -4, mset_ex).flags(&["write", "denyoom", "movablekeys"])
         .counted_keys(1, 2, &[&["OW", "update"]])
-        .about("string", "Set multiple keys with one expiration, optionally only if none or all of them exist"),
+        .about("string", "Set multiple keys with one expiration, optionally only if none or all of them exist")
+        .note("As in Redis 8.4. One shard. At most 1,024 keys and 1.5 MiB, with each key counted twice. Not allowed \
+            in `MULTI`."),
     Row::typed("msetnx", -3, mset_nx).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "insert"]])
-        .about("string", "Set multiple keys to multiple values, only if none of the keys exist"),
+        .about("string", "Set multiple keys to multiple values, only if none of the keys exist")
+        .note("One shard. Not allowed in `MULTI`."),
     Row::typed("psetex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
         .about("string", "Set the value and expiration in milliseconds of a key")
         .proof(ChangeProof::Status),
     Row::typed("set", -3, set).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(key_flags_of_set)
         .about("string", "Set the string value of a key")
-        .proof(ChangeProof::Status).no_proof_if(has_absolute_deadline),
+        .proof(ChangeProof::Status).no_proof_if(has_absolute_deadline)
+        .note("Supports `NX XX GET EX PX EXAT PXAT KEEPTTL`. It adds `IFEQ` (Valkey 8.1, Redis 8.4) and `IFNE` (Redis \
+            8.4), which compare bytes. The comparison value has the size limit of a value. Key, value and \
+            comparison value together can have 1.5 MiB. `IFDEQ` and `IFDNE` (Redis 8.4) compare the value's \
+            `DIGEST`, and need level 2. A digest must have exactly 16 hexadecimal digits, even if the key is \
+            absent."),
     Row::typed("setex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
         .about("string", "Set the value and expiration of a key")
         .proof(ChangeProof::Status),
@@ -55,7 +68,9 @@ pub(super) const ROWS: &[Row] = &[
         .about("string", "Set the value of a key, only if the key does not exist")
         .proof(ChangeProof::Positive),
     Row::typed("setrange", 4, set_range).flags(&["write", "denyoom"]).key(&[&["RW", "update"]])
-        .about("string", "Overwrite part of a string at key starting at the specified offset"),
+        .about("string", "Overwrite part of a string at key starting at the specified offset")
+        .note("`ERR string exceeds maximum allowed size (proto-max-bulk-len)` comes at `limits.value_max`. With an \
+            empty value, the command is a read that is never stale."),
     Row::typed("strlen", 2, strlen).flags(&["readonly", "fast"]).key(&[&["RO"]])
         .about("string", "Get the length of the value stored in a key"),
     Row::typed("substr", 4, get_range).flags(&["readonly"]).key(&[&["RO", "access"]])

@@ -5,7 +5,7 @@ use crate::types::RespValue;
 
 /// Each missing feature with its commands. A row takes precedence over a name here.
 #[rustfmt::skip]
-const FEATURES: &[(&str, &[&str])] = &[
+pub(super) const FEATURES: &[(&str, &[&str])] = &[
     ("consumer groups", &[
         "xack", "xackdel", "xautoclaim", "xclaim", "xdelex", "xgroup", "xinfo|consumers", "xinfo|groups", "xpending",
         "xreadgroup",

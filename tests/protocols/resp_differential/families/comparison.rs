@@ -1,4 +1,4 @@
-//! Sends commands to both servers. Replies may differ only as a sentence of `docs/reference/redis.md` says.
+//! Sends commands to both servers. Replies may differ only as a sentence of the reference says.
 
 use std::collections::BTreeSet;
 
@@ -95,10 +95,7 @@ impl Comparison {
                     "{history}\n\nRESP{protocol}, {wrapping:?}: {command}\n  ours:  {ours:?}\n  Redis: {theirs:?}"
                 );
             };
-            assert!(
-                self.document.contains(sentence),
-                "docs/reference/redis.md does not say {sentence:?}"
-            );
+            assert!(self.document.contains(sentence), "the reference does not say {sentence:?}");
         }
         ours
     }

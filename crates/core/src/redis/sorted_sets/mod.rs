@@ -52,21 +52,25 @@ pub(super) const ROWS: &[Row] = &[
         .counted_keys(2, 1, &[POP]).keys_error(arguments::multi_pop_keys_error)
         .about(GROUP, "Pop members from the first sorted set that has any, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
-        .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::SortedSet, ["min", "max"])),
+        .blocking(|call| BlockingCommand::of_multi_pop(call, Awaited::SortedSet, ["min", "max"]))
+        .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("bzpopmax", -3, 401, Level::TWO, |db, keys, args| pop_blocking(db, keys, args, Descending))
         .flags(&["write", "blocking", "fast"]).keys(1, -2, 1, &[POP])
         .about(GROUP, "Pop the member with the highest score, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
-        .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet)),
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet))
+        .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("bzpopmin", -3, 402, Level::TWO, |db, keys, args| pop_blocking(db, keys, args, Ascending))
         .flags(&["write", "blocking", "fast"]).keys(1, -2, 1, &[POP])
         .about(GROUP, "Pop the member with the lowest score, or wait for one")
         .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet))
-        .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet)),
+        .blocking(|call| BlockingCommand::of_pop(call, Awaited::SortedSet))
+        .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("zadd", -4, 403, Level::TWO, |db, keys, args| add(db, keys, args, false))
         .flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about(GROUP, "Add members, or change their scores")
-        .effect(Adds).cause(Cause::ZADD).proof(ChangeProof::Positive),
+        .effect(Adds).cause(Cause::ZADD).proof(ChangeProof::Positive)
+        .note("A score of -0 is stored as 0. Redis does so only in a small sorted set."),
     Row::read("zcard", 2, 404, Level::TWO, cardinality)
         .flags(&["readonly", "fast"]).key(&[LENGTH])
         .about(GROUP, "Count the members"),
@@ -76,37 +80,37 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zdiff", -3, 406, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Difference))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the members that only the first sorted set has"),
+        .about(GROUP, "Get the members that only the first sorted set has").note("One shard."),
     Row::write("zdiffstore", -4, 407, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Difference))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
         .about(GROUP, "Store the members that only the first sorted set has")
-        .effect(Stores).cause(Cause::ZDIFFSTORE),
+        .effect(Stores).cause(Cause::ZDIFFSTORE).note("One shard."),
     Row::write("zincrby", 4, 408, Level::TWO, |db, keys, args| add(db, keys, args, true))
         .flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
         .about(GROUP, "Add to the score of a member")
-        .effect(Adds),
+        .effect(Adds).note("As `ZADD`."),
     Row::read("zinter", -3, 409, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Intersection))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the intersection of sorted sets"),
+        .about(GROUP, "Get the intersection of sorted sets").note("One shard."),
     Row::read("zintercard", -3, 410, Level::TWO, algebra::count_common)
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Count the members of an intersection"),
+        .about(GROUP, "Count the members of an intersection").note("One shard."),
     Row::write("zinterstore", -4, 411, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Intersection))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
         .about(GROUP, "Store the intersection of sorted sets")
-        .effect(Stores).cause(Cause::ZINTERSTORE),
+        .effect(Stores).cause(Cause::ZINTERSTORE).note("One shard."),
     Row::read("zlexcount", 4, 412, Level::TWO, |view, keys, args| ranges::count(view, keys, args, RangeBy::Lex))
         .flags(&["readonly", "fast"]).key(&[READ])
-        .about(GROUP, "Count the members in a lexicographical range"),
+        .about(GROUP, "Count the members in a lexicographical range").note("As `ZRANGEBYLEX`."),
     Row::write("zmpop", -4, 413, Level::TWO, pop_many)
         .flags(&["write", "movablekeys"])
         .counted_keys(1, 1, &[POP]).keys_error(arguments::multi_pop_keys_error)
         .about(GROUP, "Pop members from the first sorted set that has any")
-        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet)),
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet)).note("One shard."),
     Row::read("zmscore", -3, 414, Level::TWO, scores)
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the scores of several members"),
@@ -120,14 +124,16 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Pops).cause(Cause::ZPOPMIN).if_abandoned(PutBack(PopSource::SortedSet)),
     Row::read("zrandmember", -2, 417, Level::TWO, random_members)
         .flags(&["readonly"]).key(&[READ])
-        .about(GROUP, "Get random members"),
+        .about(GROUP, "Get random members").note("Picks as `SRANDMEMBER` does."),
     Row::read("zrange", -4, 418, Level::TWO, |view, keys, args| ranges::read(view, keys, args, None))
         .flags(&["readonly"]).key(&[READ])
-        .about(GROUP, "Get a range of members"),
+        .about(GROUP, "Get a range of members")
+        .note("With `BYLEX`, as `ZRANGEBYLEX`."),
     Row::read("zrangebylex", -4, 419, Level::TWO,
         |view, keys, args| ranges::read(view, keys, args, Some((RangeBy::Lex, Ascending))))
         .flags(&["readonly"]).key(&[READ])
-        .about(GROUP, "Get the members in a lexicographical range"),
+        .about(GROUP, "Get the members in a lexicographical range")
+        .note("With unequal scores the result is unspecified, as in Redis, and can differ from that of Redis."),
     Row::read("zrangebyscore", -4, 420, Level::TWO,
         |view, keys, args| ranges::read(view, keys, args, Some((RangeBy::Score, Ascending))))
         .flags(&["readonly"]).key(&[READ])
@@ -135,7 +141,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zrangestore", -5, 421, Level::TWO, ranges::store)
         .flags(&["write", "denyoom"]).keys(1, 2, 1, &[OVERWRITE, READ])
         .about(GROUP, "Store a range of members")
-        .effect(Stores).cause(Cause::ZRANGESTORE),
+        .effect(Stores).cause(Cause::ZRANGESTORE).note("One shard."),
     Row::read("zrank", 3, 422, Level::TWO, |view, keys, args| rank(view, keys, args, Ascending))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the rank of a member, from the lowest score"),
@@ -146,7 +152,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zremrangebylex", 4, 424, Level::TWO, |db, keys, args| ranges::remove(db, keys, args, RangeBy::Lex))
         .flags(&["write"]).key(&[DELETE])
         .about(GROUP, "Remove the members in a lexicographical range")
-        .effect(Removes).cause(Cause::ZREMRANGEBYLEX),
+        .effect(Removes).cause(Cause::ZREMRANGEBYLEX).note("As `ZRANGEBYLEX`."),
     Row::write("zremrangebyrank", 4, 425, Level::TWO, |db, keys, args| ranges::remove(db, keys, args, RangeBy::Rank))
         .flags(&["write"]).key(&[DELETE])
         .about(GROUP, "Remove the members in a range of ranks")
@@ -162,7 +168,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zrevrangebylex", -4, 428, Level::TWO,
         |view, keys, args| ranges::read(view, keys, args, Some((RangeBy::Lex, Descending))))
         .flags(&["readonly"]).key(&[READ])
-        .about(GROUP, "Get the members in a lexicographical range, highest first"),
+        .about(GROUP, "Get the members in a lexicographical range, highest first").note("As `ZRANGEBYLEX`."),
     Row::read("zrevrangebyscore", -4, 429, Level::TWO,
         |view, keys, args| ranges::read(view, keys, args, Some((RangeBy::Score, Descending))))
         .flags(&["readonly"]).key(&[READ])
@@ -172,19 +178,21 @@ pub(super) const ROWS: &[Row] = &[
         .about(GROUP, "Get the rank of a member, from the highest score"),
     Row::read("zscan", -3, 431, Level::TWO, scan)
         .flags(&["readonly"]).key(&[READ])
-        .about(GROUP, "Iterate over members and their scores"),
+        .about(GROUP, "Iterate over members and their scores")
+        .note("As `HSCAN`. A whole score from 10^17 to 2^62 has an exponent only in a large sorted set. Redis has \
+            other thresholds."),
     Row::read("zscore", 3, 432, Level::TWO, score)
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the score of a member"),
     Row::read("zunion", -3, 433, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Union))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the union of sorted sets"),
+        .about(GROUP, "Get the union of sorted sets").note("One shard."),
     Row::write("zunionstore", -4, 434, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Union))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
         .about(GROUP, "Store the union of sorted sets")
-        .effect(Stores).cause(Cause::ZUNIONSTORE),
+        .effect(Stores).cause(Cause::ZUNIONSTORE).note("One shard."),
 ];
 
 /// The options of `ZADD`.

@@ -1,0 +1,108 @@
+//! Renders `docs/reference/commands.md` from the rows.
+
+use super::command_table::{commands, subcommands};
+use super::row::Row;
+use super::unsupported::{FEATURES, SUBCOMMANDS, has_row};
+use crate::types::Level;
+
+const INTRODUCTION: &str = "# Redis commands
+
+Each command takes the options of Redis 7.0 and returns the same bytes, except for the differences below and
+[those of all commands](redis.md#differences-for-all-commands). The cluster must have the command's
+[level](../operate/upgrade.md#levels).
+
+*One shard* means that all keys must belong to one shard, where Redis Cluster requires one slot. Otherwise the reply is
+`CROSSSLOT Keys in request don't hash to the same slot`.
+";
+
+const UNSUPPORTED: &str = "
+## Unsupported commands
+
+The error names the command and the missing feature. `LCS` is left out because its running time is hard to bound.
+
+| raftcache has no | commands |
+| --- | --- |
+";
+
+/// The groups in the order of the page, with their headings.
+const SECTIONS: &[(&str, &str)] = &[
+    ("string", "Strings and counters"),
+    ("bitmap", "Bits"),
+    ("hash", "Hashes"),
+    ("list", "Lists"),
+    ("set", "Sets"),
+    ("sorted-set", "Sorted sets"),
+    ("stream", "Streams"),
+    ("generic", "Keys and expiry"),
+    ("transactions", "Transactions"),
+    ("scripting", "Scripts"),
+    ("pubsub", "Pub/sub"),
+    ("connection", "Connection"),
+    ("server", "Server"),
+    ("cluster", "Cluster"),
+];
+
+fn listed(names: &[&str]) -> String {
+    let quoted = names.iter().map(|name| format!("`{}`", name.to_uppercase().replace('|', " ")));
+    Vec::from_iter(quoted).join(", ")
+}
+
+fn difference(row: &Row) -> String {
+    match (row.note, row.in_multi) {
+        ("", true) => "None".to_owned(),
+        (note, true) => note.to_owned(),
+        (note, false) => format!("{note} Not allowed in `MULTI`.").trim_start().to_owned(),
+    }
+}
+
+/// Commands with the same level and difference share a line.
+fn section(heading: &str, rows: &[&Row]) -> String {
+    let mut lines: Vec<((Level, String), Vec<&str>)> = Vec::new();
+    for row in rows {
+        let cells = (row.level, difference(row));
+        match lines.iter_mut().find(|(other, _)| *other == cells) {
+            Some((_, names)) => names.push(row.name),
+            None => lines.push((cells, vec![row.name])),
+        }
+    }
+    let mut text = format!(
+        "\n## {heading}\n\n| command | level | difference from Redis 7.0 |\n| --- | --- | --- |\n"
+    );
+    for ((Level(level), difference), names) in lines {
+        text += &format!("| {} | {level} | {difference} |\n", listed(&names));
+    }
+    text
+}
+
+#[test]
+fn commands_reference_is_current() {
+    let mut rows: Vec<&Row> = commands().iter().copied().chain(subcommands()).collect();
+    rows.sort_by_key(|row| row.name);
+    for row in &rows {
+        assert!(
+            SECTIONS.iter().any(|(group, _)| *group == row.group),
+            "{} has no section",
+            row.name
+        );
+    }
+    let mut text = INTRODUCTION.to_owned();
+    for (group, heading) in SECTIONS {
+        text += &section(
+            heading,
+            &Vec::from_iter(rows.iter().copied().filter(|row| row.group == *group)),
+        );
+    }
+    let missing = |names: &[&'static str]| {
+        listed(&Vec::from_iter(names.iter().copied().filter(|name| !has_row(name))))
+    };
+    text += UNSUPPORTED;
+    for (feature, names) in FEATURES {
+        let names = missing(names);
+        if !names.is_empty() {
+            text += &format!("| {feature} | {names} |\n");
+        }
+    }
+    text +=
+        &format!("\nThese get the error for an unknown subcommand: {}.\n", missing(SUBCOMMANDS));
+    raftcache_tidy::generated::assert_current("docs/reference/commands.md", &text);
+}
