@@ -4,6 +4,7 @@ mod big_keys;
 mod client;
 mod conditions;
 mod databases;
+mod hash_fields;
 mod large;
 mod library;
 mod limits;

@@ -15,6 +15,7 @@ pub(super) const NOT_THERE: &[&str] = &[
     "delex",
     "delifeq",
     "digest",
+    "hgetdel",
     "msetex",
     "script|show",
 ];

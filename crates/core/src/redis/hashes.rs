@@ -1,18 +1,20 @@
 //! Hashes. These are call rows: they check their arguments at apply, in the order of Redis 7.0.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::arguments::{self, ScanOptions, scan_reply};
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
-use super::parse::parse_i64;
+use super::parse::{is, parse_i64};
 use super::picks;
-use super::row::access::{DELETE, INSERT, LENGTH, READ, READ_UPDATE, UPDATE};
+use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, READ_UPDATE, UPDATE};
 use super::row::{ChangeProof, Row};
 use crate::collection::{CollectionRef, HashMut, HashRef};
 use crate::text::decimal::ParsedFloat;
-use crate::types::CallEffect::{Adds, Removes};
+use crate::types::CallEffect::{Adds, Pops, Removes};
 use crate::types::limits::FLOAT_BYTES_MAX;
 use crate::types::{CollectionType, FlatShape, Level, RespValue};
 
@@ -70,6 +72,11 @@ pub(super) const ROWS: &[Row] = &[
         .about("hash", "Read a hash page by page")
         .note("Has other cursors and other pages. `COUNT` is capped at 4,096, and a pattern has at most 1,024 bytes. \
             A small collection is one page."),
+    Row::write("hgetdel", -5, 116, Level::THREE, hgetdel).flags(&["write", "fast"]).key(&[POP])
+        .about("hash", "Get fields of a hash and remove them")
+        .effect(Pops).cause(Cause::HDEL)
+        .note("As in Redis 8.0. The fields are not [put back](blocking.md#a-client-leaves-during-a-pop) if the \
+            client leaves."),
 ];
 
 /// The hash at `key`; empty if the key is absent.
@@ -146,6 +153,39 @@ fn hdel(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
         }
     })?;
     Ok(number(before - after))
+}
+
+/// Parses `FIELDS numfields field [field ...]`, with the errors of Redis 8.0.
+fn counted_fields(args: &[Bytes]) -> Result<&[Bytes], RespValue> {
+    if !is(&args[0], "fields") {
+        return Err(RespValue::error(
+            "ERR Mandatory argument FIELDS is missing or not at the right position",
+        ));
+    }
+    let count =
+        arguments::at_least(&args[1], 1, "ERR Number of fields must be a positive integer")?;
+    if count != args.len() - 2 {
+        return Err(RespValue::error(
+            "ERR The `numfields` parameter must match the number of arguments",
+        ));
+    }
+    Ok(&args[2..])
+}
+
+/// `HGETDEL key FIELDS numfields field [field ...]`. A field that is named again is nil.
+fn hgetdel(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let hash = read(db, &keys[0])?;
+    let fields = counted_fields(args)?;
+    let (mut taken, mut values) = (BTreeSet::new(), Vec::new());
+    // The whole reply is charged first, so that one over the limit removes nothing.
+    for field in fields {
+        values.push(match hash.get(field) {
+            Some(value) if taken.insert(&field[..]) => db.bulk(value)?,
+            _ => db.charge_reply(1, 0).map(|()| RespValue::Null)?,
+        });
+    }
+    hdel(db, keys, fields)?;
+    Ok(RespValue::Array(values))
 }
 
 /// `HINCRBY key field increment`.

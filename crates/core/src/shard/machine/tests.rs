@@ -9,6 +9,7 @@ mod databases;
 mod element_commands;
 mod feed;
 mod followed_feed;
+mod hash_pops;
 mod layout;
 mod level_change;
 pub(crate) mod model;

@@ -1,7 +1,7 @@
 //! The keyspace events of each command.
 
 use super::*;
-use crate::redis::command_table::row_of;
+use crate::redis::command_table::{find, row_of};
 use crate::types::RespValue;
 
 /// Commands in sequence, with the class and name of their events. Redis 7.0 has the same events, in another order for
@@ -30,7 +30,10 @@ hmset h a 2 => h:hset
 hsetnx h b 1 => h:hset
 hincrby h a 1 => h:hincrby
 hincrbyfloat h a 1 => h:hincrbyfloat
+hgetdel h fields 1 c =>
+hgetdel h fields 1 a => h:hdel
 hdel h a b => h:hdel g:del
+hgetdel h fields 1 a =>
 rpush l 1 2 3 4 5 6 7 8 9 => n:new l:rpush
 lpush l 0 => l:lpush
 lpushx l 0 => l:lpush
@@ -93,8 +96,15 @@ fn events(machine: &Machine, from: Point) -> String {
 
 #[test]
 fn commands_have_the_events_of_redis() {
-    let mut machine = shard();
+    [Level::TWO, Level::MAX].into_iter().for_each(check_session);
+}
+
+fn check_session(level: Level) {
+    let mut machine = Machine { level, ..shard() };
     for (line, expected) in SESSION.lines().map(|line| line.split_once(" =>").unwrap()) {
+        if find(line.split(' ').next().unwrap().as_bytes()).unwrap().level > level {
+            continue;
+        }
         let from = end(&machine);
         assert!(!matches!(redis(&mut machine, line), RespValue::Error(_)), "{line}");
         assert_eq!(events(&machine, from), expected.trim(), "{line}");
@@ -104,6 +114,15 @@ fn commands_have_the_events_of_redis() {
     tick(&mut machine, 90_000);
     run(&mut machine, Command::SetLimit(SetLimit { bytes_max: 1 }));
     assert_eq!(events(&machine, from), "x:expired e:evicted e:evicted");
+}
+
+#[test]
+fn hgetdel_of_the_last_field_deletes_the_key() {
+    let mut machine = Machine { level: Level::THREE, ..shard() };
+    must(&mut machine, "hset h a 1");
+    let from = end(&machine);
+    must(&mut machine, "hgetdel h fields 1 a");
+    assert_eq!(events(&machine, from), "h:hdel g:del");
 }
 
 #[test]
