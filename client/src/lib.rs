@@ -71,6 +71,9 @@ pub use commands::data_types::{ListSide, StreamItem};
 pub use commands::expiry::Expired;
 pub use commands::fills::FillAnswer;
 pub use commands::generic::CallReply;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub use commands::generic::may_block;
 pub use commands::keys::{About, Deleted, Inspected, Taken};
 pub use commands::locks::{Locked, Unlocked};
 pub use commands::scan::Scan;

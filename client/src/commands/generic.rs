@@ -107,7 +107,8 @@ pub(crate) fn changes_users(args: &[Bytes]) -> bool {
 }
 
 /// Whether the node may hold this command until a key has an element.
-fn may_block(args: &[Bytes]) -> bool {
+#[doc(hidden)]
+pub fn may_block(args: &[Bytes]) -> bool {
     const POPS: [&str; 8] =
         ["blmove", "blmpop", "blpop", "brpop", "brpoplpush", "bzmpop", "bzpopmax", "bzpopmin"];
     let is = |arg: &Bytes, word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
@@ -168,14 +169,6 @@ impl Client {
 mod tests {
     use super::*;
     use crate::Options;
-
-    #[test]
-    fn the_blocking_commands_are_those_of_the_server() {
-        for row in raftcache_core::redis::command_table::commands() {
-            let args = [row.name, "BLOCK"].map(Bytes::from);
-            assert_eq!(may_block(&args), row.blocks, "{}", row.name);
-        }
-    }
 
     #[test]
     fn a_change_of_users_is_not_sent_again_after_a_lost_attempt() {

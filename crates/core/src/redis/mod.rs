@@ -41,8 +41,4 @@ mod unsupported;
 pub(crate) use strings::TOO_LONG;
 
 #[cfg(test)]
-mod commands_page;
-#[cfg(test)]
-mod released_rows;
-#[cfg(test)]
 pub(crate) mod tests;

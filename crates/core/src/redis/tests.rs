@@ -1,5 +1,8 @@
 //! What the tests of the commands share.
 
+mod commands_page;
+mod released_rows;
+
 use crate::types::RespValue;
 use crate::types::{
     Answer, Consistency, Error, Found, Freshness, Reply, ShardAnswer, TransactionStep, Value,

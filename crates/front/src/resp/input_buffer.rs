@@ -106,6 +106,14 @@ mod tests {
     }
 
     #[test]
+    fn the_rust_client_knows_every_blocking_command() {
+        for row in command_table::commands() {
+            let args = [row.name, "BLOCK"].map(Bytes::from);
+            assert_eq!(raftcache_client::may_block(&args), row.blocks, "{}", row.name);
+        }
+    }
+
+    #[test]
     fn the_start_of_a_command_does_not_keep_the_buffer_of_the_last() {
         let mut input = InputBuffer::new();
         while input.len() < 1 << 20 {

@@ -1,8 +1,8 @@
 //! Renders `docs/reference/commands.md` from the rows.
 
-use super::command_table::{commands, subcommands};
-use super::row::Row;
-use super::unsupported::{FEATURES, SUBCOMMANDS, has_row};
+use crate::redis::command_table::{commands, subcommands};
+use crate::redis::row::Row;
+use crate::redis::unsupported::{FEATURES, SUBCOMMANDS, has_row};
 use crate::types::Level;
 
 const INTRODUCTION: &str = "# Redis commands

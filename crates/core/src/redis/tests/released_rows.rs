@@ -1,10 +1,10 @@
 //! Pins the declarations of the rows of levels 1 and 2. Logs and feeds hold them, so these lists never change.
 
-use super::call::CallRow;
-use super::cause::Cause;
-use super::command_table::{commands, find, subcommands};
-use super::pops::{IfAbandoned, may_pop};
-use super::row::ChangeProof;
+use crate::redis::call::CallRow;
+use crate::redis::cause::Cause;
+use crate::redis::command_table::{commands, find, subcommands};
+use crate::redis::pops::{IfAbandoned, may_pop};
+use crate::redis::row::ChangeProof;
 use crate::types::{CallEffect, Level};
 
 /// The descriptions of the released calls that have one, sorted and joined.
