@@ -5,6 +5,7 @@
 mod code;
 #[cfg(test)]
 mod docs;
+pub mod generated;
 #[cfg(test)]
 mod manifests;
 #[cfg(all(test, target_os = "linux"))]
