@@ -333,6 +333,16 @@ groups:
           description: '{{ $labels.instance }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of memory.process_max.'
           runbook_url: docs/operate/runbook.md#raftcachememoryhigh
 
+      - alert: RaftcacheWritesRefused
+        expr: raftcache_alarms_active{job=~".*raftcache.*", kind="writes_refused"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node refuses writes that add data.
+          description: 'The memory, the disk, the tier or a shard of {{ $labels.instance }} of {{ $labels.job }} is full.'
+          runbook_url: docs/operate/runbook.md#raftcachewritesrefused
+
       - alert: RaftcacheFileDescriptorsLow
         expr: process_open_fds{job=~".*raftcache.*"} / (process_max_fds{job=~".*raftcache.*"} > 0) > 0.8
         for: 5m

@@ -160,6 +160,19 @@ tests:
           - {labels: '{alertname="RaftcacheSlotMoveStuck", job="raftcache-a"}', value: 1}
       - {expr: *firing, eval_time: 8m, exp_samples: []}
 
+  - name: one node keeps refusing writes, and another does so briefly
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_alarms_active{job="raftcache-a", instance="a1", kind="writes_refused"}', values: 0 1x3 0}
+      - {series: 'raftcache_alarms_active{job="raftcache-a", instance="a2", kind="writes_refused"}', values: 0 0 1 1 0 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheWritesRefused", job="raftcache-a", instance="a1", kind="writes_refused"}', value: 1}
+      - {expr: *firing, eval_time: 5m, exp_samples: []}
+
   - name: bugs without an alarm
     interval: 1m
     input_series:
