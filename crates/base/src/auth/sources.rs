@@ -36,11 +36,6 @@ pub struct UserSource {
 }
 
 impl AuthSettings {
-    /// Whether any setting names users.
-    pub fn names_users(&self) -> bool {
-        !self.password.is_empty() || is_set(&self.password_file) || is_set(&self.acl_file)
-    }
-
     /// Reads the settings that differ from those that were `imported`. Blocks for the files and for each password.
     ///
     /// # Errors
