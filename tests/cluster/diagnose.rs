@@ -52,7 +52,7 @@ async fn one_profile_runs_at_a_time_and_ends_with_its_client() {
         (code, text) = second => assert!(code == 409 && text.contains("another profile"), "{text}"),
     }
     // The handler shows only if stacks are unwound.
-    let has_handler = |text: &str| text.contains("raftcache::front::http::").then_some(());
+    let has_handler = |text: &str| text.contains("raftcache_front::http::").then_some(());
     let profiles = async {
         until("a flame graph", FORMS, async || has_handler(&cluster.page(0, SHORT).await.1)).await;
         until("a pprof profile", FORMS, async || {

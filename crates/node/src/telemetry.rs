@@ -1,5 +1,7 @@
 //! L8: the log of the process, on standard error.
 
+mod log_targets;
+
 use std::fmt;
 use std::io::IsTerminal;
 
@@ -43,13 +45,13 @@ fn is_json(format: LogFormat, on_terminal: bool) -> bool {
     }
 }
 
-/// Prefixes each line with the id of the node whose thread wrote it.
-struct NodePrefix<F> {
+/// Prefixes each line with the id of the node whose thread wrote it, and gives its module the public name.
+struct LineFormat<F> {
     line: F,
     json: bool,
 }
 
-impl<S, N, F> FormatEvent<S, N> for NodePrefix<F>
+impl<S, N, F> FormatEvent<S, N> for LineFormat<F>
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -61,17 +63,22 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
-        let Some(node) = task::node() else {
-            return self.line.format_event(context, writer, event);
-        };
-        if !self.json {
-            write!(writer, "node {node}  ")?;
-            return self.line.format_event(context, writer, event);
-        }
         let mut line = String::new();
         self.line.format_event(context, Writer::new(&mut line), event)?;
-        let rest = line.strip_prefix('{').ok_or(fmt::Error)?;
-        write!(writer, "{{\"node\":{node},{rest}")
+        let path = event.metadata().target();
+        if let Some(public) = log_targets::public_name(path) {
+            // The target precedes the message in a human line, and follows it in JSON.
+            let key = if self.json { "\"target\":\"" } else { "" };
+            line = line.replacen(&format!("{key}{path}"), &format!("{key}{public}"), 1);
+        }
+        match task::node() {
+            None => writer.write_str(&line),
+            Some(node) if self.json => {
+                let rest = line.strip_prefix('{').ok_or(fmt::Error)?;
+                write!(writer, "{{\"node\":{node},{rest}")
+            }
+            Some(node) => write!(writer, "node {node}  {line}"),
+        }
     }
 }
 
@@ -85,7 +92,8 @@ fn env_filter(directives: &str) -> Result<EnvFilter, ParseError> {
     // A mistaken filter must not hide the warning about itself or about another setting.
     let is_off = Log { filter: directives.to_owned(), ..Log::default() }.is_off();
     let settings = if is_off { "off" } else { "warn" };
-    EnvFilter::builder().parse(format!("{BASE_FILTER},{SETTINGS_TARGET}={settings},{directives}"))
+    let filter = format!("{BASE_FILTER},{SETTINGS_TARGET}={settings},{directives}");
+    EnvFilter::builder().parse(log_targets::with_module_paths(&filter))
 }
 
 /// Replaces the filter of a subscriber. Each call site caches whether it is enabled, so a disabled line takes no lock.
@@ -125,9 +133,10 @@ where
     let lines = lines.log_internal_errors(false);
     let dispatch = if json {
         let lines = lines.json().flatten_event(true);
-        Dispatch::new(filtered.with(lines.map_event_format(|line| NodePrefix { line, json })))
+        Dispatch::new(filtered.with(lines.map_event_format(|line| LineFormat { line, json })))
     } else {
-        Dispatch::new(filtered.with(lines.map_event_format(|line| NodePrefix { line, json })))
+        let lines = lines.map_event_format(|line| line.with_ansi(ansi));
+        Dispatch::new(filtered.with(lines.map_event_format(|line| LineFormat { line, json })))
     };
     Ok((dispatch, handle))
 }

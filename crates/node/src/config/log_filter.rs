@@ -9,9 +9,17 @@ use super::Log;
 const LEVELS: &str = "the levels are off, error, warn, info, debug and trace";
 
 /// The crates of a node that log.
-const CRATES: [&str; 14] = [
+const CRATES: [&str; 22] = [
     "raftcache",
+    "raftcache_base",
+    "raftcache_cli",
     "raftcache_client",
+    "raftcache_controller",
+    "raftcache_front",
+    "raftcache_node",
+    "raftcache_raft",
+    "raftcache_service",
+    "raftcache_storage",
     "openraft",
     "openraft_rt",
     "raft_engine",
