@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::raft_engine_wal::RaftEngineWal;
 use raftcache_storage::sled_wal::SledWal;
 use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
@@ -182,7 +183,7 @@ impl Sum {
         self.disk_mib = self.disk_mib.max(disk_mib(path));
         wal.close().expect("closes");
         self.written += written_bytes() - before;
-        self.flushes += metrics.flush_seconds.get_sample_count();
+        self.flushes += metrics.of::<StorageMetrics>().flush_seconds.get_sample_count();
     }
 
     fn print(&self, engine: &str, callers: usize) {

@@ -20,6 +20,7 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::types::NodeId;
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_storage::sled_wal::{FlushMode, SledWal};
 use raftcache_storage::wal::Wal;
@@ -91,8 +92,9 @@ async fn fed(dir: &Path, wals: Vec<Arc<dyn Wal>>, bytes: u64) -> (Cluster, Fed, 
     let (m, stats) = (&cluster.metrics[&node], leader.replica().with_machine(|m| m.stats()));
     println!(
         "touches a write {:.3}, share of log bytes {:.4} %; keys {}, evictions {}",
-        m.touches.get() as f64 / fed.writes as f64,
-        100.0 * m.touch_bytes.get() as f64 / m.batch_bytes.get() as f64,
+        m.of::<RaftMetrics>().touches.get() as f64 / fed.writes as f64,
+        100.0 * m.of::<RaftMetrics>().touch_bytes.get() as f64
+            / m.of::<RaftMetrics>().batch_bytes.get() as f64,
         stats.keys,
         stats.evictions
     );

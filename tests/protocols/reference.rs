@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use raftcache_base::metrics::{COMMON_NAMES, Metrics};
 use raftcache_core::types::{Error, Outcome, Reason};
 use raftcache_node::config::Config;
 use raftcache_tidy::pages::{assert_no_private_words, read};
@@ -75,27 +74,6 @@ fn every_configuration_key_is_documented_with_its_default_and_bounds() {
 }
 
 #[test]
-fn every_metric_is_documented_with_its_type_and_labels() {
-    let text = read("docs/reference/metrics.md");
-    let mut rows = table(&text);
-    for metric in Metrics::new().described() {
-        let name = &metric.name;
-        let row = rows.remove(name).unwrap_or_else(|| panic!("{name} is missing"));
-        let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let labels = if labels.is_empty() { "-".to_owned() } else { labels.join(", ") };
-        assert_eq!((&row[0], &row[1]), (&metric.kind, &labels), "{name}");
-        assert!(!row[2].is_empty() && row[3].len() > 4, "{name}: has a unit and a meaning");
-    }
-    if cfg!(not(target_os = "linux")) {
-        rows.retain(|name, _| !name.starts_with("process_"));
-    }
-    assert!(rows.is_empty(), "no metric that does not exist: {rows:?}");
-    for name in COMMON_NAMES {
-        assert!(text.contains(&format!("`{name}`")), "{name}");
-    }
-}
-
-#[test]
 fn help_metrics_and_settings_have_the_words_of_redis_and_etcd() {
     let mut texts = Vec::new();
     let manual = tempfile::tempdir().expect("a directory");
@@ -106,7 +84,7 @@ fn help_metrics_and_settings_have_the_words_of_redis_and_etcd() {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         texts.push((name, std::fs::read_to_string(&path).expect("a page")));
     }
-    for metric in Metrics::new().described() {
+    for metric in raftcache_node::metrics::all().described() {
         let text = format!("{} {}", metric.name, metric.labels.join(" ")).replace('_', " ");
         texts.push((metric.name, text));
     }

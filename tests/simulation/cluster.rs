@@ -24,6 +24,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId, Write};
 use raftcache_node::config::{self, Addresses, Config};
 use raftcache_node::{Environment, Node};
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::{NodeStatus, ReplicaStatus, SharedService};
@@ -557,7 +558,7 @@ impl Cluster {
 
     /// INV-3 at run time: replicas that differed from their leader, over all lives.
     pub fn digest_mismatches(&self) -> u64 {
-        self.counted(|metrics| metrics.digest_mismatches.get())
+        self.counted(|metrics| metrics.of::<RaftMetrics>().digest_mismatches.get())
     }
 
     /// The sum of a counter over all lives of all nodes.

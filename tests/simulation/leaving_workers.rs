@@ -11,6 +11,7 @@ use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{Admin as _, Execute as _, Request};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -118,8 +119,9 @@ async fn violations(seed: u64) -> Vec<String> {
     let copies = |job| (job, jobs.iter().filter(|other| **other == job).count());
     let wrong = Vec::from_iter((0..QUEUES * JOBS).map(copies).filter(|(_, copies)| *copies != 1));
     let mut violations = Vec::from_iter((!wrong.is_empty()).then(|| format!("{LOST}: {wrong:?}")));
-    let put_back =
-        cluster.counted(|metrics| metrics.abandoned_pops.with_label_values(&["put_back"]).get());
+    let put_back = cluster.counted(|metrics| {
+        metrics.of::<ServiceMetrics>().abandoned_pops.with_label_values(&["put_back"]).get()
+    });
     if put_back == 0 || cluster.table().unwrap().shards.len() == 1 {
         violations.push(format!("no slot moved, or no job was put back ({put_back})"));
     }

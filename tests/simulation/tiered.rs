@@ -11,6 +11,7 @@ use raftcache_core::types::Error;
 use raftcache_core::types::compression::Codec;
 use raftcache_jepsen::spilling::large_value;
 use raftcache_node::config::Config;
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::ScratchFaults;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -68,7 +69,7 @@ async fn filled(plan: Plan) -> Arc<Cluster> {
         let plain_bytes = shard.keys * large_value(0).len() as u64;
         assert!(shard.bytes <= plain_bytes / 2, "values are not compressed: {shard:?}");
     }
-    let spilled = || cluster.counted(|metrics| metrics.tier.demotions.get());
+    let spilled = || cluster.counted(|metrics| metrics.of::<StorageMetrics>().tier.demotions.get());
     until("values are spilled", || spilled() >= IDLE_KEYS as u64 / 2).await;
     cluster
 }
@@ -96,8 +97,15 @@ async fn check_replicas(cluster: &Cluster) {
     equal(cluster, &Book::new()).await.unwrap();
     assert_eq!(cluster.digest_mismatches(), 0);
     assert_eq!(cluster.network.panics(), 0);
-    assert!(cluster.counted(|metrics| metrics.tier.reads.get()) > 0, "the tier was never read");
-    assert_eq!(cluster.counted(|metrics| metrics.tier.blocking_reads.get()), 0, "blocking reads");
+    assert!(
+        cluster.counted(|metrics| metrics.of::<StorageMetrics>().tier.reads.get()) > 0,
+        "the tier was never read"
+    );
+    assert_eq!(
+        cluster.counted(|metrics| metrics.of::<StorageMetrics>().tier.blocking_reads.get()),
+        0,
+        "blocking reads"
+    );
 }
 
 /// Only faults that cost no replica: the seed's own faults may take another one of the same shard.
@@ -167,8 +175,8 @@ async fn with_broken_tier(fault: TierFault, durable: bool) -> Vec<String> {
     files.set_scratch_faults(faults);
     let errors = || {
         cluster.counted(|metrics| match fault {
-            TierFault::Full => metrics.tier.write_errors.get(),
-            _ => metrics.tier.read_errors.get(),
+            TierFault::Full => metrics.of::<StorageMetrics>().tier.write_errors.get(),
+            _ => metrics.of::<StorageMetrics>().tier.read_errors.get(),
         })
     };
     let repair = async {
@@ -217,12 +225,16 @@ fn idle_values_outlive_the_reclaim_of_their_segments() {
                 write(&cluster, &format!("busy-{number}"), round).await;
             }
         }
-        let relocated = || cluster.counted(|metrics| metrics.tier.relocated_bytes.get());
+        let relocated =
+            || cluster.counted(|metrics| metrics.of::<StorageMetrics>().tier.relocated_bytes.get());
         until("values are relocated", || relocated() > 0).await;
         rewrite_idle_keys(&cluster).await;
         read_idle_keys(&cluster).await;
         check_replicas(&cluster).await;
-        assert_eq!(cluster.counted(|metrics| metrics.tier.read_errors.get()), 0);
+        assert_eq!(
+            cluster.counted(|metrics| metrics.of::<StorageMetrics>().tier.read_errors.get()),
+            0
+        );
     };
     let ((), panics) = in_virtual_time(2, Box::pin(run));
     assert!(panics.is_empty(), "{panics:?}");

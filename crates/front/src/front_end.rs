@@ -23,6 +23,7 @@ use tracing::{Instrument as _, Span};
 
 use crate::FrontLimits;
 use crate::access::{Authorization, Sender};
+use crate::metrics::FrontMetrics;
 use crate::socket::activity::Activity;
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
@@ -177,10 +178,10 @@ impl FrontEnd {
     ) -> Self {
         let seconds =
             OperationKind::ALL.iter().map(|_| std::array::from_fn(|_| OnceLock::new())).collect();
-        let all_seconds = metrics.request_seconds.clone();
+        let all_seconds = metrics.of::<FrontMetrics>().request_seconds.clone();
         let refused = "connection_requests";
         let refused_on_connection = metrics.refused.with_label_values(&[refused]);
-        let in_flight = metrics.in_flight.clone();
+        let in_flight = metrics.of::<FrontMetrics>().in_flight.clone();
         FrontEnd {
             shedder: service.shedder(),
             tracer: service.tracer(),

@@ -19,6 +19,7 @@ pub mod generic_call;
 pub mod grpc;
 pub mod hot_keys_page;
 pub mod http;
+pub mod metrics;
 pub mod orders;
 mod publishing;
 pub mod resp;

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::Host;
+use crate::metrics::NodeMetrics;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Consecutive polls that must agree, so that a clock near the threshold does not flap.
@@ -83,8 +84,8 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
                 false => tracing::info!("a majority of the nodes' wall clocks agrees"),
             }
         }
-        host.metrics.clock_wrong.set(wrong.value.into());
-        host.metrics.wall_time_unknown.set(unknown.value.into());
+        host.metrics.of::<NodeMetrics>().clock_wrong.set(wrong.value.into());
+        host.metrics.of::<NodeMetrics>().wall_time_unknown.set(unknown.value.into());
         let deadline = now() + TRANSFER_TIMEOUT;
         let groups = host.registry.all();
         let see =

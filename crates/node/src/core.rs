@@ -25,10 +25,12 @@ use raftcache_raft::send_rate::SendRate;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
 use raftcache_service::follow::{FeederStatus, Feeders, SourceDialer};
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{
     Execute as _, NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService,
     ShutdownPhase, StatusSource, Verified,
 };
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
 use raftcache_storage::snapshot_files::SnapshotFiles;
@@ -376,7 +378,8 @@ fn make_control(
 ) -> (Arc<NodeControl>, Arc<Feeders>) {
     let control =
         Arc::new(NodeControl { controller: controller.clone(), host: Arc::clone(host), dialer });
-    let (registry, metrics) = (host.registry.clone(), host.metrics.follow.clone());
+    let (registry, metrics) =
+        (host.registry.clone(), host.metrics.of::<ServiceMetrics>().follow.clone());
     let feeders = Feeders::new(host.node, registry, controller.table(), control.clone(), metrics);
     (control, Arc::new(feeders))
 }
@@ -455,7 +458,10 @@ async fn open_tier(
     if !config.tier.is_on() {
         return Ok(None);
     }
-    let (disk, metrics) = (Arc::clone(&environment.storage.disk), environment.metrics.tier.clone());
+    let (disk, metrics) = (
+        Arc::clone(&environment.storage.disk),
+        environment.metrics.of::<StorageMetrics>().tier.clone(),
+    );
     Ok(Some(ValueLog::open(disk, &config.tier, metrics, cancel.clone()).await?))
 }
 
@@ -520,7 +526,7 @@ async fn make_host(
             LogTier::new(values, MemoryShares::of(config).logs, config.tier.size_max)
         }),
         residency: tier.clone().map(|log| {
-            let metrics = environment.metrics.tier.clone();
+            let metrics = environment.metrics.of::<StorageMetrics>().tier.clone();
             Residency::start(log, MemoryShares::of(config).values, metrics, cancel.clone())
         }),
         tier,

@@ -91,7 +91,7 @@ impl Environment {
         let discarded =
             if config.durability == Durability::Memory { logs_held(&disk, dir)? } else { 0 };
         check_discard(config, discarded)?;
-        let metrics = Metrics::new();
+        let metrics = crate::metrics::all();
         // One engine a node: the controller's log is on the same one as the shards'.
         let inspect = |name, mode| LogStoreAtStart::inspect(config, name, mode, &metrics);
         let control = inspect("controller", FlushMode::Always)?;

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_controller::Controller;
 use raftcache_core::types::{GroupId, NodeId};
+use raftcache_front::metrics::status_counters;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::{Execute as _, NodeStatus, Registry, SharedService};
 
@@ -73,7 +73,7 @@ impl Handler for PeerHandler {
             }
             FrameKind::Status => {
                 let counters = (payload == NodeStatus::WITH_COUNTERS)
-                    .then(|| NodeCounters::read(&self.host.metrics));
+                    .then(|| status_counters::read(&self.host.metrics));
                 let status = serde_json::to_vec(&self.service.status().with_counters(counters));
                 Box::pin(async move {
                     status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::Host;
+use crate::metrics::NodeMetrics;
 
 /// Pause between attempts to retire a replica.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -22,7 +23,10 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
     loop {
         let own: Vec<LogKey> = {
             let list = list.borrow_and_update();
-            host.metrics.replicas_shortened.set(i64::try_from(list.len()).unwrap_or(i64::MAX));
+            host.metrics
+                .of::<NodeMetrics>()
+                .replicas_shortened
+                .set(i64::try_from(list.len()).unwrap_or(i64::MAX));
             let own = list.iter().filter(|(_, replica)| replica.node == host.node);
             own.map(|(key, _)| *key).filter(|key| !done.contains(key)).collect()
         };

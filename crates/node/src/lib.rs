@@ -28,6 +28,7 @@ mod low_disk;
 mod memory_check;
 pub mod memory_guard;
 mod memory_shares;
+pub mod metrics;
 mod newer_data;
 mod node_control;
 pub mod open_files;

@@ -14,6 +14,7 @@ use raftcache_base::trace::{self, Stage, WaitKind};
 use raftcache_core::types::{Error, Reason};
 use tokio::sync::{Notify, oneshot};
 
+use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
 use crate::settings::RaftSettings;
 use crate::state_machine::StateMachine;
@@ -43,7 +44,8 @@ impl std::fmt::Debug for Barrier {
 
 impl Barrier {
     pub fn new(settings: &RaftSettings, metrics: &Metrics) -> Self {
-        let waited_seconds = metrics.queue_delay.with_label_values(&["shard_reads"]);
+        let waited_seconds =
+            metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["shard_reads"]);
         Barrier {
             waiting: Mutex::default(),
             queued: Notify::new(),
@@ -87,6 +89,7 @@ impl Barrier {
 
     /// Serves the queue until dropped.
     pub async fn run<M: StateMachine>(self: Arc<Self>, replica: Replica<M>, metrics: Arc<Metrics>) {
+        let metrics = metrics.of::<RaftMetrics>();
         // Longer than openraft lets a read wait for its quorum (one lease).
         let timeout = replica.settings().election_max * 2;
         // Serves the reads that were queued when an earlier run of this task panicked.

@@ -22,7 +22,6 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
-use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
@@ -40,6 +39,7 @@ use self::script_entry::ScriptOrder;
 use self::take::Taken;
 use crate::delay::{DelayWatch, refusal};
 use crate::log_clock::Stamp;
+use crate::metrics::RaftMetrics;
 use crate::replica::{Replica, WriteResult};
 use crate::script_runner::ScriptRunner;
 use crate::state_machine::Applied;
@@ -212,7 +212,7 @@ struct Callers {
 pub struct Batcher {
     replica: Replica<Machine>,
     touches: Arc<Touches>,
-    metrics: Arc<Metrics>,
+    metrics: RaftMetrics,
     rx: mpsc::Receiver<QueuedUnit>,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
@@ -242,7 +242,7 @@ impl Batcher {
         scripts: ScriptRunner,
         touches: Arc<Touches>,
         quota: Arc<QuotaLink>,
-        metrics: Arc<Metrics>,
+        metrics: &RaftMetrics,
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
         let (tx, rx) = mpsc::channel(settings.queue_operations_max);
@@ -272,7 +272,7 @@ impl Batcher {
         let batcher = Batcher {
             replica,
             touches,
-            metrics,
+            metrics: metrics.clone(),
             rx,
             queued,
             queued_bytes,

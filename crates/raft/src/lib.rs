@@ -29,6 +29,7 @@ pub mod log;
 mod log_clock;
 pub mod lost_replicas;
 mod message_record;
+pub mod metrics;
 mod network;
 mod ordered_watch;
 pub mod quorum;

@@ -27,6 +27,7 @@ use raftcache_core::types::{Error, Reason, Write};
 use raftcache_script::{LuaVm, STACK_BYTES};
 use tokio::sync::oneshot;
 
+use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
 use crate::script_receivers::ScriptReceivers;
 
@@ -81,7 +82,10 @@ struct Shell {
 
 impl ScriptRunner {
     pub(crate) fn new(replica: Replica<Machine>, is_simulated: bool, metrics: &Metrics) -> Self {
-        let (outcomes, seconds) = (metrics.scripts.clone(), metrics.script_seconds.clone());
+        let (outcomes, seconds) = (
+            metrics.of::<RaftMetrics>().scripts.clone(),
+            metrics.of::<RaftMetrics>().script_seconds.clone(),
+        );
         let replied = outcomes.with_label_values(&["replied"]);
         let denials = Arc::clone(&metrics.denials);
         let shell = Shell {

@@ -36,6 +36,7 @@ use crate::batcher::{BatchQueue, Batcher};
 use crate::fill_tokens::FillTokens;
 use crate::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
 use crate::late_answers::LateAnswers;
+use crate::metrics::RaftMetrics;
 use crate::replica::{Chunks, Replica, ReplicaDeps, StartError};
 use crate::script_runner::{ScriptControl, ScriptRunner};
 use crate::touches::{ReadReports, Touches};
@@ -129,7 +130,7 @@ impl ShardGroup {
             scripts,
             Arc::clone(&touches),
             Arc::clone(&quota),
-            Arc::clone(&metrics),
+            metrics.of(),
         );
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
@@ -149,7 +150,7 @@ impl ShardGroup {
             let report = || reports.run(&read, &transport);
             stop.run_until_cancelled(task::restarted("read reports", report)).await;
         }));
-        let fill_answers = metrics.fill_answers.clone();
+        let fill_answers = metrics.of::<RaftMetrics>().fill_answers.clone();
         let inner = Inner {
             replica,
             queue,

@@ -22,6 +22,7 @@ use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use crate::deferred_drop::drop_elsewhere;
 use crate::digests::Digests;
 use crate::entry_timer::EntryTimer;
+use crate::metrics::RaftMetrics;
 use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
 use crate::snapshot::data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use crate::snapshot::install::{check_install, restore_file};
@@ -51,7 +52,7 @@ pub struct StateStore<M: StateMachine> {
     /// across file work.
     installing: Arc<tokio::sync::Mutex<()>>,
     /// If set, counts the evictions and expirations caused by entries that this node proposed.
-    counted: Option<Arc<Metrics>>,
+    counted: Option<Arc<RaftMetrics>>,
     timer: Option<Arc<EntryTimer>>,
     /// The log is in memory, so the replica never restarts from a snapshot. A file is written only when a follower
     /// needs one. Until then openraft gets a promise: metadata without a file, which lets it purge the log.
@@ -104,8 +105,8 @@ impl<M: StateMachine> StateStore<M> {
 
     /// Counts the evictions and expirations caused by entries that this node proposed. Every replica removes a cache
     /// entry, but the sum over the nodes counts it once.
-    pub fn counting(self, metrics: &Arc<Metrics>) -> Self {
-        StateStore { counted: Some(Arc::clone(metrics)), ..self }
+    pub fn counting(self, metrics: &Metrics) -> Self {
+        StateStore { counted: Some(Arc::new(metrics.of::<RaftMetrics>().clone())), ..self }
     }
 
     /// Times the apply of entries that this node proposed.

@@ -28,6 +28,7 @@ use tokio::task::JoinHandle;
 use crate::attempts::Attempts;
 use crate::execute::Inner;
 use crate::local_group::LocalGroup;
+use crate::metrics::ServiceMetrics;
 use crate::request_ids::IssuedId;
 use crate::shards::{Caller, Shards, Unit};
 
@@ -57,7 +58,7 @@ pub(crate) struct AbandonedPops {
 
 impl AbandonedPops {
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let results = metrics.abandoned_pops.clone();
+        let results = metrics.of::<ServiceMetrics>().abandoned_pops.clone();
         // An alert on an increase needs the series before the first failure.
         for result in RESULTS {
             results.with_label_values(&[result]);

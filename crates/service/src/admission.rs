@@ -18,6 +18,7 @@ use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{ADMISSION_DELAY_IN_FLIGHT_MIN, WHAT_MEMORY};
 use raftcache_core::types::{Error, Reason};
 use raftcache_raft::delay::{self, DelayWatch};
+use raftcache_raft::metrics::RaftMetrics;
 use tokio::sync::Notify;
 
 /// An operation then costs 100 ns, so rounding to nanoseconds changes a rate by at most 1 %.
@@ -88,7 +89,7 @@ impl Admission {
     pub fn new(limits: AdmissionLimits, interval: Duration, metrics: &Metrics) -> Self {
         assert!(limits.requests_max > 0, "a node that admits nothing serves nobody");
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
-        let waited = metrics.queue_delay.with_label_values(&["admission"]);
+        let waited = metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["admission"]);
         let what = "milliseconds of waiting at the front end";
         let delay = delay::limits(limits.delay_target, interval);
         Admission {

@@ -37,6 +37,7 @@ use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
     RoutingEpoch, ShardId, ShardOp, Slot, Write,
 };
+use raftcache_raft::metrics::RaftMetrics;
 
 use crate::abandoned_pops::AbandonedPops;
 use crate::acknowledger::Acknowledger;
@@ -56,6 +57,7 @@ use crate::hot_keys::mitigator::Mitigator;
 use crate::hot_keys::{HotKeys, HotSet};
 use crate::local_group::LocalGroup;
 use crate::measure::Measures;
+use crate::metrics::ServiceMetrics;
 use crate::registry::Registry;
 use crate::request_ids::RequestIds;
 use crate::router::Router;
@@ -136,13 +138,13 @@ impl<G: LocalGroup> Service<G> {
             node,
             transport,
             table,
-            forwarded: metrics.forwarded.clone(),
+            forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
             breakers: Arc::clone(&router.breakers),
             batches: AtomicU64::new(1),
             limits: options.forward,
             raft: options.raft.clone(),
-            waited_seconds: metrics.queue_delay.with_label_values(&["forward"]),
+            waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
         let tracer =
             Tracer::new(node, &options.tracing, options.slowlog, parts.session_seed, &metrics);

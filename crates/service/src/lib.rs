@@ -27,6 +27,7 @@ mod import;
 mod import_needs;
 mod local_group;
 mod measure;
+pub mod metrics;
 mod multi;
 mod node_service;
 mod placed;

@@ -14,6 +14,7 @@ use raftcache_core::types::{
 
 use crate::api::Operation;
 use crate::hot_keys::mitigator::WHAT_HOT_KEY;
+use crate::metrics::ServiceMetrics;
 
 /// Each limit's name in errors, and its label in metrics.
 const LIMITS: [(&str, &str); 24] = [
@@ -77,21 +78,22 @@ pub(crate) struct Measures {
 
 impl Measures {
     pub(crate) fn new(metrics: &Metrics) -> Self {
+        let own = metrics.of::<ServiceMetrics>();
         Measures {
-            hits: metrics.hits.clone(),
-            misses: metrics.misses.clone(),
-            sets: metrics.sets.clone(),
-            deletes: metrics.deletes.clone(),
+            hits: own.hits.clone(),
+            misses: own.misses.clone(),
+            sets: own.sets.clone(),
+            deletes: own.deletes.clone(),
             operations: OperationKind::ALL
                 .iter()
                 .map(|kind| {
                     kind.is_client_operation().then(|| KindCounters {
-                        requests: metrics.operations.with_label_values(&[kind.name()]),
-                        operations: metrics.client_operations.with_label_values(&[kind.name()]),
+                        requests: own.operations.with_label_values(&[kind.name()]),
+                        operations: own.client_operations.with_label_values(&[kind.name()]),
                     })
                 })
                 .collect(),
-            retried: metrics.retried.clone(),
+            retried: own.retried.clone(),
             refused: metrics.refused.clone(),
         }
     }

@@ -22,6 +22,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 
 use crate::cluster_control::{ClusterControl, ScriptLookup};
+use crate::metrics::ServiceMetrics;
 
 /// Loads and flushes that a node has in flight to the controller. Each is a log entry there.
 const WRITES_IN_FLIGHT_MAX: usize = 4;
@@ -55,8 +56,8 @@ impl ScriptStore {
             bytes_max: limits.scripts_cached_size_max,
             table,
             flush_epoch,
-            scripts_gauge: metrics.scripts_cached.clone(),
-            bytes_gauge: metrics.scripts_cached_bytes.clone(),
+            scripts_gauge: metrics.of::<ServiceMetrics>().scripts_cached.clone(),
+            bytes_gauge: metrics.of::<ServiceMetrics>().scripts_cached_bytes.clone(),
         };
         let queue = |what, in_flight_max| CallQueue {
             what,
@@ -287,7 +288,10 @@ mod tests {
         }
 
         fn gauges(&self) -> (i64, i64) {
-            (self.metrics.scripts_cached.get(), self.metrics.scripts_cached_bytes.get())
+            (
+                self.metrics.of::<ServiceMetrics>().scripts_cached.get(),
+                self.metrics.of::<ServiceMetrics>().scripts_cached_bytes.get(),
+            )
         }
     }
 

@@ -18,6 +18,7 @@ use raftcache_core::types::{Error, Reason, ShardOp};
 
 use crate::admission::AdmissionLimits;
 use crate::hot_keys::mitigator::is_by_holder;
+use crate::metrics::ServiceMetrics;
 use crate::rate_limit::RateLimit;
 
 /// Users, and addresses, whose rates are remembered (INV-8). The one that was quiet longest gets a new burst.
@@ -112,7 +113,7 @@ impl Shedder {
             cpu_share: AtomicU32::new(0),
             draw: AtomicU32::new(0),
             cpu_refused: metrics.refused.with_label_values(&["cpu"]),
-            cpu_shed_percent: metrics.cpu_shed_percent.clone(),
+            cpu_shed_percent: metrics.of::<ServiceMetrics>().cpu_shed_percent.clone(),
         })
     }
 

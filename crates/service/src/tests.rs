@@ -26,6 +26,7 @@ use raftcache_core::types::*;
 use raftcache_raft::settings::RaftSettings;
 use tokio::time::{advance, timeout};
 
+use crate::metrics::ServiceMetrics;
 use crate::tests::fake::*;
 use crate::*;
 
@@ -51,10 +52,16 @@ async fn a_write_at_the_leader_goes_nowhere_and_at_another_node_takes_one_hop() 
     assert!(found(&cluster.node(3).execute(read).await.unwrap()));
     assert_eq!(cluster.frames(), [1, 1]);
     let metrics = &cluster.metrics;
-    assert_eq!(metrics[&NodeId(1)].sets.get(), 2, "counted at the leader");
-    assert_eq!(metrics[&NodeId(2)].sets.get(), 0);
-    assert_eq!(metrics[&NodeId(2)].forwarded.get(), 1);
-    assert_eq!((metrics[&NodeId(1)].hits.get(), metrics[&NodeId(1)].misses.get()), (1, 0));
+    assert_eq!(metrics[&NodeId(1)].of::<ServiceMetrics>().sets.get(), 2, "counted at the leader");
+    assert_eq!(metrics[&NodeId(2)].of::<ServiceMetrics>().sets.get(), 0);
+    assert_eq!(metrics[&NodeId(2)].of::<ServiceMetrics>().forwarded.get(), 1);
+    assert_eq!(
+        (
+            metrics[&NodeId(1)].of::<ServiceMetrics>().hits.get(),
+            metrics[&NodeId(1)].of::<ServiceMetrics>().misses.get()
+        ),
+        (1, 0)
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -91,7 +98,7 @@ async fn the_leader_moves_while_a_write_is_under_way_and_it_is_applied_once() {
         assert_eq!(asked[0].id, asked[1].id, "the same request id");
         assert_eq!((asked[0].origin, asked[0].age_ms_max), (Origin::Node, None), "the first time");
         assert!(asked[1].age_ms_max >= Some(120_000), "the first may have been applied");
-        assert_eq!(cluster.metrics[&NodeId(1)].retried.get(), 1);
+        assert_eq!(cluster.metrics[&NodeId(1)].of::<ServiceMetrics>().retried.get(), 1);
     }
 }
 
@@ -265,7 +272,7 @@ async fn operations_queued_together_travel_together_and_each_gets_its_own_answer
         assert_eq!(found.value.data, key.as_bytes());
     }
     assert_eq!(cluster.applied(), 5000);
-    assert_eq!(cluster.metrics[&NodeId(2)].forwarded.get(), 10_000);
+    assert_eq!(cluster.metrics[&NodeId(2)].of::<ServiceMetrics>().forwarded.get(), 10_000);
 }
 
 #[tokio::test(start_paused = true)]
@@ -277,7 +284,11 @@ async fn reads_that_do_not_fit_one_answer_are_asked_for_again() {
     let read = || service.execute(get("big", Consistency::Linearizable, 1000));
     let reads = join_all((0..20).map(|_| read())).await;
     assert!(reads.iter().all(|read| found(read.as_ref().unwrap())));
-    assert_eq!(cluster.metrics[&NodeId(2)].retried.get(), 0, "within the lane, not as failures");
+    assert_eq!(
+        cluster.metrics[&NodeId(2)].of::<ServiceMetrics>().retried.get(),
+        0,
+        "within the lane, not as failures"
+    );
     assert!(cluster.frames().len() > 5, "2 MiB an answer");
 }
 

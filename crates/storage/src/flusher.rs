@@ -21,6 +21,7 @@ use raftcache_core::types::{LogKey, limits};
 use crate::engine::{Change, Engine, WriteLevel};
 use crate::flush_mark::FlushMark;
 use crate::log_state::LogState;
+use crate::metrics::StorageMetrics;
 use crate::reclaimer::{Passes, Reclaimer};
 use crate::store_record::{self as record, Manifest};
 use crate::wal::{Error, FlushCallback, FlushMode, WalOp};
@@ -54,13 +55,14 @@ pub(crate) struct FlusherShared {
     /// Logs that were opened. Locked by the flusher while it prepares a batch, not while it flushes.
     pub(crate) logs: Mutex<BTreeMap<LogKey, LogState>>,
     pub(crate) passes: Passes,
-    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) metrics: StorageMetrics,
     /// Directory of the store.
     pub(crate) path: PathBuf,
 }
 
 impl FlusherShared {
     pub(crate) fn new(path: PathBuf, metrics: Arc<Metrics>) -> Self {
+        let metrics = metrics.of::<StorageMetrics>().clone();
         let (queue, logs, passes) = Default::default();
         FlusherShared { queue, wake: Condvar::new(), logs, passes, metrics, path }
     }

@@ -16,6 +16,7 @@ use raftcache_core::text::units::size;
 
 use crate::disk::{self, Disk};
 use crate::identity::Identity;
+use crate::metrics::StorageMetrics;
 use crate::snapshot_files::SnapshotFiles;
 use crate::wal_slot::WalSlot;
 
@@ -141,7 +142,7 @@ impl StorageHealth {
 
     /// Ends the stall: the disk is writable and the logs are open.
     pub fn mark_recovered(&self) {
-        self.metrics.storage_stalled.set(0);
+        self.metrics.of::<StorageMetrics>().storage_stalled.set(0);
         self.state.send_if_modified(|health| health.stall.take().is_some());
         tracing::info!("the disk is writable again: starting the replicas");
     }
@@ -165,7 +166,7 @@ impl StorageHealth {
         reserve_bytes: u64,
     ) -> Option<LowSpace> {
         let free = free_bytes.map_or(i64::MAX, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
-        self.metrics.storage_free_bytes.set(free);
+        self.metrics.of::<StorageMetrics>().storage_free_bytes.set(free);
         let mut low = None;
         self.state.send_if_modified(|health| {
             low = check_space(health.low.is_some(), free_bytes, reserve_bytes);
@@ -180,7 +181,7 @@ impl StorageHealth {
             health.low = low;
             changed
         });
-        self.metrics.storage_low.set(i64::from(low.is_some()));
+        self.metrics.of::<StorageMetrics>().storage_low.set(i64::from(low.is_some()));
         low
     }
 }
@@ -200,8 +201,8 @@ impl Reporter {
             if state.epoch != self.epoch || state.stall.is_some() {
                 return false;
             }
-            health.metrics.storage_errors.with_label_values(&[what]).inc();
-            health.metrics.storage_stalled.set(1);
+            health.metrics.of::<StorageMetrics>().storage_errors.with_label_values(&[what]).inc();
+            health.metrics.of::<StorageMetrics>().storage_stalled.set(1);
             tracing::error!(what, %error, "the disk failed: everything durable on this node stops");
             state.stall = Some(Stall { what, why: error.to_string(), lost });
             true
@@ -210,7 +211,7 @@ impl Reporter {
 
     /// Reports a failed write that can be retried later.
     pub fn report_transient(&self, what: &'static str, error: &(impl Display + ?Sized)) {
-        self.health.metrics.storage_errors.with_label_values(&[what]).inc();
+        self.health.metrics.of::<StorageMetrics>().storage_errors.with_label_values(&[what]).inc();
         tracing::warn!(what, %error, "the disk failed; tried again later");
     }
 
@@ -287,8 +288,8 @@ impl NodeStorage {
             files += snapshot.used_bytes()?;
         }
         let gauge = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
-        metrics.storage_log_bytes.set(gauge(logs));
-        metrics.storage_snapshot_bytes.set(gauge(files));
+        metrics.of::<StorageMetrics>().storage_log_bytes.set(gauge(logs));
+        metrics.of::<StorageMetrics>().storage_snapshot_bytes.set(gauge(files));
         Ok(())
     }
 
@@ -373,14 +374,20 @@ mod tests {
             health.stall(),
             Some(Stall { what: "log", why: "no room".to_owned(), lost: false })
         );
-        assert_eq!(metrics.storage_errors.with_label_values(&["log"]).get(), 1);
-        assert_eq!(metrics.storage_stalled.get(), 1);
+        assert_eq!(
+            metrics.of::<StorageMetrics>().storage_errors.with_label_values(&["log"]).get(),
+            1
+        );
+        assert_eq!(metrics.of::<StorageMetrics>().storage_stalled.get(), 1);
         first.over().await;
         health.update_stall_reason("read-only".to_owned());
         assert_eq!(health.stall().unwrap().why, "read-only");
         health.next_epoch();
         health.mark_recovered();
-        assert_eq!((health.stall(), metrics.storage_stalled.get()), (None, 0));
+        assert_eq!(
+            (health.stall(), metrics.of::<StorageMetrics>().storage_stalled.get()),
+            (None, 0)
+        );
         assert!(first.is_over() && !health.reporter().is_over());
         first.failed("log", "late", io::ErrorKind::StorageFull);
         assert_eq!(health.stall(), None, "what an earlier life says late counts no more");

@@ -21,6 +21,7 @@ pub mod identity;
 mod log_image;
 mod log_state;
 pub mod memory_wal;
+pub mod metrics;
 mod raft_engine_directory;
 mod raft_engine_files;
 pub mod raft_engine_wal;

@@ -7,6 +7,7 @@ use raftcache_cli::http_client;
 use raftcache_client::pb;
 use raftcache_front::FrontLimits;
 use raftcache_front::http::page::StatusPage;
+use raftcache_front::metrics::FrontMetrics;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
@@ -106,7 +107,8 @@ async fn metrics_count_requests_connections_and_show_shards() {
     let panics = raftcache_base::runtime::task::panics();
     assert_eq!(sample(&text, "raftcache_task_panics_total"), Some(panics as f64));
     drop(client);
-    let open = || fronts.metrics.connections.with_label_values(&["grpc"]).get();
+    let open =
+        || fronts.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]).get();
     eventually("the connection is gone", || open() == 0).await;
     fronts.close().await;
 }
@@ -123,9 +125,13 @@ async fn a_caller_that_goes_away_is_counted_as_cancelled() {
         reply = get => panic!("{reply:?} came through a closed gate"),
         () = eventually("the request runs", running) => {}
     }
-    let cancelled = fronts.metrics.request_seconds.with_label_values(&["get", "cancelled"]);
+    let cancelled = fronts
+        .metrics
+        .of::<FrontMetrics>()
+        .request_seconds
+        .with_label_values(&["get", "cancelled"]);
     eventually("it is counted", || cancelled.get_sample_count() == 1).await;
-    assert_eq!(fronts.metrics.in_flight.get(), 0);
+    assert_eq!(fronts.metrics.of::<FrontMetrics>().in_flight.get(), 0);
     fronts.close().await;
 }
 
@@ -136,7 +142,8 @@ async fn connections_past_the_limit_are_closed_at_once_and_room_is_reused() {
     let fronts = FrontEnds::open_with(limits).await;
     let first = TcpStream::connect(fronts.grpc_addr).await.unwrap();
     let _second = TcpStream::connect(fronts.grpc_addr).await.unwrap();
-    let open = || fronts.metrics.connections.with_label_values(&["grpc"]).get();
+    let open =
+        || fronts.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]).get();
     eventually("both are open", || open() == 2).await;
     let mut third = TcpStream::connect(fronts.grpc_addr).await.unwrap();
     let mut byte = [0];

@@ -2,6 +2,7 @@
 
 use raftcache_base::metrics::legacy::MetricsOptions;
 use raftcache_front::FrontLimits;
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use serde_json::Value;
 
@@ -41,9 +42,10 @@ async fn old_metrics_have_their_old_labels_unless_they_are_turned_off() {
         let limits = FrontLimits { metrics: MetricsOptions { legacy_names }, ..Default::default() };
         let fronts = FrontEnds::open_with(limits).await;
         let metrics = &fronts.metrics;
-        metrics.fill_answers.with_label_values(&["hit"]).inc_by(3);
+        metrics.of::<RaftMetrics>().fill_answers.with_label_values(&["hit"]).inc_by(3);
         metrics.refused.with_label_values(&["shard_writes"]).inc_by(4);
-        let (controller, labels) = metrics.group(raftcache_core::types::GroupId::CONTROLLER);
+        let (controller, labels) =
+            metrics.of::<RaftMetrics>().group(raftcache_core::types::GroupId::CONTROLLER);
         controller.leader_changes.with_label_values(&labels).inc_by(5);
         let text = page(&fronts, "/metrics").await.1;
         let has = |sample: &str| text.lines().any(|line| line.starts_with(sample));

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_core::types::NodeId;
+use raftcache_front::metrics::FrontMetrics;
 use raftcache_front::{FrontHandle, FrontLimits, serve_resp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -45,7 +46,12 @@ impl Server {
     }
 
     fn closed(&self, reason: &str) -> u64 {
-        self.fronts.metrics.connections_closed.with_label_values(&[reason]).get()
+        self.fronts
+            .metrics
+            .of::<FrontMetrics>()
+            .connections_closed
+            .with_label_values(&[reason])
+            .get()
     }
 
     async fn close(self) {
@@ -84,7 +90,9 @@ async fn a_quiet_redis_connection_stays_open_and_a_quiet_http_one_does_not() {
     let server = Server::open(FrontLimits::default()).await;
     let (mut unused, mut used) = server.unused_and_used().await;
     let _http = TcpStream::connect(server.fronts.http_addr).await.unwrap();
-    let http_open = || server.fronts.metrics.connections.with_label_values(&["http"]).get();
+    let http_open = || {
+        server.fronts.metrics.of::<FrontMetrics>().connections.with_label_values(&["http"]).get()
+    };
     eventually("the HTTP connection is accepted", || http_open() == 1).await;
     pass(30 * DAY).await;
     assert_eq!(ask(&mut unused, "PING").await, "+PONG\r\n");

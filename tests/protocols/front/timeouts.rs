@@ -13,6 +13,7 @@ use raftcache_front::FrontLimits;
 use raftcache_front::front_end::{FrontEnd, RequestContext};
 use raftcache_front::grpc::commands::ShardRequest as _;
 use raftcache_front::grpc::error_status;
+use raftcache_front::metrics::FrontMetrics;
 use raftcache_front::socket::activity::{Activity, ConnTimeouts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -21,7 +22,7 @@ use tonic::Code;
 use crate::front::fake::{Fake, FrontEnds, eventually};
 
 fn closed(fronts: &FrontEnds, reason: &str) -> u64 {
-    fronts.metrics.connections_closed.with_label_values(&[reason]).get()
+    fronts.metrics.of::<FrontMetrics>().connections_closed.with_label_values(&[reason]).get()
 }
 
 /// Waits until the node closes the connection.
@@ -51,7 +52,8 @@ async fn half_a_handshake_is_closed_at_both_front_ends() {
         ends(socket).await;
     }
     assert_eq!(closed(&fronts, "handshake"), 3);
-    let open = || fronts.metrics.connections.with_label_values(&["grpc"]).get();
+    let open =
+        || fronts.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]).get();
     eventually("only the good one is left", || open() == 1).await;
     client.health(pb::HealthRequest {}).await.unwrap();
     fronts.close().await;
@@ -70,7 +72,8 @@ async fn an_idle_connection_is_closed_and_one_at_work_is_not() {
     let waits = raftcache_base::runtime::task::spawn("waits", async move { busy.get(get).await });
     eventually("it runs", || fronts.fake.running.load(Ordering::SeqCst) == 1).await;
     eventually("the idle one is closed", || closed(&fronts, "idle") == 1).await;
-    let open = || fronts.metrics.connections.with_label_values(&["grpc"]).get();
+    let open =
+        || fronts.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]).get();
     eventually("one is left", || open() == 1).await;
     fronts.fake.gate.add_permits(1);
     waits.await.unwrap().expect("no panic").unwrap();
@@ -241,6 +244,6 @@ async fn a_request_that_panics_is_answered_and_costs_no_other() {
     assert_eq!(detail.outcome(), pb::error_detail::Outcome::Unknown);
     assert!(raftcache_base::runtime::task::panics() > before, "it is counted");
     client.get(get("k")).await.unwrap();
-    assert_eq!(fronts.metrics.in_flight.get(), 0);
+    assert_eq!(fronts.metrics.of::<FrontMetrics>().in_flight.get(), 0);
     fronts.close().await;
 }

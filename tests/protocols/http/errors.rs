@@ -7,6 +7,7 @@ use raftcache_core::types::{
 };
 use raftcache_front::FrontLimits;
 use raftcache_front::http::problem::status_of;
+use raftcache_front::metrics::FrontMetrics;
 use raftcache_service::{Operation, Response};
 use serde_json::json;
 
@@ -137,7 +138,12 @@ async fn a_call_brings_its_time_and_its_trace() {
     front.http.delete("/cache/k").await.is(404, "not_found");
     // Calls are counted like those of any front end.
     let count = |operation, outcome| {
-        front.metrics.request_seconds.with_label_values(&[operation, outcome]).get_sample_count()
+        front
+            .metrics
+            .of::<FrontMetrics>()
+            .request_seconds
+            .with_label_values(&[operation, outcome])
+            .get_sample_count()
     };
     assert_eq!((count("delete", "unknown"), count("delete", "ok")), (1, 1));
     assert_eq!(count("get", "rejected"), 5);

@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
-use raftcache_base::metrics::Metrics;
 use raftcache_node::config::Config;
 use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::ports::free_ports;
@@ -136,7 +135,7 @@ fn metrics(page: &str, out: &mut Lines) {
         let labels = labels.map(|label| label.trim_start_matches(',').to_owned());
         found.insert(name.to_owned(), (kind.to_owned(), labels.filter(|it| it != "le").collect()));
     }
-    for metric in Metrics::new().described() {
+    for metric in raftcache_node::metrics::all().described() {
         found.entry(metric.name).or_insert((metric.kind, metric.labels.into_iter().collect()));
     }
     for (old, source) in raftcache_base::metrics::legacy::sources() {

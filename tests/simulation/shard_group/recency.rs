@@ -4,6 +4,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use raftcache_core::shard::keyspace::logical_bytes;
 use raftcache_core::types::{Consistency, Expiry};
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_test_support::shard::{Cluster, Plan, Random, read, set, within};
 
@@ -121,10 +122,14 @@ async fn run(trace: &[Step], changes: &[usize]) -> Outcome {
     };
     Outcome {
         percent: 100.0 * hits as f64 / reads as f64,
-        writes: cluster.metrics.values().map(|m| m.batch_writes.get_sample_sum() as u64).sum(),
-        touches: sum(|m| m.touches.get()),
-        touch_bytes: sum(|m| m.touch_bytes.get()),
-        batch_bytes: sum(|m| m.batch_bytes.get()),
+        writes: cluster
+            .metrics
+            .values()
+            .map(|m| m.of::<RaftMetrics>().batch_writes.get_sample_sum() as u64)
+            .sum(),
+        touches: sum(|m| m.of::<RaftMetrics>().touches.get()),
+        touch_bytes: sum(|m| m.of::<RaftMetrics>().touch_bytes.get()),
+        batch_bytes: sum(|m| m.of::<RaftMetrics>().batch_bytes.get()),
     }
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{Expiry, NodeId};
+use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_test_support::shard::{Cluster, Plan, set, within};
 
@@ -45,7 +46,13 @@ async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapsh
         cluster.wait_equal().await;
         assert_trimmed(settled_logs(&cluster).await);
     }
-    assert!(cluster.metrics.values().all(|metrics| metrics.snapshots_installed.get() == 0));
+    assert!(
+        cluster.metrics.values().all(|metrics| metrics
+            .of::<RaftMetrics>()
+            .snapshots_installed
+            .get()
+            == 0)
+    );
     cluster.shutdown().await;
 }
 

@@ -6,13 +6,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use prometheus::{IntGauge, IntGaugeVec};
 
-/// The usage counters of all budgets, by name.
-#[derive(Clone, Debug)]
-pub struct Budgets {
-    /// parking_lot: locked when a node starts and when metrics are read.
-    budgets: Arc<Mutex<Vec<BudgetGauge>>>,
-    used: IntGaugeVec,
-    limits: IntGaugeVec,
+use super::Section;
+use crate::metric_set;
+
+metric_set! {
+    /// The usage counters of all budgets, by name.
+    pub struct Budgets(r) {
+        /// parking_lot: locked when a node starts and when metrics are read.
+        budgets: Arc<Mutex<Vec<BudgetGauge>>> = Arc::default();
+        /// Memory in use: `process` (all memory that the kernel cannot reclaim), `replies`, `requests`, `http_bodies`,
+        /// `watches`, `resp_buffers`, `tracking`, `invalidations`, `pushes` or `subscriptions`.
+        #[metric(Section::Connections, "bytes")]
+        used: IntGaugeVec = r.gauges("budget_used_bytes", "Bytes used of a budget", &["budget"]);
+        /// The limits, in the order of `raftcache_budget_used_bytes`: `memory.process_max`, `clients.replies_size_max`,
+        /// `admission.requests_size_max`, `clients.http_bodies_size_max`, `feed.buffers_size_max`,
+        /// `resp.buffers_size_max`, [two shares](../guide/client-caching.md#limits), `resp.pubsub_size_max`, half of
+        /// that.
+        #[metric(Section::Connections, "bytes")]
+        limits: IntGaugeVec = r.gauges("budget_max_bytes", "Limit of a budget", &["budget"]);
+    }
 }
 
 #[derive(Debug)]
@@ -23,11 +35,6 @@ struct BudgetGauge {
 }
 
 impl Budgets {
-    /// Both gauges are labelled with the budget's name.
-    pub(super) fn new(used: IntGaugeVec, limits: IntGaugeVec) -> Self {
-        Budgets { budgets: Arc::default(), used, limits }
-    }
-
     /// The usage counter of a budget, bytes. Callers that pass the same name share one counter.
     pub fn used(&self, name: &'static str, bytes_max: usize) -> Arc<AtomicUsize> {
         self.limits.with_label_values(&[name]).set(gauge_value(bytes_max));

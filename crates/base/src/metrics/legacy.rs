@@ -88,7 +88,7 @@ const NAMES: &[Legacy] = &[
 
 /// Label, today's value and old value. Invariant: no two values of a label share an old value, because Prometheus
 /// refuses duplicate samples.
-const VALUES: &[(&str, &str, &str)] = &[
+pub const VALUES: &[(&str, &str, &str)] = &[
     ("operation", "get_or_fill", "get_or_lease"),
     ("queue", "admission", "door"),
     ("queue", "shard_writes", "shard"),

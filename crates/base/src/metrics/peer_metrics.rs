@@ -5,28 +5,28 @@ use std::time::Duration;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec};
 use raftcache_core::types::NodeId;
 
-use super::Registrar;
+use crate::metric_set;
+use crate::metrics::Section;
 
-#[derive(Clone, Debug)]
-pub struct PeerMetrics {
-    /// Frames with their headers, without keepalives and TLS. Not by peer: a caller may claim any node id.
-    pub sent_bytes: IntCounter,
-    pub received_bytes: IntCounter,
-    round_trip: HistogramVec,
-    probe_failures: IntCounterVec,
+metric_set! {
+    pub struct PeerMetrics(r) {
+        // Bytes are not counted by peer: a caller may claim any node id.
+        /// Frames sent to peers, without keepalives and TLS.
+        #[metric(Section::Connections, "bytes")]
+        pub sent_bytes: IntCounter = r.counter("peer_sent_bytes_total", "Bytes sent to peers");
+        /// Frames received from peers, without keepalives and TLS.
+        #[metric(Section::Connections, "bytes")]
+        pub received_bytes: IntCounter = r.counter("peer_received_bytes_total", "Bytes received from peers");
+        /// Round trip of the clock probe, which a node sends to each peer every 2 s. `peer` is the node id.
+        #[metric(Section::Connections, "seconds")]
+        round_trip: HistogramVec = r.latencies("peer_round_trip_seconds", "Round trip of a probe", &["peer"]);
+        /// Probes without a reply within 1 s.
+        #[metric(Section::Connections, "probes")]
+        probe_failures: IntCounterVec = r.counters("peer_probe_failures_total", "Probes without a reply", &["peer"]);
+    }
 }
 
 impl PeerMetrics {
-    pub(super) fn new(r: &mut Registrar) -> Self {
-        let peer = &["peer"];
-        PeerMetrics {
-            sent_bytes: r.counter("peer_sent_bytes_total", "Bytes sent to peers"),
-            received_bytes: r.counter("peer_received_bytes_total", "Bytes received from peers"),
-            round_trip: r.latencies("peer_round_trip_seconds", "Round trip of a probe", peer),
-            probe_failures: r.counters("peer_probe_failures_total", "Probes without a reply", peer),
-        }
-    }
-
     /// Records a probe of a member of the cluster; `None` if it did not reply.
     pub fn on_probe(&self, peer: NodeId, round_trip: Option<Duration>) {
         let label = [peer.0.to_string()];

@@ -12,6 +12,7 @@ use prometheus::{Counter, Gauge};
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
+use super::{Description, MetricDescriptor, Section};
 use crate::runtime::clock::{Clock, SystemClock};
 
 /// Seconds since 1970.
@@ -52,6 +53,30 @@ pub fn used() -> Option<ResourceUsage> {
     })
 }
 
+/// Name, unit and meaning.
+type Row = (&'static str, &'static str, &'static str);
+
+const CPU: Row = ("process_cpu_seconds_total", "seconds", "CPU time, user and system");
+/// In the order of the values in `gather`.
+const GAUGES: [Row; 6] = [
+    ("process_open_fds", "files", "Open files and connections"),
+    ("process_max_fds", "files", "Limit of open files"),
+    ("process_resident_memory_bytes", "bytes", "Resident memory"),
+    ("process_virtual_memory_bytes", "bytes", "Virtual memory"),
+    ("process_start_time_seconds", "seconds", "Start time, seconds since 1970"),
+    ("process_threads", "threads", "Threads"),
+];
+
+pub(super) fn described() -> impl Iterator<Item = MetricDescriptor> {
+    let rows = GAUGES.into_iter().map(|row| ("gauge", row)).chain([("counter", CPU)]);
+    rows.map(|(kind, (name, unit, meaning))| MetricDescriptor {
+        name: name.to_owned(),
+        kind: kind.to_owned(),
+        labels: Vec::new(),
+        description: Description { section: Section::Process, unit, meaning },
+    })
+}
+
 /// The current values. Metrics that the kernel does not provide are omitted.
 pub fn gather() -> Vec<MetricFamily> {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
@@ -62,16 +87,10 @@ pub fn gather() -> Vec<MetricFamily> {
     let bytes = |name: &str| field(name).map(|kib| kib * 1024.0);
     let files = std::fs::read_dir("/proc/self/fd").ok().map(|files| files.count() as f64);
     let files_max = getrlimit(Resource::Nofile).current.map(|files| files as f64);
-    let gauges = [
-        ("process_open_fds", "Open files and connections", files),
-        ("process_max_fds", "Limit of open files", files_max),
-        ("process_resident_memory_bytes", "Resident memory", bytes("VmRSS:")),
-        ("process_virtual_memory_bytes", "Virtual memory", bytes("VmSize:")),
-        ("process_start_time_seconds", "Start time, seconds since 1970", Some(started())),
-        ("process_threads", "Threads", field("Threads:")),
-    ];
+    let values: [_; GAUGES.len()] =
+        [files, files_max, bytes("VmRSS:"), bytes("VmSize:"), Some(started()), field("Threads:")];
     let mut families = processor_seconds().collect();
-    for (name, help, value) in gauges {
+    for ((name, _, help), value) in GAUGES.into_iter().zip(values) {
         let Some(value) = value else { continue };
         let gauge = Gauge::new(name, help).expect("valid metric");
         gauge.set(value);
@@ -87,8 +106,8 @@ pub fn cpu_seconds() -> f64 {
 }
 
 fn processor_seconds() -> Counter {
-    let help = "CPU time, user and system";
-    let counter = Counter::new("process_cpu_seconds_total", help).expect("valid metric");
+    let (name, _, help) = CPU;
+    let counter = Counter::new(name, help).expect("valid metric");
     counter.inc_by(cpu_seconds());
     counter
 }

@@ -1,32 +1,35 @@
 //! Metrics of publish and subscribe. Channels are users' data and unbounded, so none is a label.
 
-use prometheus::{IntCounter, IntGauge};
+use prometheus::{IntCounter, IntGauge, IntGaugeVec};
 
-use super::Registrar;
+use crate::metric_set;
+use crate::metrics::Section;
 
-#[derive(Clone, Debug)]
-pub struct PubSubMetrics {
-    pub subscribers: IntGauge,
-    /// By `ChannelKind`.
-    pub channels: [IntGauge; 3],
-    pub published: IntCounter,
-    pub delivered: IntCounter,
-    pub dropped: IntCounter,
-    pub slow_subscribers: IntCounter,
+metric_set! {
+    pub struct PubSubMetrics(r) {
+        /// Connections with a [subscription](../guide/pubsub.md).
+        #[metric(Section::Connections, "connections")]
+        pub subscribers: IntGauge = r.gauge("pubsub_subscribers", "Connections with a subscription");
+        /// Names with a subscriber on this node: `plain`, `pattern` or `sharded`.
+        #[metric(Section::Connections, "names")]
+        pub channels: [IntGauge; 3] = by_kind(&r.gauges("pubsub_channels", "Names with a subscriber here", &["kind"]));
+        /// Messages that this node's clients have published.
+        #[metric(Section::Connections, "messages")]
+        pub published: IntCounter = r.counter("pubsub_published_total", "Messages of this node's clients");
+        /// Messages queued for this node's subscribers, once for each receiver.
+        #[metric(Section::Connections, "messages")]
+        pub delivered: IntCounter = r.counter("pubsub_delivered_total", "Messages queued for subscribers");
+        /// Messages that another node did not confirm, once for each such node. Its subscribers may have missed them.
+        #[metric(Section::Connections, "messages")]
+        pub dropped: IntCounter = r.counter("pubsub_dropped_total", "Messages that a peer did not confirm");
+        /// Subscribers that were closed because too many messages waited for them.
+        #[metric(Section::Connections, "connections")]
+        pub slow_subscribers: IntCounter =
+            r.counter("pubsub_slow_subscribers_total", "Subscribers closed for their backlog");
+    }
 }
 
-impl PubSubMetrics {
-    pub(super) fn new(r: &mut Registrar) -> Self {
-        let channels = r.gauges("pubsub_channels", "Names with a subscriber here", &["kind"]);
-        PubSubMetrics {
-            subscribers: r.gauge("pubsub_subscribers", "Connections with a subscription"),
-            channels: ["plain", "pattern", "sharded"]
-                .map(|kind| channels.with_label_values(&[kind])),
-            published: r.counter("pubsub_published_total", "Messages of this node's clients"),
-            delivered: r.counter("pubsub_delivered_total", "Messages queued for subscribers"),
-            dropped: r.counter("pubsub_dropped_total", "Messages that a peer did not confirm"),
-            slow_subscribers: r
-                .counter("pubsub_slow_subscribers_total", "Subscribers closed for their backlog"),
-        }
-    }
+/// In the order of `ChannelKind`.
+fn by_kind(channels: &IntGaugeVec) -> [IntGauge; 3] {
+    ["plain", "pattern", "sharded"].map(|kind| channels.with_label_values(&[kind]))
 }

@@ -13,7 +13,11 @@ use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_service::breakers::{BreakerState, Breakers};
 use raftcache_service::follow::{FeederState, FeederStatus};
+use raftcache_service::metrics::RaftMetrics;
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{NodeStatus, ReplicaStatus};
+
+use crate::metrics::{FrontMetrics, register_all, status_counters};
 
 /// Renders the metrics of a node.
 #[derive(Debug)]
@@ -26,11 +30,12 @@ pub struct Scrape {
 
 impl Scrape {
     pub fn new(metrics: Arc<Metrics>, options: MetricsOptions) -> Self {
+        register_all(&metrics);
         Scrape { metrics: Mutex::new(metrics), options }
     }
 
     pub fn counters(&self) -> NodeCounters {
-        NodeCounters::read(&self.metrics.lock())
+        status_counters::read(&self.metrics.lock())
     }
 
     pub fn count_breakers(&self, breakers: &Breakers) {
@@ -41,7 +46,10 @@ impl Scrape {
                 ("peer", breakers.peers.iter().filter(|peer| peer.state == state).count()),
                 ("key", breakers.keys.iter().filter(|key| key.state == state).count()),
             ] {
-                let gauge = metrics.circuit_breakers.with_label_values(&[kind, state.name()]);
+                let gauge = metrics
+                    .of::<FrontMetrics>()
+                    .circuit_breakers
+                    .with_label_values(&[kind, state.name()]);
                 gauge.set(i64::try_from(count).unwrap_or(i64::MAX));
             }
         }
@@ -58,37 +66,38 @@ impl Scrape {
         table: &RoutingTable,
     ) -> Result<String, prometheus::Error> {
         let metrics = self.metrics.lock();
+        let front = metrics.of::<FrontMetrics>();
         metrics.panics.inc_by(task::panics().saturating_sub(metrics.panics.get()));
-        metrics.reset_groups();
+        metrics.of::<RaftMetrics>().reset_groups();
         for counted in [
-            &metrics.shard_bytes,
-            &metrics.shard_unspillable,
-            &metrics.shard_plain_bytes,
-            &metrics.shard_max_bytes,
-            &metrics.shard_keys,
-            &metrics.shard_voter,
-            &metrics.shard_follower_lag,
-            &metrics.shard_generation,
+            &front.shard_bytes,
+            &front.shard_unspillable,
+            &front.shard_plain_bytes,
+            &front.shard_max_bytes,
+            &front.shard_keys,
+            &front.shard_voter,
+            &front.shard_follower_lag,
+            &front.shard_generation,
         ] {
             counted.reset();
         }
-        metrics.node_ready.set(i64::from(status.ready));
+        front.node_ready.set(i64::from(status.ready));
         let connected = i64::try_from(status.peers_connected).unwrap_or(i64::MAX);
-        metrics.peers_connected.set(connected);
-        metrics.cluster_level.set(status.levels.level.0.into());
-        metrics.build_level.set(status.levels.level_max.0.into());
-        metrics.upgrade_pending.set(status.levels.upgrade_pending.into());
-        metrics.evictions.reset();
-        metrics.expirations.reset();
+        front.peers_connected.set(connected);
+        front.cluster_level.set(status.levels.level.0.into());
+        front.build_level.set(status.levels.level_max.0.into());
+        front.upgrade_pending.set(status.levels.upgrade_pending.into());
+        front.evictions.reset();
+        front.expirations.reset();
         for replica in &status.replicas {
             refresh(&metrics, replica);
         }
-        refresh_cluster(&metrics, table);
+        refresh_cluster(front, table);
         refresh_feeders(&metrics, &status.feeders);
-        metrics.table.refresh(table, status.node, &status.durability);
-        let stalled = metrics.alarms_active.with_label_values(&["move_stalled"]);
+        front.table.refresh(table, status.node, &status.durability);
+        let stalled = front.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
-        let refused = metrics.alarms_active.with_label_values(&["writes_refused"]);
+        let refused = front.alarms_active.with_label_values(&["writes_refused"]);
         refused.set(i64::from(!status.refuses_writes.is_empty()));
         let mut families = metrics.gather();
         if self.options.legacy_names {
@@ -98,31 +107,36 @@ impl Scrape {
     }
 }
 
-fn refresh_cluster(metrics: &Metrics, table: &RoutingTable) {
+fn refresh_cluster(front: &FrontMetrics, table: &RoutingTable) {
     for (shard, placement) in &table.shards {
-        let gauge = metrics.shard_generation.with_label_values(&[&shard.0.to_string()]);
+        let gauge = front.shard_generation.with_label_values(&[&shard.0.to_string()]);
         gauge.set(i64::from(placement.generation.0));
     }
     for kind in AlarmKind::ALL {
         let count = i64::try_from(table.alarms.count(kind)).unwrap_or(i64::MAX);
-        metrics.alarms_active.with_label_values(&[kind.name()]).set(count);
+        front.alarms_active.with_label_values(&[kind.name()]).set(count);
     }
 }
 
 fn refresh_feeders(metrics: &Metrics, feeders: &[FeederStatus]) {
     for state in FeederState::REPORTED {
         let count = feeders.iter().map(|of| i64::from(of.state == state)).sum();
-        metrics.follow.shards.with_label_values(&[state.name()]).set(count);
+        metrics.of::<ServiceMetrics>().follow.shards.with_label_values(&[state.name()]).set(count);
     }
-    metrics.follow.lag.reset();
+    metrics.of::<ServiceMetrics>().follow.lag.reset();
     for (shard, lag_ms) in feeders.iter().filter_map(|of| Some((of.shard, of.lag_ms?))) {
         let lag = Duration::from_millis(lag_ms).as_secs_f64();
-        metrics.follow.lag.with_label_values(&[shard.0.to_string()]).set(lag);
+        metrics
+            .of::<ServiceMetrics>()
+            .follow
+            .lag
+            .with_label_values(&[shard.0.to_string()])
+            .set(lag);
     }
 }
 
 fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
-    let (group, labels) = metrics.group(replica.group);
+    let (group, labels) = metrics.of::<RaftMetrics>().group(replica.group);
     let set = |gauges: &IntGaugeVec, value: u64| {
         gauges.with_label_values(&labels).set(i64::try_from(value).unwrap_or(i64::MAX));
     };
@@ -137,16 +151,17 @@ fn refresh(metrics: &Metrics, replica: &ReplicaStatus) {
         group.quorum_age.with_label_values(&labels).set(age);
     }
     if replica.group.shard().is_some() {
-        set(&metrics.shard_bytes, replica.bytes);
-        set(&metrics.shard_unspillable, replica.unspillable_bytes);
-        set(&metrics.shard_plain_bytes, replica.bytes + replica.saved_bytes);
-        set(&metrics.shard_keys, replica.keys);
-        set(&metrics.shard_max_bytes, replica.bytes_max);
-        set(&metrics.shard_voter, u64::from(!matches!(&*replica.role, "learner" | "stopped")));
+        let front = metrics.of::<FrontMetrics>();
+        set(&front.shard_bytes, replica.bytes);
+        set(&front.shard_unspillable, replica.unspillable_bytes);
+        set(&front.shard_plain_bytes, replica.bytes + replica.saved_bytes);
+        set(&front.shard_keys, replica.keys);
+        set(&front.shard_max_bytes, replica.bytes_max);
+        set(&front.shard_voter, u64::from(!matches!(&*replica.role, "learner" | "stopped")));
         if let Some(lag) = replica.follower_lag {
-            set(&metrics.shard_follower_lag, lag);
+            set(&front.shard_follower_lag, lag);
         }
-        metrics.evictions.with_label_values(&labels).inc_by(replica.evictions);
-        metrics.expirations.with_label_values(&labels).inc_by(replica.expirations);
+        front.evictions.with_label_values(&labels).inc_by(replica.evictions);
+        front.expirations.with_label_values(&labels).inc_by(replica.expirations);
     }
 }

@@ -24,6 +24,7 @@ use super::connection::Connection;
 use super::limiter::{ConnectionLimiter, ConnectionPermit, Full};
 use super::tracking::ConnectionHandle;
 use crate::front_limits::ClientLimits;
+use crate::metrics::FrontMetrics;
 
 /// What the kernel holds of replies for one client: by itself it takes up to 4 MiB, which no budget counts and a
 /// container pays for. Enough for 500 MB/s with a round trip of a millisecond.
@@ -129,8 +130,8 @@ impl Listener {
                 limits.connection_replies_size_max,
                 metrics,
             ),
-            open: metrics.connections.with_label_values(&[protocol]),
-            closed: metrics.connections_closed.clone(),
+            open: metrics.of::<FrontMetrics>().connections.with_label_values(&[protocol]),
+            closed: metrics.of::<FrontMetrics>().connections_closed.clone(),
             refused: metrics.refused.with_label_values(&["connections"]),
             refused_address: metrics.refused.with_label_values(&["address_connections"]),
             cancel,

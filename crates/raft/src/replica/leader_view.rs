@@ -10,6 +10,7 @@ use raftcache_base::runtime::watch;
 use raftcache_core::types::{Error, Reason};
 
 use super::{Inner, Leader, Replica, StateMachine};
+use crate::metrics::RaftMetrics;
 use crate::quorum::{Quorum, QuorumRole, QuorumState};
 
 /// Names a leader only while it has a quorum, as far as this replica can tell.
@@ -114,7 +115,7 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
 
 impl<M: StateMachine> Inner<M> {
     fn count_leader(&self) {
-        let (group, labels) = self.metrics.group(self.key.group);
+        let (group, labels) = self.metrics.of::<RaftMetrics>().group(self.key.group);
         group.leader_changes.with_label_values(&labels).inc();
     }
 }

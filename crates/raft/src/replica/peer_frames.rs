@@ -17,6 +17,7 @@ use crate::digests::Mismatch;
 use crate::frame_codec::{AnswerExtras, decode, decode_append, encode, encode_append_response};
 use crate::log::compactor;
 use crate::log::entry_codec::decode_vote;
+use crate::metrics::RaftMetrics;
 use crate::stored_formats::check_entry;
 use crate::types::{TypeConfig, first_log_id, term_of};
 
@@ -177,7 +178,7 @@ impl<M: StateMachine> Replica<M> {
     fn diverged(&self, mismatch: Mismatch) -> PeerRefusal {
         let key = self.inner.key;
         if !self.inner.cancel.is_cancelled() {
-            self.inner.metrics.digest_mismatches.inc();
+            self.inner.metrics.of::<RaftMetrics>().digest_mismatches.inc();
             tracing::error!(replica = %key, ?mismatch, "replica differs from its leader; stopping it");
             self.inner.cancel.cancel();
             let raft = self.inner.raft.clone();

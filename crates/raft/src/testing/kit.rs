@@ -26,6 +26,7 @@ use raftcache_core::types::{
     ReplicaId, Set, Value, ValueKind, Write,
 };
 use raftcache_storage::health::Reporter;
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::SimFiles;
 use raftcache_storage::sim_wal::{SimDisk, SimWal};
 use raftcache_storage::snapshot_files::SnapshotFiles;
@@ -367,7 +368,8 @@ impl Cluster {
     async fn open_tier(&mut self, node: NodeId) -> Option<Arc<Residency>> {
         let bytes_max = self.options.tier_memory?;
         let settings = TierSettings { dir: "/tier".into(), ..TierSettings::default() };
-        let (disk, metrics) = (self.nodes[&node].files.clone(), self.metrics.tier.clone());
+        let (disk, metrics) =
+            (self.nodes[&node].files.clone(), self.metrics.of::<StorageMetrics>().tier.clone());
         let log = ValueLog::open(disk, &settings, metrics.clone(), self.cancel.clone()).await;
         let residency = Residency::start(log.unwrap(), bytes_max, metrics, self.cancel.clone());
         self.residencies.insert(node, Arc::clone(&residency));

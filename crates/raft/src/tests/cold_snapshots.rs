@@ -7,6 +7,7 @@ use std::time::Duration;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_core::types::*;
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::ScratchFaults;
 use raftcache_storage::sim_wal::SimWal;
 use raftcache_storage::snapshot_files::SnapshotFiles;
@@ -46,7 +47,7 @@ async fn a_snapshot_is_received_and_restored_within_the_budget() {
     cluster.start_node(follower, true).await.unwrap();
     cluster.until("the snapshot is restored", is_installed).await;
     cluster.wait_equal().await;
-    assert_eq!(cluster.metrics.tier.promotions.get(), 0);
+    assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.promotions.get(), 0);
     for key in (0..400).map(|n| n.to_string()) {
         let found = get(&cluster.groups[&follower], &key, Consistency::Stale).await.unwrap();
         assert!(found.unwrap() == value_of(&key), "{key}");

@@ -12,6 +12,7 @@ use raftcache_core::types::{
     Transaction, TransactionStep, Write,
 };
 
+use crate::metrics::RaftMetrics;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, get, put, set, soon};
@@ -96,7 +97,7 @@ async fn commands_of_every_kind_leave_replicas_equal() {
     cluster.network.heal();
     cluster.wait_equal().await;
     assert!(cluster.groups[&behind].replica().progress().snapshot_index > 0, "by a snapshot");
-    assert_eq!(cluster.metrics.digest_mismatches.get(), 0);
+    assert_eq!(cluster.metrics.of::<RaftMetrics>().digest_mismatches.get(), 0);
     let count = get(&leader, "count", Consistency::Linearizable).await.unwrap();
     assert_eq!(count.as_deref(), Some(&b"17"[..]), "since the flush");
 }

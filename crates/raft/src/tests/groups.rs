@@ -5,6 +5,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Expiry, Reason, Reply};
 
+use crate::metrics::RaftMetrics;
 use crate::settings::RaftSettings;
 use crate::testing::kit::{Cluster, GROUP, get, set, soon};
 
@@ -17,7 +18,7 @@ async fn set_and_get() {
     let read = get(&leader, "a", Consistency::Linearizable).await.unwrap();
     assert_eq!(read.as_deref(), Some(&b"1"[..]));
     cluster.wait_equal().await;
-    assert_eq!(cluster.metrics.digest_mismatches.get(), 0);
+    assert_eq!(cluster.metrics.of::<RaftMetrics>().digest_mismatches.get(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ use raftcache_core::types::{
     SetLevel, Write,
 };
 
+use crate::metrics::RaftMetrics;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
 use crate::testing::kit::{Cluster, get, set, soon};
@@ -55,7 +56,7 @@ async fn only_the_leader_runs_a_script() {
         let stored = get(group, "a", Consistency::Stale).await.unwrap().unwrap();
         assert_eq!(replies, [resp(RespValue::Bulk(stored))]);
     }
-    assert_eq!(cluster.metrics.script_seconds.get_sample_count(), 1);
+    assert_eq!(cluster.metrics.of::<RaftMetrics>().script_seconds.get_sample_count(), 1);
 }
 
 #[tokio::test(start_paused = true)]

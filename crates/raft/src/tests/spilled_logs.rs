@@ -10,6 +10,7 @@ use openraft::{EntryPayload, RaftLogReader as _};
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 use raftcache_storage::disk::RealDisk;
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::raft_engine_wal::RaftEngineWal;
 use raftcache_storage::sim_files::{ScratchFaults, SimFiles};
 use raftcache_storage::snapshot_files::SnapshotFiles;
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use crate::log::recovery::for_each_entry;
 use crate::log::spill::{LogSpill, LogTier};
 use crate::log::store::LogStore;
+use crate::metrics::RaftMetrics;
 use crate::testing::kit::{Cluster, Options, put};
 use crate::tier::replica_tier::ReplicaTier;
 use crate::types::{Entry, Payload, log_id};
@@ -49,7 +51,8 @@ impl Disks {
         let (dir, scratch) = (tempfile::tempdir().unwrap(), SimFiles::new(1));
         let settings =
             TierSettings { dir: "/tier".into(), size_max: TIER_BYTES, ..TierSettings::default() };
-        let (metrics, cancel) = (Metrics::new().tier.clone(), CancellationToken::new());
+        let (metrics, cancel) =
+            (Metrics::new().of::<StorageMetrics>().tier.clone(), CancellationToken::new());
         let values = ValueLog::open(scratch.clone(), &settings, metrics, cancel).await.unwrap();
         let files = SnapshotFiles::new(Arc::new(RealDisk), dir.path().join("snapshots")).unwrap();
         let tier = LogTier::new(values.clone(), 4096, TIER_BYTES);
@@ -197,7 +200,7 @@ async fn a_follower_catches_up_from_spilled_entries() {
         assert!(cluster.residencies[&node].log().live_bytes() > 900 << 10);
         cluster.network.heal();
         cluster.wait_equal().await;
-        assert_eq!(cluster.metrics.snapshots_installed.get(), 0);
+        assert_eq!(cluster.metrics.of::<RaftMetrics>().snapshots_installed.get(), 0);
     }
 }
 

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::limits::WHAT_TIER;
 use raftcache_core::types::*;
+use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::ScratchFaults;
 
 use super::lua_scripts::eval;
@@ -59,10 +60,10 @@ async fn a_second_read_promotes_and_neither_scans_nor_writes_undo_it() {
         put(&leader, &key, &value_of(&key)).await.unwrap();
     }
     settle(&cluster).await;
-    let reads = cluster.metrics.tier.reads.get();
+    let reads = cluster.metrics.of::<StorageMetrics>().tier.reads.get();
     check(&leader, 0..8, Consistency::Lease).await;
-    assert_eq!(cluster.metrics.tier.reads.get(), reads);
-    assert_eq!(cluster.metrics.tier.promotions.get(), 8);
+    assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.reads.get(), reads);
+    assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.promotions.get(), 8);
 }
 
 /// INV-1: the slow read keeps the value that it found, although that is overwritten meanwhile.

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache_base::metrics::tier_metrics::TierMetrics;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::{task, watch};
 use raftcache_core::shard::tiered::{TierUsage, TieredValue, WeakValue};
 use raftcache_core::types::limits::WHAT_TIER;
 use raftcache_core::types::{Error, Reason};
+use raftcache_storage::metrics::tier_metrics::TierMetrics;
 use raftcache_storage::tier::ValueLog;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::{sleep, timeout, timeout_at};

@@ -21,6 +21,7 @@ use super::waiter::OUTAGE_MAX;
 use super::waiters::permits_of;
 use super::{WaitOptions, run_blocking};
 use crate::Execute as _;
+use crate::metrics::ServiceMetrics;
 use crate::tests::machine_fake::Pair;
 
 const TICK: Duration = Duration::from_millis(10);
@@ -97,7 +98,7 @@ async fn each_element_wakes_the_oldest_waiter_at_once_and_costs_one_pop() {
         waiters.push(block(&pair, node, "BLPOP a 0").await);
         sleep(70 * TICK).await;
     }
-    assert_eq!((pops(&pair), pair.metrics[0].blocked_clients.get()), (0, 2));
+    assert_eq!((pops(&pair), pair.metrics[0].of::<ServiceMetrics>().blocked_clients.get()), (0, 2));
     assert_eq!(pair.nodes[0].admission().in_flight(), 0);
     waiters.remove(0).abort();
     for waiter in waiters {
@@ -106,7 +107,7 @@ async fn each_element_wakes_the_oldest_waiter_at_once_and_costs_one_pop() {
         write(&pair, 1, "RPUSH a x");
         assert_eq!((reply(waiter).await.as_str(), now()), ("a x", pushed));
     }
-    assert_eq!((pops(&pair), pair.metrics[0].blocked_clients.get()), (3, 0));
+    assert_eq!((pops(&pair), pair.metrics[0].of::<ServiceMetrics>().blocked_clients.get()), (3, 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -27,6 +27,7 @@ use tokio::time::{sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use super::wait_list::WaitList;
+use crate::metrics::ServiceMetrics;
 use crate::router::Target;
 use crate::shard_access::ShardAccess;
 
@@ -125,7 +126,7 @@ impl Waiters {
             stopping: CancellationToken::new(),
             stopped: CancellationToken::new(),
             started: now(),
-            blocked: metrics.blocked_clients.clone(),
+            blocked: metrics.of::<ServiceMetrics>().blocked_clients.clone(),
             refused: metrics.refused.with_label_values(&["blocked_clients"]),
         })
     }

@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::metrics::feed_metrics::FeedMetrics;
 use raftcache_base::runtime::{task, watch};
 use raftcache_base::transport::{PeerRefusal, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
@@ -23,6 +22,8 @@ use super::shard_feeds::ShardFeeds;
 use super::tail::ShardTail;
 use super::tail_state::WatchInterest;
 use super::watch_options::FeedLimits;
+use crate::metrics::ServiceMetrics;
+use crate::metrics::feed_metrics::FeedMetrics;
 use crate::shard_access::ShardAccess;
 
 /// A task that ends when this handle is dropped, or the hub stops.
@@ -66,7 +67,7 @@ impl FeedHub {
             feeds: Arc::new(ShardFeeds { node, shards, transport: Arc::clone(transport) }),
             table: table.clone(),
             budget: FeedBudget::new(used, limits.buffers_size_max),
-            metrics: metrics.feed.clone(),
+            metrics: metrics.of::<ServiceMetrics>().feed.clone(),
             stopping: CancellationToken::new(),
             tails: Mutex::default(),
             tasks: TaskTracker::new(),

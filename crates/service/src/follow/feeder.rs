@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use parking_lot::Mutex;
-use raftcache_base::metrics::follow_metrics::FollowMetrics;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::log_limit::LogLimit;
@@ -25,6 +24,7 @@ use super::feeder_status::FeederState;
 use super::link_format::{LinkMessage, LinkRequest, LinkStep};
 use super::source_connection::SourceConnection;
 use crate::ClusterControl;
+use crate::metrics::follow_metrics::FollowMetrics;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);

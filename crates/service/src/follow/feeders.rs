@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use raftcache_base::metrics::follow_metrics::FollowMetrics;
 use raftcache_base::runtime::{task, watch};
 use raftcache_core::cluster::follow_config::FollowConfig;
 use raftcache_core::cluster::table::RoutingTable;
@@ -18,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::feeder::{Feeder, FeederReport};
 use super::feeder_status::{FeederState, FeederStatus};
+use crate::metrics::follow_metrics::FollowMetrics;
 use crate::{ClusterControl, Registry};
 
 /// How often a follower's node looks which shards it leads.

@@ -14,6 +14,7 @@ use raftcache_core::types::{Command, Consistency, Error, Query, Reason, ShardOp,
 use crate::breakers::{BreakerState, KeyBreaker};
 use crate::hot_keys::HotSet;
 use crate::hot_keys::read_rounds::ReadRounds;
+use crate::metrics::ServiceMetrics;
 use crate::rate_limit::RateLimit;
 
 pub(crate) const WHAT_HOT_KEY: &str = "requests a second for a hot key";
@@ -36,8 +37,9 @@ pub(crate) struct Mitigator {
 
 impl Mitigator {
     pub(crate) fn new(metrics: &Metrics) -> Self {
-        let [coalesced, replicated, limited] = ["coalesce", "replicate", "limit"]
-            .map(|strategy| metrics.hot_key_mitigations.with_label_values(&[strategy]));
+        let [coalesced, replicated, limited] = ["coalesce", "replicate", "limit"].map(|strategy| {
+            metrics.of::<ServiceMetrics>().hot_key_mitigations.with_label_values(&[strategy])
+        });
         let (rounds, rates) = Default::default();
         Mitigator { rounds, rates, coalesced, replicated, limited }
     }

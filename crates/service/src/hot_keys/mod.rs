@@ -20,7 +20,6 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::RwLock;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::metrics::hot_key_metrics::HotKeyMetrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
@@ -35,6 +34,9 @@ pub use self::hot_list::{HotSet, HotView};
 pub use self::load_report::{KeyAccess, KeyLoad, Subject};
 use self::load_report::{LoadReport, RecentLoad};
 use self::sampling::KeySampler;
+
+use crate::metrics::ServiceMetrics;
+use crate::metrics::hot_key_metrics::HotKeyMetrics;
 
 const PERIOD: Duration = Duration::from_secs(1);
 const PEER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +68,7 @@ impl HotKeys {
             report: RwLock::new(LoadReport::default().encode()),
             node,
             transport: Arc::clone(transport),
-            metrics: metrics.hot_keys.clone(),
+            metrics: metrics.of::<ServiceMetrics>().hot_keys.clone(),
         })
     }
 

@@ -17,6 +17,7 @@ use raftcache_core::types::*;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::testing::kit::{Cluster, GROUP, put};
 use raftcache_raft::testing::spilling::{LATENCY, filled, slow_down, value_of};
+use raftcache_storage::metrics::StorageMetrics;
 
 use super::fake::{set, table};
 use super::forwarded_reads::get_all;
@@ -94,7 +95,7 @@ async fn cold_values_that_overflow_a_frame_are_loaded_once_at_both_levels() {
     for level in [Level::ONE, Level::TWO] {
         let (cluster, leader, origin) = start(level).await;
         check(origin, 0..80).await;
-        assert_eq!(cluster.metrics.tier.reads.get(), 80);
+        assert_eq!(cluster.metrics.of::<StorageMetrics>().tier.reads.get(), 80);
         assert_eq!(cluster.residencies[&leader].usage().backstop_loads(), 0);
     }
 }
@@ -125,7 +126,10 @@ async fn a_long_local_read_stops_loading_when_its_reply_budget_is_used() {
     registry.insert(GROUP, group);
     let service = Service::new(standalone(leader, registry, table, Metrics::new()));
     let share = NodeReplyBudget::new(usize::MAX, 1 << 30, &Metrics::new()).share();
-    let loads = || cluster.metrics.tier.reads.get() + cluster.metrics.tier.shared_reads.get();
+    let loads = || {
+        cluster.metrics.of::<StorageMetrics>().tier.reads.get()
+            + cluster.metrics.of::<StorageMetrics>().tier.shared_reads.get()
+    };
     let keys = vec!["long".to_owned(); 40];
     for (fitting, loads_max) in [(2, 16), (40, 40)] {
         let (before, budget) = (loads(), share.budget(fitting * BYTES + BYTES / 2));

@@ -12,6 +12,7 @@ use raftcache_core::types::*;
 use super::fake::{Cluster, set};
 use super::fake_net::Cut;
 use super::machine_fake::Pair;
+use crate::metrics::ServiceMetrics;
 use crate::*;
 
 pub(super) fn get_all(keys: &[String]) -> Operation {
@@ -55,7 +56,7 @@ async fn callers_share_a_frame_that_overflows_or_meets_a_moved_slot() {
             tokio::time::sleep(Duration::from_millis(50)).await;
             pair.change_table(|table| table.clone_from(&after));
         });
-        assert!(pair.metrics[0].retried.get() > 0, "a slot had moved");
+        assert!(pair.metrics[0].of::<ServiceMetrics>().retried.get() > 0, "a slot had moved");
         for (response, keys) in responses.into_iter().zip(callers) {
             assert_values(response.unwrap(), keys, repeats);
         }

@@ -11,6 +11,7 @@ use raftcache_core::types::*;
 use super::fake::{Cluster, Fault, get, set};
 use super::machine_fake::Pair;
 use crate::hot_keys::HotSet;
+use crate::metrics::ServiceMetrics;
 use crate::testing::{MachineGroup, MachineGroupOptions};
 use crate::*;
 
@@ -62,13 +63,17 @@ async fn reads_that_wait_together_share_one_forward() {
     let pair = Pair::new();
     // From this the node learns the leader, which a round needs.
     pair.ask(0, write(HOT, "v").into()).await.unwrap();
-    let forwarded = pair.metrics[0].forwarded.get();
+    let forwarded = pair.metrics[0].of::<ServiceMetrics>().forwarded.get();
     pair.nodes[0].hot_keys().publish(hot(Mitigation::Coalesce));
     for values in join_all((0..10).map(|_| read(&pair, &[HOT, HOT]))).await {
         assert_eq!(values, ["v", "v"]);
     }
-    assert_eq!(pair.metrics[0].forwarded.get(), forwarded + 1);
-    assert_eq!(pair.metrics[0].hits.get() + pair.metrics[1].hits.get(), 20);
+    assert_eq!(pair.metrics[0].of::<ServiceMetrics>().forwarded.get(), forwarded + 1);
+    assert_eq!(
+        pair.metrics[0].of::<ServiceMetrics>().hits.get()
+            + pair.metrics[1].of::<ServiceMetrics>().hits.get(),
+        20
+    );
 }
 
 /// The first node has a copy of the hot key, and applies nothing more.
@@ -138,7 +143,10 @@ async fn a_change_that_keeps_the_length_outdates_a_copy() {
         Command::Expire(Expire { key: key(), expiry, condition }),
     ] {
         let pair = with_copy("1");
-        let copies = pair.metrics[0].hot_key_mitigations.with_label_values(&["replicate"]);
+        let copies = pair.metrics[0]
+            .of::<ServiceMetrics>()
+            .hot_key_mitigations
+            .with_label_values(&["replicate"]);
         for command in [write(COLD, "2"), change] {
             pair.ask(1, command.clone().into()).await.unwrap();
             let ask = |node| pair.ask(node, get(HOT, Consistency::Linearizable, 500).operation);

@@ -11,6 +11,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
 use super::machine_fake::*;
+use crate::metrics::ServiceMetrics;
 use crate::*;
 
 fn set(key: &str, value: impl Into<Bytes>) -> Command {
@@ -398,7 +399,9 @@ async fn sizes_are_sums_and_a_flush_reaches_every_shard() {
         Ok(Response::from(Reply::Done))
     );
     assert_eq!(pair.ask(0, size()).await, Ok(Response::Size(0)));
-    let asked = |name: &str| pair.metrics[0].operations.with_label_values(&[name]).get();
+    let asked = |name: &str| {
+        pair.metrics[0].of::<ServiceMetrics>().operations.with_label_values(&[name]).get()
+    };
     // Twice of all, once of a slot; the flush was asked of the other node.
     assert_eq!((asked("size"), asked("flush"), asked("multi")), (3, 0, 1));
 }

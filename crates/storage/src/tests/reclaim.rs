@@ -17,6 +17,7 @@ use super::wal_suite::{entries, key};
 use crate::disk::{Disk, RealDisk};
 use crate::engine::{Change, Engine, ReclaimSizes, Visit, WriteLevel};
 use crate::engine_wal::EngineWal;
+use crate::metrics::StorageMetrics;
 use crate::raft_engine_wal::{RaftEngine, RaftEngineWal, Sizes};
 use crate::wal::{Error, FlushMode, Wal, WalOp};
 
@@ -167,8 +168,13 @@ fn appends_wait_at_the_bound_and_the_metrics_show_it() {
     store.outcome.send(Ok(())).unwrap();
     assert_eq!(extra_at_acknowledgement.recv_timeout(HANG).unwrap().unwrap(), 0);
     store.wal.close().unwrap();
-    let Metrics { reclaim_seconds, reclaim_wait_seconds, wal_batch_seconds, flush_seconds, .. } =
-        store.metrics.as_ref();
+    let StorageMetrics {
+        reclaim_seconds,
+        reclaim_wait_seconds,
+        wal_batch_seconds,
+        flush_seconds,
+        ..
+    } = store.metrics.of::<StorageMetrics>();
     assert_eq!(reclaim_seconds.get_sample_count(), 4);
     assert_eq!(reclaim_wait_seconds.get_sample_count(), 1);
     assert_eq!(wal_batch_seconds.get_sample_count(), 4);
@@ -184,9 +190,9 @@ fn commit_indexes_alone_are_flushed_when_they_free_files() {
     wal.open(LOG).unwrap();
     wal.remove(key(2, 2)).unwrap();
     let is_flushed = |_: &u64| {
-        let flushes = metrics.flush_seconds.get_sample_count();
+        let flushes = metrics.of::<StorageMetrics>().flush_seconds.get_sample_count();
         write(wal.as_ref(), LOG, WalOp::Committed(Bytes::from_static(b"c"))).unwrap();
-        metrics.flush_seconds.get_sample_count() > flushes
+        metrics.of::<StorageMetrics>().flush_seconds.get_sample_count() > flushes
     };
     let flushed: Vec<u64> = (2..=70).filter(is_flushed).collect();
     // Two full manifests, and the cut of 64 records without entries.

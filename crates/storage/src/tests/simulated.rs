@@ -14,6 +14,7 @@ use super::wal_suite::{entries, key, small, submit};
 use crate::disk::{Disk, RealDisk, offload, read_small, replace};
 use crate::flusher::{FlusherShared, Submission};
 use crate::log_state::LogState;
+use crate::metrics::StorageMetrics;
 use crate::raft_engine_wal::RaftEngineWal;
 use crate::sim_files::SimFiles;
 use crate::sim_wal::{SimDisk, SimWal};
@@ -159,9 +160,9 @@ fn share_a_flush(wal: Arc<dyn Wal>, metrics: &Metrics) {
         }
     });
     let ops = CALLERS * EACH;
-    let flushes = metrics.flush_seconds.get_sample_count();
+    let flushes = metrics.of::<StorageMetrics>().flush_seconds.get_sample_count();
     println!("{ops} changes of {CALLERS} logs in {flushes} flushes, {:?}", now() - started);
-    assert_eq!(metrics.flush_records.get_sample_sum() as u64, ops);
+    assert_eq!(metrics.of::<StorageMetrics>().flush_records.get_sample_sum() as u64, ops);
     assert!(flushes < ops / 4, "{flushes} flushes for {ops} changes");
 }
 

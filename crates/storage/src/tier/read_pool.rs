@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache_base::metrics::tier_metrics::TierMetrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -16,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::Error;
 use super::segment::ValueRecord;
 use crate::disk::Disk;
+use crate::metrics::tier_metrics::TierMetrics;
 
 pub(super) const THREADS_MAX: usize = 16;
 /// Unfinished reads for each running thread.

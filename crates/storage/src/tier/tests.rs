@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_base::metrics::Metrics;
-use raftcache_base::metrics::tier_metrics::TierMetrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_core::shard::tiered::ColdRecord;
@@ -21,6 +20,8 @@ use super::appender::ABANDONED_MAX;
 use super::segment::ValueRecord;
 use super::{Error, TierSettings, ValueLog, bulk_read, dead_space, read_pool};
 use crate::disk::{Disk, RealDisk};
+use crate::metrics::StorageMetrics;
+use crate::metrics::tier_metrics::TierMetrics;
 use crate::sim_files::{ScratchFaults, SimFiles};
 
 const MIB: u64 = 1 << 20;
@@ -35,7 +36,7 @@ async fn open(
     size_max: u64,
 ) -> Result<(ValueLog, TierMetrics), Error> {
     let settings = TierSettings { dir: dir.to_owned(), size_max, ..TierSettings::default() };
-    let metrics = Metrics::new().tier.clone();
+    let metrics = Metrics::new().of::<StorageMetrics>().tier.clone();
     Ok((ValueLog::open(disk, &settings, metrics.clone(), CancellationToken::new()).await?, metrics))
 }
 

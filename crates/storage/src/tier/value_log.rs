@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use raftcache_base::metrics::tier_metrics::TierMetrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::log_limit::LogLimit;
 use raftcache_base::runtime::task;
@@ -19,6 +18,7 @@ use super::read_pool::ReadPool;
 use super::segment::Segment;
 use super::{Error, TierSettings, dead_space, on_disk};
 use crate::disk::{Disk, offload};
+use crate::metrics::tier_metrics::TierMetrics;
 
 /// How long a failed write is reported if no other write follows, and the least time between two log lines.
 const PROBLEM_TIME: Duration = Duration::from_secs(30);

@@ -12,6 +12,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::parse::is;
 use raftcache_core::types::{Database, RespValue};
 use raftcache_service::NodeStatus;
+use raftcache_service::metrics::{RaftMetrics, ServiceMetrics};
 
 use super::hello::REDIS_VERSION;
 use super::replication_role;
@@ -167,10 +168,10 @@ fn stats(resp: &Resp) -> Fields {
         ("total_connections_received", clients.total().to_string()),
         ("total_commands_processed", clients.commands.load(Ordering::Relaxed).to_string()),
         ("instantaneous_ops_per_sec", clients.rate.per_second(clients.uptime_ms()).to_string()),
-        ("expired_keys", metrics.leader_expirations.get().to_string()),
-        ("evicted_keys", metrics.leader_evictions.get().to_string()),
-        ("keyspace_hits", metrics.hits.get().to_string()),
-        ("keyspace_misses", metrics.misses.get().to_string()),
+        ("expired_keys", metrics.of::<RaftMetrics>().leader_expirations.get().to_string()),
+        ("evicted_keys", metrics.of::<RaftMetrics>().leader_evictions.get().to_string()),
+        ("keyspace_hits", metrics.of::<ServiceMetrics>().hits.get().to_string()),
+        ("keyspace_misses", metrics.of::<ServiceMetrics>().misses.get().to_string()),
         ("pubsub_channels", channels.get().to_string()),
         ("pubsub_patterns", patterns.get().to_string()),
         ("pubsubshard_channels", sharded.get().to_string()),

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::types::{Batch, Consistency, Expiry, Reason};
 
+use crate::metrics::RaftMetrics;
 use crate::state_machine::StateMachine;
 use crate::testing::kit::{Cluster, Options, get, put, set};
 
@@ -26,14 +27,18 @@ async fn a_replica_that_differs_stops_and_shows_nothing() {
     for i in 0..200 {
         put(&group, &format!("key-{i}"), "v").await.unwrap();
     }
-    cluster.until("the difference is noticed", |c| c.metrics.digest_mismatches.get() > 0).await;
+    cluster
+        .until("the difference is noticed", |c| {
+            c.metrics.of::<RaftMetrics>().digest_mismatches.get() > 0
+        })
+        .await;
     cluster.until("it stops", |_| wrong.replica().progress().role == "stopped").await;
     let bounded = Consistency::Bounded { staleness_ms_max: 60_000 };
     for consistency in [Consistency::Stale, bounded] {
         let error = get(&wrong, "forged", consistency).await.unwrap_err();
         assert_eq!(error.reason, Reason::Stopping, "{consistency:?}");
     }
-    assert_eq!(cluster.metrics.digest_mismatches.get(), 1, "counted once");
+    assert_eq!(cluster.metrics.of::<RaftMetrics>().digest_mismatches.get(), 1, "counted once");
     // The others go on, and agree.
     put(&group, "after", "1").await.unwrap();
     let replica = right.replica();

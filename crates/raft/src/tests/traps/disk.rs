@@ -6,6 +6,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
 use raftcache_core::types::{Command, Consistency, Flush, NodeId, Outcome, Reason, Reply, SlotSet};
+use raftcache_storage::metrics::StorageMetrics;
 
 use crate::settings::RaftSettings;
 use crate::testing::kit::{Cluster, Options, get, put, soon};
@@ -25,7 +26,9 @@ async fn a_snapshot_that_cannot_be_written_is_given_up_and_tried_again() {
     for i in 0..30 {
         put(&group, &format!("key-{}", i % 3), &"v".repeat(10_000)).await.unwrap();
     }
-    let errors = || cluster.metrics.storage_errors.with_label_values(&["snapshot"]).get();
+    let errors = || {
+        cluster.metrics.of::<StorageMetrics>().storage_errors.with_label_values(&["snapshot"]).get()
+    };
     cluster.until("a snapshot is given up twice", |_| errors() >= 2).await;
     let progress = group.replica().progress();
     assert_eq!((progress.role, progress.snapshot_index), ("leader", 0), "it lives, and leads");

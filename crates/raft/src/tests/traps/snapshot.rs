@@ -12,6 +12,7 @@ use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
 use crate::frame_codec::{addressed, decode};
+use crate::metrics::RaftMetrics;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, decode_frame, encode_frame};
 use crate::testing::kit::{Cluster, Options, Tapped, put, set, soon};
@@ -53,7 +54,7 @@ async fn recovers(cluster: &Cluster, leader: NodeId, follower: NodeId) {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     cluster.wait_equal().await;
-    assert_eq!(cluster.metrics.digest_mismatches.get(), 0);
+    assert_eq!(cluster.metrics.of::<RaftMetrics>().digest_mismatches.get(), 0);
     assert_eq!(cluster.network.panics(), 0);
     let calls = cluster.wires[&leader].calls(follower, FrameKind::Snapshot);
     let chunks = (KEYS * VALUE_BYTES / (256 * 1024)) as u64;

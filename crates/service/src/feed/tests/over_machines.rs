@@ -12,6 +12,7 @@ use raftcache_raft::testing::kit::set;
 
 use super::*;
 use crate::feed::FeedLimits;
+use crate::metrics::ServiceMetrics;
 use crate::tests::machine_fake::Pair;
 use crate::{LocalGroup as _, Options};
 
@@ -66,14 +67,14 @@ async fn a_watch_of_other_keys_reads_nothing_and_outlasts_the_ring() {
     let mut idle = live(&pair, "{b}idle", Detail::Values).await;
     let mut stalled = live(&pair, "{b}busy", Detail::Values).await;
     let mut busy = live(&pair, "{b}busy", Detail::Keys).await;
-    let reads = pair.metrics[0].feed.catch_up_reads.get();
+    let reads = pair.metrics[0].of::<ServiceMetrics>().feed.catch_up_reads.get();
     for _ in 0..80 {
         put(&pair, "{b}busy", &"v".repeat(16 << 10)).await;
         assert_eq!(drain(&mut busy).await, ["set {b}busy"]);
     }
     put(&pair, "{b}idle", "1").await;
     assert_eq!(drain(&mut idle).await, ["set {b}idle=1"]);
-    assert_eq!(pair.metrics[0].feed.catch_up_reads.get(), reads);
+    assert_eq!(pair.metrics[0].of::<ServiceMetrics>().feed.catch_up_reads.get(), reads);
 
     // etcd#17529: a starved watch is told, and then continues.
     assert_eq!(drain(&mut stalled).await, ["resync too_old"]);
@@ -159,7 +160,10 @@ async fn watches_need_level_2_are_limited_and_end_at_a_stop() {
     watch.restart(WatchOptions::new(Filter::default(), WatchStart::Now), soon()).await.unwrap();
     assert!(drain(&mut watch).await.is_empty());
     assert!(matches!(refusal(&pair).await, Reason::ResourceExhausted { .. }));
-    assert_eq!((pair.refused("watchers"), pair.metrics[0].feed.watchers.get()), (1, 1));
+    assert_eq!(
+        (pair.refused("watchers"), pair.metrics[0].of::<ServiceMetrics>().feed.watchers.get()),
+        (1, 1)
+    );
     pair.nodes[0].shutdown().await;
     assert!(matches!(watch.next().await, Ok(WatchUpdate::Progress { .. })));
     assert_eq!(watch.next().await.unwrap_err().reason, Reason::Stopping);

@@ -4,47 +4,49 @@
 use std::collections::BTreeMap;
 
 use prometheus::{IntGauge, IntGaugeVec};
+use raftcache_base::metric_set;
+use raftcache_base::metrics::Section;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::NodeId;
 
-use super::Registrar;
-
+/// Not `node` and `zone`, which scrape configurations for Kubernetes often set.
+const IDENTITY: &[&str] = &["node_id", "node_zone", "durability"];
 const NODE_STATES: [&str; 4] = ["member", "draining", "maintenance", "silent"];
 
-#[derive(Clone, Debug)]
-pub struct TableMetrics {
-    node_info: IntGaugeVec,
-    nodes: IntGaugeVec,
-    slots_to_move: IntGauge,
-    eviction: IntGaugeVec,
-    entries_max: IntGauge,
-    shard_memory: IntGauge,
-    slots: IntGaugeVec,
-    replicas_wanted: IntGaugeVec,
-    replica_moving: IntGaugeVec,
+metric_set! {
+    pub struct TableMetrics(r) {
+        /// This node's id, zone and durability.
+        #[metric(Section::Cluster, "1")]
+        node_info: IntGaugeVec = r.gauges("node_info", "1; the labels describe this node", IDENTITY);
+        /// Registered nodes: `member`, `draining`, `maintenance` or `silent`.
+        #[metric(Section::Cluster, "nodes")]
+        nodes: IntGaugeVec = r.gauges("cluster_nodes", "Registered nodes", &["state"]);
+        /// Slots that still have to migrate.
+        #[metric(Section::Cluster, "slots")]
+        slots_to_move: IntGauge = r.gauge("cluster_slots_to_move", "Slots that still have to migrate");
+        /// 1 for the cluster's [eviction policy](../guide/eviction.md).
+        #[metric(Section::Cluster, "-")]
+        eviction: IntGaugeVec = r.gauges("cluster_eviction_info", "1 for the eviction policy", &["policy"]);
+        /// The cache's limit in entries; 0 for none.
+        #[metric(Section::Cluster, "entries")]
+        entries_max: IntGauge = r.gauge("cluster_max_entries", "The limit in entries; 0 for none");
+        /// Each shard's limit of bytes that cannot spill; 0 for none.
+        #[metric(Section::Cluster, "bytes")]
+        shard_memory: IntGauge =
+            r.gauge("cluster_shard_memory_max_bytes", "Limit of a shard's unspillable bytes; 0 for none");
+        /// Slots that the shard owns. On every node.
+        #[metric(Section::Shards, "slots")]
+        slots: IntGaugeVec = r.gauges("shard_slots", "Slots that the shard owns", &["shard"]);
+        /// `cluster.replicas`. On every node.
+        #[metric(Section::Shards, "replicas")]
+        replicas_wanted: IntGaugeVec = r.gauges("shard_replicas_wanted", "Configured replicas", &["shard"]);
+        /// A replica is being moved or replaced. On every node.
+        #[metric(Section::Shards, "0 or 1")]
+        replica_moving: IntGaugeVec = r.gauges("shard_replica_moving", "1 while a replica moves", &["shard"]);
+    }
 }
 
 impl TableMetrics {
-    pub(super) fn new(r: &mut Registrar) -> Self {
-        let shard = &["shard"];
-        // Not `node` and `zone`, which scrape configurations for Kubernetes often set.
-        let identity = &["node_id", "node_zone", "durability"];
-        TableMetrics {
-            node_info: r.gauges("node_info", "1; the labels describe this node", identity),
-            nodes: r.gauges("cluster_nodes", "Registered nodes", &["state"]),
-            slots_to_move: r.gauge("cluster_slots_to_move", "Slots that still have to migrate"),
-            eviction: r.gauges("cluster_eviction_info", "1 for the eviction policy", &["policy"]),
-            entries_max: r.gauge("cluster_max_entries", "The limit in entries; 0 for none"),
-            shard_memory: r.gauge(
-                "cluster_shard_memory_max_bytes",
-                "Limit of a shard's unspillable bytes; 0 for none",
-            ),
-            slots: r.gauges("shard_slots", "Slots that the shard owns", shard),
-            replicas_wanted: r.gauges("shard_replicas_wanted", "Configured replicas", shard),
-            replica_moving: r.gauges("shard_replica_moving", "1 while a replica moves", shard),
-        }
-    }
-
     /// Sets all gauges, and drops those of removed shards.
     pub fn refresh(&self, table: &RoutingTable, node: NodeId, durability: &str) {
         for gauges in [&self.node_info, &self.slots, &self.replicas_wanted, &self.replica_moving] {
