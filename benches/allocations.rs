@@ -13,10 +13,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::Expiry;
+use raftcache_raft::testing::kit::{Cluster, Options};
+use raftcache_raft::testing::workload::{set, within};
 use raftcache_storage::raft_engine_wal::RaftEngineWal;
 use raftcache_storage::sled_wal::SledWal;
 use raftcache_storage::wal::{FlushMode, Wal};
-use raftcache_test_support::shard::{Cluster, Plan, set, within};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
 #[global_allocator]
@@ -46,8 +47,9 @@ async fn main() {
     for log in ["none", "raft-engine", "sled"] {
         for value_bytes in [64, 64 * 1024] {
             let dir = tempfile::tempdir().unwrap();
-            let plan = Plan { wals: wals(log, dir.path()), ..Plan::simulated(1, GROUP_BYTES_MAX) };
-            let cluster = Cluster::start(plan).await;
+            let options =
+                Options { wals: wals(log, dir.path()), ..Options::bare(1, GROUP_BYTES_MAX) };
+            let cluster = Cluster::with(options).await;
             let (_, leader) = cluster.leader(&[]).await;
             let value = Bytes::from(vec![b'v'; value_bytes]);
             let run = async |sets: usize| {

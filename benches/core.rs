@@ -19,7 +19,8 @@ use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{Batch, Expiry, Write};
-use raftcache_test_support::shard::{Cluster, Plan, Random, set, within};
+use raftcache_raft::testing::kit::{Cluster, Options};
+use raftcache_raft::testing::workload::{Random, set, within};
 
 const VALUE_BYTES: usize = 64;
 const KEYS: u64 = 100_000;
@@ -153,7 +154,7 @@ fn batcher(c: &mut Criterion) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("threads");
     let (cluster, leader) = runtime.block_on(async {
-        let cluster = Cluster::start(Plan::simulated(1, ROOMY_BYTES)).await;
+        let cluster = Cluster::with(Options::bare(1, ROOMY_BYTES)).await;
         let (_, leader) = cluster.leader(&[]).await;
         (cluster, leader)
     });

@@ -17,7 +17,7 @@ use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{Batch, Expiry};
-use raftcache_test_support::shard;
+use raftcache_raft::testing::workload;
 
 /// Operations of one round, and rounds that are counted.
 const KEYS: usize = 256;
@@ -53,7 +53,7 @@ const PIECES: [Piece; 5] = [
 ];
 
 fn work(piece: usize, rounds: usize) {
-    let set = |n| shard::set(format!("key-{n:012}"), Bytes::from_static(VALUE), Expiry::Never);
+    let set = |n| workload::set(format!("key-{n:012}"), Bytes::from_static(VALUE), Expiry::Never);
     let batch = Batch { writes: (0..KEYS).map(set).collect(), ..Batch::default() };
     let mut machine = Machine::new(MachineConfig {
         bytes_max: 64 << 20,

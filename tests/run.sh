@@ -19,21 +19,30 @@ run() {
   "$cargo" test "${workspace[@]}" --no-fail-fast "$@" 2>&1
 }
 
-# tests_of LIST: prints the tests whose names begin with a line of the list. Fails if a line matches none.
+# tests_of LISTING LIST: prints the tests whose names begin with a line of the list. Fails if a line matches none, or
+# tests of two binaries.
 tests_of() {
   awk '
-    NR == FNR { if (sub(/: test$/, "")) names[$0]; next }
+    function refuse(why) { print FILENAME ": " why " " $0 > "/dev/stderr"; exit 2 }
+    NR == FNR && /^[0-9]+ tests?, / { ended++; next }
+    NR == FNR { sub(/: test$/, ""); names[NR] = $0; binary[NR] = ended + 1; next }
     /^(#|$)/ { next }
-    { found = 0; for (name in names) if (index(name, $0) == 1) { print name; found = 1 } }
-    !found { print FILENAME ": no test begins with " $0 > "/dev/stderr"; exit 2 }
-  ' "$output/names" "$1"
+    {
+      found = 0
+      for (i in names) if (index(names[i], $0) == 1) {
+        if (found && found != binary[i]) refuse("tests of two binaries begin with")
+        print names[i]; found = binary[i]
+      }
+      if (!found) refuse("no test begins with")
+    }
+  ' "$@"
 }
 
 # Leaves out the tests beyond TIER: sets `tier` for cargo, and `filter` for cargo-nextest, which ignores exact skips.
 select_tier() {
-  "$cargo" test --quiet "${workspace[@]}" --tests -- --list > "$output/names" || exit
-  tests_of tests/long-tier > "$output/long" || exit
-  tests_of tests/ci-tier > "$output/ci" || exit
+  "$cargo" test --quiet "${workspace[@]}" --tests -- --list --format pretty > "$output/names" || exit
+  tests_of "$output/names" tests/long-tier > "$output/long" || exit
+  tests_of "$output/long" tests/ci-tier > "$output/ci" || exit
   local kept=/dev/null
   case "$TIER" in
     all) kept="$output/long" ;;
@@ -47,10 +56,10 @@ select_tier() {
 # Without cargo-nextest. Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep
 # the processors busy; what the second lane says is shown when the first has ended.
 run_in_lanes() {
-  local first=(--lib --bins --examples) second=(--test cluster --test memory)
+  local first=(--lib --bins --examples --test simulation) second=(--test cluster --test memory --test wal)
   # Little is left of the second lane, and these tests mostly wait too.
   if [[ "$TIER" == quick ]]; then second+=(--test protocols); fi
-  for file in tests/*/main.rs {core,jepsen-like}/tests/*/main.rs; do
+  for file in tests/*/main.rs {crates/*,jepsen-like}/tests/*/main.rs; do
     name="$(basename "$(dirname "$file")")"
     if [[ " ${second[*]} " != *" $name "* ]]; then first+=(--test "$name"); fi
   done

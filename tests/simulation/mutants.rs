@@ -207,7 +207,9 @@ fn finds(bug: Bug) {
     });
     let seconds = start.elapsed().as_secs_f64();
     println!("{bug:?} is seen with seed {seed} after {seconds:.1} s: {text}");
-    println!("replay: BUG={bug:?} SEED={seed} cargo test --test simulation replay -- --nocapture");
+    println!(
+        "replay: BUG={bug:?} SEED={seed} cargo test --workspace --test simulation replay -- --nocapture"
+    );
 }
 
 #[test]
@@ -302,8 +304,7 @@ fn finds_a_shard_that_keeps_what_it_gave() {
 
 #[test]
 fn each_mutant_is_documented() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/testing.md");
-    let text = std::fs::read_to_string(path).unwrap();
+    let text = raftcache_tidy::pages::read("docs/internals/testing.md");
     for mutant in &MUTANTS {
         let row = format!("| `{:?}` |", mutant.bug);
         assert_eq!(text.matches(&row).count(), 1, "rows {row} of docs/internals/testing.md");

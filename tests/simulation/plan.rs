@@ -170,7 +170,7 @@ impl Plan {
         if !self.without.is_empty() {
             settings += &format!(" WITHOUT={}", Vec::from_iter(self.without.clone()).join(","));
         }
-        format!("{settings} cargo test --test simulation {test} -- --nocapture")
+        format!("{settings} cargo test --workspace --test simulation {test} -- --nocapture")
     }
 
     /// How far the walls are apart at first, milliseconds: in every other run they agree, and the time of day is

@@ -150,8 +150,7 @@ fn every_safeguard_is_needed() {
 
 #[test]
 fn each_safeguard_is_documented() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/testing.md");
-    let text = std::fs::read_to_string(path).unwrap();
+    let text = raftcache_tidy::pages::read("docs/internals/testing.md");
     for (rule, promise) in RULES {
         let name = format!("| `{rule:?}` |");
         let has_row = text.lines().any(|line| line.starts_with(&name) && line.contains(promise));

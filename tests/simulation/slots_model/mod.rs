@@ -106,8 +106,7 @@ fn known_gaps_are_still_there() {
 
 #[test]
 fn each_safeguard_and_gap_is_documented() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/internals/testing.md");
-    let text = std::fs::read_to_string(path).unwrap();
+    let text = raftcache_tidy::pages::read("docs/internals/testing.md");
     for Without { safeguard, violates, .. } in SAFEGUARDS.iter().chain(&GAPS) {
         let name = format!("| `{safeguard:?}` |");
         let rows = text.lines().filter(|line| line.starts_with(&name) && line.contains(violates));

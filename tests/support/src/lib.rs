@@ -11,7 +11,6 @@ pub mod mount;
 pub mod one_shard;
 pub mod ports;
 pub mod process;
-pub mod shard;
 pub mod skip;
 
 use std::path::PathBuf;

@@ -21,6 +21,7 @@ const ORDER: &[(&str, &[&str])] = &[
     ("controller", &["service"]),
     ("node", &["front", "controller"]),
     ("cli", &["node", "loadgen"]),
+    ("simulation", &["node", "jepsen"]),
     // The last two only for the tests of processes, and the benchmarks.
     ("raftcache", &["node", "cli", "jepsen", "test-support"]),
 ];
@@ -58,7 +59,8 @@ impl Manifest {
 }
 
 fn manifests() -> impl Iterator<Item = Manifest> {
-    let paths = packages().into_iter().map(|dir| dir.join("Cargo.toml"));
+    let paths =
+        packages().into_iter().chain(["tests/simulation".into()]).map(|dir| dir.join("Cargo.toml"));
     paths.map(|path| Manifest::parse(&read(&path.to_string_lossy())))
 }
 

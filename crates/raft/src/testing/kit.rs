@@ -1,6 +1,7 @@
-//! A group of three over the simulated network and simulated disks, under virtual time.
+//! A group of three over the simulated network. Its disks and clocks are simulated too, unless [`Options`] names real ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use raftcache_base::metrics::Metrics;
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::{Instant, SystemClock, now};
 use raftcache_base::runtime::sim_clock::SimClock;
 use raftcache_base::runtime::task;
 use raftcache_base::transport::cluster_clock::ClusterClock;
@@ -25,6 +26,7 @@ use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Get, GroupId, LogKey, NodeId, Query,
     ReplicaId, Set, Value, ValueKind, Write,
 };
+use raftcache_storage::disk::RealDisk;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::SimFiles;
@@ -44,6 +46,8 @@ use crate::shard_group::ShardGroup;
 use crate::tier::residency::Residency;
 
 pub const GROUP: GroupId = GroupId(1);
+/// The first members.
+pub const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 /// What all walls show at first.
 pub const WALL_MS: u64 = 1_800_000_000_000;
 
@@ -241,6 +245,19 @@ pub struct Options {
     pub tier_memory: Option<u64>,
     /// Whether log entries use that tier too.
     pub spills_log: bool,
+    /// Only the replicas run: nodes do not compare clocks, frames pass no [`Wire`], and only a node with a write-ahead
+    /// log syncs its snapshots.
+    pub bare: bool,
+    /// Real snapshot files below this directory, and the machine's clock.
+    pub dir: Option<PathBuf>,
+    /// A write-ahead log for each of [`NODES`], instead of `wal`.
+    pub wals: Vec<Arc<dyn Wal>>,
+}
+
+impl Options {
+    pub fn bare(seed: u64, bytes_max: u64) -> Self {
+        Options { seed, bytes_max, bare: true, ..Options::default() }
+    }
 }
 
 impl Default for Options {
@@ -253,6 +270,9 @@ impl Default for Options {
             flush_delay: Duration::from_micros(500),
             tier_memory: None,
             spills_log: true,
+            bare: false,
+            dir: None,
+            wals: Vec::new(),
         }
     }
 }
@@ -279,7 +299,9 @@ impl Cluster {
 
     pub async fn with(options: Options) -> Self {
         let seed = options.seed;
-        crate::runtime::seed_thread(seed);
+        if options.dir.is_none() {
+            crate::runtime::seed_thread(seed);
+        }
         let mut cluster = Cluster {
             options,
             network: SimNetwork::new(seed),
@@ -317,19 +339,25 @@ impl Cluster {
         let wal: Option<Arc<dyn Wal>> = if self.options.wal {
             Some(SimWal::new(machinery.disk, self.options.flush_delay))
         } else {
-            None
+            self.options.wals.get(node.0 as usize - 1).cloned()
         };
-        let clock = ClusterClock::new(machinery.clock);
+        let (clock, files) = match &self.options.dir {
+            Some(dir) => (
+                ClusterClock::new(Arc::new(SystemClock)),
+                SnapshotFiles::new(Arc::new(RealDisk), dir.join(node.to_string())),
+            ),
+            None => (
+                ClusterClock::new(machinery.clock),
+                SnapshotFiles::new(machinery.files, "/snapshots"),
+            ),
+        };
+        let mut files = files.unwrap();
+        if self.options.bare && wal.is_none() {
+            files = files.without_sync();
+        }
         let handler = NodeHandler { group: Arc::default(), clock: Arc::clone(&clock) };
         self.network.register(node, Arc::new(handler.clone()));
-        let transport =
-            WiredTransport { inner: self.network.transport(node), wire: self.wires[&node].clone() };
-        let ids: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
-        // The clocks of a node that crashes end with its network.
-        let (peers, all) = (self.network.transport(node), move || ids.clone());
-        let metrics = Arc::clone(&self.metrics);
-        let run = Arc::clone(&clock).run(node, peers, all, metrics, self.cancel.clone());
-        drop(task::spawn("clocks", run));
+        let transport = self.connect(node, &clock);
         let interval = settings.heartbeat;
         let residency = self.open_tier(node).await;
         let tier = residency.as_ref().zip(self.options.tier_memory);
@@ -337,9 +365,9 @@ impl Cluster {
         let deps = ReplicaDeps {
             log_tier: tier.map(|(of, bytes)| LogTier::new(of.log().clone(), bytes / 8, 1 << 30)),
             residency,
-            transport: Arc::new(transport),
+            transport,
             wal,
-            files: Arc::new(SnapshotFiles::new(machinery.files, "/snapshots").unwrap()),
+            files: Arc::new(files),
             storage: Reporter::unwatched(Arc::clone(&self.metrics)),
             lost: self.lost.clone(),
             clock,
@@ -363,6 +391,21 @@ impl Cluster {
         *handler.group.write() = Some(group.clone());
         self.groups.insert(node, group);
         Ok(())
+    }
+
+    fn connect(&self, node: NodeId, clock: &Arc<ClusterClock>) -> SharedTransport {
+        if self.options.bare {
+            return self.network.transport(node);
+        }
+        let transport =
+            WiredTransport { inner: self.network.transport(node), wire: self.wires[&node].clone() };
+        let ids: BTreeSet<NodeId> = (1..=3).map(NodeId).collect();
+        // The clocks of a node that crashes end with its network.
+        let (peers, all) = (self.network.transport(node), move || ids.clone());
+        let metrics = Arc::clone(&self.metrics);
+        let run = Arc::clone(clock).run(node, peers, all, metrics, self.cancel.clone());
+        drop(task::spawn("clocks", run));
+        Arc::new(transport)
     }
 
     async fn open_tier(&mut self, node: NodeId) -> Option<Arc<Residency>> {
@@ -438,6 +481,35 @@ impl Cluster {
             assert!(now() < deadline, "replicas did not become equal: {states:?} (seed {seed})");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
+    }
+
+    /// Waits until all replicas stand at one index; their digests must then agree (INV-3).
+    pub async fn wait_same_index(&self) {
+        let deadline = now() + Duration::from_secs(60);
+        loop {
+            let states: Vec<(u64, u64)> = self
+                .groups
+                .values()
+                .map(|g| g.replica().with_applied(|m, _, index| (index, m.digest())))
+                .collect();
+            if states.windows(2).all(|w| w[0].0 == w[1].0) {
+                assert!(states.windows(2).all(|w| w[0] == w[1]), "INV-3: {states:?}");
+                return;
+            }
+            assert!(now() < deadline, "replicas did not reach one index: {states:?}");
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    pub fn digest_mismatches(&self) -> u64 {
+        self.metrics.digest_mismatches.get()
+    }
+
+    pub async fn shutdown(&self) {
+        for group in self.groups.values() {
+            group.shutdown().await;
+        }
+        self.cancel.cancel();
     }
 }
 

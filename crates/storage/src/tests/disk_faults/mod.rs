@@ -278,7 +278,7 @@ fn run_all<E: Engine>(subject: &Subject<E>, faults: &[(Fault, u64)]) -> BTreeMap
                         }
                         Verdict::Wrong(what) => count.wrong.push(format!(
                             "{what}\n  RAFTCACHE_DISK_SEED={} RAFTCACHE_DISK_CASE={}:{fault:?}:{number} \
-                             cargo test --lib storage::tests::disk_faults -- --nocapture",
+                             cargo test -p raftcache-storage tests::disk_faults -- --nocapture",
                             subject.seed,
                             E::NAME
                         )),

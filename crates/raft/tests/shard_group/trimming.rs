@@ -6,7 +6,8 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{Expiry, NodeId};
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
-use raftcache_test_support::shard::{Cluster, Plan, set, within};
+use raftcache_raft::testing::kit::{Cluster, Options};
+use raftcache_raft::testing::workload::{set, within};
 
 const MIB: u64 = 1 << 20;
 
@@ -26,7 +27,7 @@ async fn write_mib(cluster: &Cluster, without: &[NodeId], count: u64) -> Vec<u64
 
 #[tokio::test(start_paused = true)]
 async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapshot() {
-    let cluster = Cluster::start(Plan::simulated(7, 8 * MIB)).await;
+    let cluster = Cluster::with(Options::bare(7, 8 * MIB)).await;
     let assert_trimmed =
         |logs: Vec<u64>| assert!(logs.iter().all(|log| *log <= MIB / 4), "{logs:?}");
     assert_trimmed(write_mib(&cluster, &[], 1).await);
@@ -43,16 +44,10 @@ async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapsh
         cluster.network.partition(&[&[old], &others]);
         write_mib(&cluster, &[old], 1).await;
         cluster.network.heal();
-        cluster.wait_equal().await;
+        cluster.wait_same_index().await;
         assert_trimmed(settled_logs(&cluster).await);
     }
-    assert!(
-        cluster.metrics.values().all(|metrics| metrics
-            .of::<RaftMetrics>()
-            .snapshots_installed
-            .get()
-            == 0)
-    );
+    assert_eq!(cluster.metrics.of::<RaftMetrics>().snapshots_installed.get(), 0);
     cluster.shutdown().await;
 }
 
@@ -60,7 +55,7 @@ async fn logs_are_trimmed_and_a_failover_with_a_lagging_follower_needs_no_snapsh
 #[tokio::test(start_paused = true)]
 async fn the_budget_bounds_the_log_if_members_report_no_applied_index() {
     let settings = RaftSettings { snapshot_log_size: MIB, ..RaftSettings::default() };
-    let cluster = Cluster::start(Plan { settings, ..Plan::simulated(7, 8 * MIB) }).await;
+    let cluster = Cluster::with(Options { settings, ..Options::bare(7, 8 * MIB) }).await;
     cluster.network.set_filter(Box::new(|_, _, kind| kind != FrameKind::Applied));
     for _ in 0..2 {
         let logs = write_mib(&cluster, &[], 2).await;

@@ -16,7 +16,7 @@ use raftcache_storage::raft_engine_wal::{RaftEngineWal, Sizes};
 use raftcache_storage::sled_wal::SledWal;
 use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 
-use crate::ALONE;
+static ALONE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 const DIR: &str = "RAFTCACHE_TEST_WAL_DIR";
 const LOGS: u64 = 4;
@@ -110,7 +110,7 @@ fn a_killed_process_keeps_what_it_acknowledged_before_the_device_has_it_on_raft_
 }
 
 fn kill_and_look(engine: &str, mode: &str) {
-    let _alone = ALONE.blocking_lock();
+    let _alone = ALONE.lock();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("wal");
     let mut total = 0;

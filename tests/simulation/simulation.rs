@@ -1,7 +1,7 @@
 //! Whole nodes in one thread under virtual time, with faults from a seed; what clients saw is checked
 //! against the promises (INV-1 to INV-7). See docs/internals/testing.md.
 //!
-//! `SEED=123 cargo test --test simulation replay -- --nocapture` replays one seed; with `RUST_LOG`
+//! `SEED=123 cargo test --workspace --test simulation replay -- --nocapture` replays one seed; with `RUST_LOG`
 //! set it also shows what the nodes logged. `BUG=EchoLife` puts a bug of `mutants.rs` back.
 
 #![recursion_limit = "256"]
@@ -41,7 +41,6 @@ mod run;
 mod scans;
 mod scenarios;
 mod scripts;
-mod shard_group;
 mod shrink;
 mod slots;
 mod slots_model;
@@ -247,7 +246,7 @@ fn asked() -> Option<Plan> {
     Some(without.split_terminator(',').fold(Plan::new(seed, bug), Plan::leave_out))
 }
 
-/// `SEED=123 cargo test --test simulation replay -- --nocapture`
+/// `SEED=123 cargo test --workspace --test simulation replay -- --nocapture`
 #[test]
 fn replay() {
     let Some(plan) = asked() else { return };
@@ -258,7 +257,7 @@ fn replay() {
     assert!(outcome.violations.is_empty(), "{}", outcome.violations.join("\n"));
 }
 
-/// `SEED=123 cargo test --test simulation story -- --nocapture`
+/// `SEED=123 cargo test --workspace --test simulation story -- --nocapture`
 #[test]
 fn story() {
     if let Some((plan, outcome)) = asked().and_then(shrink::shrink) {

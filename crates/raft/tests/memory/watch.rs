@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use raftcache_base::runtime::task;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_test_support::shard::Cluster;
+use raftcache_raft::testing::kit::Cluster;
+use raftcache_storage::testing::disk_bytes;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -58,20 +59,6 @@ impl Peaks {
             mib(3 * self.formula())
         );
     }
-}
-
-/// Bytes of all files below a directory.
-pub fn disk_bytes(dir: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
-    entries
-        .flatten()
-        .map(|entry| match entry.metadata() {
-            Ok(meta) if meta.is_dir() => disk_bytes(&entry.path()),
-            Ok(meta) => meta.len(),
-            // Files are replaced while we look.
-            Err(_) => 0,
-        })
-        .sum()
 }
 
 fn resident_peak() -> u64 {

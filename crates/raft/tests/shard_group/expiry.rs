@@ -7,7 +7,8 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Expiry, Get, NodeId, Query};
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_test_support::shard::{Cluster, NODES, Plan, read, set, within};
+use raftcache_raft::testing::kit::{Cluster, NODES, Options};
+use raftcache_raft::testing::workload::{read, set, within};
 
 const KEYS: u64 = 1_000;
 /// Deadlines are 1 ms apart, from here on.
@@ -71,7 +72,7 @@ async fn run(kill_ms: u64, skew_ms: i64, cut_off: bool, by_snapshot: bool) {
     let case = format!(
         "seed 7, kill at {kill_ms} ms, skew {skew_ms} ms, cut off {cut_off}, snapshot {by_snapshot}"
     );
-    let cluster = Cluster::start(Plan::simulated(7, 8 << 20)).await;
+    let cluster = Cluster::with(Options::bare(7, 8 << 20)).await;
     let (old, leader) = cluster.leader(&[]).await;
     for node in cluster.others(old) {
         cluster.clocks[&node].jump(skew_ms);
@@ -140,7 +141,7 @@ async fn rejoin(
         leader.write(vec![set("after", "x", Expiry::Never)], within(5)).await.unwrap();
     }
     cluster.network.heal();
-    cluster.wait_equal().await;
+    cluster.wait_same_index().await;
     let snapshot = cluster.groups[&old].replica().progress().snapshot_index;
     assert_eq!(snapshot > 0, by_snapshot, "the old leader caught up as planned");
     for node in NODES {
@@ -156,7 +157,7 @@ async fn rejoin(
         assert!(seen.linearizable(leads, &group).await, "a leader answers");
         seen.stale(cluster).await;
     }
-    cluster.wait_equal().await;
+    cluster.wait_same_index().await;
     assert_eq!(cluster.digest_mismatches(), 0, "INV-3");
 }
 
@@ -184,7 +185,7 @@ async fn cut_off_around_the_deadlines_with_clocks_10_s_ahead() {
 #[tokio::test(start_paused = true)]
 async fn skew_moves_no_deadline() {
     for skew_ms in [-10_000, 0, 10_000] {
-        let cluster = Cluster::start(Plan::simulated(11, 8 << 20)).await;
+        let cluster = Cluster::with(Options::bare(11, 8 << 20)).await;
         let (old, leader) = cluster.leader(&[]).await;
         for node in cluster.others(old) {
             cluster.clocks[&node].jump(skew_ms);

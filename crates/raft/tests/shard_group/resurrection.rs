@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use raftcache_core::types::{Command, Condition, Consistency, Delete, Expiry, Write};
-use raftcache_test_support::shard::{Cluster, Plan, read, set, within};
+use raftcache_raft::testing::kit::{Cluster, Options};
+use raftcache_raft::testing::workload::{read, set, within};
 
 fn delete(key: Bytes) -> Write {
     let command = Command::Delete(Delete { key, condition: Condition::Always });
@@ -13,7 +14,7 @@ fn delete(key: Bytes) -> Write {
 
 #[tokio::test(start_paused = true)]
 async fn deleted_and_evicted_keys_stay_away() {
-    let cluster = Cluster::start(Plan::simulated(9, 1 << 20)).await;
+    let cluster = Cluster::with(Options::bare(9, 1 << 20)).await;
     let (old, leader) = cluster.leader(&[]).await;
     let behind = cluster.others(old)[0];
     let keys: Vec<Bytes> = (0..3_000).map(|i| Bytes::from(format!("key-{i}"))).collect();
@@ -37,7 +38,7 @@ async fn deleted_and_evicted_keys_stay_away() {
     leader.replica().snapshot_now(within(5)).await.unwrap();
     leader.replica().purge_to_snapshot().await.unwrap();
     cluster.network.heal();
-    cluster.wait_equal().await;
+    cluster.wait_same_index().await;
     assert!(cluster.groups[&behind].replica().progress().snapshot_index > 0, "by snapshot");
     // The replica that was behind leads now.
     while !cluster.groups[&behind].replica().is_leader() {

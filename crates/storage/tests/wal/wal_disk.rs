@@ -8,10 +8,10 @@ use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 use raftcache_storage::raft_engine_wal::RaftEngineWal;
 use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::testing::disk_bytes;
 use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 
-use crate::watch::{MIB, disk_bytes};
-
+const MIB: u64 = 1 << 20;
 const RECORD: u64 = 256 * 1024;
 const KEPT: u64 = 32 * MIB / RECORD;
 

@@ -6,8 +6,6 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod feed;
-mod wal_disk;
-mod wal_kill;
 mod watch;
 
 use std::path::Path;
@@ -22,10 +20,11 @@ use raftcache_base::runtime::task;
 use raftcache_core::types::NodeId;
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
+use raftcache_raft::testing::kit::{Cluster, NODES, Options};
 use raftcache_storage::sled_wal::{FlushMode, SledWal};
+use raftcache_storage::testing::disk_bytes;
 use raftcache_storage::wal::Wal;
-use raftcache_test_support::shard::{Cluster, NODES, Plan};
-use watch::{MIB, Peaks, disk_bytes, watch};
+use watch::{MIB, Peaks, watch};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -45,9 +44,9 @@ async fn fed(dir: &Path, wals: Vec<Arc<dyn Wal>>, bytes: u64) -> (Cluster, Fed, 
         election_max: Duration::from_secs(30),
         ..RaftSettings::default()
     };
-    let plan = Plan { dir: Some(dir), wals, settings, ..Plan::simulated(7, LIMIT) };
+    let options = Options { dir: Some(dir.to_owned()), wals, settings, ..Options::bare(7, LIMIT) };
     let base = ALLOCATOR.current_usage() as u64;
-    let cluster = Cluster::start(plan).await;
+    let cluster = Cluster::with(options).await;
     let (node, leader) = cluster.leader(&[]).await;
     let watcher = watch(&cluster, dir, base);
     let hot = feed::hot_set(&leader, 2_000).await;
@@ -71,7 +70,7 @@ async fn fed(dir: &Path, wals: Vec<Arc<dyn Wal>>, bytes: u64) -> (Cluster, Fed, 
     (fed.hot_reads, fed.hot_missed) = readers.stop().await;
     fed.hot_alive = feed::alive(&leader, &hot).await;
     let took = started.elapsed();
-    cluster.wait_equal().await;
+    cluster.wait_same_index().await;
     assert_eq!(cluster.digest_mismatches(), 0, "INV-3");
     let peaks = watcher.stop().await;
     println!(
@@ -89,7 +88,7 @@ async fn fed(dir: &Path, wals: Vec<Arc<dyn Wal>>, bytes: u64) -> (Cluster, Fed, 
         fed.hot_reads,
         fed.hot_missed
     );
-    let (m, stats) = (&cluster.metrics[&node], leader.replica().with_machine(|m| m.stats()));
+    let (m, stats) = (&cluster.metrics, leader.replica().with_machine(|m| m.stats()));
     println!(
         "touches a write {:.3}, share of log bytes {:.4} %; keys {}, evictions {}",
         m.of::<RaftMetrics>().touches.get() as f64 / fed.writes as f64,

@@ -7,17 +7,18 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::types::{Consistency, Expiry};
-use raftcache_test_support::shard::{Cluster, Plan, read, set, within};
+use raftcache_raft::testing::kit::{Cluster, Options};
+use raftcache_raft::testing::workload::{read, set, within};
 
 #[tokio::test(start_paused = true)]
 async fn readers_make_no_entries_while_nothing_is_due() {
-    let cluster = Cluster::start(Plan::simulated(5, 8 << 20)).await;
+    let cluster = Cluster::with(Options::bare(5, 8 << 20)).await;
     let (_, leader) = cluster.leader(&[]).await;
     let keys: Vec<Bytes> = (0..100).map(|i| Bytes::from(format!("key-{i}"))).collect();
     let far = Expiry::AfterMs(3_600_000);
     let writes = keys.iter().map(|key| set(key.clone(), "v", far)).collect();
     leader.write(writes, within(5)).await.unwrap();
-    cluster.wait_equal().await;
+    cluster.wait_same_index().await;
     let before = leader.replica().progress().last_index;
     let end = now() + Duration::from_secs(30);
     let mut reads = 0;
@@ -34,7 +35,7 @@ async fn readers_make_no_entries_while_nothing_is_due() {
 
 #[tokio::test(start_paused = true)]
 async fn one_tick_in_50_ms_for_all_readers() {
-    let cluster = Cluster::start(Plan::simulated(5, 8 << 20)).await;
+    let cluster = Cluster::with(Options::bare(5, 8 << 20)).await;
     let (_, leader) = cluster.leader(&[]).await;
     // A key comes due every 2 ms for two seconds, so that nearly every read meets a due one.
     let keys: Vec<Bytes> = (0..1_000).map(|i| Bytes::from(format!("key-{i}"))).collect();

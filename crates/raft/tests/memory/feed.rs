@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::task;
 use raftcache_core::types::{Consistency, Expiry, Reason, Reply};
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_test_support::shard::{Random, read, set, within};
+use raftcache_raft::testing::workload::{Random, read, set, within};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;

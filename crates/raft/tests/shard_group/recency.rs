@@ -6,7 +6,8 @@ use raftcache_core::shard::keyspace::logical_bytes;
 use raftcache_core::types::{Consistency, Expiry};
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_test_support::shard::{Cluster, Plan, Random, read, set, within};
+use raftcache_raft::testing::kit::{Cluster, Options};
+use raftcache_raft::testing::workload::{Random, read, set, within};
 
 const LIMIT: u64 = 1 << 18;
 const UNIVERSE: usize = 8_000;
@@ -98,7 +99,7 @@ struct Outcome {
 
 /// Runs a trace; the leadership moves on at each of `changes`, and hints waiting are lost.
 async fn run(trace: &[Step], changes: &[usize]) -> Outcome {
-    let cluster = Cluster::start(Plan::simulated(SEED, LIMIT)).await;
+    let cluster = Cluster::with(Options::bare(SEED, LIMIT)).await;
     let (mut node, mut leader) = cluster.leader(&[]).await;
     let (mut hits, mut reads) = (0, 0);
     for (i, one) in trace.iter().enumerate() {
@@ -115,21 +116,15 @@ async fn run(trace: &[Step], changes: &[usize]) -> Outcome {
             reads += one.reads.len();
         }
     }
-    cluster.wait_equal().await;
+    cluster.wait_same_index().await;
     assert_eq!(cluster.digest_mismatches(), 0, "INV-3");
-    let sum = |f: fn(&raftcache_base::metrics::Metrics) -> u64| -> u64 {
-        cluster.metrics.values().map(|m| f(m)).sum()
-    };
+    let metrics = cluster.metrics.of::<RaftMetrics>();
     Outcome {
         percent: 100.0 * hits as f64 / reads as f64,
-        writes: cluster
-            .metrics
-            .values()
-            .map(|m| m.of::<RaftMetrics>().batch_writes.get_sample_sum() as u64)
-            .sum(),
-        touches: sum(|m| m.of::<RaftMetrics>().touches.get()),
-        touch_bytes: sum(|m| m.of::<RaftMetrics>().touch_bytes.get()),
-        batch_bytes: sum(|m| m.of::<RaftMetrics>().batch_bytes.get()),
+        writes: metrics.batch_writes.get_sample_sum() as u64,
+        touches: metrics.touches.get(),
+        touch_bytes: metrics.touch_bytes.get(),
+        batch_bytes: metrics.batch_bytes.get(),
     }
 }
 
@@ -170,7 +165,7 @@ async fn hit_ratio_within_a_point_of_an_exact_lru() {
 
 #[tokio::test(start_paused = true)]
 async fn a_read_hot_set_survives_a_stream_of_new_keys() {
-    let cluster = Cluster::start(Plan::simulated(SEED, LIMIT)).await;
+    let cluster = Cluster::with(Options::bare(SEED, LIMIT)).await;
     let (_, leader) = cluster.leader(&[]).await;
     let hot: Vec<Bytes> = (0..250).map(|i| Bytes::from(format!("hot-{i}"))).collect();
     let writes = hot.iter().map(|k| set(k.clone(), vec![1; 100], Expiry::Never)).collect();
