@@ -3,7 +3,6 @@
 
 mod application;
 mod cli;
-mod front;
 mod fuzz;
 mod http;
 mod offered;

@@ -25,6 +25,10 @@ mod publishing;
 pub mod resp;
 pub mod script_commands;
 pub mod socket;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 pub mod upgrade_page;
 pub mod validate;
 mod watch_session;

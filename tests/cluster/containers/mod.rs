@@ -10,9 +10,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_front::testing::grpc_json::Reflection;
 use raftcache_test_support::client::{Client, client, get, set, value, within};
 use raftcache_test_support::commands::readme;
-use raftcache_test_support::grpc_json::Reflection;
 
 use crate::containers::stack::{Stack, missing};
 

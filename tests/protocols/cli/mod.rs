@@ -1,5 +1,6 @@
 //! The command line as a user meets it: the real binary, with its own environment.
 
+mod key_commands;
 mod written_settings;
 
 use std::process::{Child, Command, Output, Stdio};

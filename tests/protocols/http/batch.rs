@@ -1,8 +1,8 @@
 //! Batches and counters, against a real node of four shards.
 
+use raftcache_front::testing::caller::{Answer, JSON};
 use serde_json::{Value, json};
 
-use crate::http::caller::{Answer, JSON};
 use crate::http::node::OneNode;
 
 pub async fn all(node: &OneNode) {

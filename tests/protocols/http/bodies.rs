@@ -1,8 +1,7 @@
 //! Bodies as tools send them: none at all, after a byte order mark, and with versions as strings.
 
+use raftcache_front::testing::caller::{Caller, JSON};
 use serde_json::{Value, json};
-
-use crate::http::caller::{Caller, JSON};
 
 const BOM: &str = "\u{feff}";
 

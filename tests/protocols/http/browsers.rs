@@ -1,6 +1,6 @@
 //! What web pages send is refused, and what programs send is not.
 
-use crate::http::caller::{Caller, JSON};
+use raftcache_front::testing::caller::{Caller, JSON};
 
 const CHROME: (&str, &str) = (
     "user-agent",

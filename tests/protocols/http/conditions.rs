@@ -1,9 +1,9 @@
 //! Entity tags and preconditions (RFC 9110, section 13), against a real node.
 
 use futures_util::future::join_all;
+use raftcache_front::testing::caller::{Answer, Caller, JSON};
 use serde_json::json;
 
-use crate::http::caller::{Answer, Caller, JSON};
 use crate::http::node::OneNode;
 
 pub async fn all(node: &OneNode) {

@@ -5,11 +5,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
+use raftcache_front::testing::caller::{Answer, Caller};
+use raftcache_front::testing::openapi;
 use serde_json::{Value, json};
 
-use crate::http::caller::{Answer, Caller};
 use crate::http::node::OneNode;
-use crate::http::openapi;
 
 const WAIT: Duration = Duration::from_secs(120);
 

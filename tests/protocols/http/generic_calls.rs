@@ -5,9 +5,9 @@ use raftcache_client::pb;
 use raftcache_client::pb::call_reply::Kind;
 use raftcache_front::generic_call::NESTING_MAX;
 use raftcache_front::grpc::error_status::detail_of;
+use raftcache_front::testing::caller::{Answer, Caller, JSON};
 use serde_json::{Value, json};
 
-use crate::http::caller::{Answer, Caller, JSON};
 use crate::http::node::OneNode;
 
 async fn post(http: &Caller, args: Value) -> Answer {

@@ -1,9 +1,9 @@
 //! INV-6 over HTTP: the same request under the same `Idempotency-Key` is applied once.
 
 use futures_util::future::join_all;
+use raftcache_front::testing::caller::{Answer, JSON};
 use serde_json::json;
 
-use crate::http::caller::{Answer, JSON};
 use crate::http::node::OneNode;
 
 pub async fn all(node: &OneNode) {

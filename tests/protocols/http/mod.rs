@@ -1,30 +1,26 @@
-//! The HTTP front end: over one real node, over a scripted service where errors are wanted, and through
+//! The HTTP front end: over one real node, and through
 //! nginx over three processes. Every call that is made here is held to `docs/openapi.json`.
 
 mod alarms;
 mod batch;
 mod bodies;
 mod browsers;
-mod caller;
 mod conditions;
-mod errors;
 mod event_stream;
 mod generic_calls;
 mod hot_key_routes;
 mod idempotency;
 mod keys;
-mod limits;
 mod nginx;
 mod node;
 mod nodes;
-mod openapi;
 mod pages;
 mod readme;
-mod scripted;
 mod shedding;
 mod values;
 
 use node::OneNode;
+use raftcache_front::testing::openapi;
 
 /// One node for all of it: what is served is what is documented, and all that is documented was
 /// asked for.

@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
+use raftcache_front::testing::caller::{Caller, JSON};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use serde_json::json;
 
-use crate::http::caller::{Caller, JSON};
 use crate::http::{browsers, readme};
 
 /// nginx; stopped when this is dropped.

@@ -8,12 +8,11 @@ use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_core::cluster::machine::alarms::{AlarmKind, RaiseAlarm};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::{Error, NodeId, ReplicaId, ShardId};
+use raftcache_front::testing::caller::Caller;
 use raftcache_node::config::{Config, Durability};
 use raftcache_node::serve::{RunningNode, start};
 use raftcache_test_support::ports::free_ports;
 use tonic::transport::Channel;
-
-use crate::http::caller::Caller;
 
 pub struct OneNode {
     pub http: Caller,

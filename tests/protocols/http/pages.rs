@@ -1,9 +1,9 @@
 //! The pages for operators.
 
 use raftcache_front::http::OPENAPI;
+use raftcache_front::testing::caller::Caller;
 use serde_json::{Value, json};
 
-use crate::http::caller::Caller;
 use crate::http::node::OneNode;
 
 pub async fn all(node: &OneNode) {

@@ -9,8 +9,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use raftcache_front::testing::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::commands::grpcurls;
-use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::harness::{FORMS, Member, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 

@@ -2,9 +2,9 @@
 
 use raftcache_client::pb;
 use raftcache_client::{Client, Options};
+use raftcache_front::testing::caller::JSON;
 use serde_json::{Value, json};
 
-use crate::http::caller::JSON;
 use crate::http::node::OneNode;
 
 pub async fn all(node: &OneNode) {

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
+use raftcache_front::testing::grpc_json::{JsonClient, Reflection};
 use raftcache_node::config::Config;
-use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
 use redis::Value;

@@ -1,8 +1,7 @@
 //! The grpcurl commands that documents show, run as grpcurl runs them.
 
+use raftcache_front::testing::grpc_json::{JsonClient, Reflection};
 use serde_json::{Value, json};
-
-use crate::grpc_json::{JsonClient, Reflection};
 
 /// A grpcurl command: the message, the address, the method.
 fn parse(line: &str) -> (String, String, String) {

@@ -5,7 +5,6 @@
 pub mod client;
 pub mod commands;
 pub mod fuzz_targets;
-pub mod grpc_json;
 pub mod harness;
 pub mod mount;
 pub mod one_shard;

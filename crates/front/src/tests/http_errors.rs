@@ -5,14 +5,14 @@ use std::time::Duration;
 use raftcache_core::types::{
     Consistency, Error, GroupId, NodeId, Outcome, Reason, Reply, ShardId, ShardOp,
 };
-use raftcache_front::FrontLimits;
-use raftcache_front::http::problem::status_of;
-use raftcache_front::metrics::FrontMetrics;
 use raftcache_service::{Operation, Response};
 use serde_json::json;
 
-use crate::http::caller::JSON;
-use crate::http::scripted::FrontEnd;
+use super::scripted::FrontEnd;
+use crate::FrontLimits;
+use crate::http::problem::status_of;
+use crate::metrics::FrontMetrics;
+use crate::testing::caller::JSON;
 
 #[tokio::test]
 async fn every_reason_reaches_the_caller_as_a_problem() {

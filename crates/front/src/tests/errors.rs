@@ -11,15 +11,15 @@ use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, ShardId};
-use raftcache_front::FrontLimits;
-use raftcache_front::front_end::{FrontEnd, RequestContext};
-use raftcache_front::grpc::commands::ShardRequest as _;
-use raftcache_front::grpc::error_status;
-use raftcache_front::grpc::service::head;
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request, Status};
 
-use crate::front::fake::{Fake, FrontEnds};
+use crate::FrontLimits;
+use crate::front_end::{FrontEnd, RequestContext};
+use crate::grpc::commands::ShardRequest as _;
+use crate::grpc::error_status;
+use crate::grpc::service::head;
+use crate::testing::fake::{Fake, FrontEnds};
 
 fn get(key: &str) -> pb::GetRequest {
     let key_form = Some(pb::get_request::KeyForm::Key(key.to_owned()));

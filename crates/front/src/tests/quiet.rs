@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_core::types::NodeId;
-use raftcache_front::metrics::FrontMetrics;
-use raftcache_front::{FrontHandle, FrontLimits, serve_resp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::front::fake::{FrontEnds, eventually};
+use crate::metrics::FrontMetrics;
+use crate::testing::fake::{FrontEnds, eventually};
+use crate::{FrontHandle, FrontLimits, serve_resp};
 
 const DAY: Duration = Duration::from_secs(86_400);
 

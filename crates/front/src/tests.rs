@@ -1,14 +1,15 @@
 //! The front ends over a scripted service: a real server, driven by real clients.
 
-mod client;
 mod errors;
-mod fake;
+mod http_errors;
+mod http_limits;
 mod http_pages;
 mod old_names;
 mod pipeline;
 mod quiet;
 mod reflection;
 mod routing;
+mod scripted;
 mod stop;
 mod timeouts;
 mod validation;

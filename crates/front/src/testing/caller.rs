@@ -8,7 +8,7 @@ use raftcache_base::runtime::task::spawn;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
-use crate::http::openapi;
+use crate::testing::openapi;
 
 /// An answer.
 #[derive(Clone, Debug)]

@@ -2,10 +2,10 @@
 
 use raftcache_client::pb;
 use raftcache_core::types::Reason;
-use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use tonic::metadata::MetadataMap;
 
-use crate::front::fake::FrontEnds;
+use crate::testing::fake::FrontEnds;
+use crate::testing::grpc_json::{JsonClient, Reflection};
 
 fn epoch(metadata: &MetadataMap) -> &str {
     metadata.get("raftcache-epoch").expect("every answer has it").to_str().unwrap()

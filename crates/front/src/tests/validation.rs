@@ -8,12 +8,12 @@ use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Error, Expiry, Reason, Set, ShardOp, Value, ValueKind,
     Version, Write,
 };
-use raftcache_front::grpc::commands::ShardRequest as _;
-use raftcache_front::grpc::error_status;
-use raftcache_front::{FrontLimits, validate};
 use tonic::Code;
 
-use crate::front::fake::FrontEnds;
+use crate::grpc::commands::ShardRequest as _;
+use crate::grpc::error_status;
+use crate::testing::fake::FrontEnds;
+use crate::{FrontLimits, validate};
 
 fn limits() -> FrontLimits {
     let ttl_max = std::time::Duration::from_secs(10);

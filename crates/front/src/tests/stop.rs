@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::pb;
 use raftcache_core::types::NodeId;
-use raftcache_front::{FrontLimits, serve_resp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::front::fake::{FrontEnds, eventually};
+use crate::testing::fake::{FrontEnds, eventually};
+use crate::{FrontLimits, serve_resp};
 
 /// Of each protocol.
 const CLIENTS: usize = 8;

@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use parking_lot::Mutex;
-use raftcache_core::types::Reason;
-use raftcache_front::http::OPENAPI;
-use raftcache_front::http::problem::{ProblemKind, status_of};
 use serde_json::{Map, Value};
 
-use crate::http::caller::{Answer, Caller};
+use crate::http::OPENAPI;
+use crate::testing::caller::{Answer, Caller};
 
 static DOCUMENT: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(OPENAPI).unwrap());
 
@@ -156,69 +154,6 @@ fn matches(schema: &'static Value, value: &Value) -> bool {
     typed && constant && listed && any && one
 }
 
-#[test]
-fn the_document_is_sound() {
-    assert_eq!(DOCUMENT["openapi"], "3.1.0");
-    assert_eq!(DOCUMENT["info"]["version"], env!("CARGO_PKG_VERSION"));
-    let mut ids = BTreeSet::new();
-    for (path, item) in paths() {
-        for (method, operation) in item.as_object().unwrap() {
-            if method == "parameters" || method == "description" {
-                continue;
-            }
-            let at = format!("{method} {path}");
-            assert!(METHODS.contains(&method.as_str()), "{at}");
-            let id = operation["operationId"].as_str().unwrap_or_else(|| panic!("{at}: no id"));
-            assert!(ids.insert(id), "{id} twice");
-            assert!(!operation["responses"].as_object().unwrap().is_empty(), "{at}");
-            let parameters = [&item["parameters"], &operation["parameters"]];
-            for parameter in parameters.iter().filter_map(|p| p.as_array()).flatten() {
-                let parameter = resolved(parameter);
-                assert!(parameter["name"].is_string() && parameter["schema"].is_object(), "{at}");
-            }
-            let named = path.contains('{');
-            assert_eq!(item["parameters"].is_array(), named, "{at}: parameters of the path");
-        }
-    }
-    references(&DOCUMENT);
-}
-
-/// Every reference leads somewhere.
-fn references(value: &'static Value) {
-    match value {
-        Value::Object(members) => {
-            if members.contains_key("$ref") {
-                resolved(value);
-            }
-            members.values().for_each(references);
-        }
-        Value::Array(elements) => elements.iter().for_each(references),
-        _ => {}
-    }
-}
-
-#[test]
-fn every_problem_has_its_place_in_the_document() {
-    let listed = DOCUMENT["x-problems"].as_object().unwrap();
-    let mut names = BTreeSet::new();
-    let mut is = |name: &'static str, status: u16, outcome: &str, retryable: bool| {
-        let expected =
-            serde_json::json!({ "status": status, "outcome": outcome, "retryable": retryable });
-        assert_eq!(listed.get(name), Some(&expected), "{name}");
-        names.insert(name);
-    };
-    for reason in Reason::examples() {
-        let outcome = format!("{:?}", reason.outcome()).to_lowercase();
-        is(reason.name(), status_of(&reason).as_u16(), &outcome, reason.retryable());
-        assert!(Reason::retryable(&reason) || status_of(&reason) != 429, "429 says: try again");
-    }
-    for problem_kind in ProblemKind::ALL {
-        let problem = problem_kind.problem("");
-        is(problem.reason, problem.status, problem.outcome, problem.retryable);
-    }
-    assert_eq!(names.len(), listed.len(), "none that does not exist");
-}
-
 /// Every method on every path, and on some others: what is not documented is refused.
 pub async fn nothing_else_is_served(http: &Caller) {
     for path in paths().keys() {
@@ -243,7 +178,7 @@ pub async fn nothing_else_is_served(http: &Caller) {
         http.get(path).await.is(404, "no_such_path");
     }
     // Those that the source names are all there.
-    let source = include_str!("../../../crates/front/src/http/mod.rs");
+    let source = include_str!("../http/mod.rs");
     let routes: BTreeSet<&str> =
         source.split(".route(\"").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
     let documented: BTreeSet<&str> = paths().keys().map(String::as_str).collect();
@@ -270,5 +205,78 @@ pub fn all_was_asked_for() {
             let good = seen.iter().any(|(p, m, status)| p == path && m == method && good(*status));
             assert!(good, "{method} {path} was never asked for with success");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::http::problem::{ProblemKind, status_of};
+    use raftcache_core::types::Reason;
+
+    #[test]
+    fn the_document_is_sound() {
+        assert_eq!(DOCUMENT["openapi"], "3.1.0");
+        assert_eq!(DOCUMENT["info"]["version"], env!("CARGO_PKG_VERSION"));
+        let mut ids = BTreeSet::new();
+        for (path, item) in paths() {
+            for (method, operation) in item.as_object().unwrap() {
+                if method == "parameters" || method == "description" {
+                    continue;
+                }
+                let at = format!("{method} {path}");
+                assert!(METHODS.contains(&method.as_str()), "{at}");
+                let id = operation["operationId"].as_str().unwrap_or_else(|| panic!("{at}: no id"));
+                assert!(ids.insert(id), "{id} twice");
+                assert!(!operation["responses"].as_object().unwrap().is_empty(), "{at}");
+                let parameters = [&item["parameters"], &operation["parameters"]];
+                for parameter in parameters.iter().filter_map(|p| p.as_array()).flatten() {
+                    let parameter = resolved(parameter);
+                    assert!(
+                        parameter["name"].is_string() && parameter["schema"].is_object(),
+                        "{at}"
+                    );
+                }
+                let named = path.contains('{');
+                assert_eq!(item["parameters"].is_array(), named, "{at}: parameters of the path");
+            }
+        }
+        references(&DOCUMENT);
+    }
+
+    /// Every reference leads somewhere.
+    fn references(value: &'static Value) {
+        match value {
+            Value::Object(members) => {
+                if members.contains_key("$ref") {
+                    resolved(value);
+                }
+                members.values().for_each(references);
+            }
+            Value::Array(elements) => elements.iter().for_each(references),
+            _ => {}
+        }
+    }
+
+    #[test]
+    fn every_problem_has_its_place_in_the_document() {
+        let listed = DOCUMENT["x-problems"].as_object().unwrap();
+        let mut names = BTreeSet::new();
+        let mut is = |name: &'static str, status: u16, outcome: &str, retryable: bool| {
+            let expected =
+                serde_json::json!({ "status": status, "outcome": outcome, "retryable": retryable });
+            assert_eq!(listed.get(name), Some(&expected), "{name}");
+            names.insert(name);
+        };
+        for reason in Reason::examples() {
+            let outcome = format!("{:?}", reason.outcome()).to_lowercase();
+            is(reason.name(), status_of(&reason).as_u16(), &outcome, reason.retryable());
+            assert!(Reason::retryable(&reason) || status_of(&reason) != 429, "429 says: try again");
+        }
+        for problem_kind in ProblemKind::ALL {
+            let problem = problem_kind.problem("");
+            is(problem.reason, problem.status, problem.outcome, problem.retryable);
+        }
+        assert_eq!(names.len(), listed.len(), "none that does not exist");
     }
 }

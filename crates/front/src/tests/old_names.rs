@@ -1,13 +1,13 @@
 //! The names of the first release, over gRPC and HTTP.
 
 use raftcache_base::metrics::legacy::MetricsOptions;
-use raftcache_front::FrontLimits;
 use raftcache_raft::metrics::RaftMetrics;
-use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use serde_json::Value;
 
-use crate::front::fake::FrontEnds;
-use crate::front::http_pages::page;
+use super::http_pages::page;
+use crate::FrontLimits;
+use crate::testing::fake::FrontEnds;
+use crate::testing::grpc_json::{JsonClient, Reflection};
 
 #[tokio::test]
 async fn get_or_lease_is_get_or_fill() {

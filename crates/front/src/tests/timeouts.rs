@@ -9,17 +9,17 @@ use raftcache_base::reply_budget::NodeReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::types::{OperationKind, Reason};
-use raftcache_front::FrontLimits;
-use raftcache_front::front_end::{FrontEnd, RequestContext};
-use raftcache_front::grpc::commands::ShardRequest as _;
-use raftcache_front::grpc::error_status;
-use raftcache_front::metrics::FrontMetrics;
-use raftcache_front::socket::activity::{Activity, ConnTimeouts};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
-use crate::front::fake::{Fake, FrontEnds, eventually};
+use crate::FrontLimits;
+use crate::front_end::{FrontEnd, RequestContext};
+use crate::grpc::commands::ShardRequest as _;
+use crate::grpc::error_status;
+use crate::metrics::FrontMetrics;
+use crate::socket::activity::{Activity, ConnTimeouts};
+use crate::testing::fake::{Fake, FrontEnds, eventually};
 
 fn closed(fronts: &FrontEnds, reason: &str) -> u64 {
     fronts.metrics.of::<FrontMetrics>().connections_closed.with_label_values(&[reason]).get()

@@ -5,14 +5,14 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::types::limits::{JSON_DEPTH_MAX, KEY_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
 use raftcache_core::types::{Reply, ShardAnswer, Version};
-use raftcache_front::FrontLimits;
 use raftcache_service::Response;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::http::caller::JSON;
-use crate::http::scripted::FrontEnd;
+use super::scripted::FrontEnd;
+use crate::FrontLimits;
+use crate::testing::caller::JSON;
 
 /// A front end whose service sets whatever it is asked to.
 async fn front(limits: FrontLimits) -> FrontEnd {

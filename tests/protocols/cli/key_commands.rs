@@ -1,4 +1,4 @@
-//! The command line's side.
+//! The commands that call a node, against front ends over a fake service.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -13,8 +13,7 @@ use raftcache_client::{DeleteOptions, Expiry, GetOptions, Only, SetOptions};
 use raftcache_core::types::{NodeId, Reason, ShardId};
 use raftcache_front::alarm_ack::Ack;
 use raftcache_front::http::gather::ClusterStatus;
-
-use crate::front::fake::FrontEnds;
+use raftcache_front::testing::fake::FrontEnds;
 
 fn target(fronts: &FrontEnds, json: bool) -> Target {
     let addrs = vec![fronts.grpc_addr.to_string()];

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use raftcache_core::types::{Command, Expiry, ShardOp, ValueKind, Write};
 use raftcache_service::Operation;
-use raftcache_test_support::grpc_json::{JsonClient, Reflection};
 use serde_json::json;
 use tonic::transport::Endpoint;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
-use crate::front::fake::FrontEnds;
+use crate::testing::fake::FrontEnds;
+use crate::testing::grpc_json::{JsonClient, Reflection};
 
 #[tokio::test]
 async fn the_printed_commands_work_through_both_versions_of_reflection() {

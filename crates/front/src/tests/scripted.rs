@@ -8,13 +8,13 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::types::{Answer, Error, Freshness, NodeId, Reason, ShardAnswer};
-use raftcache_front::{FrontHandle, FrontLimits, serve_http};
 use raftcache_service::testing::FakeService;
 use raftcache_service::{NodeStatus, Request, Response};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::http::caller::Caller;
+use crate::testing::caller::Caller;
+use crate::{FrontHandle, FrontLimits, serve_http};
 
 /// What every operation is answered.
 pub struct Scripted {

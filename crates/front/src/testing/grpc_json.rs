@@ -49,7 +49,7 @@ macro_rules! ask {
             message_request: Some(message_request),
         };
         let mut client = pb::server_reflection_client::ServerReflectionClient::new($channel);
-        let stream = tokio_stream::once(request);
+        let stream = futures_util::stream::iter([request]);
         let mut replies = client.server_reflection_info(stream).await?.into_inner();
         let reply = replies.message().await?.ok_or_else(|| Status::internal("no answer"))?;
         match reply.message_response {

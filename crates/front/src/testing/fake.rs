@@ -18,13 +18,14 @@ use raftcache_core::types::{
     Query, Reason, ReplicaId, Reply, RoutingEpoch, SLOTS, ShardAnswer, ShardId, ShardOp, Value,
     Version, Write,
 };
-use raftcache_front::{FrontHandle, FrontLimits, serve_grpc, serve_http};
 use raftcache_service::testing::FakeService;
 use raftcache_service::{NodeStatus, Operation, ReplicaStatus, Request, Response, ShutdownPhase};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
+
+use crate::{FrontHandle, FrontLimits, serve_grpc, serve_http};
 
 /// A map with a script.
 pub struct Fake {

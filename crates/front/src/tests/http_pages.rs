@@ -3,21 +3,22 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache_cli::http_client;
 use raftcache_client::pb;
-use raftcache_front::FrontLimits;
-use raftcache_front::http::page::StatusPage;
-use raftcache_front::metrics::FrontMetrics;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
-use crate::front::fake::{FrontEnds, eventually};
+use crate::FrontLimits;
+use crate::http::page::StatusPage;
+use crate::metrics::FrontMetrics;
+use crate::testing::caller::Caller;
+use crate::testing::fake::{FrontEnds, eventually};
 
 pub(super) async fn page(fronts: &FrontEnds, path: &str) -> (u16, String) {
-    let addr = fronts.http_addr.to_string();
-    let (code, body) = http_client::http_get(&addr, path, Duration::from_secs(60)).await.unwrap();
-    (code, String::from_utf8(body.to_vec()).unwrap())
+    let caller = Caller::new(fronts.http_addr.to_string());
+    let call = caller.try_call("GET", path, &[], bytes::Bytes::new());
+    let answer = tokio::time::timeout(Duration::from_secs(60), call).await.unwrap().unwrap();
+    (answer.status, String::from_utf8(answer.body.to_vec()).unwrap())
 }
 
 fn parsed(text: &str) -> Value {

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use raftcache_client::pb;
 use raftcache_core::types::Reason;
-use raftcache_front::FrontLimits;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-use crate::front::fake::{FrontEnds, eventually};
+use crate::FrontLimits;
+use crate::testing::fake::{FrontEnds, eventually};
 
 fn set(id: u64, key: &str) -> pb::PipelineRequest {
     let set = pb::SetRequest {
