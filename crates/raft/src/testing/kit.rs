@@ -39,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use crate::heartbeat::Heartbeats;
 use crate::log::spill::LogTier;
 use crate::lost_replicas::LostReplicas;
+use crate::metrics::RaftMetrics;
 use crate::replica::{ReplicaDeps, StartError};
 use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
@@ -502,7 +503,7 @@ impl Cluster {
     }
 
     pub fn digest_mismatches(&self) -> u64 {
-        self.metrics.digest_mismatches.get()
+        self.metrics.of::<RaftMetrics>().digest_mismatches.get()
     }
 
     pub async fn shutdown(&self) {
