@@ -9,12 +9,13 @@ use std::iter::repeat_with;
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_base::runtime::clock::now;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::PACKED_BYTES_MAX;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    Answer, Consistency, Error, GroupId, NodeId, Query, Reason, ShardAnswer, ShardId, ShardOp,
-    TransactionStep,
+    Answer, Consistency, Error, GroupId, NodeId, Query, Reason, RoutingEpoch, ShardAnswer, ShardId,
+    ShardOp, TransactionStep,
 };
 use raftcache_raft::late_answers::LateAnswers;
 
@@ -39,6 +40,49 @@ struct ReadSource {
 impl ReadSource {
     fn new(shard: ShardId, target: Target) -> Self {
         ReadSource { shard, target, unanswered: UnansweredReads::default() }
+    }
+}
+
+/// Reads that go to one shard, in order.
+struct ReadQueue {
+    source: ReadSource,
+    reads: Placed<Query>,
+    /// So many first reads have their results.
+    answered: usize,
+    /// The epoch of the last table that gave all unanswered reads one owner.
+    split_at: Option<RoutingEpoch>,
+}
+
+impl ReadQueue {
+    fn unanswered(&self) -> &[Query] {
+        &self.reads.items[self.answered..]
+    }
+
+    /// Counts the next reads as answered, and returns their places.
+    fn advance(&mut self, count: usize) -> &[usize] {
+        self.answered += count;
+        &self.reads.places[self.answered - count..self.answered]
+    }
+
+    /// Removes the reads that have another owner than the next one. Hashes the keys once for each routing epoch.
+    fn split_off_migrated(&mut self, table: &RoutingTable) -> Vec<ReadQueue> {
+        let (split_at, mut migrated) = (Some(table.epoch), Vec::new());
+        if self.split_at == split_at {
+            return migrated;
+        }
+        let owner = |query: &Query| {
+            Some(query.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(self.unanswered().iter().map(owner));
+        for (shard, reads) in self.reads.split_off(self.answered).split(&owners) {
+            let source = ReadSource::new(shard, Target::Nowhere);
+            let queue = ReadQueue { source, reads, answered: 0, split_at };
+            match Some(shard) == owners[0] {
+                true => *self = queue,
+                false => migrated.push(queue),
+            }
+        }
+        migrated
     }
 }
 
@@ -113,13 +157,15 @@ impl<G: LocalGroup> Shards<G> {
             return join_all(queries.into_iter().map(alone)).await;
         }
         let mut results = Placed::with_capacity(queries.len());
-        let mut left = vec![(source, Placed::whole(queries))];
-        while let Some((mut source, mut part)) = left.pop() {
-            let Some(first) = part.items.first() else { continue };
-            let found = self.next_round(&mut source, &part.items, consistency, caller).await;
+        let mut left =
+            vec![ReadQueue { source, reads: Placed::whole(queries), answered: 0, split_at: None }];
+        while let Some(mut queue) = left.pop() {
+            let queries = &queue.reads.items[queue.answered..];
+            let Some(first) = queries.first() else { continue };
+            let found = self.next_round(&mut queue.source, queries, consistency, caller).await;
             if !found.is_empty() {
-                left.push((source, part.split_off(found.len())));
-                results.extend(&part.places, found.into_iter());
+                results.extend(queue.advance(found.len()), found.into_iter());
+                left.push(queue);
                 continue;
             }
             let mut target = Target::Nowhere;
@@ -128,25 +174,19 @@ impl<G: LocalGroup> Shards<G> {
                 Ok(unit) => self.run_noting_target(&unit, Some(&mut target)).await,
                 Err(error) => Err(error),
             };
-            // Slots may have migrated meanwhile.
-            let table = self.router.table();
-            let owner = |query: &Query| {
-                Some(query.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
-            };
-            let owners = Vec::from_iter(part.items.iter().map(owner));
-            for (shard, rest) in part.split_off(1).split(&owners[1..]) {
-                match &result {
-                    _ if Some(shard) != owners[0] => {
-                        left.push((ReadSource::new(shard, Target::Nowhere), rest));
-                    }
-                    Err(error) if fails_shard(error) => {
-                        let errors = repeat_with(|| Err(self.measures.refused(error.clone())));
-                        results.extend(&rest.places, errors);
-                    }
-                    _ => left.push((ReadSource::new(shard, target), rest)),
+            left.extend(queue.split_off_migrated(&self.router.table()));
+            let place = queue.advance(1)[0];
+            match &result {
+                Err(error) if fails_shard(error) => {
+                    let errors = repeat_with(|| Err(self.measures.refused(error.clone())));
+                    results.extend(queue.advance(queue.unanswered().len()), errors);
+                }
+                _ => {
+                    queue.source = ReadSource::new(queue.source.shard, target);
+                    left.push(queue);
                 }
             }
-            results.push(part.places[0], result);
+            results.push(place, result);
         }
         Placed::merge(vec![results])
     }
@@ -279,5 +319,31 @@ impl<G: LocalGroup> Shards<G> {
             }
         };
         queries.iter().map(|_| Err(self.measures.refused(error.clone()))).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::Get;
+
+    use super::*;
+    use crate::tests::fake::{SHARD, table};
+
+    #[test]
+    fn reads_are_split_once_for_each_epoch() {
+        let get = |key: &'static str| Query::Get(Get { key: key.into() });
+        let reads = Placed::whole(["a", "b", "c", "b"].map(get).to_vec());
+        let source = ReadSource::new(SHARD, Target::Local);
+        let mut queue = ReadQueue { source, reads, answered: 0, split_at: None };
+        let mut table = table(1, &[1]);
+        assert!(queue.split_off_migrated(&table).is_empty());
+        assert_eq!(queue.advance(1), [0]);
+        table.slots[usize::from(slot_of(b"b").0)] = ShardId(1);
+        assert!(queue.split_off_migrated(&table).is_empty(), "no owner is looked up");
+        table.epoch.0 += 1;
+        let mut others = queue.split_off_migrated(&table);
+        assert_eq!((queue.source.shard, others[0].source.shard), (ShardId(1), SHARD));
+        assert_eq!(queue.advance(2), [1, 3]);
+        assert_eq!(others[0].advance(1), [2]);
     }
 }
