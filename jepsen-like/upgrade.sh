@@ -24,6 +24,9 @@ measured=(--workload "register,counter" --deadline 30s --no-scripts)
 figures=() status=0
 for durability in "$@"; do
   run faults --nemesis upgrade,kill,partition --old-binary "$OLD_BINARY" --fault 2s
+  if [[ $durability == memory ]]; then
+    run snapshots --nemesis upgrade,kill,partition --old-binary "$OLD_BINARY" --fault 2s --default-log-size
+  fi
   run upgrade --nemesis upgrade --old-binary "$OLD_BINARY" --fault 1ms "${measured[@]}"
   run restart --nemesis restart --time 15s --fault 1ms "${measured[@]}"
   upgrade=$(longest_wait upgrade)

@@ -151,6 +151,7 @@ pub async fn run(binary: PathBuf) -> anyhow::Result<ExitCode> {
         spares: SPARES,
         shards: 6,
         limits: None,
+        default_log_size: false,
         durability,
         own_clocks: false,
         tls: false,

@@ -163,6 +163,10 @@ struct ClusterArgs {
     /// The server of an earlier release, for the nemesis `upgrade`: the nodes start on it.
     #[arg(long)]
     old_binary: Option<PathBuf>,
+    /// Keeps the default log size in an upgrade in memory durability, so that snapshots pass between the builds.
+    /// The replay of old entries is then not checked.
+    #[arg(long, requires = "old_binary")]
+    default_log_size: bool,
     /// Nodes to start.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
@@ -408,16 +412,14 @@ impl ClusterArgs {
         let adds = nemeses.contains(&Nemesis::Nodes) || nemeses.contains(&Nemesis::Upgrade);
         let upgrades = self.old_binary.is_some();
         let capacity = workloads.contains(&Kind::Capacity).then(|| capacity::settings(upgrades));
-        // An upgrade must replay entries of the old level, and a log in memory keeps only 1/64 of this size.
-        let log = (upgrades && self.durability == "memory")
-            .then(|| "\n[raft]\nsnapshot_log_size = \"256MiB\"\n".to_owned());
         let shape = Shape {
             binary: binary::find(self.binary.as_deref())?,
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
             shards: self.shards,
-            limits: [capacity, log].into_iter().flatten().reduce(|all, next| all + &next),
+            limits: capacity,
+            default_log_size: self.default_log_size,
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),
             tls: self.security.tls,

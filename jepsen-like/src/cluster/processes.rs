@@ -41,6 +41,23 @@ pub struct Shape {
     pub tls: bool,
     /// Compression and a tiny disk tier.
     pub tier: bool,
+    /// An upgrade in `memory` durability does not get a longer log.
+    pub default_log_size: bool,
+}
+
+impl Shape {
+    /// Whether this is an upgrade whose logs keep the entries of the old level to its end.
+    pub fn keeps_old_entries(&self) -> bool {
+        self.old_binary.is_some() && !(self.durability == "memory" && self.default_log_size)
+    }
+
+    fn raft_settings(&self) -> &'static str {
+        match self.keeps_old_entries() && self.durability == "memory" {
+            // A log in memory keeps only 1/64 of this size.
+            true => "[raft]\nsnapshot_log_size = \"256MiB\"\n",
+            false => "",
+        }
+    }
 }
 
 /// Which of the two servers of a [`Shape`] a node runs.
@@ -203,7 +220,7 @@ impl Processes {
         let own = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let peers: Vec<SocketAddr> = ports.chunks(4).map(|ports| own(ports[3])).collect();
         let proxy = Proxy::start(&peers).await.context("the proxy between the nodes")?;
-        let mut members = Vec::new();
+        let (mut members, raft) = (Vec::new(), shape.raft_settings());
         for (at, ports) in ports.chunks(4).enumerate() {
             let id = at + 1;
             let [grpc, http, resp, peer] = [0, 1, 2, 3].map(|i| own(ports[i]).to_string());
@@ -219,7 +236,7 @@ impl Processes {
                  [listen]\ngrpc = {grpc:?}\nhttp = {http:?}\nresp = {resp:?}\npeer = {peer:?}\n\
                  [advertise]\npeer = {advertised:?}\n\
                  [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\nshards = {}\n\
-                 replace_after = {REPLACE_AFTER:?}\n{limit}{security}\n{tier}",
+                 replace_after = {REPLACE_AFTER:?}\n{limit}{security}\n{tier}{raft}",
                 shape.durability, shape.nodes, shape.shards
             );
             std::fs::write(&config, text)?;
@@ -521,6 +538,30 @@ mod tests {
     use rand::SeedableRng as _;
 
     use super::*;
+
+    #[test]
+    fn only_an_upgrade_in_memory_gets_a_longer_log() {
+        let longer_and_replayed = |upgrades: bool, durability: &str, default_log_size| {
+            let shape = Shape {
+                binary: PathBuf::new(),
+                old_binary: upgrades.then(PathBuf::new),
+                nodes: 3,
+                spares: 0,
+                shards: 1,
+                limits: None,
+                durability: durability.to_owned(),
+                own_clocks: false,
+                tls: false,
+                tier: false,
+                default_log_size,
+            };
+            (shape.raft_settings().contains("snapshot_log_size"), shape.keeps_old_entries())
+        };
+        assert_eq!(longer_and_replayed(true, "memory", false), (true, true));
+        assert_eq!(longer_and_replayed(true, "memory", true), (false, false));
+        assert_eq!(longer_and_replayed(true, "wal", true), (false, true));
+        assert_eq!(longer_and_replayed(false, "memory", false), (false, false));
+    }
 
     #[test]
     fn damage_hits_what_was_written_and_not_the_zeros_behind_it() {

@@ -113,6 +113,7 @@ impl Upgrade<'_> {
         self.roll(first, Build::Old).await?;
         self.roll(first, Build::New).await?;
         level::is_kept(&nodes, &keys, old_level).await?;
+        let keeps_old_entries = processes(self.cluster)?.shape().keeps_old_entries();
         let old_entries = replica_states::applied(&nodes[first]).await?;
         self.finish().await?;
         level::command_works(&nodes, &keys).await?;
@@ -124,14 +125,18 @@ impl Upgrade<'_> {
         self.book.fault("level", "the old build is refused", from_us);
         self.rest().await?;
         self.fault((Nemesis::Kill, last)).await?;
-        replica_states::replayed(&nodes[last], &old_entries).await?;
+        if keeps_old_entries {
+            replica_states::replayed(&nodes[last], &old_entries).await?;
+        }
         let target = Step::Comes.describe(nodes.len());
         let from_us = self.announce("nodes", &target);
         perform(processes(self.cluster)?, Step::Comes).await?;
         self.book.fault("nodes", &target, from_us);
         self.rest().await?;
         let nodes = self.cluster.nodes();
-        replica_states::replayed(&nodes[nodes.len() - 1], &old_entries).await?;
+        if keeps_old_entries {
+            replica_states::replayed(&nodes[nodes.len() - 1], &old_entries).await?;
+        }
         level::command_works(&nodes, &keys).await
     }
 
