@@ -175,6 +175,12 @@ impl Attempts {
         next
     }
 
+    /// A replica that may not lead was too stale. Its error is returned at the deadline.
+    pub(crate) fn on_stale_replica(&mut self, error: Error) -> RetryDecision {
+        self.last = Some(error);
+        RetryDecision::Pause
+    }
+
     /// Length of the next pause: at least a limit's retry hint, and short while the slot migrates or a script waits for its turn.
     pub(crate) fn pause(&mut self) -> Duration {
         self.hints_in_a_row = 0;
@@ -221,6 +227,7 @@ impl Attempts {
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
             | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
+            | Reason::TooStale { .. }
             | Reason::ReadFailed { .. } => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),
         }

@@ -249,7 +249,8 @@ impl<G: LocalGroup> Shards<G> {
         };
         if let (Ok(_), Target::Remote(node)) = (&answer, target)
             && at.local.as_ref().and_then(LocalGroup::leader).is_none()
-            && !run.any_replica()
+            // A follower can serve a bounded read that was meant for the leader.
+            && !run.unit.operation.consistency().is_some_and(Consistency::any_replica)
         {
             self.router.learn_leader(at.group, node);
         }
@@ -334,6 +335,11 @@ impl<G: LocalGroup> Shards<G> {
                 (Route::Slot(_), _) => {}
             }
         }
+        if matches!(error.reason, Reason::TooStale { .. }) && self.may_reach_fresher(at, target) {
+            // No node is avoided, so that each has its turn.
+            run.leader_only = true;
+            return run.attempts.on_stale_replica(error);
+        }
         match target {
             Target::Remote(_) if waits_at_leader(&error.reason) => {}
             Target::Remote(node) => {
@@ -355,6 +361,13 @@ impl<G: LocalGroup> Shards<G> {
             RetryDecision::Pause => in_outage.unwrap_or(RetryDecision::Pause),
             decision => decision,
         }
+    }
+
+    /// Whether a node without a replica retries a read that was too stale. A follower's refusal names no leader, so the
+    /// node asks the replicas in turn while it knows none, and a majority of them is connected.
+    fn may_reach_fresher(&self, at: &Located<G>, target: Target) -> bool {
+        let is_leader = self.router.leader(at.group).map(Target::Remote) == Some(target);
+        at.local.is_none() && !is_leader && !self.status.out_of_reach().contains(&at.group)
     }
 
     /// While the cluster's breaker is open, each connected replica is asked once, without a pause.

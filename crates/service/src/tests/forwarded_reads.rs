@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
-use super::fake::{Cluster, set};
+use super::fake::{Cluster, GROUP, get, set};
 use super::fake_net::Cut;
 use super::machine_fake::Pair;
 use crate::metrics::ServiceMetrics;
@@ -131,5 +131,35 @@ async fn no_read_passes_one_that_its_caller_will_retry() {
                 Vec::from_iter(results.iter().map(|it| it.as_ref().is_err_and(is_over_budget)));
             assert_eq!(left_out, [false, true, budget.is_waiting()]);
         }
+    }
+}
+
+const BOUNDED: Consistency = Consistency::Bounded { staleness_ms_max: 10 };
+
+/// Node 4 has no replica and knows no leader. All followers are too stale for `BOUNDED`.
+fn with_stale_followers(leader: Option<u64>) -> Cluster {
+    let cluster = Cluster::new(4, &[1, 2, 3], leader);
+    let followers = (1..=3).filter(|node| Some(*node) != leader);
+    cluster.shard.state.lock().age_ms.extend(followers.map(|node| (NodeId(node), 99)));
+    cluster
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bounded_read_finds_an_unknown_leader() {
+    for leader in 1..=3 {
+        let cluster = with_stale_followers(Some(leader));
+        cluster.node(4).execute(get("a", BOUNDED, 1_000)).await.unwrap();
+        assert!(cluster.frames().len() <= 3, "{:?}", cluster.frames());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_bounded_read_waits_for_an_election_only_if_a_majority_is_connected() {
+    for has_majority in [true, false] {
+        let (cluster, began) = (with_stale_followers(None), now());
+        cluster.status.out_of_reach.lock().extend((!has_majority).then_some(GROUP));
+        let error = cluster.node(4).execute(get("a", BOUNDED, 1_000)).await.unwrap_err();
+        assert_eq!(error.reason, Reason::TooStale { age_ms: 99, staleness_ms_max: 10 });
+        assert_eq!(began.elapsed() >= Duration::from_secs(1), has_majority);
     }
 }
