@@ -7,12 +7,13 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Order, Reconfigure};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Command, Error, Level, Reason, SetEviction, ShardId, Write};
+use raftcache_core::types::{Command, Error, Level, Reason, SetEviction, ShardId};
 use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::timeout_at;
 
 use crate::handle::Controller;
 use crate::propose::epoch_of;
+use crate::shard_reconciler::log_command;
 use crate::timing::REPORT_TIMEOUT;
 
 impl Controller {
@@ -73,15 +74,13 @@ impl Controller {
             let Some(step) = table.next_eviction_step(wanted, applied, keys) else { break };
             if std::mem::take(&mut may_be_behind) {
                 // A new leader may not have applied a change yet that the forced controller has forgotten.
-                group.write(vec![Write::from(Command::Tick)], now() + REPORT_TIMEOUT).await?;
+                log_command(group, Command::Tick).await?;
                 continue;
             }
             if self.restore_forgotten(table, applied).await? {
                 return Ok(false);
             }
-            group
-                .write(vec![Write::from(Command::SetEviction(step))], now() + REPORT_TIMEOUT)
-                .await?;
+            log_command(group, Command::SetEviction(step)).await?;
             if group.replica().with_machine(Machine::eviction) == applied {
                 return Err(Reason::NotReady.into());
             }

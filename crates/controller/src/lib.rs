@@ -33,9 +33,8 @@ mod recovery;
 mod replacements;
 mod script_calls;
 pub mod settings;
-pub mod shard_levels;
 mod shard_orders;
-pub mod shard_roles;
+mod shard_reconciler;
 mod silence;
 mod table_sync;
 mod timing;
@@ -52,6 +51,7 @@ pub use join_state::JoinState;
 pub use migrations::{Migrations, MoveAlarm};
 pub use quotas::Quotas;
 pub use settings::Cluster;
+pub use shard_reconciler::ShardSetting;
 pub use user_changes::NO_USERS;
 
 #[cfg(test)]

@@ -38,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::stall::MoveAlarm;
 use self::stall::StallWatch;
 use crate::handle::{Controller, internal};
+use crate::shard_reconciler::led_shards;
 use crate::timing::REPORT_TIMEOUT;
 
 /// Limits of one migration, in cache entries and logical bytes, unless a single slot is larger. The target installs
@@ -68,15 +69,6 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 enum MigrationRole {
     Source,
     Target,
-}
-
-/// Shards that are led from here.
-pub(crate) fn led_shards(
-    service: &SharedService,
-) -> impl Iterator<Item = (ShardId, ShardGroup)> + use<> {
-    let groups = service.registry().all().into_iter();
-    let led_shards = groups.filter(|(_, group)| group.replica().is_leader());
-    led_shards.filter_map(|(id, group)| Some((id.shard()?, group)))
 }
 
 /// Drives the migrations of the shards that this node leads.

@@ -1,4 +1,4 @@
-//! Raises the level of the data directories, and then the cluster's (docs/adr/0018-levels.md). `shard_levels` raises
+//! Raises the level of the data directories, and then the cluster's (docs/adr/0018-levels.md). `shard_reconciler` raises
 //! the groups.
 
 use std::collections::BTreeMap;

@@ -3,9 +3,7 @@
 use std::sync::Arc;
 
 use raftcache_base::runtime::task;
-use raftcache_controller::{
-    Controller, Migrations, MoveAlarm, Quotas, leader_load, shard_levels, shard_roles,
-};
+use raftcache_controller::{Controller, Migrations, MoveAlarm, Quotas, ShardSetting, leader_load};
 use raftcache_service::SharedService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -21,15 +19,15 @@ pub(crate) fn balance_shards(
     let hot_keys = Arc::clone(service.hot_keys());
     let leaders = leader_load::run(controller.clone(), Arc::clone(&hot_keys), cancel.clone());
     let quotas = Quotas::new(controller.clone(), service.clone());
+    let reconcile = |setting: ShardSetting| {
+        setting.reconcile(controller.clone(), service.clone(), cancel.clone())
+    };
     [
         task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
         task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
         task::spawn("leader load", leaders),
-        task::spawn("roles", shard_roles::run(controller.clone(), service.clone(), cancel.clone())),
+        task::spawn("roles", reconcile(ShardSetting::Role)),
         task::spawn("quotas", quotas.run(cancel.clone())),
-        task::spawn(
-            "levels",
-            shard_levels::run(controller.clone(), service.clone(), cancel.clone()),
-        ),
+        task::spawn("levels", reconcile(ShardSetting::Level)),
     ]
 }
