@@ -10,6 +10,7 @@ mod evict;
 mod export;
 mod feed_hooks;
 mod feed_reads;
+mod key_access;
 mod late_answer;
 mod outgoing;
 mod overdraft;
@@ -61,7 +62,6 @@ use super::staging::Staging;
 use super::uploads::Uploads;
 use super::watcher::SharedWatcher;
 use crate::redis::pops::is_pop;
-use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::fields::value_digest;
 use crate::types::database::client_key;
@@ -409,21 +409,6 @@ impl Machine {
     /// The last version assigned: every later write gets a higher one.
     pub fn version(&self) -> Version {
         Version(self.version)
-    }
-
-    #[inline]
-    fn serves_slot(&self, slot: Slot) -> bool {
-        self.ownership.owned().contains(slot) && !self.is_incomplete(slot)
-    }
-
-    fn not_owned(&self, key: &[u8]) -> Option<Refusal> {
-        let owned = self.serves_slot(slot_of(key));
-        (!owned && !is_disabled(Safeguard::OwnedSlots)).then(|| self.not_owner())
-    }
-
-    /// The refusal for a slot that is owned elsewhere, is migrating, or is incomplete at a follower.
-    pub(super) fn not_owner(&self) -> Refusal {
-        Refusal::NotOwner { epoch: self.ownership.epoch() }
     }
 
     fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {

@@ -12,13 +12,9 @@ use super::script_batch::ScriptShell;
 use super::value_pins::ValuePins;
 use super::{Machine, MachineConfig};
 use crate::shard::keyspace::{Entry, EntryRef, logical_bytes};
-use crate::shard::ownership::SlotState;
 use crate::shard::tiered::PinnedValue;
 use crate::types::limits::VERSION_IMPORTED_MAX;
-use crate::types::slot::slot_of;
-use crate::types::{
-    Batch, Database, MigrationId, Refusal, Scan, SetEviction, Slot, SlotSet, Watch,
-};
+use crate::types::{Batch, Database, MigrationId, Refusal, Scan, SetEviction, SlotSet, Watch};
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
 const VERSIONS_FROM: u64 = VERSION_IMPORTED_MAX + (1 << 48);
@@ -91,10 +87,7 @@ impl Overlay {
         if self.loaded.contains(key) {
             return Ok(());
         }
-        let (entry, touch) = shell.with_machine(|shard| {
-            shard.check_script_slot(slot_of(key))?;
-            Ok::<_, Refusal>((shard.entry(key).map(EntryRef::to_entry), shard.wants_touch(key)))
-        })?;
+        let (entry, touch) = shell.with_machine(|shard| shard.copy_for_overlay(key))?;
         self.loaded.insert(key.clone());
         self.loaded_bytes += logical_bytes(key.len());
         self.touches.extend(touch);
@@ -151,11 +144,7 @@ impl Overlay {
 
     /// The live keys of a database as the scripts see them. The shard must own all slots.
     pub(super) fn size(&self, shell: &impl ScriptShell, database: Database) -> u64 {
-        let alive = |machine: &Machine| {
-            let due = machine.deadlines.due(self.machine.log_time_ms);
-            let due = due.filter(|id| machine.keyspace.get(*id).database() == database);
-            machine.keyspace.totals(database).keys - due.count()
-        };
+        let alive = |machine: &Machine| machine.keys_alive_at(database, self.machine.log_time_ms);
         let copied = self.loaded.iter().filter(|key| {
             Database::of(key) == database
                 && shell.with_machine(|shard| self.is_alive_in(shard, key))
@@ -200,32 +189,7 @@ impl Overlay {
     /// Drops the current script's writes.
     pub(super) fn roll_back(&mut self) {
         while let Some((key, old)) = self.undo.pop_first() {
-            let keyspace = &self.machine.keyspace;
-            if let Some(id) = keyspace.find(keyspace.hash_of(&key), &key) {
-                self.machine.remove(id);
-            }
-            if let Some(old) = old {
-                self.machine.insert(&old.view());
-            }
+            self.machine.reset_key(&key, old.as_ref());
         }
-    }
-}
-
-impl Machine {
-    /// The entry of a key, even if it has expired.
-    pub(super) fn entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
-        self.keyspace.find(self.keyspace.hash_of(key), key).map(|id| self.keyspace.get(id))
-    }
-
-    /// Refuses a slot that is not served here: for now if its owner is about to be decided, else for good.
-    fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
-        if self.ownership.owned().contains(slot) {
-            return if self.is_incomplete(slot) { Err(self.not_owner()) } else { Ok(()) };
-        }
-        let is_undecided = self.ownership.moves().any(|(migration, state)| {
-            matches!(state, SlotState::Fenced | SlotState::Sealed)
-                && self.ownership.moving(migration).is_some_and(|slots| slots.contains(slot))
-        });
-        Err(if is_undecided { self.not_owner() } else { Refusal::ForeignKey { slot: slot.0 } })
     }
 }

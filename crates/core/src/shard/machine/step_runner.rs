@@ -101,9 +101,4 @@ impl Machine {
         *bytes += reply.payload_bytes();
         reply
     }
-
-    /// Upper bound of the bytes that a step returns of this key's value.
-    pub(super) fn string_bytes(&self, key: &[u8]) -> usize {
-        self.entry(key).filter(|entry| !entry.is_collection()).map_or(0, |entry| entry.value_len())
-    }
 }

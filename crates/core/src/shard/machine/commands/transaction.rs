@@ -5,10 +5,8 @@ use crate::shard::machine::trial::Fit;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
-use crate::types::slot::slot_of;
 use crate::types::{
     CallOrigin, Command, Condition, Level, Refusal, Reply, Transaction, TransactionStep, Version,
-    Watch,
 };
 
 impl Machine {
@@ -151,15 +149,6 @@ impl Machine {
         }
         None
     }
-
-    /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
-    /// share its bucket of removals cause false positives.
-    pub(in crate::shard::machine) fn changed_since_watch(&self, watch: &Watch) -> bool {
-        let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
-        // The key's history before its slot migrated here is unknown.
-        let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
-        watch.since.is_some_and(|since| last > since.0)
-    }
 }
 
 #[cfg(test)]
@@ -168,7 +157,9 @@ mod tests {
     use crate::shard::machine::MachineConfig;
     use crate::shard::machine::commands::tests::*;
     use crate::shard::machine::tests::config;
+    use crate::types::Watch;
     use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+    use crate::types::slot::slot_of;
     use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Query};
 
     fn read(key: &'static str) -> TransactionStep {

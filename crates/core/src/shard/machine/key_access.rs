@@ -1,0 +1,86 @@
+//! Access by key, as an overlay needs it: whether the shard serves a key, its entry and its history.
+//!
+//! No look-up here reaps or touches an entry, so a leader may call them outside apply. `store` changes entries by id.
+
+use super::Machine;
+use crate::shard::keyspace::{Entry, EntryRef};
+use crate::shard::ownership::SlotState;
+use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::slot::slot_of;
+use crate::types::{Database, Refusal, Slot, Watch};
+
+impl Machine {
+    #[inline]
+    pub(super) fn serves_slot(&self, slot: Slot) -> bool {
+        self.ownership.owned().contains(slot) && !self.is_incomplete(slot)
+    }
+
+    pub(super) fn not_owned(&self, key: &[u8]) -> Option<Refusal> {
+        let owned = self.serves_slot(slot_of(key));
+        (!owned && !is_disabled(Safeguard::OwnedSlots)).then(|| self.not_owner())
+    }
+
+    /// The refusal for a slot that is owned elsewhere, is migrating, or is incomplete at a follower.
+    pub(in crate::shard) fn not_owner(&self) -> Refusal {
+        Refusal::NotOwner { epoch: self.ownership.epoch() }
+    }
+
+    /// Refuses a slot that is not served here: for now if its owner is about to be decided, else for good.
+    fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
+        if self.ownership.owned().contains(slot) {
+            return if self.is_incomplete(slot) { Err(self.not_owner()) } else { Ok(()) };
+        }
+        let is_undecided = self.ownership.moves().any(|(migration, state)| {
+            matches!(state, SlotState::Fenced | SlotState::Sealed)
+                && self.ownership.moving(migration).is_some_and(|slots| slots.contains(slot))
+        });
+        Err(if is_undecided { self.not_owner() } else { Refusal::ForeignKey { slot: slot.0 } })
+    }
+
+    /// The entry of a key, even if it has expired.
+    pub(super) fn entry(&self, key: &[u8]) -> Option<EntryRef<'_>> {
+        self.keyspace.find(self.keyspace.hash_of(key), key).map(|id| self.keyspace.get(id))
+    }
+
+    /// A key's entry, and the touch to log for reading it.
+    ///
+    /// # Errors
+    /// The shard does not serve the key's slot.
+    pub(super) fn copy_for_overlay(
+        &self,
+        key: &[u8],
+    ) -> Result<(Option<Entry>, Option<u32>), Refusal> {
+        self.check_script_slot(slot_of(key))?;
+        Ok((self.entry(key).map(EntryRef::to_entry), self.wants_touch(key)))
+    }
+
+    /// Upper bound of the bytes that a step returns of this key's value.
+    pub(super) fn string_bytes(&self, key: &[u8]) -> usize {
+        self.entry(key).filter(|entry| !entry.is_collection()).map_or(0, |entry| entry.value_len())
+    }
+
+    /// Whether a key that was watched as absent may have existed since. There are no false negatives; keys that
+    /// share its bucket of removals cause false positives.
+    pub(super) fn changed_since_watch(&self, watch: &Watch) -> bool {
+        let removed = self.removals.last(self.keyspace.hash_of(&watch.key));
+        // The key's history before its slot migrated here is unknown.
+        let last = removed.max(self.ownership.acquired_version(slot_of(&watch.key)));
+        watch.since.is_some_and(|since| last > since.0)
+    }
+
+    pub(super) fn keys_alive_at(&self, database: Database, log_time_ms: u64) -> usize {
+        let due = self.deadlines.due(log_time_ms);
+        let due = due.filter(|id| self.keyspace.get(*id).database() == database);
+        self.keyspace.totals(database).keys - due.count()
+    }
+
+    /// Gives a key its earlier entry, or none. Only for an overlay's own machine.
+    pub(super) fn reset_key(&mut self, key: &[u8], old: Option<&Entry>) {
+        if let Some(id) = self.keyspace.find(self.keyspace.hash_of(key), key) {
+            self.remove(id);
+        }
+        if let Some(old) = old {
+            self.insert(&old.view());
+        }
+    }
+}
