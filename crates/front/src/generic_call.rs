@@ -13,6 +13,7 @@ use raftcache_core::acl::Rights;
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::lowering::{Lowered, PendingReply};
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
 use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::redis::pubsub::ChannelMessage;
@@ -189,9 +190,14 @@ async fn execute(
         }
         plan => plan,
     };
-    let (operation, render) = match plan {
-        Plan::Reply(reply) => return Ok(reply),
-        plan => operation_of(plan, context.consistency)?,
+    let mut steps = Vec::new();
+    let (operation, render) = match plan.lower(&mut steps) {
+        Lowered::Joined(PendingReply::Ready(reply)) => return Ok(reply),
+        Lowered::Joined(reply) => operation_of(steps, reply, context.consistency),
+        Lowered::Operation(operation, render) => (operation, render),
+        Lowered::Procedure(_) | Lowered::Script(_) => {
+            return Err(Reason::Internal { detail: "the plan is no operation".to_owned() }.into());
+        }
     };
     let has_id = matches!(
         operation,
@@ -250,37 +256,29 @@ fn planned<'a>(
     Ok(Planned { plan, context, request_id: request.request_id, writes })
 }
 
-/// A plan as one operation. Its steps are not split into several, because a request id covers only one.
+/// A command's steps as one operation. They are not split into several, because a request id covers only one.
 fn operation_of(
-    plan: Plan,
+    mut steps: Vec<TransactionStep>,
+    reply: PendingReply,
     consistency: Consistency,
-) -> Result<(Operation, RenderOperation), Error> {
-    match plan {
-        Plan::Step { step, render } => {
-            let operation = match step {
-                TransactionStep::Write(command) => command.into(),
-                TransactionStep::Read(query) => Operation::read(query, consistency),
-            };
-            let render: RenderOperation = Box::new(move |result: Result<Response, Error>| {
-                render(result.and_then(Response::into_shard))
-            });
-            Ok((operation, render))
-        }
-        Plan::Steps { steps, render } => {
-            let count = steps.len();
-            let render: RenderOperation =
-                Box::new(move |result: Result<Response, Error>| match result {
-                    Ok(Response::Multi(all)) if all.len() == count => render(&mut all.into_iter()),
-                    Ok(_) => error_reply(&ShardAnswer::mismatch()),
-                    Err(error) => error_reply(&error),
-                });
-            Ok((Operation::Multi(Multi { steps, consistency, ..Multi::default() }), render))
-        }
-        Plan::Operation { operation, render } => Ok((operation, render)),
-        Plan::Procedure(_) | Plan::Script(_) | Plan::Reply(_) => {
-            Err(Reason::Internal { detail: "the plan is no operation".to_owned() }.into())
-        }
+) -> (Operation, RenderOperation) {
+    if let PendingReply::One(render) = reply {
+        let operation = match steps.remove(0) {
+            TransactionStep::Write(command) => command.into(),
+            TransactionStep::Read(query) => Operation::read(query, consistency),
+        };
+        let render =
+            move |result: Result<Response, Error>| render(result.and_then(Response::into_shard));
+        return (operation, Box::new(render));
     }
+    let render = move |result: Result<Response, Error>| match result {
+        Ok(Response::Multi(all)) if all.len() == reply.steps() => {
+            reply.render(&mut all.into_iter())
+        }
+        Ok(_) => error_reply(&ShardAnswer::mismatch()),
+        Err(error) => error_reply(&error),
+    };
+    (Operation::Multi(Multi { steps, consistency, ..Multi::default() }), Box::new(render))
 }
 
 /// Whether Redis refuses the command in the same way, because of the stored value.

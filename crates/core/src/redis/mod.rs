@@ -18,6 +18,7 @@ mod expiry;
 mod hashes;
 mod keys;
 mod lists;
+pub mod lowering;
 pub mod parse;
 mod picks;
 pub mod plan;

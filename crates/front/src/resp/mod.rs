@@ -17,7 +17,6 @@ mod login;
 mod notifications;
 mod parts;
 mod pause;
-mod pending;
 mod pipeline;
 mod procedure;
 mod push_feed;

@@ -8,10 +8,9 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use raftcache_base::reply_budget::{ANSWER_OVERHEAD_BYTES, is_over_budget};
+use raftcache_core::redis::lowering::missing_result;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Command, Error, ShardAnswer, TransactionStep};
-
-use super::pending::missing_result;
 
 type StepResult = Result<ShardAnswer, Error>;
 

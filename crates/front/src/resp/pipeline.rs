@@ -22,6 +22,7 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::scripts::ScriptPlan;
@@ -30,7 +31,6 @@ use raftcache_core::types::{Consistency, TransactionStep};
 use raftcache_service::Response;
 
 use super::action::{Action, SessionChange};
-use super::pending::{PendingReply, unexpected_reply};
 use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
@@ -314,25 +314,18 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
 
     /// Adds a data command's steps to the batch. A command that is its own operation is executed at once.
     async fn plan(&mut self, plan: Plan, consistency: Consistency) -> PendingReply {
-        match plan {
-            Plan::Reply(value) => PendingReply::Ready(value),
-            Plan::Script(script) => PendingReply::Ready(Box::pin(self.script(script)).await),
-            Plan::Step { step, render } => {
-                self.set_read_consistency(std::slice::from_ref(&step), consistency).await;
-                self.steps.push(step);
-                PendingReply::One(render)
-            }
-            Plan::Steps { steps, render } => {
-                self.set_read_consistency(&steps, consistency).await;
-                let count = steps.len();
-                self.steps.extend(steps);
-                PendingReply::All(render, count)
-            }
-            Plan::Operation { operation, render } => {
+        // A request has one read consistency, so the batch is flushed before a read with another.
+        while !self.try_join(plan.steps(), consistency) {
+            self.flush().await;
+        }
+        match plan.lower(&mut self.steps) {
+            Lowered::Joined(reply) => reply,
+            Lowered::Script(script) => PendingReply::Ready(Box::pin(self.script(script)).await),
+            Lowered::Operation(operation, render) => {
                 self.flush().await;
                 PendingReply::Ready(render(self.execute(operation).await))
             }
-            Plan::Procedure(procedure) => {
+            Lowered::Procedure(procedure) => {
                 if let Some(refused) = self.wait_for_earlier().await {
                     return PendingReply::Ready(refused);
                 }
@@ -376,13 +369,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
             Ok(Plan::Reply(reply)) => reply,
             other => unexpected_reply(other),
-        }
-    }
-
-    /// A request has one read consistency, so the batch is flushed before a read with another.
-    async fn set_read_consistency(&mut self, steps: &[TransactionStep], consistency: Consistency) {
-        while !self.try_join(steps, consistency) {
-            self.flush().await;
         }
     }
 

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
 use raftcache_core::types::RespValue;
@@ -18,7 +19,6 @@ use raftcache_service::{Execute, Multi, Operation, Response};
 
 use super::action::{Action, PubSubAction};
 use super::dispatch;
-use super::pending::{PendingReply, unexpected_reply};
 use super::server::enable_tracking;
 use super::session::{Session, detach};
 use super::shared::Resp;
@@ -224,21 +224,20 @@ fn pending(
     action: Action,
     steps: &mut Vec<TransactionStep>,
 ) -> PendingReply {
+    // Such a command is not queued in the first place.
+    let refused = || {
+        PendingReply::Ready(RespValue::error(
+            "ERR the command cannot be part of a transaction here",
+        ))
+    };
     match action {
-        Action::Reply(value) | Action::Plan(Plan::Reply(value), _) => PendingReply::Ready(value),
+        Action::Reply(value) => PendingReply::Ready(value),
         Action::Switch(switch) => PendingReply::Ready(switch(session)),
-        Action::Plan(Plan::Step { step, render }, _) => {
-            steps.push(step);
-            PendingReply::One(render)
-        }
-        Action::Plan(Plan::Steps { steps: more, render }, _) => {
-            let count = more.len();
-            steps.extend(more);
-            PendingReply::All(render, count)
-        }
-        // Not queued in the first place.
-        Action::Plan(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_), _)
-        | Action::Block(..)
+        Action::Plan(plan, _) => match plan.lower(steps) {
+            Lowered::Joined(reply) => reply,
+            Lowered::Operation(..) | Lowered::Procedure(_) | Lowered::Script(_) => refused(),
+        },
+        Action::Block(..)
         | Action::LogIn(..)
         | Action::Acl(..)
         | Action::SetEviction(_)
@@ -246,8 +245,6 @@ fn pending(
         | Action::Exec
         | Action::PubSub(_)
         | Action::Info(_)
-        | Action::Sleep(_) => PendingReply::Ready(RespValue::error(
-            "ERR the command cannot be part of a transaction here",
-        )),
+        | Action::Sleep(_) => refused(),
     }
 }

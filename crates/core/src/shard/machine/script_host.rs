@@ -12,6 +12,7 @@ use super::step_runner::{AtLimit, run_steps};
 use super::work::ApplyWork;
 use crate::acl::Rights;
 use crate::redis::error_reply::error_reply;
+use crate::redis::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
 use crate::redis::pubsub::{ChannelKind, ChannelMessage, attach_messages};
 use crate::redis::row::{Row, Run};
@@ -385,25 +386,21 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             consistency: Consistency::Linearizable,
             database: self.database,
         };
-        Ok(match row.plan(args, &context) {
-            Err(reply) | Ok(Plan::Reply(reply)) => reply,
-            Ok(Plan::Step { step, render }) => render(self.planned_step(step, &mut 0)?),
-            Ok(Plan::Steps { steps, render }) => {
-                render(&mut self.planned_steps(steps)?.into_iter())
-            }
-            Ok(Plan::Operation { operation: Operation::Multi(multi), render }) => {
-                render(self.atomic(multi)?)
-            }
-            Ok(Plan::Procedure(Procedure::Keys { pattern, .. })) => self.keys(row, pattern)?,
-            Ok(Plan::Procedure(Procedure::RandomKey { .. })) => self.random_key(row)?,
-            Ok(Plan::Operation { operation: Operation::Scan(request), render }) => {
-                self.scan(row, request, render)?
-            }
-            Ok(Plan::Operation { operation: Operation::Size { .. }, render }) => {
-                self.size(row, render)?
-            }
-            Ok(Plan::Operation { .. } | Plan::Script(_)) => not_of_one_shard(row),
-        })
+        let mut steps = Vec::new();
+        let lowered = match row.plan(args, &context).unwrap_or_else(Plan::Reply) {
+            // Most commands have one step, which needs no allocation.
+            Plan::Step { step, render } => return self.planned_step(step, &mut 0).map(render),
+            plan => plan.lower(&mut steps),
+        };
+        match lowered {
+            Lowered::Joined(reply) => Ok(reply.render(&mut self.planned_steps(steps)?.into_iter())),
+            Lowered::Operation(Operation::Multi(multi), render) => self.atomic(multi).map(render),
+            Lowered::Operation(Operation::Scan(request), render) => self.scan(row, request, render),
+            Lowered::Operation(Operation::Size { .. }, render) => self.size(row, render),
+            Lowered::Procedure(Procedure::Keys { pattern, .. }) => self.keys(row, pattern),
+            Lowered::Procedure(Procedure::RandomKey { .. }) => self.random_key(row),
+            Lowered::Operation(..) | Lowered::Script(_) => Ok(not_of_one_shard(row)),
+        }
     }
 
     /// The message leaves after the commit.

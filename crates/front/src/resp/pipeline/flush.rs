@@ -4,12 +4,12 @@
 //! its client has read the earlier replies, and retries. A command is refused only if it still does not fit.
 
 use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_core::redis::lowering::missing_result;
 use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
 use raftcache_service::{Multi, Operation, Response, Shedder};
 
 use super::{Pipeline, QueuedReply};
 use crate::resp::parts::{Part, StepBatch};
-use crate::resp::pending::missing_result;
 use crate::resp::reply_sink::ReplySink;
 
 impl<O: ReplySink> Pipeline<'_, O> {

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::lowering::unexpected_reply;
 use raftcache_core::redis::parse::parse_i64;
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::row::Row;
@@ -26,7 +27,6 @@ use raftcache_core::types::{
 use raftcache_service::{Operation, Response};
 
 use crate::resp::action::Action;
-use crate::resp::pending::unexpected_reply;
 use crate::resp::redirect::{address, master};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
