@@ -19,45 +19,47 @@ const UNSPILLABLE_SHARE: u64 = 3;
 section! {
     /// Section `cluster`. Most keys apply only when the cluster is formed.
     pub struct Cluster {
-        /// Peer addresses (`host:port`) of the nodes that form the cluster, including this node. The same list on every
-        /// node. Empty only for a cluster of one node.
+        /// Peer addresses of all nodes that form the cluster, including this node. Leave it empty only for a cluster of
+        /// one node. Use the same list on every node. Allowed: up to 64 host:port.
         #[serde(deserialize_with = "list")]
         seeds: Vec<String> = Vec::new();
         /// Nodes to wait for before the cluster forms.
         expected_nodes: u16 = 3, 1..=64;
-        /// Initial number of shards: about two a node are cheapest.
+        /// Initial number of shards. Plan about two per node. `raftcache shard add` adds more later.
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
-        /// Replicas of each shard: 1, 3 or 5, at most `expected_nodes`.
+        /// Replicas per shard: 1, 3 or 5. At most `cluster.expected_nodes`.
         replicas: u16 = 3, 1..=5;
-        /// Logical bytes a shard may hold when it is created. Every replica needs that much memory or disk tier.
-        /// `raftcache eviction set` changes it later, and the next three keys.
+        /// Initial [quota](docs/guide/concepts.md#eviction) of each shard, and the average quota afterwards. A node
+        /// needs [several times more memory](docs/operate/deploy.md#estimate-memory-and-disk) for each replica.
         #[serde(with = "size")]
         shard_size_max: u64 = limits::SHARD_BYTES_MAX_DEFAULT, limits::SHARD_BYTES_MAX_FLOOR..=SHARD_BYTES_MAX;
-        /// Logical bytes of a shard that cannot spill to the disk tier. 0 for no limit, or with a tier for a share of the
-        /// founding node's memory.
+        /// Most data of a shard that [cannot spill](docs/operate/tier.md#size-memory) to the disk tier; at least
+        /// 256KiB. 0 means no limit, or with a tier a share of the memory.
         #[serde(with = "size")]
         shard_memory_max: u64 = 0, 0..=SHARD_BYTES_MAX;
-        /// Most cache entries of the whole cluster; 0 for no limit.
+        /// [Most entries](docs/operate/resize-cache.md#limit-the-entries) of the whole cache; 0 for no limit.
         entries_max: u64 = 0, 0..=ENTRIES_MAX;
-        /// Decides which keys a full shard evicts.
+        /// The [eviction policy](docs/guide/eviction.md). Allowed: a policy's name.
         eviction: EvictionPolicy = EvictionPolicy::Lru;
-        /// How linearizable reads confirm leadership: `quorum` asks a majority of the replicas, `lease` asks nobody.
+        /// How the leader serves [linearizable reads](docs/guide/concepts.md#reads). `lease` is faster, but needs
+        /// steady clocks and machines that are never paused. Allowed: `quorum`, `lease`.
         linearizable_reads: LinearizableReads = LinearizableReads::Quorum;
-        /// What happens to a shard once the logs of a majority of its replicas are gone: `empty` restarts it empty at
-        /// once, `wait` leaves that to an operator.
+        /// Action when a majority of a shard's replicas have lost their logs. `empty` restarts the shard empty at once.
+        /// `wait` waits for an operator to run `raftcache shard recover`. Allowed: `empty`, `wait`.
         on_majority_loss: OnMajorityLoss = OnMajorityLoss::Empty;
-        /// A node that is silent this long gets no new replicas, and its replicas are replaced if there are enough
-        /// other nodes. It applies at any time. The same on every node.
+        /// After a node is unreachable for this time, the cluster moves its replicas to other nodes, if there are
+        /// enough. Use the same value on every node.
         #[serde(with = "time")]
         replace_after: Duration = time::secs(300), time::secs(10)..=time::secs(7 * 24 * 3600);
-        /// Moves leaderships off nodes that stay busier than the others. Applies at any time. The same on every node.
+        /// [Spread the leaders by load](docs/operate/hot-keys.md#spread-leaders-by-load) as well as by number. Use the
+        /// same value on every node.
         spread_by_load: bool = true;
-        /// Nodes prove to each other that they know it, on connections without TLS. With several lines, a node dials
-        /// with the first and accepts each.
+        /// [Shared secret](docs/operate/tls.md#use-a-secret-instead) for peers without TLS. The node dials with the
+        /// first line and accepts both. Allowed: 1 or 2 lines of at least 16 bytes.
         secret: Secret = Secret::default();
-        /// A file that holds this secret.
+        /// A file with `cluster.secret`, which authenticates peers. Set only one of the two.
         secret_file: PathBuf = PathBuf::new();
-        /// False while a running cluster gets its secret: nodes without one are still served.
+        /// If false, a node with a secret also serves peers without one. Use it only while you add a secret.
         secret_required: bool = true;
     }
 }

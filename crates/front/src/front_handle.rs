@@ -14,20 +14,22 @@ section! {
     /// How a node stops on SIGTERM: section `shutdown`.
     #[derive(Copy)]
     pub struct Shutdown {
-        /// Not ready, but serving, so that load balancers notice.
+        /// Time for which the node reports "not ready" before it starts to stop, so that load balancers notice.
         #[serde(with = "time")]
         unready: Duration = time::ms(0), time::ms(0)..=time::secs(60);
-        /// With durability `memory`: the longest wait for other nodes to have their replicas again, where a shard
-        /// would have no majority without this node. It serves meanwhile.
+        /// With durability `memory`: longest wait for other nodes to rebuild their replicas, if a shard or the
+        /// controller would lose its majority without this node. The node keeps serving meanwhile. `0` disables the
+        /// wait.
         #[serde(with = "time")]
         heal_timeout: Duration = time::secs(60), time::ms(0)..=time::secs(3600);
-        /// Handing leaderships over; zero if there is nobody to hand them to.
+        /// Time limit for transferring leaderships.
         #[serde(with = "time")]
         hand_over: Duration = time::secs(5), time::ms(0)..=time::secs(60);
-        /// A connection that is silent for so long is closed: what was on its way is answered or refused before.
+        /// The node stops waiting for a client that is idle for this time. Until then, new requests are rejected with
+        /// `stopping`.
         #[serde(with = "time")]
         quiet: Duration = time::secs(1), time::ms(0)..=time::secs(60);
-        /// Finishing what is in flight.
+        /// Time limit for finishing requests in flight.
         #[serde(with = "time")]
         drain: Duration = time::secs(10), time::ms(0)..=time::secs(600);
     }

@@ -31,52 +31,60 @@ section! {
     /// Connections and requests of clients: section `clients`.
     #[derive(Copy)]
     pub struct ClientLimits {
-        /// Largest gRPC message, and largest JSON body of HTTP: above key plus value.
+        /// Largest gRPC message or HTTP JSON body. It must exceed the sum of `limits.key_max` and `limits.value_max`.
         #[serde(with = "size")]
         message_max: usize = MESSAGE_BYTES_MAX, 1..=FRAME_BYTES_MAX;
-        /// Largest reply to one gRPC call: clients refuse what is larger, and those that nobody has set take 4 MiB.
-        /// What does not fit is left out, and marked.
+        /// Largest gRPC reply. gRPC clients accept 4 MiB by default. The node omits and marks values that do not fit:
+        /// see `MultiGetResponse` in `proto/cache.proto`.
         #[serde(with = "size")]
         grpc_reply_max: usize = 4 << 20, 1 << 20..=FRAME_BYTES_MAX;
-        /// Bodies of HTTP requests that are being read, all together: at least `message_max`.
+        /// Total size of the HTTP bodies that the node is reading. At least `clients.message_max`. Capped at 1/16 of
+        /// `memory.process_max`.
         #[serde(with = "size")]
         http_bodies_size_max: usize = 256 << 20, 1..=1 << 40;
-        /// Deadline of a request that brings none.
+        /// Deadline of a request that has none. At most `clients.deadline_max`.
         #[serde(with = "time")]
         deadline_default: Duration = time::ms(DEADLINE_MS_DEFAULT), time::ms(1)..=time::secs(600);
-        /// A longer deadline is shortened to this.
+        /// Longest deadline. The node shortens longer deadlines to this value.
         #[serde(with = "time")]
         deadline_max: Duration = time::ms(DEADLINE_MS_MAX), time::ms(1)..=time::secs(600);
-        /// Open connections at one front end. The next is closed at once, unless a quiet Redis connection makes room.
+        /// Open client connections per protocol. The next one is closed at once, unless a quiet Redis connection makes
+        /// room.
         connections_max: usize = 10_000, 1..=1_000_000;
-        /// Open connections from one address at one front end.
+        /// Open connections per client address and protocol. Behind a proxy, all clients share one address.
         connections_per_address_max: usize = 10_000, 1..=1_000_000;
-        /// HTTP/2 streams open on one connection.
+        /// Open HTTP/2 streams per connection. At the limit, client libraries wait.
         streams_per_connection_max: u32 = STREAMS_PER_CONNECTION_MAX, 1..=1 << 16;
-        /// Requests in flight on one connection, over all its streams.
+        /// Requests in flight per connection, over all its streams.
         connection_in_flight_max: usize = 8 * 1024, 1..=1 << 20;
-        /// Requests in flight on one `Pipeline` stream.
+        /// Requests in flight per `Pipeline` stream. At most `admission.requests_max` and
+        /// `clients.connection_in_flight_max`.
         pipeline_in_flight_max: usize = PIPELINE_IN_FLIGHT_MAX, 1..=1 << 16;
-        /// Their keys and values, not counting the request that crosses the line.
+        /// Size of their keys and values. The last request can exceed the limit.
         #[serde(with = "size")]
         pipeline_size_max: usize = 8 << 20, 1..=1 << 30;
-        /// Replies that their clients have not taken, over all connections of the node.
+        /// Unread replies over all connections and protocols. At least `clients.connection_replies_size_max` and
+        /// `resp.output_size_max`. A connection with at most 64 KiB of unread replies is exempt. Capped at 1/4 of
+        /// `memory.process_max`.
         #[serde(with = "size")]
         replies_size_max: usize = 256 << 20, 1..=1 << 40;
-        /// The same on one connection, not counting a reply that is more by itself.
+        /// Unread replies per connection. A single larger reply is allowed.
         #[serde(with = "size")]
         connection_replies_size_max: usize = 64 << 20, 1..=1 << 40;
-        /// A connection that has not made itself understood by then is closed.
+        /// Time for a new connection to send its HTTP/2 preface, first HTTP request or first Redis command. `auto`
+        /// means 10 s for gRPC, HTTP and any TLS handshake, and no limit for a Redis command.
         handshake_timeout: QuietTimeout<10> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(600).into();
-        /// A connection without a request for this long is closed.
+        /// The node closes a connection after this time without a request. `auto` means 10 minutes for gRPC and HTTP,
+        /// and no limit for Redis.
         idle_timeout: QuietTimeout<600> = QuietTimeout::AUTO, time::ms(10).into()..=time::secs(86_400).into();
-        /// A connection whose client takes nothing of its answers for this long is closed.
+        /// The node closes a connection whose client reads no replies, or pauses inside a Redis command, for this time.
+        /// [Subscribers](docs/guide/pubsub.md#limits) may pause longer.
         #[serde(with = "time")]
         stall_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);
-        /// A keepalive probe is sent on a gRPC connection that was silent for so long.
+        /// Idle time before the node sends a keepalive on a gRPC connection.
         #[serde(with = "time")]
         keepalive_interval: Duration = time::secs(30), time::ms(10)..=time::secs(3_600);
-        /// And closed when none came within this.
+        /// The node closes the connection if the keepalive gets no reply within this time.
         #[serde(with = "time")]
         keepalive_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);
     }

@@ -1,5 +1,6 @@
 //! The front ends over a scripted service: a real server, driven by real clients.
 
+mod error_reference;
 mod errors;
 mod http_errors;
 mod http_limits;

@@ -29,17 +29,17 @@ section! {
     /// Limits on the fill tokens and waiters of one group (INV-8): section `raft.fills`.
     #[derive(Copy)]
     pub struct FillLimits {
-        /// How long a token to fill a key is valid; then another caller gets one.
+        /// Lifetime of a fill token. After it, another caller gets a token.
         #[serde(with = "time")]
         token_ttl: Duration = time::secs(10), time::ms(10)..=time::secs(600);
-        /// Tokens outstanding at once.
+        /// Tokens that are valid at the same time.
         tokens_max: usize = 64 * 1024, 1..=1 << 20;
-        /// Total size of the keys that have tokens or waiters; above it no token is issued.
+        /// Total size of the keys that have a token or a waiting caller. At the limit, the shard issues no tokens.
         #[serde(with = "size")]
         keys_size_max: usize = 16 << 20, 1..=1 << 30;
-        /// Callers that wait for the fill of one key.
+        /// Callers that wait for one key. At most `raft.fills.waiters_max`.
         waiters_per_key_max: usize = 4 * 1024, 0..=1 << 20;
-        /// Callers that wait in all.
+        /// Callers that wait for any key.
         waiters_max: usize = 16 * 1024, 0..=1 << 20;
     }
 }

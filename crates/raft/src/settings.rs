@@ -29,52 +29,61 @@ pub(crate) fn lease(promise: Duration) -> Duration {
 section! {
     /// Timers, queues and choices of the Raft layer: section `raft`.
     pub struct RaftSettings {
-        /// Between two heartbeats of a leader.
+        /// Interval between a leader's heartbeats.
         #[serde(with = "time")]
         heartbeat: Duration = time::ms(150), time::ms(10)..=time::secs(10);
-        /// Shortest election time-out: at least 3 heartbeats.
+        /// Shortest election timeout. At least 3 heartbeats.
         #[serde(with = "time")]
         election_min: Duration = time::ms(750), time::ms(30)..=time::secs(60);
-        /// Longest election time-out; half of it is how long a follower keeps its vote for the leader. Above the
-        /// shortest: a random spread keeps votes from splitting.
+        /// Longest election timeout. It must exceed `raft.election_min`, because random timeouts prevent split votes. A
+        /// follower keeps its vote for the leader for half of this time.
         #[serde(with = "time")]
         election_max: Duration = time::ms(1_200), time::ms(30)..=time::secs(60);
-        /// Ask before an election whether it could be won (Ongaro 2014, section 9.6).
+        /// Enables Pre-Vote, so that a node that returns from a partition does not disrupt the leader.
+        ///
+        /// Ongaro 2014, section 9.6.
         pre_vote: bool = true;
-        /// A replica snapshots when its log takes more than this, or more than half of what its machine
-        /// holds, whichever is larger.
+        /// Log size at which a replica takes a snapshot and truncates its log. If half of the replica's data is larger,
+        /// that size applies instead. With durability `memory`, a log that all replicas have applied shrinks to 1/64 of
+        /// this setting.
         #[serde(with = "size")]
         snapshot_log_size: u64 = 8 << 20, 1 << 20..=1 << 40;
-        /// Bytes a second at which a node sends snapshots to others, all its replicas together: to those that join, and
-        /// to those that were away for long. A higher rate finishes sooner and slows clients down.
+        /// Bytes per second for all snapshots that a node sends. A higher rate lets replicas catch up sooner, but slows
+        /// down clients.
         #[serde(with = "size")]
         snapshot_rate_max: u64 = 64 << 20, 1 << 20..=1 << 40;
-        /// Appends in flight to one follower.
+        /// Append messages in flight per follower and shard.
         appends_in_flight: usize = 4, 1..=64;
-        /// Raft entries that a group keeps in flight, and forwarded frames for it.
+        /// Log entries in flight per shard, and forwarding messages per shard. Several entries are in flight only if
+        /// the queue exceeds one entry.
         batches_in_flight: usize = limits::BATCHES_IN_FLIGHT_MAX, 1..=64;
-        /// Operations in one Raft entry, and in one forwarded frame.
+        /// Operations per log entry and per forwarding message; one request is not split. Lower it if the disk is slow
+        /// and latency matters more than throughput.
         batch_operations_max: usize = limits::BATCH_WRITES_MAX, 1..=limits::BATCH_WRITES_MAX;
-        /// Bytes in one Raft entry or forwarded frame, not counting the operation that crosses the limit.
+        /// Size of these operations. The last operation can exceed the limit.
         #[serde(with = "size")]
         batch_size_max: usize = limits::BATCH_BYTES_MAX, 1..=limits::BATCH_BYTES_MAX;
-        /// Operations queued at one group: at least what one forwarded frame may hold, and peers may be
-        /// configured otherwise.
+        /// Queued operations per shard.
+        ///
+        /// The minimum is one full forwarded frame, because peers may be configured otherwise.
         queue_operations_max: usize = 16 * 1024, limits::BATCH_WRITES_MAX..=1 << 20;
-        /// Bytes queued at one group, not counting the unit that crosses the limit.
+        /// Size of these operations. The last request can exceed the limit. At least `raft.batch_size_max`.
         #[serde(with = "size")]
         queue_size_max: usize = 32 << 20, 1..=1 << 30;
-        /// Acceptable wait in a group's queue, or on the way to another node; see `raftcache_core::time::queue_delay`.
+        /// [Target wait](docs/operate/runbook.md#tune-queueing-delay) in a shard's queue or a forwarding queue.
+        ///
+        /// See `raftcache_core::time::queue_delay`.
         #[serde(with = "time")]
         queue_delay_target: Duration = time::ms(50), time::ms(1)..=time::secs(60);
-        /// How long waits must have been longer than their target before anyone is refused, here and at
-        /// the front ends.
+        /// A queue is overloaded if waits exceed its target for this time. It also applies to `admission.delay_target`.
         #[serde(with = "time")]
         queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
-        /// Recent changes that each replica of a watched shard keeps. A watch that falls further behind gets a `Resync`.
+        /// Recent changes, with their values, that each replica of a watched shard keeps in memory. A
+        /// [watch](docs/guide/watch.md) or a follower cluster that falls further behind must resync. Capped at 1/8 of
+        /// `memory.process_max`, divided by `cluster.shards`.
         #[serde(with = "size")]
         feed_ring_size: usize = limits::FEED_RING_BYTES_DEFAULT, 1 << 10..=1 << 40;
-        /// Limits on fill tokens and their waiters.
+        /// These limits for [fills](docs/guide/locks.md#fill-a-missing-key-once) apply per shard.
         fills: FillLimits = FillLimits::default();
     }
 }

@@ -28,25 +28,29 @@ section! {
     /// Limits of the requests in flight, and of their rate: section `admission`.
     #[derive(Copy)]
     pub struct AdmissionLimits {
-        /// Requests being worked on, those forwarded by peers included.
+        /// Requests in progress, including those that peers have forwarded.
         requests_max: usize = 64 * 1024, 1..=1 << 20;
-        /// Their keys and values, not counting the request that crosses the line.
+        /// Size of their keys and values. The last request can exceed the limit. Capped at 1/8 of `memory.process_max`.
         #[serde(with = "size")]
         requests_size_max: usize = 256 << 20, 1..=1 << 40;
-        /// Acceptable wait for a processor; see `time::queue_delay`.
+        /// Target wait for a CPU. It works like `raft.queue_delay_target`.
         #[serde(with = "time")]
         delay_target: Duration = time::ms(20), time::ms(1)..=time::secs(60);
-        /// Operations a second of all clients of this node; 0 for no limit.
+        /// [Operations per second](docs/operate/shed-load.md#limit-the-rate) of all clients of this node. 0 means no
+        /// limit.
         rate: u32 = 0, 0..=RATE_MAX;
-        /// Operations that may come at once; 0 for those of one second.
+        /// Operations that may come at once under that rate. 0 means those of one second.
         burst: u32 = 0, 0..=RATE_MAX;
-        /// As `rate`, for each user.
+        /// As `admission.rate`, for each user.
         user_rate: u32 = 0, 0..=RATE_MAX;
+        /// As `admission.burst`, for each user.
         user_burst: u32 = 0, 0..=RATE_MAX;
-        /// As `rate`, for each IP address.
+        /// As `admission.rate`, for each IP address.
         address_rate: u32 = 0, 0..=RATE_MAX;
+        /// As `admission.burst`, for each IP address.
         address_burst: u32 = 0, 0..=RATE_MAX;
-        /// Percent of the available CPU time above which requests are shed; 0 for never.
+        /// Percent of the available CPU time above which the node
+        /// [sheds requests](docs/operate/shed-load.md#shed-by-cpu). 0 means never.
         cpu_threshold: u8 = 0, 0..=99;
         /// Shedding begins when the average over this time is above the threshold.
         #[serde(with = "time")]

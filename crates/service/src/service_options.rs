@@ -50,13 +50,14 @@ section! {
     /// Limits of the operations on their way to one other node: section `forward`.
     #[derive(Copy)]
     pub struct ForwardLimits {
-        /// Operations queued for one group and kind, and in all for the node.
+        /// Forwarded operations per peer. Those of one pipeline or batch on one shard count as one.
         queue_operations_max: usize = 16 * 1024, 1..=1 << 20;
-        /// Operations that have no answer yet, not counting the one that crosses the line.
+        /// Size of these operations. The last operation can exceed the limit.
         #[serde(with = "size")]
         queue_size_max: usize = 64 << 20, 1..=1 << 30;
-        /// Callers that wait at other nodes for another caller's fill: each holds a frame of the
-        /// connection to that node, and the frames of the groups must not wait for them.
+        /// Forwarded callers that wait for a fill.
+        ///
+        /// Each holds a frame of the peer connection, and the frames of the groups must not wait for them.
         waiters_max: usize = FORWARD_WAITING_MAX, 1..=FORWARD_WAITING_MAX;
     }
 }

@@ -3,6 +3,7 @@
 
 #[cfg(test)]
 mod code;
+pub mod comments;
 #[cfg(test)]
 mod docs;
 pub mod generated;

@@ -9,11 +9,11 @@ use crate::runtime::secret::Secret;
 section! {
     /// The first users of a cluster, and what a client may do without one.
     pub struct AuthSettings {
-        /// The password of the user `default`, who has all rights.
+        /// Password of the user `default`, who has all rights. Like `requirepass` in Redis. Allowed: text.
         password: Secret = Secret::default();
-        /// A file that holds this password.
+        /// A file with `auth.password` on one line. Spaces around it are part of the password, and give a warning.
         password_file: PathBuf = PathBuf::new();
-        /// Users in the format of Redis's `aclfile`.
+        /// Users, in the format of a Redis or Valkey ACL file.
         acl_file: PathBuf = PathBuf::new();
         /// Never serve a client that has not authenticated.
         required: bool = false;

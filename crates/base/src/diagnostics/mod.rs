@@ -17,7 +17,8 @@ raftcache_core::section! {
     /// Section `debug`.
     #[derive(Copy)]
     pub struct DebugOptions {
-        /// Serves `/debug/pprof/` to admins.
+        /// Serve [profiles](docs/operate/diagnose.md#take-a-cpu-profile) at `/debug/pprof/` to admins. `raftcache dev`
+        /// turns it on.
         profiling: bool = false;
     }
 }

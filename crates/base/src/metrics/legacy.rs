@@ -9,7 +9,7 @@ use super::{COMMON_NAMES, PREFIX};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MetricsOptions {
-    /// Also serve the metrics under their old names.
+    /// Also serve the metrics under their [old names](docs/reference/metrics.md#old-names).
     pub legacy_names: bool,
 }
 

@@ -8,16 +8,22 @@ use serde::{Deserialize, Serialize};
 section! {
     /// The node's PEM files, and the ports that use them.
     pub struct TlsSettings {
-        /// The node's certificate, with its intermediate certificates.
+        /// The node's certificate and its chain, in PEM.
         cert: PathBuf = PathBuf::new();
-        /// Its private key. Empty: the key is in the file `cert`.
+        /// Its private key. If empty, the key is in `tls.cert`.
         key: PathBuf = PathBuf::new();
-        /// The CAs that sign the certificates of nodes and clients.
+        /// The CAs that sign node and client certificates.
         ca: PathBuf = PathBuf::new();
-        /// Both Redis ports.
+        /// TLS on both Redis ports. `auto` means `on` if `tls.cert` is set. Allowed: `auto`, `off`, `accept`, `on`,
+        /// `mutual`.
         resp: PortTls = PortTls::Auto;
+        /// As `tls.resp`, for the gRPC port. Allowed: `auto`, `off`, `accept`, `on`, `mutual`.
         grpc: PortTls = PortTls::Auto;
+        /// As `tls.resp`, for the HTTP port, including probes and metrics. Allowed: `auto`, `off`, `accept`, `on`,
+        /// `mutual`.
         http: PortTls = PortTls::Auto;
+        /// Mutual TLS between nodes. `auto` means `require` if `tls.cert` and `tls.ca` are set. Allowed: `auto`, `off`,
+        /// `accept`, `prefer`, `require`.
         peer: PeerTls = PeerTls::Auto;
     }
 }

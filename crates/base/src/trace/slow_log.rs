@@ -23,10 +23,10 @@ section! {
     /// The slow log: section `slowlog`.
     #[derive(Copy)]
     pub struct SlowLogSettings {
-        /// A request that takes at least this long is logged.
+        /// A request that takes at least this long enters the [slow log](docs/operate/tracing.md#read-the-slow-log).
         #[serde(with = "time")]
         threshold: Duration = time::ms(10), time::ms(0)..=time::secs(600);
-        /// The oldest entry is dropped beyond this number.
+        /// Entries that the node keeps.
         entries_max: usize = 128, 0..=SLOW_ENTRIES_MAX;
     }
 }

@@ -14,12 +14,16 @@ const HEADERS_MAX: usize = 32;
 section! {
     /// The export of traces.
     pub struct TraceSettings {
-        /// A collector of OTLP over gRPC, such as `http://jaeger:4317`. Empty turns tracing off.
+        /// A collector of OTLP over gRPC. The default port is 4317, or 443 with `https://`. Empty turns
+        /// [tracing](docs/operate/tracing.md) off. Allowed: URL.
         endpoint: String = String::new();
-        /// The share of the requests without a `traceparent` that are traced.
+        /// The share of requests without a `traceparent` that are traced. Allowed: a ratio, or a percentage such as
+        /// `"1%"`.
         sample_ratio: Ratio = Ratio::percent(1);
-        /// Sent with each export: `name=value,name=value`.
+        /// At most 32 headers for each export, such as an API key. Values may be percent-encoded. Allowed:
+        /// `name=value,...`.
         headers: Secret = Secret::default();
+        /// The `service.name` of all spans. Allowed: text of at most 255 bytes.
         service_name: String = "raftcache".to_owned();
     }
 }

@@ -11,25 +11,25 @@ use super::PROTOCOL_VERSION;
 section! {
     /// Both sides of the connections between nodes: section `peer`.
     pub struct PeerOptions {
-        /// Longest wait for a connection and the hello of the other side together.
+        /// Timeout for connecting to a peer, including the handshake.
         #[serde(with = "time")]
         connect_timeout: Duration = time::secs(1), time::ms(10)..=time::secs(60);
-        /// Wait before the first try to connect again.
+        /// First delay before a reconnect. It doubles with each failure, less up to half at random. At most
+        /// `peer.backoff_max`.
         #[serde(with = "time")]
         backoff_min: Duration = time::ms(10), time::ms(1)..=time::secs(60);
-        /// Longest wait between two tries; each wait doubles the last, less up to half at random.
+        /// Longest delay before a reconnect.
         #[serde(with = "time")]
         backoff_max: Duration = time::ms(500), time::ms(1)..=time::secs(60);
-        /// Each side sends something at least once in this time, a keepalive if there is nothing else. The same on
-        /// every node.
+        /// Idle time before the node sends a keepalive. Use the same value on every node.
         #[serde(with = "time")]
         keepalive_interval: Duration = time::ms(500), time::ms(10)..=time::secs(60);
-        /// A peer that was silent for this long beyond `keepalive_interval` is considered dead.
+        /// The node closes the connection if the peer stays silent for this additional time.
         #[serde(with = "time")]
         keepalive_timeout: Duration = time::secs(1), time::ms(10)..=time::secs(60);
-        /// Frames queued for one peer before callers are refused.
+        /// Queued frames per peer. Further sends are refused.
         queue_frames_max: usize = PEER_QUEUE_MAX, 64..=1 << 20;
-        /// Bytes queued for one peer before callers are refused.
+        /// Size of these frames.
         #[serde(with = "size")]
         queue_size_max: usize = 8 * FRAME_BYTES_MAX, 2 * FRAME_BYTES_MAX..=1 << 30;
         /// Requests of one peer being handled; at this many its connection is not read any further.

@@ -1,4 +1,4 @@
-//! The one error a caller sees. See `docs/reference/errors.md`.
+//! The one error a caller sees. `make docs` writes `docs/reference/errors.md` from the rows and their comments.
 //!
 //! A new reason is one row of the `reasons!` table, and the encoding of its fields in `codec::forward_error`.
 
@@ -131,7 +131,7 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Bad input, by name of the field and its limit.
+    /// Correct the field that the message names. The message also gives the limit.
     #[error("{field}: {problem}")]
     InvalidArgument {
         field: &'static str = "key",
@@ -143,7 +143,7 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// This replica does not lead the group.
+    /// The node could not forward the request. Retry, preferably on the leader that the error names.
     #[error("not the leader of {group}{}", leader.map(|l| format!("; try {l}")).unwrap_or_default())]
     NotLeader {
         group: GroupId = GroupId(4),
@@ -155,7 +155,8 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// This node, or the group, does not serve the slot.
+    /// The slot has migrated, the node's routing table is out of date, or a follower cluster
+    /// [is copying the slot](docs/operate/follower.md#copy-again). Retry.
     #[error("slot is not served here under routing epoch {epoch}: it is moving, or a follower is copying it")]
     NotOwner {
         /// The routing epoch of the node that replied.
@@ -166,7 +167,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The routing table places a replica of the group on this node, but none runs.
+    /// The named node does not have its assigned replica. It is starting, or its disk was replaced or emptied. Retry
+    /// with backoff.
     #[error(
         "{node} {}",
         if *lost {
@@ -185,7 +187,7 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// No leader within the deadline; nothing was proposed.
+    /// No leader was elected or reached before the deadline. Retry with backoff.
     #[error("{group} has no leader within the deadline")]
     NoLeader {
         group: GroupId = GroupId(4),
@@ -195,7 +197,8 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// No majority of the group's replicas can be reached; nothing was proposed.
+    /// No majority of the shard has replied for `raft.election_max` plus 500 ms. The node returns this error at once.
+    /// Start the stopped nodes. Retry with backoff or on another node.
     #[error("no quorum: no majority of the replicas of {group} was heard of for {silent_ms} ms")]
     NoQuorum {
         group: GroupId = GroupId(4),
@@ -207,7 +210,7 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// The cluster has not formed yet.
+    /// The cluster has not formed. Wait for `/ready`.
     #[error("the cluster has not formed yet")]
     NotReady => {
         tag: 5, name: "not_ready", outcome: Rejected, retryable: true,
@@ -215,7 +218,8 @@ reasons! {
         redis: Prefix("CLUSTERDOWN"),
     }
 
-    /// A limit of this node was reached (INV-8).
+    /// The node reached the limit that the message names, or a queue is too slow. Wait for `retry-after-ms`, then
+    /// retry. Some messages mean a [full disk](docs/reference/errors.md#recognize-disk-errors).
     #[error("{what} is at its limit of {limit}")]
     ResourceExhausted {
         /// The name of the limit.
@@ -227,7 +231,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The node is stopping.
+    /// The node is stopping. Use another node.
     #[error("the node is stopping")]
     Stopping => {
         tag: 7, name: "stopping", outcome: Rejected, retryable: true,
@@ -235,7 +239,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The deadline passed before the operation was proposed.
+    /// The deadline passed while the request was queued. Use a longer deadline or send fewer requests.
     #[error("deadline passed before the operation was proposed")]
     DeadlineBeforePropose => {
         tag: 8, name: "deadline_before_propose", outcome: Rejected, retryable: false,
@@ -244,7 +248,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The deadline passed after the operation may have been proposed.
+    /// The deadline passed after the write was proposed. Retry with the same request id, or read the key.
     #[error("deadline passed; the operation may have been applied")]
     DeadlineAfterPropose => {
         tag: 9, name: "deadline_after_propose", outcome: Unknown, retryable: true,
@@ -252,7 +256,7 @@ reasons! {
         redis: Prefix("UNKNOWN"),
     }
 
-    /// The leader changed, or the connection broke, after the operation may have been proposed.
+    /// The leader changed or the connection broke. Retry with the same request id, or read the key.
     #[error("leadership or connection lost; the operation may have been applied ({detail})")]
     Lost {
         detail: String = "seen".to_owned(),
@@ -262,7 +266,7 @@ reasons! {
         redis: Prefix("UNKNOWN"),
     }
 
-    /// A read could not be served (reads change nothing, so it is `Rejected`).
+    /// The read did not complete. Retry.
     #[error("read not served: {detail}")]
     ReadFailed {
         detail: String = "seen".to_owned(),
@@ -272,7 +276,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// No local replica meets the requested staleness bound.
+    /// The replica is older than your bound, or its age is unknown. The age is unknown for about 2 s after a start, and
+    /// after 10 s without a leader. Use another node, a larger bound or `LINEARIZABLE`.
     #[error("the replica is {} old, {staleness_ms_max} ms are allowed", age(*age_ms))]
     TooStale {
         /// Age of the replica; `u64::MAX` if it had too little contact with a leader to know.
@@ -284,7 +289,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// A request id was used again after its first reply was forgotten.
+    /// The shard may have forgotten the first reply to this request id. Read the key, then start a new session. To
+    /// avoid this error, set `RequestId.sent` over gRPC or `Idempotency-Age` over HTTP.
     #[error("the first reply to this request id is no longer remembered")]
     SessionExpired => {
         tag: 13, name: "session_expired", outcome: Unknown, retryable: false,
@@ -292,7 +298,7 @@ reasons! {
         redis: Prefix("UNKNOWN"),
     }
 
-    /// The cache entry is larger than the group can hold.
+    /// The value exceeds 1/64 of `cluster.shard_size_max`. Split the value, or use a cluster with larger shards.
     #[error(
         "value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold"
     )]
@@ -306,7 +312,8 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The disk of every replica that was tried refuses writes; nothing was proposed.
+    /// No contacted replica can write to its disk; while one can, the node retries. The message gives the cause. Free
+    /// space or repair the disks. The nodes resume automatically.
     #[error("disk: {detail}")]
     StorageFailed {
         detail: String = "seen".to_owned(),
@@ -316,7 +323,7 @@ reasons! {
         redis: Prefix("MISCONF"),
     }
 
-    /// The value to increment is not a 64-bit integer.
+    /// The stored value is not a 64-bit integer.
     #[error("value: is not an integer or out of range")]
     NotInteger => {
         tag: 17, name: "not_integer", outcome: Rejected, retryable: false,
@@ -324,7 +331,7 @@ reasons! {
         redis: Exact(NOT_INTEGER),
     }
 
-    /// The sum overflows a 64-bit integer.
+    /// The sum does not fit into 64 bits.
     #[error("value: increment or decrement would overflow")]
     Overflow => {
         tag: 18, name: "overflow", outcome: Rejected, retryable: false,
@@ -332,7 +339,7 @@ reasons! {
         redis: Exact("ERR increment or decrement would overflow"),
     }
 
-    /// The value or the increment is not a decimal number.
+    /// The stored value or the increment is not a decimal number.
     #[error("value: is not a valid float")]
     NotFloat => {
         tag: 19, name: "not_float", outcome: Rejected, retryable: false,
@@ -340,7 +347,7 @@ reasons! {
         redis: Exact("ERR value is not a valid float"),
     }
 
-    /// The sum is infinite, or too large to be written out.
+    /// The sum is infinite or has more than 309 digits before the point.
     #[error("value: increment would produce NaN or Infinity")]
     NotFinite => {
         tag: 20, name: "not_finite", outcome: Rejected, retryable: false,
@@ -348,7 +355,10 @@ reasons! {
         redis: Exact("ERR increment would produce NaN or Infinity"),
     }
 
-    /// This operation would take the replies of its transaction over their size limit.
+    /// The value does not fit into the reply. The limits are `limits.reads_reply_size_max`, `clients.grpc_reply_max`
+    /// over gRPC, and 2 MiB per shard that the request also writes to. If the operation beyond those 2 MiB writes or
+    /// precedes a write, its transaction has no effect, nor has its shard's part of a batch with a request id. Request
+    /// fewer values.
     #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max}")]
     ReplyTooLarge {
         /// Bytes of values, this operation's included.
@@ -360,7 +370,8 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The key holds another kind than the operation takes.
+    /// A value operation was used on a [lock](docs/guide/locks.md), a lock operation on a value, or a string operation
+    /// on a [collection](docs/guide/collections.md).
     #[error("key: holds the wrong kind: strings, collections and locks each have their own operations")]
     WrongKind => {
         tag: 23, name: "wrong_kind", outcome: Rejected, retryable: false,
@@ -368,7 +379,7 @@ reasons! {
         redis: Exact("WRONGTYPE Operation against a key holding the wrong kind of value"),
     }
 
-    /// The key was filled, set or deleted since the fill token was issued, or the token expired.
+    /// The key changed after the fill token was issued, or the token expired. Call `GetOrFill` again.
     #[error("token: is outdated")]
     OutdatedToken => {
         tag: 24, name: "outdated_token", outcome: Rejected, retryable: false,
@@ -376,7 +387,8 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// An expiry was set or read as wall time, and no majority of the nodes' wall clocks agrees.
+    /// The request needs the wall-clock time (`expire_at_ms`, `EXAT`, `EXPIREAT`, `EXPIRETIME`). No majority of the
+    /// nodes' clocks agrees within 0.5 s. Synchronize the clocks. Relative TTLs still work.
     #[error("expire_at_ms: the time of day is not known: no majority of the nodes' clocks agrees")]
     NoWallTime => {
         tag: 26, name: "no_wall_time", outcome: Rejected, retryable: true,
@@ -384,7 +396,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The keys of an atomic request belong to several shards.
+    /// The keys of an atomic request belong to several shards. Give them one `{hash tag}`, or send a non-atomic
+    /// request.
     #[error(
         "keys: an atomic request needs keys of one shard, these belong to {shards}; use a {{hash tag}}"
     )]
@@ -396,7 +409,8 @@ reasons! {
         redis: Exact("CROSSSLOT Keys in request don't hash to the same slot"),
     }
 
-    /// The request uses a feature of a level that the cluster has not reached.
+    /// The request needs a higher cluster level. [Upgrade](docs/operate/upgrade.md) all nodes, then run
+    /// `raftcache upgrade finish`.
     #[error(
         "the request needs {needed}, and the cluster is at {level}: upgrade all nodes, then run raftcache upgrade finish"
     )]
@@ -409,7 +423,8 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The cluster's level cannot be raised now, or a shard has not reached it yet.
+    /// The shard has not reached the cluster's level yet: retry. Or `upgrade finish`
+    /// [cannot run now](docs/operate/upgrade.md#if-finish-is-refused), and the message says why.
     #[error("the upgrade has to wait: {detail}")]
     UpgradeWaits {
         detail: String = "seen".to_owned(),
@@ -419,7 +434,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The shard changed between the run of a script and its log entry, or had no budget for a call, until the deadline.
+    /// The shard was busy with other scripts or with long commands on collections, or its leader changed. The script or
+    /// command had no effect. Retry.
     #[error("the script or command was not run: its shard is busy with others, or changed its leader")]
     ScriptNotRun => {
         tag: 30, name: "script_not_run", outcome: Rejected, retryable: true,
@@ -427,7 +443,7 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// A script used a key of another shard. None of its writes was applied.
+    /// A script used a key of another shard, and had no effect. Declare its keys, and give them one `{hash tag}`.
     #[error("the script used a key of {slot}, which belongs to another shard; it had no effect; use a {{hash tag}}")]
     ForeignKey {
         slot: Slot = Slot(7),
@@ -437,7 +453,7 @@ reasons! {
         redis: Prefix("CROSSSLOT"),
     }
 
-    /// A script met a limit, or was killed. None of its writes was applied.
+    /// The script met the limit that the message names, or `SCRIPT KILL` ended it. It had no effect.
     #[error("the script had no effect: {detail}")]
     ScriptStopped {
         detail: String = "seen".to_owned(),
@@ -447,7 +463,7 @@ reasons! {
         redis: Prefix("ERR"),
     }
 
-    /// The cluster has users, and the caller has named none.
+    /// The cluster has [users](docs/operate/security.md), and the request names none.
     #[error("authentication required: send a user and a password")]
     Unauthenticated => {
         tag: 33, name: "unauthenticated", outcome: Rejected, retryable: false,
@@ -463,7 +479,7 @@ reasons! {
         redis: Prefix("WRONGPASS"),
     }
 
-    /// The user lacks a right. The text names both.
+    /// The user lacks the right that the message names.
     #[error("{detail}")]
     PermissionDenied {
         detail: String = "seen".to_owned(),
@@ -473,7 +489,8 @@ reasons! {
         redis: Prefix("NOPERM"),
     }
 
-    /// The write does not fit beside the keys that the eviction policy protects.
+    /// The [shard is full](docs/guide/eviction.md#handle-a-full-shard), and its policy protects its keys. Delete keys,
+    /// raise the limit or change the policy.
     #[error("the shard is full, and its eviction policy protects its keys; delete keys or use raftcache eviction set")]
     OutOfMemory => {
         tag: 40, name: "out_of_memory", outcome: Rejected, retryable: false,
@@ -481,7 +498,8 @@ reasons! {
         redis: Exact("OOM command not allowed when used memory > 'maxmemory'."),
     }
 
-    /// The cluster is a follower, and takes no writes.
+    /// The cluster is a [follower](docs/operate/follower.md). Write to the source that the message names, or promote
+    /// the follower.
     #[error("this cluster is a read-only follower; write to its source at {}", super::FollowedSource::split_name(.source_addrs).0)]
     ReadOnly {
         source_addrs: String = "east:7000".to_owned(),
@@ -491,7 +509,7 @@ reasons! {
         redis: Prefix("READONLY"),
     }
 
-    /// An internal error of this node; its log has the details.
+    /// The node has a bug. Its log has the details. Please report it.
     #[error("internal: {detail}")]
     Internal {
         detail: String = "seen".to_owned(),

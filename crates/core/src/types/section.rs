@@ -22,6 +22,10 @@ pub struct Bound<S> {
 
 /// Declares a section: `key: Type = default;` or `key: Type = default, least..=most;`. Keys that users cannot set are
 /// marked `#[serde(skip)]`.
+///
+/// `make docs` copies the first paragraph of a key's doc comment to `docs/reference/configuration.md`, so write it for
+/// operators, with links from the repository's root. End it with "Allowed: ..." unless the key has a range, or is a
+/// boolean, a path or a socket address. The comment of the field that holds a section introduces its table.
 #[macro_export]
 macro_rules! section {
     (

@@ -7,7 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpOptions {
-    /// More host names under which browsers may reach the node, such as that of a proxy.
+    /// Additional host names that [browsers](docs/reference/http.md#use-a-browser) can use, such as the name of a
+    /// proxy. Other programs can use any name. Allowed: host names without scheme, port or wildcard.
     #[serde(deserialize_with = "host_names")]
     pub allowed_hosts: Vec<String>,
 }

@@ -24,28 +24,35 @@ section! {
     /// The port for Redis clients: section `resp`.
     #[derive(Copy)]
     pub struct RespOptions {
-        /// What a connection is answered for a key that another node leads, unless it says otherwise.
+        /// Handling of a key that another node leads. `moved` redirects the client, and `forward` forwards the command.
+        /// `auto` redirects only [cluster clients](docs/reference/redis.md#choose-a-plain-or-a-cluster-client).
+        /// Allowed: `auto`, `moved`, `forward`.
         redirect: Redirect = Redirect::Auto;
-        /// How old what a connection in `READONLY` reads may be.
+        /// Maximum age of a read after `READONLY`. The bound holds if the nodes' clock rates agree within 0.1 %. A
+        /// replica refuses these reads after 10 s without a leader.
         #[serde(with = "time")]
         readonly_staleness: Duration = time::secs(5), time::ms(1)..=time::secs(600);
-        /// `DEBUG SLEEP` is served, which is for tests.
+        /// Enables `DEBUG SLEEP`, for tests.
         debug_commands: bool = false;
-        /// What one command may take.
+        /// These keys limit one Redis command. A command above one of the first three limits gets an error, and the
+        /// connection stays open. A line above `resp.command.inline_max` closes the connection.
         command: RequestLimits = RequestLimits::default();
-        /// Commands of one connection that are worked on together.
+        /// Commands of one connection that the node processes together. At most `admission.requests_max`.
         pipeline_commands_max: usize = 1024, 1..=1 << 16;
-        /// Answers that wait to be taken on one connection before nothing more is read from it.
+        /// Unread replies per connection. At the limit, the node stops reading commands from the connection.
         #[serde(with = "size")]
         output_size_max: usize = 16 << 20, 1..=1 << 30;
-        /// What incomplete commands, and those queued by `MULTI`, hold over all connections.
+        /// Total size of incomplete commands and of commands queued by `MULTI`, over all connections. At least
+        /// `resp.command.request_max`. Capped at 1/16 of `memory.process_max`.
         #[serde(with = "size")]
         buffers_size_max: usize = 256 << 20, 1..=1 << 40;
-        /// Keys in one answer of `KEYS`, counting 32 bytes for each.
+        /// Largest reply to `KEYS`. Each key counts as its length plus 32 bytes.
         #[serde(with = "size")]
         keys_size_max: usize = 32 << 20, 1..=1 << 30;
-        /// Published messages that wait for subscribers, over all connections. The other limits of pub/sub are shares
-        /// of it.
+        /// Total size of the published messages that wait for subscribers. The other
+        /// [limits of pub/sub](docs/guide/pubsub.md#limits) and of
+        /// [client-side caching](docs/guide/client-caching.md#limits) are shares of it. Capped at 1/16 of
+        /// `memory.process_max`.
         #[serde(with = "size")]
         pubsub_size_max: usize = PUBSUB_BYTES_DEFAULT, 4 << 20..=1 << 40;
     }

@@ -4,7 +4,7 @@
 //! where values come from, `spelling.rs` for how they may be written, `rules.rs` for what must hold between keys,
 //! `variables.rs` for the environment, `names.rs` for old names, `short.rs` for those of other caches, `keys.rs` and
 //! `print.rs` for `--print-config`, and `dev_cluster.rs` for the nodes of `raftcache dev`.
-//! `docs/reference/configuration.md` lists every key; `tests/protocols/reference.rs` holds it to the defaults and bounds.
+//! `make docs` writes `docs/reference/configuration.md` from the declarations of the keys.
 //!
 //! A configuration that an earlier release accepted must keep starting, on the same data. So a new check of such input
 //! is a warning.

@@ -9,7 +9,7 @@ use super::spelling::to_integer;
 pub const SHARD_BYTES_FLAG: (&str, &str) = ("--shard-bytes-max", "--shard-size-max");
 
 /// Keys that are accepted and have no effect, each with the reason.
-const RETIRED: [(&str, &str); 1] =
+pub(super) const RETIRED: [(&str, &str); 1] =
     [("raft.lease_reads", "a read that asks for consistency lease is always allowed")];
 
 /// Old and new key names. An old name with `_ms` or `bytes` takes a plain number of that unit.

@@ -31,44 +31,62 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
+    /// Where a write is [stored](docs/guide/concepts.md#writes) before it is acknowledged. `raftcache dev` uses
+    /// `memory`. Allowed: `memory`, `wal`, `wal-async`.
     pub durability: Durability,
     pub node: Node,
+    /// With port 0, the operating system chooses a port. This is meant for tests.
     pub listen: Listen,
-    /// The addresses under which others reach the node.
+    /// The addresses under which clients and peers reach the node. An empty value means the address in `listen`, which
+    /// then must not be a wildcard (`0.0.0.0`, `[::]`). The node warns about an advertised wildcard. For clients it
+    /// then tries the host in `listen`, another advertised client address, and loopback. It expands no variables, and
+    /// warns about a host such as `$(POD_IP)`, here and in `cluster.seeds`.
     pub advertise: Addresses,
-    /// Must be the same on every node when the cluster forms.
+    /// Except for `seeds`, `replace_after`, `spread_by_load` and the secret, these keys apply only when the cluster
+    /// forms. If a node has other values later, it uses the cluster's values. It reports the difference in its log and
+    /// in the `warnings` of `/status`. [`raftcache eviction set`](docs/operate/resize-cache.md) changes the size, the
+    /// entries and the policy of a running cluster. [Deploy](docs/operate/deploy.md#size-the-cluster) explains how to
+    /// choose the number and size of shards.
     pub cluster: Cluster,
+    /// See [Security](docs/operate/security.md). The node reads the files when it starts.
     pub auth: AuthSettings,
+    /// See [TLS](docs/operate/tls.md). The node reads the files again when they change.
     pub tls: TlsSettings,
-    /// Unused in durability `memory`.
+    /// The write-ahead log. Durability `memory` does not use it.
     pub wal: Wal,
-    /// Should be the same on every node.
+    /// Use the same values on every node.
     pub raft: RaftSettings,
-    /// Connections to other nodes.
+    /// These keys configure the connections to other nodes.
     pub peer: PeerOptions,
-    /// Limits of requests forwarded to other nodes.
+    /// These keys limit the requests that a node forwards to leaders on other nodes.
     pub forward: ForwardLimits,
-    /// Limits of watches.
+    /// These keys limit the [watches](docs/guide/watch.md) at one node.
     pub feed: FeedLimits,
-    /// Limits of concurrent requests.
+    /// These keys limit the concurrent work of a node, and its rate. The
+    /// [runbook](docs/operate/runbook.md#handle-overload) explains how to handle overload.
     pub admission: AdmissionLimits,
-    /// Defaults for writes. Should be the same on every node.
+    /// The node that receives a write applies its own setting. Use the same value on every node.
     pub cache: CacheSettings,
     /// Limits of keys, values and requests.
     pub limits: Limits,
     /// Connections and requests of clients.
     pub clients: ClientLimits,
     pub http: HttpOptions,
+    /// These keys configure the [Redis protocol](docs/reference/redis.md).
     pub resp: RespOptions,
-    /// Memory limit and memory verification.
+    /// At startup, the node caps other limits at a share of `memory.process_max`, and logs each change. Their
+    /// descriptions give the shares.
     pub memory: Memory,
-    /// Cold values on disk.
+    /// The [disk tier](docs/operate/tier.md) of this node.
     pub tier: TierSettings,
     pub metrics: MetricsOptions,
+    /// The [`OTEL_*` variables](docs/operate/tracing.md#use-the-opentelemetry-variables) set these keys too.
     pub tracing: TraceSettings,
     pub slowlog: SlowLogSettings,
     pub runtime: Runtime,
+    /// These keys control how a node stops on SIGTERM.
     pub shutdown: Shutdown,
+    /// The node logs to standard error.
     pub log: Log,
     pub debug: DebugOptions,
 }
@@ -91,14 +109,16 @@ pub enum Durability {
 section! {
     /// A node's identity and data directory.
     pub struct Node {
-        /// At least 1, unique in the cluster, never given to another machine. 0 means "not set" and is refused.
-        /// `from-hostname` takes the number at the end of the host name and adds 1, for Kubernetes StatefulSets:
-        /// `raftcache-0` is node 1.
+        /// Unique in the cluster. Never run two nodes with one id. The default 0 means "not set" and is refused.
+        /// `"from-hostname"` adds 1 to the number at the end of the host name, so the Kubernetes pod `raftcache-0` is
+        /// node 1. The node refuses a data directory that belongs to another id. Allowed: from 1, or `from-hostname`.
         #[serde(deserialize_with = "node_id")]
         id: u64 = 0;
-        /// The node's failure domain, 1 to 64 bytes. Three replicas go to three zones where there are three.
+        /// The node's failure domain, such as a rack. The cluster places the replicas of a shard in different zones
+        /// where possible. Allowed: 1 to 64 bytes.
         zone: String = "default".to_owned();
-        /// Directory for the logs and snapshots of this node alone.
+        /// Directory for this node's logs and snapshots. The path is literal. The node warns about a leading `~`,
+        /// surrounding spaces, a URL and a `$`.
         data_dir: PathBuf = PathBuf::from("data");
     }
 }
@@ -138,16 +158,17 @@ const fn local(port: u16) -> SocketAddr {
 section! {
     /// Where a node listens. Port 0 lets the operating system choose, which is for tests.
     pub struct Listen {
-        /// gRPC for clients.
+        /// gRPC clients.
         grpc: SocketAddr = local(8080);
-        /// HTTP for clients, and for operators: readiness, metrics, status.
+        /// The [HTTP API](docs/reference/http.md), health checks, metrics and status.
         http: SocketAddr = local(8081);
         /// Redis clients.
         resp: SocketAddr = local(7001);
-        /// Redis Cluster clients: the node serves only the slots that it leads. An empty value means no such port.
+        /// [Redis Cluster clients](docs/reference/redis.md#use-the-cluster-port). Empty means no such port.
         #[serde(serialize_with = "write_optional", deserialize_with = "read_optional")]
         resp_cluster: Option<SocketAddr> = None;
-        /// Other nodes. Not authenticated: keep it on a private network.
+        /// Other nodes. They are authenticated only with [mutual TLS or `cluster.secret`](docs/operate/tls.md). Without
+        /// either, keep the port on a private network.
         peer: SocketAddr = local(9001);
     }
 }
@@ -167,37 +188,42 @@ fn read_optional<'de, D: Deserializer<'de>>(input: D) -> Result<Option<SocketAdd
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Addresses {
-    /// gRPC, for clients that are sent to another node.
+    /// Address for gRPC clients. Allowed: host:port.
     pub grpc: String,
-    /// HTTP, for operators.
+    /// HTTP address for operators. Allowed: host:port.
     pub http: String,
-    /// Port for Redis clients, which `CLUSTER SLOTS` and `MOVED` name unless there is a cluster port.
+    /// Address in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set. Allowed: host:port.
     pub resp: String,
-    /// Port for Redis Cluster clients, which `CLUSTER SLOTS` and `MOVED` name.
+    /// Address in `CLUSTER SLOTS` and `MOVED`. Needs `listen.resp_cluster`. Allowed: host:port.
     pub resp_cluster: String,
-    /// Peer port, for other nodes.
+    /// Address for other nodes. The node keeps a wildcard here, which only nodes on the same machine can reach.
+    /// Allowed: host:port.
     pub peer: String,
 }
 
 section! {
     /// The write-ahead log.
     pub struct Wal {
-        /// The engine of the shards' log and the controller's. A data directory keeps the engine that created it.
+        /// Storage engine of the log. The node refuses a data directory that the other engine created.
+        /// [ADR 0002](docs/adr/0002-write-ahead-log.md) compares the engines. Allowed: `sled`, `raft-engine`.
         engine: WalEngine = WalEngine::RaftEngine;
-        /// Time between flushes in `wal-async`.
+        /// Time between flushes with `wal-async`.
         #[serde(with = "time")]
         flush_interval: Duration = time::ms(50), time::ms(1)..=time::secs(10);
-        /// Free space to keep on the disk of `node.data_dir`. With less, the node transfers its leaderships, and
-        /// refuses writes in the groups where that failed. 0 disables the check.
+        /// Free space to keep on the disk of `node.data_dir`. Below it, the node transfers the leaderships of shards
+        /// with a log on disk. If no replica can take over, or half of it is used, writes that add data fail with
+        /// `resource_exhausted`. The node resumes at 125 % of this value. `0B` disables the check.
         #[serde(with = "size")]
         reserve: u64 = 64 << 20, 0..=1 << 40;
-        /// Allows a start in durability `memory` on a data directory that holds logs. The logs are moved to its
-        /// subdirectory `set-aside` and no longer served. Without this key the node refuses to start.
+        /// Allows a start with durability `memory` on a data directory that has logs (`--discard-logs`). The node moves
+        /// the logs and snapshots to the subdirectory `set-aside` and does not serve them. Without this setting, the
+        /// node refuses to start.
         discard_logs: bool = false;
-        /// How many removed replicas keep their logs and snapshots on this node. Beyond that the oldest are deleted.
+        /// Removed replicas whose logs and snapshots the node keeps. Beyond this number, it deletes the oldest and logs
+        /// a warning.
         set_aside_replicas_max: usize = 64, 1..=4_096;
-        /// How many whole stores the subdirectory `set-aside` keeps: damaged ones and those of `wal.discard_logs`.
-        /// Beyond that the oldest are deleted.
+        /// Damaged or discarded stores that the node keeps in `set-aside`. Beyond this number, it deletes the oldest
+        /// and logs a warning.
         set_aside_stores_max: usize = 4, 1..=64;
     }
 }
@@ -205,12 +231,13 @@ section! {
 section! {
     /// Memory limit and memory verification.
     pub struct Memory {
-        /// Above this size the node refuses writes that need more memory. 0 means 85 % of the container's limit, or
-        /// else 80 % of the machine's memory.
+        /// Above this size, the node refuses writes that need more memory, to avoid an out-of-memory kill. Reads and
+        /// deletes still work. `0B` means 85 % of the cgroup limit (v1 or v2), or 80 % of the machine's memory without
+        /// one.
         #[serde(with = "size")]
         process_max: u64 = 0, 0..=1 << 50;
-        /// Period in which a node gradually verifies all its data, and replaces replicas whose memory is corrupt. 0
-        /// disables the check.
+        /// Period in which the node verifies all its data in the background. It replaces a corrupt replica with a copy
+        /// from the other nodes and raises an alarm. `0` disables the check.
         #[serde(with = "time")]
         verify_every: Duration = time::secs(3600), time::secs(0)..=time::secs(30 * 24 * 3600);
     }
@@ -229,12 +256,13 @@ pub enum WalEngine {
 section! {
     /// The threads of a node.
     pub struct Runtime {
-        /// Worker threads; 0 means one for each core. Nodes that share a machine should share its cores.
+        /// Worker threads. 0 means one per core. If several nodes share a machine, divide the cores between them.
         worker_threads: usize = 0, 0..=1_024;
-        /// If no task runs for this long, the process counts as not alive.
+        /// `/live` fails if no task has run for this time.
         #[serde(with = "time")]
         watchdog_stall: Duration = time::secs(5), time::secs(1)..=time::secs(600);
-        /// If no task runs for this long, the process aborts. 0 means never.
+        /// The process aborts if no task has run for this time, so that a supervisor can restart it. At least
+        /// `runtime.watchdog_stall`. `0ms` disables the abort.
         #[serde(with = "time")]
         watchdog_abort: Duration = time::secs(30), time::ms(0)..=time::secs(3_600);
     }
@@ -250,8 +278,14 @@ impl Runtime {
 section! {
     /// Logging to standard error.
     pub struct Log {
+        /// `json` writes one object per line. `auto` means `human` on a terminal and `json` otherwise. Allowed: `auto`,
+        /// `human`, `json`.
         format: LogFormat = LogFormat::Auto;
-        /// Directives of `tracing-subscriber`'s `EnvFilter`, for example `info,raftcache::raft=debug`.
+        /// Directives for `EnvFilter` of `tracing-subscriber`, for example `info,raftcache::raft=debug`. The levels are
+        /// `off` (or `nothing`), `error` (`fatal`, `panic`), `warn` (`warning`), `info` (`notice`), `debug` (`verbose`)
+        /// and `trace`. The node warns about a directive that names neither a level nor a module, and uses the default
+        /// if none is valid. Startup warnings about settings pass every filter except `off`. You can
+        /// [change the filter at run time](docs/operate/diagnose.md#change-the-log-level). Allowed: directives.
         filter: String = "info,openraft=error".to_owned();
     }
 }

@@ -10,7 +10,7 @@ use super::env_text::{self, switch, unquoted};
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";
 
 /// The key for each name.
-const NAMES: [(&str, &str); 9] = [
+pub(super) const NAMES: [(&str, &str); 9] = [
     ("ADDR", "listen.grpc"),
     ("PEERS", "cluster.seeds"),
     ("NUM_SHARDS", "cluster.shards"),

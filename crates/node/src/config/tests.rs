@@ -1,5 +1,6 @@
 //! Golden output, precedence, environment and bad input of the configuration.
 
+mod reference;
 mod secrets;
 pub(crate) mod spellings;
 mod tier_rules;

@@ -16,8 +16,10 @@ section! {
     /// Limits of the watches at one node: section `feed`.
     #[derive(Copy)]
     pub struct FeedLimits {
+        /// Open watches. Each stream to a follower cluster counts as one, and so do all Redis clients together.
         watchers_max: usize = 4096, 0..=1 << 20;
-        /// Changes that wait for their watches. Above it, watches read the shards' rings themselves.
+        /// Total size of the changes that wait for their watches. At the limit, each watch reads the shards itself,
+        /// which takes more CPU. Capped at 1/16 of `memory.process_max`.
         #[serde(with = "size")]
         buffers_size_max: usize = 32 << 20, 1..=1 << 40;
     }

@@ -28,15 +28,15 @@ section! {
     /// Limits on one RESP command: section `resp.command`.
     #[derive(Copy)]
     pub struct RequestLimits {
-        /// Arguments, including the command's name.
+        /// Arguments, including the command name.
         arguments_max: usize = 64 * 1024, 1..=1 << 20;
-        /// One argument.
+        /// Size of one argument. It must exceed `limits.value_max`.
         #[serde(with = "size")]
         bulk_max: usize = 4 << 20, 1..=BULK_BYTES_MAX;
-        /// All arguments together.
+        /// Size of all arguments. At least `resp.command.bulk_max`.
         #[serde(with = "size")]
         request_max: usize = 16 << 20, 1..=1 << 29;
-        /// An inline command, and the line with the argument count.
+        /// Size of an inline command, and of the line with the argument count.
         #[serde(with = "size")]
         inline_max: usize = 64 << 10, 64..=1 << 20;
     }

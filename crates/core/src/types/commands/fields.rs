@@ -83,28 +83,31 @@ section! {
     /// Limits on client requests: section `limits`. The constants in `types::limits` are the ceilings.
     #[derive(Copy)]
     pub struct Limits {
-        /// Longest key.
+        /// Largest key.
         #[serde(with = "size")]
         key_max: usize = KEY_BYTES_MAX, 1..=KEY_BYTES_MAX;
-        /// Longest value. A shard also refuses a value above 1/64 of its own limit.
+        /// Largest value. A shard also refuses values above 1/64 of `cluster.shard_size_max`.
         #[serde(with = "size")]
         value_max: usize = VALUE_BYTES_MAX, 1..=VALUE_BYTES_MAX;
-        /// Longest time to live. The default allows all that Redis does.
+        /// Longest TTL. The default is that of Redis. A lower one catches wrong units. It does not limit Unix
+        /// timestamps.
         #[serde(with = "time")]
         ttl_max: Duration = time::ms(TTL_MS_MAX), time::ms(1)..=time::ms(TTL_MS_MAX);
-        /// Operations in one transaction or multi-operation request.
+        /// Operations per batch or transaction.
         transaction_operations_max: usize = TRANSACTION_OPERATIONS_MAX, 1..=TRANSACTION_OPERATIONS_MAX;
-        /// Total size of the keys and values in such a request.
+        /// Size of their keys and values.
         #[serde(with = "size")]
         transaction_size_max: usize = TRANSACTION_BYTES_MAX, 1..=TRANSACTION_BYTES_MAX;
-        /// Total size of the values that one request may read; further reads are refused.
+        /// Total size of the values that one request reads. Further reads in the request fail.
         #[serde(with = "size")]
         reads_reply_size_max: usize = READS_REPLY_BYTES_MAX, 1..=1 << 30;
-        /// Keys that one scan call examines in a shard.
+        /// Keys that one scan call examines per shard.
         scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
-        /// Locks per shard; they are never evicted. The limit of the node that receives the `Lock` request applies.
+        /// Locks per shard. Locks are also limited to a quarter of the shard's memory limit. The node that receives the
+        /// request applies its own setting. Locks are never evicted.
         locks_max: u32 = LOCKS_MAX, 0..=1 << 20;
-        /// Longest run of a Lua script. The writes of its shard wait meanwhile.
+        /// Longest run of a [Lua script](docs/reference/scripts.md#limits). The other writes of its shard wait
+        /// meanwhile.
         #[serde(with = "time")]
         script_time_max: Duration = time::secs(1), time::ms(1)..=time::secs(60);
         /// Memory of a running script. A shard runs one script at a time.
@@ -128,10 +131,14 @@ section! {
     /// every replica applies the same.
     #[derive(Copy)]
     pub struct CacheSettings {
-        /// Time to live of a key that is written without one. With 0 such keys never expire.
+        /// TTL of keys that are written without one. At most `limits.ttl_max`. With `0ms`, these keys never expire. It
+        /// applies in all protocols and in transactions. `SET`, `SETNX`, `GETSET`, `MSET`, `MSETNX`, `MSETEX` and fills
+        /// always use it. Counters, `APPEND`, `SETRANGE` and `KEEPTTL` use it only for new keys. `COPY` and `RENAME`
+        /// keep the TTL of the source, and locks have their own. For a key that never expires, send `SET` and `PERSIST`
+        /// in one transaction.
         #[serde(with = "time")]
         default_ttl: Duration = time::ms(0), time::ms(0)..=time::ms(TTL_MS_MAX);
-        /// The codec for new string values, from level 2 on.
+        /// The codec that [compresses](docs/operate/compression.md) new string values. Allowed: `off`, `lz4`, `zstd`.
         compression: Codec = Codec::Off;
         /// Shorter values are stored plain.
         #[serde(with = "size")]
