@@ -210,7 +210,7 @@ mod tests {
 
     #[test]
     fn each_limit_has_a_short_word_and_is_documented() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/runbook.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/shed-load.md");
         let text = std::fs::read_to_string(path).unwrap();
         for (what, label) in LIMITS {
             assert!(text.contains(&format!("`{label}`")), "{what}: {label} is not in {path}");

@@ -1,4 +1,4 @@
-//! Holds the documents to the code: files and functions named in them exist, and the runbook has every warning.
+//! Holds the documents to the code: files and functions named in them exist, and the manual has every warning.
 //!
 //! Notation in documents: a path in backticks (`src/a/b.rs`, `src/a/`) must exist; behind a path on the
 //! same line or the next, `fn name` (or struct, enum, trait, const, type) must be defined in that file.
@@ -228,7 +228,7 @@ fn every_warning_and_error_in_the_log_has_a_row_in_the_runbook() {
         log_messages(&Source::new("a.rs", sample), sample),
         [(1, "WARN", "one two:".to_owned())]
     );
-    let document = read("docs/operate/runbook.md");
+    let document = read("docs/operate/log-messages.md");
     let mut findings = Vec::new();
     let mut messages = 0;
     for source in crate::source::sources() {
@@ -245,5 +245,5 @@ fn every_warning_and_error_in_the_log_has_a_row_in_the_runbook() {
         }
     }
     assert!(messages > 70, "only {messages} messages found: is the reader broken?");
-    assert!(findings.is_empty(), "docs/operate/runbook.md lacks:\n{}", findings.join("\n"));
+    assert!(findings.is_empty(), "docs/operate/log-messages.md lacks:\n{}", findings.join("\n"));
 }

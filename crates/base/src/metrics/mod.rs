@@ -53,7 +53,7 @@ metric_set! {
         /// The running version.
         #[metric(Section::Process, "1")]
         build: IntGaugeVec = r.gauges("build_info", "1; the version is a label", &["version"]);
-        /// Requests refused by a limit. The [runbook](../operate/runbook.md#find-the-limit) lists the values of
+        /// Requests refused by a limit. The [overload page](../operate/shed-load.md#find-the-limit) lists the values of
         /// `limit`.
         #[metric(Section::Requests, "requests")]
         pub refused: IntCounterVec = r.counters("requests_refused_total", "Requests refused by a limit", &["limit"]);

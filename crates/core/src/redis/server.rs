@@ -306,7 +306,7 @@ const CONFIG: &[Row] = &[
         .about("server", "Reset the stats returned by INFO"),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Set configuration parameters to the given values")
-        .note("Changes [`maxmemory` and `maxmemory-policy`](../operate/resize-cache.md), or \
+        .note("Changes [`maxmemory` and `maxmemory-policy`](../guide/eviction.md), or \
             [`notify-keyspace-events`](../guide/pubsub.md#receive-keyspace-notifications), for the whole cluster \
             (without other settings, and not in `MULTI`). On one node it changes \
             [`loglevel`](../operate/diagnose.md#change-the-log-level) (in a command of its own), \

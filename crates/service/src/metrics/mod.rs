@@ -51,7 +51,7 @@ metric_set! {
         /// Operations that the node retried, mostly after a leader change.
         #[metric(Section::Requests, "operations")]
         pub retried: IntCounter = r.counter("retried_requests_total", "Operations retried inside the node");
-        /// Operations on [hot keys](../operate/hot-key-strategies.md): reads that shared an answer (`coalesce`), values
+        /// Operations on [hot keys](../operate/hot-keys.md#choose-a-strategy): reads that shared an answer (`coalesce`), values
         /// from a follower's copy (`replicate`), and refusals (`limit`).
         #[metric(Section::Requests, "operations")]
         pub hot_key_mitigations: IntCounterVec =

@@ -16,7 +16,7 @@ import { rate } from "./history.js";
  * @property {string} title
  * @property {string} detail
  * @property {string} advice Commands are in backticks. It holds no text from the server.
- * @property {string} runbook A heading of docs/operate/runbook.md.
+ * @property {string} runbook A heading or a link of docs/operate/runbook.md.
  */
 
 /** Nodes answer at slightly different times, so a busy replica always seems a few entries behind. */
