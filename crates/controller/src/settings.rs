@@ -37,7 +37,7 @@ section! {
         /// 256KiB. 0 means no limit, or with a tier a share of the memory.
         #[serde(with = "size")]
         shard_memory_max: u64 = 0, 0..=SHARD_BYTES_MAX;
-        /// [Most entries](docs/operate/resize-cache.md#limit-the-entries) of the whole cache; 0 for no limit.
+        /// [Most entries](docs/guide/eviction.md#limit-the-entries) of the whole cache; 0 for no limit.
         entries_max: u64 = 0, 0..=ENTRIES_MAX;
         /// The [eviction policy](docs/guide/eviction.md). Allowed: a policy's name.
         eviction: EvictionPolicy = EvictionPolicy::Lru;

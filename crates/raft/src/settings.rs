@@ -70,7 +70,7 @@ section! {
         /// Size of these operations. The last request can exceed the limit. At least `raft.batch_size_max`.
         #[serde(with = "size")]
         queue_size_max: usize = 32 << 20, 1..=1 << 30;
-        /// [Target wait](docs/operate/runbook.md#tune-queueing-delay) in a shard's queue or a forwarding queue.
+        /// [Target wait](docs/operate/shed-load.md#tune-queueing-delay) in a shard's queue or a forwarding queue.
         ///
         /// See `raftcache_core::time::queue_delay`.
         #[serde(with = "time")]

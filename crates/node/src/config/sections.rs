@@ -44,7 +44,7 @@ pub struct Config {
     pub advertise: Addresses,
     /// Except for `seeds`, `replace_after`, `spread_by_load` and the secret, these keys apply only when the cluster
     /// forms. If a node has other values later, it uses the cluster's values. It reports the difference in its log and
-    /// in the `warnings` of `/status`. [`raftcache eviction set`](docs/operate/resize-cache.md) changes the size, the
+    /// in the `warnings` of `/status`. [`raftcache eviction set`](docs/guide/eviction.md) changes the size, the
     /// entries and the policy of a running cluster. [Deploy](docs/operate/deploy.md#size-the-cluster) explains how to
     /// choose the number and size of shards.
     pub cluster: Cluster,
@@ -63,7 +63,7 @@ pub struct Config {
     /// These keys limit the [watches](docs/guide/watch.md) at one node.
     pub feed: FeedLimits,
     /// These keys limit the concurrent work of a node, and its rate. The
-    /// [runbook](docs/operate/runbook.md#handle-overload) explains how to handle overload.
+    /// [overload page](docs/operate/shed-load.md#handle-overload) explains how to handle overload.
     pub admission: AdmissionLimits,
     /// The node that receives a write applies its own setting. Use the same value on every node.
     pub cache: CacheSettings,
