@@ -263,7 +263,7 @@ bench: ## Put load on a running cluster (make run) and measure it
 
 bench-load: bench ## The same as bench
 
-bench-table: ## Measure the table of docs/operate/performance.md (three processes, memory and wal)
+bench-table: ## Measure gRPC with 1 to 1,000 callers (three processes, memory and wal)
 	@$(SERVER)
 	BINARY="$$binary" benches/table.sh
 
