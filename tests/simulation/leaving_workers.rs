@@ -11,8 +11,8 @@ use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
+use raftcache_service::Request;
 use raftcache_service::metrics::ServiceMetrics;
-use raftcache_service::{Admin as _, Execute as _, Request};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 

@@ -9,7 +9,6 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
-use raftcache_service::Admin as _;
 use raftcache_service::follow::{LinkStream, SourceAccess, SourceDialer};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, sleep_until};

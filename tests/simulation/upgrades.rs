@@ -13,7 +13,6 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::{cluster_record, forward};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{Error, Level, NodeId, Reason, RespValue};
-use raftcache_service::{Admin as _, Execute as _};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

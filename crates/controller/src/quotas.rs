@@ -20,7 +20,7 @@ use raftcache_core::types::{
     Command, Error, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
 };
 use raftcache_raft::shard_group::{LimitPlan, ShardGroup};
-use raftcache_service::{Admin as _, ShardUsage, SharedService};
+use raftcache_service::{ShardUsage, SharedService};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

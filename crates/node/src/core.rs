@@ -27,8 +27,8 @@ use raftcache_raft::tier::residency::Residency;
 use raftcache_service::follow::{FeederStatus, Feeders, SourceDialer};
 use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{
-    Execute as _, NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService,
-    ShutdownPhase, StatusSource, Verified,
+    NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService, ShutdownPhase,
+    StatusSource, Verified,
 };
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;

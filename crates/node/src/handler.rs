@@ -7,7 +7,7 @@ use raftcache_controller::Controller;
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_front::metrics::status_counters;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_service::{Execute as _, NodeStatus, Registry, SharedService};
+use raftcache_service::{NodeStatus, Registry, SharedService};
 
 use crate::host::Host;
 

@@ -14,8 +14,8 @@ use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
 use raftcache_front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
+use raftcache_service::Response;
 use raftcache_service::follow::FeederState;
-use raftcache_service::{Admin as _, Response};
 use tokio::time::sleep;
 
 use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences};

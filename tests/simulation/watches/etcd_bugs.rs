@@ -9,7 +9,6 @@ use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::feed::{Cursor, Effect, EffectKind, FeedEvent};
 use raftcache_core::types::{Command, Condition, Delete, NodeId, ShardId};
 use raftcache_jepsen::check::watch_promises::{Coverage, verify};
-use raftcache_service::Admin as _;
 use raftcache_service::feed::{WatchStart, WatchUpdate};
 use tokio::time::{sleep, timeout_at};
 

@@ -15,8 +15,8 @@ use raftcache_jepsen::history::Timed;
 use raftcache_jepsen::workloads::watchers::{
     TAGS, commands, hash_tag, key_state, push_change, tags_where,
 };
+use raftcache_service::Response;
 use raftcache_service::feed::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
-use raftcache_service::{Execute as _, Response};
 use tokio::time::{sleep, timeout_at};
 
 use crate::book::Book;
