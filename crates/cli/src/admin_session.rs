@@ -6,10 +6,11 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::RoutingEpoch;
 use raftcache_front::http::page::StatusPage;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tonic::{Response, Status};
 
 use crate::exit;
+use crate::poll::poll_until;
 use crate::target::{Admin, Target, refused};
 
 /// Pause between two searches for a node.
@@ -92,18 +93,22 @@ impl<'a> AdminSession<'a> {
 
     /// Switches to any node that has the newest table seen so far.
     async fn fail_over(&mut self, since: Instant, mut problem: String) -> anyhow::Result<()> {
-        while since.elapsed() < self.target.timeout {
-            sleep(SEARCH_INTERVAL).await;
-            match self.search(self.epoch).await {
-                Ok(admin) => {
-                    self.admin = admin;
-                    return Ok(());
+        let found = poll_until(SEARCH_INTERVAL, async |has_paused| {
+            if has_paused {
+                match self.search(self.epoch).await {
+                    Ok(admin) => return Ok(Some(admin)),
+                    Err(error) => problem = format!("{error:#}"),
                 }
-                Err(error) => problem = format!("{error:#}"),
             }
-        }
-        let text = format!("no node reports progress, but the change remains in effect: {problem}");
-        Err(exit::Error::Unavailable(text).into())
+            if since.elapsed() < self.target.timeout {
+                return Ok(None);
+            }
+            let text =
+                format!("no node reports progress, but the change remains in effect: {problem}");
+            Err(exit::Error::Unavailable(text).into())
+        });
+        self.admin = found.await?;
+        Ok(())
     }
 
     /// A node of the same cluster whose table has at least this epoch.

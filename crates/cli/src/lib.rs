@@ -31,6 +31,7 @@ mod log_level;
 mod manual;
 mod new_password;
 pub mod node;
+mod poll;
 mod ports;
 pub mod progress;
 pub mod rebalance;

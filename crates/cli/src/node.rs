@@ -10,6 +10,7 @@ use raftcache_front::http::page::{MovesPage, NodeState, NodeSummary, NodesPage, 
 use raftcache_front::orders::{Change, NodeOrder};
 
 use crate::admin_session::AdminSession;
+use crate::poll::poll_until;
 use crate::progress::Progress;
 use crate::target::{Admin, Target, TargetArgs, json};
 use crate::{block_on, exit, render};
@@ -143,15 +144,20 @@ async fn wait_drained(
     mut nodes: Vec<NodeSummary>,
     mut progress: Progress<'_>,
 ) -> anyhow::Result<Vec<NodeSummary>> {
-    loop {
+    poll_until(POLL_INTERVAL, async |has_paused| {
+        if has_paused {
+            let status = |mut admin: Admin| async move { admin.status(pb::StatusRequest {}).await };
+            let answer = session.poll(status).await?;
+            nodes = json::<StatusPage>(&answer.json)?.table.nodes;
+        }
         let Some(now) = nodes.iter().find(|summary| summary.node == node) else {
-            return Ok(nodes);
+            return Ok(Some(()));
         };
         // The controller's replica moves only if another member has none.
         let free = |other: &NodeSummary| other.state == NodeState::Member && !other.controller;
         let controller = now.controller && nodes.iter().any(free);
         if now.holds == 0 && !controller {
-            return Ok(nodes);
+            return Ok(Some(()));
         }
         if now.state != NodeState::Draining {
             let text =
@@ -161,11 +167,10 @@ async fn wait_drained(
         let more = if controller { ", and one of the controller" } else { "" };
         let text = format!("node {} holds {} replicas{more}", node.0, now.holds);
         progress.show(now.holds + usize::from(controller), text)?;
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let status = |mut admin: Admin| async move { admin.status(pb::StatusRequest {}).await };
-        let answer = session.poll(status).await?;
-        nodes = json::<StatusPage>(&answer.json)?.table.nodes;
-    }
+        Ok(None)
+    })
+    .await?;
+    Ok(nodes)
 }
 
 fn show(target: &Target, nodes: Vec<NodeSummary>, out: &mut impl Write) -> anyhow::Result<()> {

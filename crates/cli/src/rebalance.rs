@@ -9,6 +9,7 @@ use raftcache_client::pb;
 use raftcache_front::http::page::MovesPage;
 
 use crate::admin_session::AdminSession;
+use crate::poll::poll_until;
 use crate::progress::Progress;
 use crate::target::{Admin, Target, TargetArgs, json};
 use crate::{block_on, exit, render};
@@ -54,18 +55,24 @@ pub async fn rebalance(
     target.show(&page, render::moves, out)?;
     let Some(mut progress) = progress else { return Ok(ExitCode::SUCCESS) };
     let (mut left, mut since) = (page.moves.len(), now());
-    while left > 0 {
+    poll_until(POLL_INTERVAL, async |has_paused| {
+        if has_paused {
+            let answer = session.poll(|admin| send(admin, true)).await?;
+            let now_left = json::<MovesPage>(&answer.json)?.moves.len();
+            if now_left != left {
+                (left, since) = (now_left, now());
+            }
+            if since.elapsed() > STALLED_MAX {
+                let text =
+                    format!("{left} replicas still wait for a node: see raftcache node list");
+                return Err(exit::Error::Unavailable(text).into());
+            }
+        }
+        if left == 0 {
+            return Ok(Some(ExitCode::SUCCESS));
+        }
         progress.show(left, format!("{left} replicas move"))?;
-        tokio::time::sleep(POLL_INTERVAL).await;
-        let answer = session.poll(|admin| send(admin, true)).await?;
-        let now_left = json::<MovesPage>(&answer.json)?.moves.len();
-        if now_left != left {
-            (left, since) = (now_left, now());
-        }
-        if since.elapsed() > STALLED_MAX {
-            let text = format!("{left} replicas still wait for a node: see raftcache node list");
-            return Err(exit::Error::Unavailable(text).into());
-        }
-    }
-    Ok(ExitCode::SUCCESS)
+        Ok(None)
+    })
+    .await
 }

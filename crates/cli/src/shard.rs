@@ -16,6 +16,7 @@ use tonic::Request;
 
 use crate::admin_session::AdminSession;
 use crate::eviction_command::{loss_warning, staying_shards};
+use crate::poll::poll_until;
 use crate::progress::Progress;
 use crate::status::cluster_status;
 use crate::target::{Admin, Target, TargetArgs, json, refused};
@@ -189,24 +190,31 @@ pub async fn run_slots(
     let mut page: SlotsPage = json(&answer.json)?;
     if let Some(mut progress) = progress {
         let (mut left, mut since) = (page.left, now());
-        while page.left > 0 || !page.migrations.is_empty() {
+        poll_until(POLL_INTERVAL, async |has_paused| {
+            if has_paused {
+                let planned = std::mem::take(&mut answer.planned_slots);
+                answer =
+                    session.poll(|admin| send(admin, pb::SlotsChangeRequest::default())).await?;
+                page = json(&answer.json)?;
+                if is_cancelled(order.change, &planned, &answer.planned_slots, page.left) {
+                    let text = "the migration was cancelled: see raftcache shard list";
+                    return Err(exit::Error::Unavailable(text.to_owned()).into());
+                }
+                if page.left != left {
+                    (left, since) = (page.left, now());
+                }
+                if since.elapsed() > STALLED_MAX {
+                    let text = format!("{left} slots still wait for a shard: see raftcache status");
+                    return Err(exit::Error::Unavailable(text).into());
+                }
+            }
+            if page.left == 0 && page.migrations.is_empty() {
+                return Ok(Some(()));
+            }
             progress.show(page.left, format!("{} slots move", page.left))?;
-            tokio::time::sleep(POLL_INTERVAL).await;
-            let planned = answer.planned_slots;
-            answer = session.poll(|admin| send(admin, pb::SlotsChangeRequest::default())).await?;
-            page = json(&answer.json)?;
-            if is_cancelled(order.change, &planned, &answer.planned_slots, page.left) {
-                let text = "the migration was cancelled: see raftcache shard list";
-                return Err(exit::Error::Unavailable(text.to_owned()).into());
-            }
-            if page.left != left {
-                (left, since) = (page.left, now());
-            }
-            if since.elapsed() > STALLED_MAX {
-                let text = format!("{left} slots still wait for a shard: see raftcache status");
-                return Err(exit::Error::Unavailable(text).into());
-            }
-        }
+            Ok(None)
+        })
+        .await?;
     }
     target.show(&page, render::slots, out)?;
     Ok(ExitCode::SUCCESS)
@@ -308,18 +316,14 @@ pub async fn run_transfer(
         .leader_transfer(target.request(request))
         .await
         .map_err(|status| refused(&status, "changed"))?;
-    let leads = async {
-        loop {
-            let status = cluster_status(target).await?;
-            let replicas = status.nodes.iter().filter(|node| node.node == to);
-            let replicas = replicas.filter_map(|node| node.status.as_ref());
-            let mut replicas = replicas.flat_map(|status| &status.replicas);
-            if replicas.any(|r| r.group == GroupId::of_shard(shard) && r.role == "leader") {
-                return anyhow::Ok(status);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
+    let leads = poll_until(POLL_INTERVAL, async |_| {
+        let status = cluster_status(target).await?;
+        let replicas = status.nodes.iter().filter(|node| node.node == to);
+        let replicas = replicas.filter_map(|node| node.status.as_ref());
+        let mut replicas = replicas.flat_map(|status| &status.replicas);
+        let is_leader = replicas.any(|r| r.group == GroupId::of_shard(shard) && r.role == "leader");
+        Ok(is_leader.then_some(status))
+    });
     let Ok(status) = timeout(target.timeout.max(TRANSFER_TIMEOUT_MIN), leads).await else {
         let text = format!(
             "node {} does not lead shard {} yet; the transfer is still pending: see raftcache shard list",

@@ -11,9 +11,9 @@ use raftcache_client::pb;
 use raftcache_core::types::Level;
 use raftcache_front::http::page::StatusPage;
 use raftcache_front::upgrade_page::{NodeBuild, UpgradePage};
-use tokio::time::sleep;
 
 use crate::confirmation::confirm;
+use crate::poll::poll_until;
 use crate::target::{Admin, Target, TargetArgs, json, refused};
 use crate::{block_on, exit, render};
 
@@ -88,13 +88,13 @@ async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<Exi
 
 async fn run_finish(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
     let (mut admin, until) = (connect(target).await?.0, now() + SHARDS_TIMEOUT);
-    loop {
+    poll_until(POLL_INTERVAL, async |_| {
         let answer = admin.upgrade_finish(target.request(pb::UpgradeFinishRequest {})).await;
         let answer = answer.map_err(|status| refused(&status, "finished"))?;
         let page: UpgradePage = json(&answer.into_inner().json)?;
         if page.finished {
             target.show(&page, text, out)?;
-            return Ok(ExitCode::SUCCESS);
+            return Ok(Some(ExitCode::SUCCESS));
         }
         if now() >= until {
             let (level, missing) = (page.level, page.missing.join("; "));
@@ -103,8 +103,9 @@ async fn run_finish(target: &Target, out: &mut impl Write) -> anyhow::Result<Exi
             );
             return Err(exit::Error::Unavailable(problem).into());
         }
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(None)
+    })
+    .await
 }
 
 fn text(page: &UpgradePage) -> String {

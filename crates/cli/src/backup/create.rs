@@ -23,6 +23,7 @@ use super::connections::{Connections, NodeConnection, describe};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
 use crate::exit::Error;
+use crate::poll::poll_until;
 use crate::progress::Progress;
 use crate::target::{Target, denial};
 
@@ -85,25 +86,29 @@ pub async fn run_create(
 impl Backup<'_, '_> {
     async fn copy_all(&mut self) -> anyhow::Result<()> {
         let (mut progressed_at, mut unreachable_since) = (now(), None);
-        while !self.directory.missing().is_empty() {
-            let missing = self.directory.missing().len();
-            let obstacle = self.copy_round().await?;
-            if self.directory.missing().len() < missing {
-                (progressed_at, unreachable_since) = (now(), None);
-                continue;
+        poll_until(RETRY_PAUSE, async |_| {
+            while !self.directory.missing().is_empty() {
+                let missing = self.directory.missing().len();
+                let obstacle = self.copy_round().await?;
+                if self.directory.missing().len() < missing {
+                    (progressed_at, unreachable_since) = (now(), None);
+                    continue;
+                }
+                let Obstacle { text, unreachable } =
+                    obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
+                unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
+                if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
+                    || now() - progressed_at > STALLED_MAX
+                {
+                    let text =
+                        format!("{missing} slots are missing, run it again to resume: {text}");
+                    return Err(Error::Unavailable(text).into());
+                }
+                return Ok(None);
             }
-            let Obstacle { text, unreachable } =
-                obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
-            unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
-            if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
-                || now() - progressed_at > STALLED_MAX
-            {
-                let text = format!("{missing} slots are missing, run it again to resume: {text}");
-                return Err(Error::Unavailable(text).into());
-            }
-            tokio::time::sleep(RETRY_PAUSE).await;
-        }
-        Ok(())
+            Ok(Some(()))
+        })
+        .await
     }
 
     /// Tries each shard once that owns missing slots. Returns the last obstacle.

@@ -15,12 +15,12 @@ use anyhow::Context as _;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::text::units::{size, time};
 use raftcache_front::orders::Change;
-use tokio::time::sleep;
 
 use self::api_server::{Pod, PodArgs};
 use self::http_admin::{HttpAdmin, HttpAdminArgs};
 use crate::block_on;
 use crate::exit::Error;
+use crate::poll::poll_until;
 use crate::progress::Progress;
 
 #[derive(Debug, clap::Subcommand)]
@@ -137,10 +137,10 @@ async fn scale_down(
         .map_err(|problem| Error::Usage(format!("nothing was drained: {problem}")))?;
     let (began, mut err) = (now(), stderr());
     let mut progress = Progress::new(&mut err);
-    loop {
+    poll_until(http_admin::POLL_INTERVAL, async |_| {
         let round = async { admin.drain_above(&admin.view().await?, pods).await };
         let (left, text) = match round.await {
-            Ok(0) => return Ok(()),
+            Ok(0) => return Ok(Some(())),
             Ok(left) => (left, format!("the nodes above {pods} hold {left} replicas")),
             Err(error) => (0, format!("{error:#}")),
         };
@@ -149,6 +149,7 @@ async fn scale_down(
             return Err(Error::Unavailable(text).into());
         }
         progress.show(left, text)?;
-        sleep(http_admin::POLL_INTERVAL).await;
-    }
+        Ok(None)
+    })
+    .await
 }

@@ -6,12 +6,12 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::text::units::time;
 use raftcache_core::types::ids::names;
 use raftcache_front::orders::Change;
-use tokio::time::sleep;
 
 use super::api_server::Pod;
 use super::cluster_view::ClusterView;
 use super::http_admin::{HttpAdmin, POLL_INTERVAL};
 use crate::exit::Error;
+use crate::poll::poll_until;
 
 /// How long the hook retries what may never succeed: a refused token, a node that hangs or has not registered.
 const RETRY_MAX: Duration = Duration::from_secs(15);
@@ -39,10 +39,10 @@ pub(super) async fn run(pod: &Pod, admin: &HttpAdmin, wait: Duration) -> anyhow:
     let mut hook = StopHook { pod, admin, pods: None, before: None };
     let (began, mut report_at) = (now(), now() + REPORT_AFTER);
     let mut retries_since: Option<Instant> = None;
-    loop {
+    poll_until(POLL_INTERVAL, async |_| {
         let why;
         (why, retries_since) = match hook.round().await {
-            StopRound::Done => return Ok(()),
+            StopRound::Done => return Ok(Some(())),
             StopRound::Wait(why) => (why, None),
             StopRound::Retry(why) => (why, retries_since.or(Some(now()))),
         };
@@ -57,8 +57,9 @@ pub(super) async fn run(pod: &Pod, admin: &HttpAdmin, wait: Duration) -> anyhow:
             pod.report("Warning", "StopDelayed", &text).await;
             report_at = now() + REPORT_INTERVAL;
         }
-        sleep(POLL_INTERVAL).await;
-    }
+        Ok(None)
+    })
+    .await
 }
 
 /// The size of the StatefulSet, from the API server's answer or else from the last known one.
