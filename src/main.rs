@@ -2,7 +2,7 @@
 
 mod allocator;
 
-use raftcache_cli::Cli;
+use raftcache::Cli;
 
 fn main() -> std::process::ExitCode {
     if let Err(error) = allocator::start() {

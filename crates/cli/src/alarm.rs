@@ -15,7 +15,7 @@ use crate::target::{Target, TargetArgs, refused};
 use crate::{block_on, exit, http_addr, render};
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// List the active alarms. Exit code 1 if there is one.
     List(TargetArgs),
     /// Acknowledge alarms for the whole cluster, and list those that remain active.
@@ -24,7 +24,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).multiple(false))]
-pub(crate) struct AckArgs {
+pub struct AckArgs {
     /// Ids of the alarms
     #[arg(value_name = "ID", group = "which")]
     ids: Vec<u64>,
@@ -35,7 +35,7 @@ pub(crate) struct AckArgs {
     target: TargetArgs,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
         Command::Ack(args) => {

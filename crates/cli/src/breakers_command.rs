@@ -12,7 +12,7 @@ use raftcache_front::http::admin_breakers::BreakersPage;
 use crate::target::{Target, TargetArgs};
 use crate::{block_on, exit};
 
-pub(crate) fn run(args: TargetArgs) -> anyhow::Result<ExitCode> {
+pub fn run(args: TargetArgs) -> anyhow::Result<ExitCode> {
     let target = Target::try_from(args)?;
     block_on(async {
         let nodes = target.diagnose(target.page()).await?.table.nodes;

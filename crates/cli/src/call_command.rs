@@ -20,7 +20,7 @@ const FLAGS: [&str; 12] = [
 ];
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     #[command(flatten)]
     target: TargetArgs,
     /// The command and its arguments, for example SETBIT k 7 1. Flags stand before it
@@ -31,7 +31,7 @@ pub(crate) struct Args {
     escaped: Vec<OsString>,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     // `call DEL k --addr other:8080` must not delete three keys in the default cluster.
     let mut names = args.command.iter().filter_map(|arg| arg.to_str()?.split('=').next());
     if let Some(flag) = names.find(|name| FLAGS.contains(name)) {

@@ -29,7 +29,7 @@ const CA_FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// In every node's certificate, so that a health check on the node's own machine passes.
 const LOCAL_HOSTS: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 /// File mode of a key or a password.
-pub(crate) const PRIVATE: u32 = 0o600;
+pub const PRIVATE: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
 #[derive(Debug, clap::Args)]
@@ -254,14 +254,14 @@ impl CreateArgs {
 }
 
 /// Writes a file that must not exist. The file has `mode` from its creation on.
-pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
+pub fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     let file = File::options().write(true).create_new(true).mode(mode).open(path);
     file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// As `raftcache cert create --dir DIR`, without output.
-pub(crate) fn create_for_localhost(dir: &Path) -> anyhow::Result<()> {
+pub fn create_for_localhost(dir: &Path) -> anyhow::Result<()> {
     let (nodes, hosts, clients) = Default::default();
     CreateArgs { dir: dir.to_owned(), nodes, hosts, clients, days: DAYS_DEFAULT }.create().map(drop)
 }

@@ -13,7 +13,7 @@ use crate::{block_on, exit, render};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(crate) fn run(target: TargetArgs) -> anyhow::Result<ExitCode> {
+pub fn run(target: TargetArgs) -> anyhow::Result<ExitCode> {
     block_on(check(&target.try_into()?, &mut stdout()))
 }
 

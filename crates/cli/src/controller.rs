@@ -16,13 +16,13 @@ use crate::{block_on, render};
 const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Force a new controller on one node, after the permanent loss of a majority of its replicas.
     Recover(RecoverArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct RecoverArgs {
+pub struct RecoverArgs {
     /// Any running node; the new controller starts there
     #[arg(long, value_name = "ID")]
     from: u64,
@@ -36,7 +36,7 @@ pub(crate) struct RecoverArgs {
     target: TargetArgs,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let Command::Recover(RecoverArgs { from, gone, accept_data_loss, target }) = command;
     let order = pb::ControllerRecoverRequest { gone_node_ids: gone, accept_data_loss };
     block_on(run_recover(&target.try_into()?, NodeId(from), order, &mut stdout()))

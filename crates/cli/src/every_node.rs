@@ -12,9 +12,7 @@ use crate::exit::Error;
 use crate::target::{Admin, Target, connect_admin, page, refused};
 
 /// The routing table, and a gRPC address for each node. An address of `--addr` wins over the advertised one.
-pub(crate) async fn find(
-    target: &Target,
-) -> anyhow::Result<(TableSummary, BTreeMap<NodeId, String>)> {
+pub async fn find(target: &Target) -> anyhow::Result<(TableSummary, BTreeMap<NodeId, String>)> {
     let mut table = target.diagnose(target.page()).await?.table;
     let mut addrs = BTreeMap::new();
     let pages = join_all(target.addrs.iter().map(|addr| page(addr, target))).await;
@@ -33,7 +31,7 @@ pub(crate) async fn find(
 }
 
 /// Connects to `addr`, unless another node than `node` answers there.
-pub(crate) async fn connect(
+pub async fn connect(
     target: &Target,
     (node, addr): (NodeId, &str),
     reply_timeout: Duration,
@@ -47,7 +45,7 @@ pub(crate) async fn connect(
 }
 
 /// As [`refused`], for a call that an older build does not have.
-pub(crate) fn call_failed(status: &Status, done: &str) -> Error {
+pub fn call_failed(status: &Status, done: &str) -> Error {
     match status.code() {
         Code::Unimplemented => Error::Unavailable(format!("its build is too old (not {done})")),
         _ => refused(status, done),

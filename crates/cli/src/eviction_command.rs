@@ -21,7 +21,7 @@ const OLD_BUILD: &str =
     "has a build of level 1; upgrade all nodes, then run raftcache upgrade finish";
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Show the policy, the limits, and the shards that have not applied them yet.
     Show(TargetArgs),
     /// Change the policy or the limits, and wait until every shard has applied them.
@@ -31,7 +31,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct EvictionArgs {
+pub struct EvictionArgs {
     /// lru, lfu, arc, s3-fifo, ttl, size, random, noeviction, or a maxmemory-policy of Redis
     #[arg(required_unless_present_any = ["entries", "size", "shard_size", "shard_memory"])]
     policy: Option<String>,
@@ -54,7 +54,7 @@ pub(crate) struct EvictionArgs {
     target: TargetArgs,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (target, change, shard_memory, yes) = match command {
         Command::Show(target) => (target, None, None, false),
         Command::Set(EvictionArgs {

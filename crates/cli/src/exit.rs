@@ -1,13 +1,11 @@
-//! Exit codes and error reports. A report is one line, without a backtrace.
+//! Exit codes, and the errors that select them.
 
-use std::io::Write as _;
 use std::process::ExitCode;
 
 use raftcache_client as client;
-use raftcache_node::config;
 
 /// Shown by `--help`.
-pub(crate) const HELP: &str = "\
+pub const HELP: &str = "\
 Exit codes:
   0  success
   1  the key is absent, or the condition does not hold; an alarm is active; memory is damaged
@@ -34,18 +32,8 @@ pub enum Error {
     Denied(String),
 }
 
-/// Prints the error and returns its exit code. A health check exits with 0 or 1 only.
-pub(crate) fn report(error: &anyhow::Error, is_health_check: bool) -> ExitCode {
-    // If standard error is closed, the exit code still reports the failure.
-    _ = writeln!(std::io::stderr(), "error: {error:#}");
-    ExitCode::from(if is_health_check { NO } else { code(error) })
-}
-
 /// The exit code of a command that has written its result. A closed pipe must not turn a bad result into exit code 0.
-pub(crate) fn after_output(
-    written: anyhow::Result<()>,
-    succeeded: bool,
-) -> anyhow::Result<ExitCode> {
+pub fn after_output(written: anyhow::Result<()>, succeeded: bool) -> anyhow::Result<ExitCode> {
     match written {
         written if succeeded => written.map(|()| ExitCode::SUCCESS),
         Ok(()) => Ok(ExitCode::from(NO)),
@@ -57,14 +45,14 @@ fn find<E: std::error::Error + Send + Sync + 'static>(error: &anyhow::Error) -> 
     error.chain().find_map(|cause| cause.downcast_ref())
 }
 
-fn code(error: &anyhow::Error) -> u8 {
+/// The exit code of a failed command.
+pub fn code(error: &anyhow::Error) -> u8 {
     if let Some(error) = find::<client::Error>(error) {
         return of_reason(&error.reason);
     }
     match find::<Error>(error) {
         Some(Error::Usage(_) | Error::Denied(_)) => USAGE,
         Some(Error::Unavailable(_)) => UNAVAILABLE,
-        None if find::<config::Error>(error).is_some() => USAGE,
         None => NO,
     }
 }
@@ -93,7 +81,6 @@ mod tests {
         let of = |error: anyhow::Error| code(&error.context("cannot do it"));
         assert_eq!(of(Error::Usage("no file".to_owned()).into()), USAGE);
         assert_eq!(of(Error::Unavailable("refused".to_owned()).into()), UNAVAILABLE);
-        assert_eq!(of(config::Error(Vec::new()).into()), USAGE);
         let other: Result<(), _> = Err(std::io::Error::other("no disk")).context("cannot start");
         assert_eq!(of(other.unwrap_err()), NO);
         assert_eq!([of_reason("invalid_argument"), of_reason("no_leader")], [USAGE, UNAVAILABLE]);

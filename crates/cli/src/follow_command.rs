@@ -26,7 +26,7 @@ use crate::{block_on, render};
 const HEADING: &str = "TLS and authentication at the source";
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Refuse writes and copy the source in the background. Repeat it with all flags to resume, or to change one.
     Start(Box<FollowArgs>),
     /// Show the state and the lag of each shard.
@@ -44,7 +44,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct FollowArgs {
+pub struct FollowArgs {
     /// gRPC addresses of the source, as the follower's nodes reach them. They dial no others
     #[arg(long, required = true, value_name = "HOST:PORT,...", value_delimiter = ',', value_parser = parse_address)]
     from: Vec<String>,
@@ -82,7 +82,7 @@ pub(crate) struct FollowArgs {
     target: TargetArgs,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Start(args) => block_on(start(*args)),
         Command::Status(target) => block_on(status(&target.try_into()?)),

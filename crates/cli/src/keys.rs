@@ -46,7 +46,7 @@ pub struct Set {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct GetArgs {
+pub struct GetArgs {
     key: String,
     /// Consistency level of the read
     #[arg(long, value_enum, ignore_case = true, default_value = "linearizable")]
@@ -76,7 +76,7 @@ enum ConsistencyArg {
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("condition").multiple(false))]
 #[command(group = clap::ArgGroup::new("source").required(true).multiple(false))]
-pub(crate) struct SetArgs {
+pub struct SetArgs {
     key: String,
     /// The value, as text
     #[arg(group = "source")]
@@ -107,7 +107,7 @@ pub(crate) struct SetArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct DelArgs {
+pub struct DelArgs {
     key: String,
     /// Only if the key has this version
     #[arg(long, value_name = "VERSION")]
@@ -117,7 +117,7 @@ pub(crate) struct DelArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct IncrArgs {
+pub struct IncrArgs {
     key: String,
     /// Amount to add
     #[arg(value_name = "NUMBER", default_value_t = 1, allow_negative_numbers = true)]
@@ -126,7 +126,7 @@ pub(crate) struct IncrArgs {
     target: TargetArgs,
 }
 
-pub(crate) fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
+pub fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     let consistency = match (args.consistency, args.max_staleness) {
         (ConsistencyArg::Bounded, Some(age_ms)) => {
             Consistency::Bounded(Duration::from_millis(age_ms))
@@ -144,7 +144,7 @@ pub(crate) fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
     block_on(run_get(&target, &args.key, GetOptions { consistency }, streams()))
 }
 
-pub(crate) fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
+pub fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
     let (value, as_bytes) = match (args.value, &args.file) {
         (Some(text), _) => (text.into_bytes(), args.bytes),
         (None, Some(path)) => (read_value(path)?, args.bytes),
@@ -165,13 +165,13 @@ pub(crate) fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
     block_on(run_set(&args.target.try_into()?, set, streams()))
 }
 
-pub(crate) fn del(args: DelArgs) -> anyhow::Result<ExitCode> {
+pub fn del(args: DelArgs) -> anyhow::Result<ExitCode> {
     let only = args.if_version.map_or(Only::Always, Only::IfVersion);
     let target = args.target.try_into()?;
     block_on(run_del(&target, &args.key, DeleteOptions { only }, streams()))
 }
 
-pub(crate) fn incr(args: IncrArgs) -> anyhow::Result<ExitCode> {
+pub fn incr(args: IncrArgs) -> anyhow::Result<ExitCode> {
     block_on(run_incr(&args.target.try_into()?, &args.key, args.by, &mut stdout()))
 }
 

@@ -1,4 +1,4 @@
-//! The command line: parses arguments and calls the library.
+//! The commands that operate a cluster from outside, with their arguments. The program in `src/` dispatches to them.
 //!
 //! Internal to raftcache: any version may change any item.
 #![forbid(unsafe_code)]
@@ -6,226 +6,50 @@
 mod admin_session;
 pub mod alarm;
 pub mod backup;
-mod bench;
-mod breakers_command;
-mod call_command;
-mod cert;
+pub mod bench;
+pub mod breakers_command;
+pub mod call_command;
+pub mod cert;
 pub mod check;
-mod config;
 mod confirmation;
 pub mod controller;
-mod dev;
-mod doctor;
-mod every_node;
-mod eviction_command;
+pub mod every_node;
+pub mod eviction_command;
 pub mod exit;
-mod follow_command;
-mod format3;
-mod hot_keys_command;
+pub mod follow_command;
+pub mod format3;
+pub mod hot_keys_command;
 mod http_addr;
 pub mod http_client;
 pub mod keys;
-mod kubernetes;
-mod local_files;
-mod log_level;
-mod manual;
+pub mod kubernetes;
+pub mod log_level;
 mod new_password;
 pub mod node;
 mod poll;
 mod ports;
 pub mod progress;
 pub mod rebalance;
-mod redis_import;
+pub mod redis_import;
 pub mod render;
 pub mod scan;
 mod security_args;
-mod serve;
 pub mod shard;
-mod signals;
-mod slowlog;
+pub mod slowlog;
 pub mod status;
-mod store;
 pub mod target;
 mod trace_file;
-mod upgrade;
-mod users;
-mod watch_command;
+pub mod upgrade;
+pub mod users;
+pub mod watch_command;
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
-use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
-
-/// A Raft-backed, strongly consistent, sharded cache.
-#[derive(Debug, Parser)]
-#[command(name = "raftcache", version, propagate_version = true, after_help = exit::HELP)]
-#[command(long_version = upgrade::long_version())]
-pub struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    /// Run one node.
-    Serve(Box<serve::Args>),
-    /// Run a whole cluster on this machine, in one process.
-    Dev(dev::Args),
-    /// Show nodes, shards and alarms. Exit code 1 if a node is missing or not ready, or an alarm is active.
-    Status(target::TargetArgs),
-    /// Check whether a node is ready. Exit code 0 only if it is.
-    Health(status::HealthArgs),
-    /// List and acknowledge alarms.
-    #[command(subcommand)]
-    Alarm(alarm::Command),
-    /// List, drain, remove or replace nodes, or put one into maintenance.
-    #[command(subcommand)]
-    Node(node::Command),
-    /// List, add, remove, split or recover shards.
-    #[command(subcommand)]
-    Shard(shard::Command),
-    /// Transfer the leadership of a shard.
-    #[command(subcommand)]
-    Leader(shard::LeaderCommand),
-    /// Spread leaders over the nodes, and wait for replica moves. The cluster balances replicas automatically.
-    Rebalance(rebalance::Args),
-    /// Show or cancel slot migrations.
-    Migrations(shard::MigrationsArgs),
-    /// Verify the memory of every node. Exit code 1 if a replica is damaged.
-    Check(target::TargetArgs),
-    /// Check limits, clocks, disks, ports, addresses and certificates, and say what to do. Exit code 1 for an error.
-    Doctor(doctor::Args),
-    /// Show or change the log level of running nodes.
-    LogLevel(log_level::Args),
-    /// List the slow requests of all nodes, and where their time went. Exit code 1 if a node is missing.
-    Slowlog(slowlog::Args),
-    /// List the cluster's hot keys, or change how they are detected and mitigated.
-    HotKeys(hot_keys_command::Args),
-    /// Show the circuit breakers of all nodes. Exit code 1 if a node is missing.
-    CircuitBreakers(target::TargetArgs),
-    /// Create, verify or restore a backup.
-    #[command(subcommand)]
-    Backup(backup::Command),
-    /// Copy the keys of a running Redis, Valkey or Dragonfly. Exit code 1 if a key is not copied, or is evicted.
-    Import(Box<redis_import::Args>),
-    /// Keep this cluster as a read-only copy of another one, or promote it.
-    #[command(subcommand)]
-    Follow(follow_command::Command),
-    /// Recover the controller, the Raft group that holds the cluster state.
-    #[command(subcommand)]
-    Controller(controller::Command),
-    /// Show or change the eviction policy and the size of the cache.
-    #[command(subcommand)]
-    Eviction(eviction_command::Command),
-    /// Show or raise the cluster's level during a rolling upgrade.
-    #[command(subcommand)]
-    Upgrade(upgrade::Command),
-    /// Add, list or remove users, or change a password.
-    #[command(subcommand)]
-    User(users::Command),
-    /// Run a hook of the Helm chart.
-    #[command(subcommand)]
-    Kubernetes(kubernetes::Command),
-    /// Create a CA and TLS certificates.
-    Cert(cert::CertArgs),
-    /// Read a key. Exit code 1 if it is absent.
-    Get(keys::GetArgs),
-    /// Set a key. Exit code 1 if the condition does not hold.
-    Set(keys::SetArgs),
-    /// Delete a key. Exit code 1 if it was absent.
-    Del(keys::DelArgs),
-    /// Increment an integer and print the result. An absent key counts as 0.
-    Incr(keys::IncrArgs),
-    /// List keys, one per line, unordered. Exit code 1 if no key matches.
-    Scan(scan::Args),
-    /// Print every change of a key, a prefix or all keys.
-    Watch(watch_command::Args),
-    /// Run a Redis data command, for example SETBIT k 7 1. Exit code 1 if its reply is an error.
-    Call(call_command::Args),
-    /// Check a configuration file.
-    #[command(subcommand)]
-    Config(config::Command),
-    /// Inspect a data directory.
-    Store(store::Args),
-    /// Generate load and measure a running cluster.
-    Bench(bench::Args),
-    /// Print shell completions.
-    Completions {
-        /// For example bash: source <(raftcache completions bash)
-        shell: clap_complete::Shell,
-    },
-    /// Write a manual page for each command into a directory.
-    Man {
-        /// For example ~/.local/share/man/man1; created if it does not exist
-        dir: PathBuf,
-    },
-}
-
-impl Cli {
-    /// Runs the command of this process to completion, and reports an error on standard error.
-    pub fn run() -> ExitCode {
-        let arguments = Cli::command().get_matches();
-        let Cli { command } =
-            Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
-        let is_health_check = matches!(command, Command::Status(_) | Command::Health(_));
-        let checked = local_files::refuse_urls(&arguments).map_err(anyhow::Error::from);
-        checked
-            .and_then(|()| command.run())
-            .unwrap_or_else(|error| exit::report(&error, is_health_check))
-    }
-}
-
-impl Command {
-    fn run(self) -> anyhow::Result<ExitCode> {
-        if matches!(self, Command::Serve(_) | Command::Dev(_) | Command::Backup(_)) {
-            local_files::make_new_files_private();
-        }
-        match self {
-            Command::Serve(args) => serve::run(*args),
-            Command::Dev(args) => dev::run(args),
-            Command::Status(args) => status::status(args),
-            Command::Health(args) => status::health(args),
-            Command::Alarm(command) => alarm::run(command),
-            Command::Node(command) => node::run(command),
-            Command::Shard(command) => shard::run(command),
-            Command::Leader(command) => shard::run_leader(command),
-            Command::Rebalance(args) => rebalance::run(args),
-            Command::Migrations(args) => shard::run_migrations(args),
-            Command::Check(target) => check::run(target),
-            Command::Slowlog(args) => slowlog::run(args),
-            Command::HotKeys(args) => hot_keys_command::run(args),
-            Command::CircuitBreakers(args) => breakers_command::run(args),
-            Command::Doctor(args) => doctor::run(args),
-            Command::LogLevel(args) => log_level::run(args),
-            Command::Backup(command) => backup::run(command),
-            Command::Import(args) => redis_import::run(*args),
-            Command::Follow(command) => follow_command::run(command),
-            Command::Controller(command) => controller::run(command),
-            Command::Eviction(command) => eviction_command::run(command),
-            Command::Upgrade(command) => upgrade::run(command),
-            Command::User(command) => users::run(command),
-            Command::Kubernetes(command) => kubernetes::run(command),
-            Command::Cert(args) => cert::run(args).map(|()| ExitCode::SUCCESS),
-            Command::Get(args) => keys::get(args),
-            Command::Set(args) => keys::set(args),
-            Command::Del(args) => keys::del(args),
-            Command::Incr(args) => keys::incr(args),
-            Command::Scan(args) => scan::run(args),
-            Command::Watch(args) => watch_command::run(args),
-            Command::Call(args) => call_command::run(args),
-            Command::Config(command) => Ok(config::run(command)),
-            Command::Store(args) => store::run(args),
-            Command::Bench(args) => bench::run(args),
-            Command::Completions { shell } => manual::completions(shell),
-            Command::Man { dir } => manual::pages(&dir),
-        }
-    }
-}
 
 /// Runs an async command. A bare `io::Error` from it counts as a failure to write its output.
-fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+pub fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let error = match runtime.context("cannot start the runtime")?.block_on(work) {
         Ok(code) => return Ok(code),
@@ -236,61 +60,4 @@ fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Res
         return Ok(ExitCode::SUCCESS);
     }
     Err(exit::Error::Unavailable(format!("cannot write the output: {error}")).into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_command_line_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn conditions_of_set_exclude_each_other() {
-        let parse = |extra: &[&str]| {
-            let args = ["raftcache", "set", "k", "v"].iter().chain(extra);
-            Cli::try_parse_from(args).map(|_| ())
-        };
-        assert!(parse(&["--if-version", "3", "--ttl", "10s"]).is_ok());
-        assert!(parse(&["--if-absent", "--if-present"]).is_err());
-        assert!(parse(&["--if-absent", "--if-version", "3"]).is_err());
-        assert!(parse(&["--ttl", "10 parsecs"]).is_err());
-        assert!(parse(&["--file", "f"]).is_err(), "a value and a file are two values");
-    }
-
-    #[test]
-    fn alarms_are_acknowledged_by_id_or_all_at_once() {
-        let parse = |extra: &[&str]| {
-            let args = ["raftcache", "alarm", "ack"].iter().chain(extra);
-            Cli::try_parse_from(args).map(|_| ())
-        };
-        assert!(parse(&["1", "2"]).is_ok());
-        assert!(parse(&["--all"]).is_ok());
-        assert!(parse(&[]).is_err());
-        assert!(parse(&["1", "--all"]).is_err());
-        assert!(parse(&["one"]).is_err());
-    }
-
-    #[test]
-    fn addresses_are_a_list_and_by_default_those_of_dev() {
-        let addrs = |arguments: &[&str]| {
-            let parsed = Cli::try_parse_from(["raftcache", "status"].iter().chain(arguments));
-            let Command::Status(target) = parsed.unwrap().command else { panic!("it is status") };
-            target::Target::try_from(target).unwrap().addrs
-        };
-        for list in ["a:1,b:2", "a:1,b:2,", ",a:1,, b:2,\r", "a:1 b:2", "a:1;b:2", "\"a:1,b:2\""] {
-            assert_eq!(addrs(&["--addr", list]), ["a:1", "b:2"], "{list}");
-        }
-        if std::env::var_os("RAFTCACHE_ADDR").is_none() {
-            assert_eq!(addrs(&[]).len(), 3);
-        }
-    }
-
-    #[test]
-    fn set_needs_a_value_or_a_file() {
-        assert!(Cli::try_parse_from(["raftcache", "set", "k"]).is_err());
-        assert!(Cli::try_parse_from(["raftcache", "set", "k", "--file", "f"]).is_ok());
-    }
 }

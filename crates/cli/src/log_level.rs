@@ -15,7 +15,7 @@ use crate::target::{Target, TargetArgs, json};
 use crate::{block_on, every_node, render};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// off, error, warn, info or debug; a filter such as info,raftcache::raft=debug; or reset
     level: Option<String>,
     /// Only this node; the default is every node
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     target: TargetArgs,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let request =
         pb::LogLevelRequest { level: args.level, duration: args.duration.map(time::print) };
     block_on(ask_nodes(&args.target.try_into()?, args.node, request))

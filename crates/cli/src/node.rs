@@ -18,7 +18,7 @@ use crate::{block_on, exit, render};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// List the nodes with their states and replica counts.
     List(TargetArgs),
     /// Move all replicas off a node and assign it no new ones. Waits until the node is empty.
@@ -35,7 +35,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// The node's id
     #[arg(value_name = "ID")]
     node: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Args {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct DrainArgs {
+pub struct DrainArgs {
     /// Start the drain without waiting for it
     #[arg(long)]
     no_wait: bool,
@@ -56,7 +56,7 @@ pub(crate) struct DrainArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct ReplaceArgs {
+pub struct ReplaceArgs {
     /// Proceed even if shards have no majority without this node; those shards restart empty
     #[arg(long)]
     accept_data_loss: bool,
@@ -64,7 +64,7 @@ pub(crate) struct ReplaceArgs {
     args: Args,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let mut accept_data_loss = false;
     let (args, change, wait) = match command {
         Command::List(target) => return block_on(run_list(&target.try_into()?, &mut stdout())),

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STALLED_MAX: Duration = Duration::from_secs(300);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Change nothing, and show what would move
     #[arg(long)]
     dry_run: bool,
@@ -30,7 +30,7 @@ pub(crate) struct Args {
     target: TargetArgs,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { dry_run, no_wait, target } = args;
     let (mut out, mut err) = (stdout(), stderr());
     let progress = (!no_wait && !dry_run).then(|| Progress::new(&mut err));

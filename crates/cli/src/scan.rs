@@ -15,7 +15,7 @@ use crate::target::{Target, TargetArgs};
 const PAGE_KEYS: u32 = 1_000;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Only keys that match this glob pattern; *, ? and [a-z] work as in Redis
     #[arg(long = "match", value_name = "PATTERN")]
     pattern: Option<String>,
@@ -37,7 +37,7 @@ pub enum KeyFormat {
     Json,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = Target::try_from(args.target)?;
     let format = match target.json {
         true => KeyFormat::Json,

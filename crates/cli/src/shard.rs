@@ -31,7 +31,7 @@ const STALLED_MAX: Duration = Duration::from_secs(300);
 const RECOVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// List the shards with their leaders, sizes and replicas.
     List(TargetArgs),
     /// Add shards, and wait until they have their share of the slots.
@@ -51,7 +51,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct RecoverArgs {
+pub struct RecoverArgs {
     /// The shard's number
     shard: u16,
     /// The node that set a replica of the shard aside
@@ -68,7 +68,7 @@ pub(crate) struct RecoverArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct AddArgs {
+pub struct AddArgs {
     /// Number of shards to add
     #[arg(default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     count: u16,
@@ -77,7 +77,7 @@ pub(crate) struct AddArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct ChangeArgs {
+pub struct ChangeArgs {
     /// The shard's number
     shard: u16,
     #[command(flatten)]
@@ -85,7 +85,7 @@ pub(crate) struct ChangeArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct RemoveArgs {
+pub struct RemoveArgs {
     #[command(flatten)]
     change: ChangeArgs,
     /// Remove the shard even if the cluster must evict keys to make room
@@ -103,7 +103,7 @@ struct WaitArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct MigrationsArgs {
+pub struct MigrationsArgs {
     /// Cancel all migrations; slots that have not finished moving stay with their old shard
     #[arg(long)]
     cancel: bool,
@@ -112,13 +112,13 @@ pub(crate) struct MigrationsArgs {
 }
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum LeaderCommand {
+pub enum LeaderCommand {
     /// Make another node the leader of a shard, and wait for it. Lasts until replicas move or you run `rebalance`.
     Transfer(TransferArgs),
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct TransferArgs {
+pub struct TransferArgs {
     /// The shard's number
     shard: u16,
     /// The new leader; it must hold a replica of the shard
@@ -128,7 +128,7 @@ pub(crate) struct TransferArgs {
     target: TargetArgs,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::List(target) => block_on(run_list(&target.try_into()?, &mut stdout())),
         Command::Add(AddArgs { count, wait }) => {
@@ -160,7 +160,7 @@ fn change(change: Change, allow_eviction: bool, wait: WaitArgs) -> anyhow::Resul
     block_on(run_slots(&wait.target.try_into()?, order, progress, &mut out))
 }
 
-pub(crate) fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
+pub fn run_migrations(args: MigrationsArgs) -> anyhow::Result<ExitCode> {
     let change = args.cancel.then_some(Change::Stop(true));
     let order = pb::SlotsChangeRequest { change, allow_eviction: false };
     block_on(run_slots(&args.target.try_into()?, order, None, &mut stdout()))
@@ -236,7 +236,7 @@ fn is_cancelled(
     left == 0 && all_stay && newest(before) == newest(after) && before != after
 }
 
-pub(crate) fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
+pub fn run_leader(command: LeaderCommand) -> anyhow::Result<ExitCode> {
     let LeaderCommand::Transfer(TransferArgs { shard, to, target }) = command;
     block_on(run_transfer(&target.try_into()?, ShardId(shard), NodeId(to), &mut stdout()))
 }

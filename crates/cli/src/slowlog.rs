@@ -19,7 +19,7 @@ use crate::{block_on, exit, render};
 const STAGES_SHOWN: usize = 3;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// List the entries, or remove them
     #[arg(value_enum, ignore_case = true, default_value = "get")]
     action: SlowLogAction,
@@ -53,7 +53,7 @@ struct MergedRow {
     row: SlowLogRow,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { action, count, node: only, target } = args;
     let target = Target::try_from(target)?;
     block_on(async {

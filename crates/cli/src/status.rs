@@ -22,7 +22,7 @@ const HEALTH_TIMEOUT_MS: u64 = 2_000;
 const HEALTH_ADDR_DEFAULT: &str = "127.0.0.1:8080";
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct HealthArgs {
+pub struct HealthArgs {
     /// gRPC addresses of nodes; each must be ready
     #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
           default_value = HEALTH_ADDR_DEFAULT, value_parser = parse_address)]
@@ -35,11 +35,11 @@ pub(crate) struct HealthArgs {
     security: SecurityArgs,
 }
 
-pub(crate) fn status(args: TargetArgs) -> anyhow::Result<ExitCode> {
+pub fn status(args: TargetArgs) -> anyhow::Result<ExitCode> {
     block_on(run_status(&args.try_into()?, &mut stdout()))
 }
 
-pub(crate) fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
+pub fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
     let timeout = Duration::from_millis(args.timeout_ms);
     args.addr = address_list(args.addr);
     let security = args.security.load(Security::builder().env(), &mut args.addr)?;

@@ -34,7 +34,7 @@ use crate::security_args::SecurityArgs;
 const ADDRS_DEFAULT: [&str; 3] = ["127.0.0.1:8080", "127.0.0.1:8082", "127.0.0.1:8084"];
 
 /// A connection to one node.
-pub(crate) type Admin = AdminServiceClient<Channel>;
+pub type Admin = AdminServiceClient<Channel>;
 
 /// The cluster that a command talks to, and the options that all such commands share.
 #[derive(Clone, Debug)]
@@ -48,7 +48,7 @@ pub struct Target {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct TargetArgs {
+pub struct TargetArgs {
     /// gRPC addresses of nodes; one reachable node is enough
     #[arg(long, value_name = "HOST:PORT,...", env = "RAFTCACHE_ADDR", value_delimiter = ',',
           default_values = ADDRS_DEFAULT, value_parser = parse_address)]
@@ -102,7 +102,7 @@ impl Target {
     ///
     /// # Errors
     /// If writing to `out` fails.
-    pub(crate) fn show<T: Serialize>(
+    pub fn show<T: Serialize>(
         &self,
         answer: &T,
         text: impl FnOnce(&T) -> String,
@@ -125,7 +125,7 @@ impl Target {
     }
 
     /// Wraps a message in a request with the command's timeout.
-    pub(crate) fn request<T>(&self, message: T) -> Request<T> {
+    pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         request.set_timeout(self.timeout);
         request
@@ -193,7 +193,7 @@ pub(crate) async fn connect_admin(
 ///
 /// # Errors
 /// If the reply has another schema: the node runs another version.
-pub(crate) fn json<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
+pub fn json<T: DeserializeOwned>(text: &str) -> anyhow::Result<T> {
     serde_json::from_str(text).context("cannot parse the node's reply; it may run another version")
 }
 

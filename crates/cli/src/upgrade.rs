@@ -25,7 +25,7 @@ const NO_WAY_BACK: &str = "there is no way back: after finish, older builds do n
     directories and cannot join this cluster";
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Show each node's build and highest level, the cluster's level, and what is missing.
     Status(TargetArgs),
     /// Raise the cluster's level after all nodes are upgraded. There is no way back. Safe to interrupt and repeat.
@@ -33,7 +33,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct FinishArgs {
+pub struct FinishArgs {
     /// Do not ask for confirmation; required without a terminal
     #[arg(long, short)]
     yes: bool,
@@ -42,7 +42,7 @@ pub(crate) struct FinishArgs {
 }
 
 /// The text of `--version`.
-pub(crate) fn long_version() -> &'static str {
+pub fn long_version() -> &'static str {
     static TEXT: LazyLock<String> = LazyLock::new(|| {
         let build = build_id().unwrap_or("unknown");
         format!("{} ({}, build {build})", env!("CARGO_PKG_VERSION"), Level::MAX)
@@ -50,7 +50,7 @@ pub(crate) fn long_version() -> &'static str {
     &TEXT
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Status(target) => block_on(run_status(&target.try_into()?, &mut stdout())),
         Command::Finish(FinishArgs { yes, target }) => {

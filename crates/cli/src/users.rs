@@ -23,7 +23,7 @@ const CONNECTION_RULES: &str = "+@connection +cluster -@dangerous +info +time +a
 const DATA_RULES: &str = "+keys +@transaction +@scripting -script +script|load +script|exists";
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Create a user. Exit code 1 if it exists.
     Add {
         #[command(flatten)]
@@ -47,7 +47,7 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct UserArgs {
+pub struct UserArgs {
     /// Name of the user
     name: String,
     #[command(flatten)]
@@ -55,7 +55,7 @@ pub(crate) struct UserArgs {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct RightsArgs {
+pub struct RightsArgs {
     /// The user's commands
     #[arg(long, value_enum, required_unless_present = "rules")]
     preset: Option<Preset>,
@@ -155,7 +155,7 @@ impl ListedUser {
     }
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     block_on(async {
         let session = match command {
             Command::List(target) => {

@@ -15,7 +15,7 @@ use crate::scan::escaped;
 use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// The key to watch; all keys if it is left out
     key: Option<String>,
     /// Watch the keys that start with KEY
@@ -41,7 +41,7 @@ pub(crate) struct Args {
     target: TargetArgs,
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let options = match args.key {
         Some(prefix) if args.prefix => WatchOptions::prefix(prefix),
         Some(key) => WatchOptions::key(key),

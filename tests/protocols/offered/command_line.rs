@@ -7,7 +7,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use super::{Lines, lines, requires};
 
 pub fn items() -> Lines {
-    of(raftcache_cli::Cli::command())
+    of(raftcache::Cli::command())
 }
 
 fn of(mut command: Command) -> Lines {

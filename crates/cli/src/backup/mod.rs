@@ -25,7 +25,7 @@ use crate::progress::Progress;
 use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Back up a running cluster to a directory. Resumes an unfinished backup.
     Create(Args),
     /// Verify a backup without changing it. Exit code 1 if a part is damaged or missing.
@@ -46,14 +46,14 @@ pub(crate) enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     /// Directory of the backup
     dir: PathBuf,
     #[command(flatten)]
     target: TargetArgs,
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (mut out, mut err) = (stdout(), stderr());
     match command {
         Command::Create(Args { dir, target }) => {

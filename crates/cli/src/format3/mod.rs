@@ -34,7 +34,7 @@ use crate::exit::Error;
 
 /// The result of `raftcache store export`, also as JSON.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Exported {
+pub struct Exported {
     shards: usize,
     /// Keys that were alive at the last log entry of their shard.
     keys: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Exported {
 }
 
 impl Exported {
-    pub(crate) fn write(&self, out: &mut impl Write) -> std::io::Result<()> {
+    pub fn write(&self, out: &mut impl Write) -> std::io::Result<()> {
         let size = size::print_rounded(self.bytes);
         writeln!(out, "exported {} keys of {} shards, {size}", self.keys, self.shards)?;
         if self.locks > 0 {
@@ -64,7 +64,7 @@ fn usage(text: String) -> anyhow::Error {
 /// # Errors
 /// If the directories cannot prove that they hold every acknowledged write. The backup then stays unfinished, and
 /// `backup restore` refuses it.
-pub(crate) fn export(data_dirs: &[PathBuf], to: &Path) -> anyhow::Result<Exported> {
+pub fn export(data_dirs: &[PathBuf], to: &Path) -> anyhow::Result<Exported> {
     check_target(data_dirs, to)?;
     let mut directories: Vec<OldDirectory> = Vec::new();
     for path in data_dirs {

@@ -24,7 +24,7 @@ use crate::poll::poll_until;
 use crate::progress::Progress;
 
 #[derive(Debug, clap::Subcommand)]
-pub(crate) enum Command {
+pub enum Command {
     /// Init container: write the node's zone into a configuration file, and cancel a drain of this pod's node.
     Init {
         /// Configuration file to write
@@ -68,7 +68,7 @@ pub(crate) enum Command {
     },
 }
 
-pub(crate) fn run(command: Command) -> anyhow::Result<ExitCode> {
+pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     block_on(async {
         match command {
             Command::Init { to, zone_label, pod, admin } => {

@@ -32,7 +32,7 @@ const COPIES_IN_FLIGHT: usize = 32;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct Args {
+pub struct Args {
     #[command(flatten)]
     source: SourceArgs,
     /// Copy only keys that match this glob pattern
@@ -92,7 +92,7 @@ impl ImportTotals {
     }
 }
 
-pub(crate) fn run(args: Args) -> anyhow::Result<ExitCode> {
+pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let Args { source, pattern, replace, allow_eviction, target } = args;
     let target = Target::try_from(target)?;
     let source = source.load(target.timeout)?;

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use clap::ArgMatches;
+use raftcache_cli::exit::Error;
 use raftcache_node::config::url_scheme;
 use rustix::fs::Mode;
-
-use crate::exit::Error;
 
 /// Checks every argument of type `PathBuf`. The file system would take `s3://bucket` as a directory `s3:`.
 pub(crate) fn refuse_urls(arguments: &ArgMatches) -> Result<(), Error> {

@@ -7,14 +7,15 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::ValueEnum;
 use raftcache_base::trace::{Collector, Ratio};
+use raftcache_cli::cert;
+use raftcache_cli::exit::Error;
 use raftcache_core::text::units::size;
 use raftcache_core::types::limits;
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::DevOptions;
 use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, deprecated};
 
-use crate::exit::Error;
-use crate::{cert, signals};
+use crate::signals;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -9,10 +9,9 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use raftcache_base::diagnostics::finding::{Finding, Severity};
+use raftcache_cli::target::{Target, TargetArgs};
+use raftcache_cli::{block_on, exit};
 use serde::Serialize;
-
-use crate::target::{Target, TargetArgs};
-use crate::{block_on, exit};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {

@@ -5,9 +5,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Subcommand;
+use raftcache_cli::format3;
 use raftcache_node::store_list::StoreList;
-
-use crate::format3;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -6,6 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::future::join_all;
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_cli::every_node;
+use raftcache_cli::exit::Error;
+use raftcache_cli::target::{Target, json};
 use raftcache_client::pb;
 use raftcache_core::time::log_time::AGREE_US;
 use raftcache_core::types::NodeId;
@@ -15,9 +18,6 @@ use raftcache_node::checkup;
 use raftcache_service::NodeStatus;
 
 use super::{Examined, reach};
-use crate::every_node;
-use crate::exit::Error;
-use crate::target::{Target, json};
 
 /// The results of one node.
 #[derive(Default)]
