@@ -11,7 +11,7 @@ use raftcache_cli::{
     rebalance, redis_import, scan, shard, slowlog, status, target, upgrade, users, watch_command,
 };
 
-use crate::{config, dev, doctor, local_files, manual, serve, store};
+use crate::{config, dev, doctor, help, local_files, manual, serve, store};
 
 /// A Raft-backed, strongly consistent, sharded cache.
 #[derive(Debug, Parser)]
@@ -121,7 +121,7 @@ enum Command {
 impl Cli {
     /// Runs the command of this process to completion, and reports an error on standard error.
     pub fn run() -> ExitCode {
-        let arguments = Cli::command().get_matches();
+        let arguments = help::grouped(Cli::command()).get_matches();
         let Cli { command } =
             Cli::from_arg_matches(&arguments).unwrap_or_else(|error| error.exit());
         let is_health_check = matches!(command, Command::Status(_) | Command::Health(_));

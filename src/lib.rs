@@ -47,6 +47,7 @@ mod command;
 mod config;
 mod dev;
 mod doctor;
+mod help;
 mod local_files;
 mod manual;
 mod serve;
