@@ -25,12 +25,23 @@ pub struct Cli {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run one node.
+    ///
+    /// Exit code 1 if the node cannot start.
     Serve(Box<serve::Args>),
     /// Run a whole cluster on this machine, in one process.
+    ///
+    /// It logs only warnings and errors, unless you give `--log-level` or `--log-filter`. With `--tls`, it keeps the
+    /// certificates and the password in the subdirectory `tls` of `--data-dir`, and prints commands that use them. Exit
+    /// code 1 if a node cannot start.
     Dev(dev::Args),
     /// Show nodes, shards and alarms. Exit code 1 if a node is missing or not ready, or an alarm is active.
+    ///
+    /// The exit code is also 1 if a node refuses writes.
     Status(target::TargetArgs),
     /// Check whether a node is ready. Exit code 0 only if it is.
+    ///
+    /// With several addresses, all nodes must be ready. The command needs no user, but only a user learns why a node is
+    /// not ready.
     Health(status::HealthArgs),
     /// List and acknowledge alarms.
     #[command(subcommand)]
@@ -39,6 +50,8 @@ enum Command {
     #[command(subcommand)]
     Node(node::Command),
     /// List, add, remove, split or recover shards.
+    ///
+    /// `recover` exits with 1 if keys were refused or evicted.
     #[command(subcommand)]
     Shard(shard::Command),
     /// Transfer the leadership of a shard.
@@ -49,6 +62,8 @@ enum Command {
     /// Show or cancel slot migrations.
     Migrations(shard::MigrationsArgs),
     /// Verify the memory of every node. Exit code 1 if a replica is damaged.
+    ///
+    /// The exit code is also 1 if a node does not reply.
     Check(target::TargetArgs),
     /// Check limits, clocks, disks, ports, addresses and certificates, and say what to do. Exit code 1 for an error.
     Doctor(doctor::Args),
@@ -61,11 +76,15 @@ enum Command {
     /// Show the circuit breakers of all nodes. Exit code 1 if a node is missing.
     CircuitBreakers(target::TargetArgs),
     /// Create, verify or restore a backup.
+    ///
+    /// `verify` and `restore` exit with 1 if the backup is damaged; `restore` also if keys were refused or evicted.
     #[command(subcommand)]
     Backup(backup::Command),
     /// Copy the keys of a running Redis, Valkey or Dragonfly. Exit code 1 if a key is not copied, or is evicted.
     Import(Box<redis_import::Args>),
     /// Keep this cluster as a read-only copy of another one, or promote it.
+    ///
+    /// `promote` exits with 1 if the cluster is promoted, but its copy was incomplete, or a shard did not report it.
     #[command(subcommand)]
     Follow(follow_command::Command),
     /// Recover the controller, the Raft group that holds the cluster state.
@@ -75,9 +94,16 @@ enum Command {
     #[command(subcommand)]
     Eviction(eviction_command::Command),
     /// Show or raise the cluster's level during a rolling upgrade.
+    ///
+    /// `status` exits with 0 even if the upgrade is not finished. `finish` exits with 2 if a node has an older build,
+    /// or if you do not confirm; without a terminal it needs `--yes`. It exits with 3 if a node is down, slots are
+    /// moving, or a shard has not followed within 30 s.
     #[command(subcommand)]
     Upgrade(upgrade::Command),
     /// Add, list or remove users, or change a password.
+    ///
+    /// The commands need `@admin`. They warn while `default` has no password, because every client then has its rights.
+    /// To change rights later, use `raftcache call ACL SETUSER`.
     #[command(subcommand)]
     User(users::Command),
     /// Run a hook of the Helm chart.
@@ -86,6 +112,9 @@ enum Command {
     /// Create a CA and TLS certificates.
     Cert(cert::CertArgs),
     /// Read a key. Exit code 1 if it is absent.
+    ///
+    /// With `--json`, `get`, `set`, `del` and `incr` print the version as the number `version` and as the string
+    /// `version_str`. Use the string in JavaScript and `jq`, which round numbers above 2^53.
     Get(keys::GetArgs),
     /// Set a key. Exit code 1 if the condition does not hold.
     Set(keys::SetArgs),
@@ -94,10 +123,19 @@ enum Command {
     /// Increment an integer and print the result. An absent key counts as 0.
     Incr(keys::IncrArgs),
     /// List keys, one per line, unordered. Exit code 1 if no key matches.
+    ///
+    /// In a pipe, keys are printed unchanged. On a terminal, control characters and invalid UTF-8 are escaped. With
+    /// `--json`, each line is an object with `key`, or with `key_bytes` for a binary key.
     Scan(scan::Args),
     /// Print every change of a key, a prefix or all keys.
     Watch(watch_command::Args),
     /// Run a Redis data command, for example SETBIT k 7 1. Exit code 1 if its reply is an error.
+    ///
+    /// The reply is printed as by `redis-cli`: with types and quotes on a terminal, and unchanged in a pipe. An error
+    /// reply goes to standard error; a stopped script counts as one. `--json` prints the body of `POST /call`, with
+    /// `value_bytes` instead of `value_base64`.
+    ///
+    /// A flag after the command is refused. To send it as an argument, write `raftcache call -- SET k --json`.
     Call(call_command::Args),
     /// Check a configuration file.
     #[command(subcommand)]
@@ -105,6 +143,12 @@ enum Command {
     /// Inspect a data directory.
     Store(store::Args),
     /// Generate load and measure a running cluster.
+    ///
+    /// The command ignores `RAFTCACHE_ADDR`, so that it cannot load a cluster by accident. A plain number in
+    /// `--duration` and `--warmup` means seconds. Exit code 1 if an operation or a connection fails.
+    ///
+    /// The TLS and user flags apply to `--target`, and to each `--compare` of the same program. Their variables apply
+    /// only to raftcache. For etcd the command takes certificates, but no password.
     Bench(bench::Args),
     /// Print shell completions.
     Completions {

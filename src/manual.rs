@@ -23,3 +23,6 @@ pub(crate) fn pages(dir: &Path) -> anyhow::Result<ExitCode> {
     println!("{}: see man {}", dir.display(), dir.join("raftcache.1").display());
     Ok(ExitCode::SUCCESS)
 }
+
+#[cfg(test)]
+mod tests;

@@ -28,8 +28,17 @@ enum Command {
     /// Write a backup from the stopped data directories of a cluster of format 3. Changes nothing in them.
     ///
     /// The logs are copied to TMPDIR while the command runs. Load the result with `raftcache backup restore`.
+    ///
+    /// The backup has every acknowledged write, and may have writes whose outcome was unknown. A time to live keeps
+    /// running while the cluster is stopped. Locks are left out, and keys get new, higher versions. The command needs
+    /// memory for two copies of one shard and of its log.
+    ///
+    /// Exit code 1 if a directory is damaged, or may have lost writes in durability `wal-async`: leave it out if the
+    /// others are a majority. Exit code 2 if a directory is in use, has another format, belongs to another cluster or
+    /// ran in durability `memory`, if the directories are no majority, or if `--to` is not empty. Exit code 3 if TMPDIR
+    /// or `--to` cannot be written. Delete an unfinished backup before you export again.
     Export {
-        /// Data directories of the nodes. They must hold a majority of the replicas of every shard
+        /// Data directories of the nodes. They must hold a majority of the controller and of every shard; a node that is behind counts
         #[arg(long, value_name = "DIR,...", value_delimiter = ',', required = true)]
         data_dir: Vec<PathBuf>,
         /// Directory of the backup; absent or empty

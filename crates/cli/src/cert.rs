@@ -41,6 +41,13 @@ pub struct CertArgs {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Create certificates for nodes and clients, and a CA unless the directory has one. Overwrites nothing.
+    ///
+    /// The certificates use ECDSA P-256, and their keys get mode 0600. The CA is `ca.crt` and `ca.key`; no certificate
+    /// outlives it. If a file to write exists, the command writes nothing and exits with 2.
+    ///
+    /// Repeat `--node`, `--host` and `--client`, or separate values with commas. A name has at most 64 letters, digits
+    /// and `. _ - @`; a host may be `*.DOMAIN`. `--client` does not create the user. A command that only adds clients
+    /// to an existing CA writes no `node.crt`.
     Create(CreateArgs),
 }
 

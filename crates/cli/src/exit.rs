@@ -9,8 +9,10 @@ pub const HELP: &str = "\
 Exit codes:
   0  success
   1  the key is absent, or the condition does not hold; an alarm is active; memory is damaged
-  2  invalid arguments or configuration; a refused certificate or password; a missing right
-  3  the cluster did not reply, or is temporarily unable to run the command
+  2  invalid arguments or configuration; a refused certificate or password; a missing right;
+     the command would evict keys, and --allow-eviction is missing
+  3  the cluster did not reply, or is temporarily unable to run the command;
+     the message says whether a write may have been applied
 `status` and `health` use only 0 and 1. They also exit with 1 if the node does not reply.";
 
 /// A negative result: an absent key, a failed condition, a node that is not ready, or an active alarm.

@@ -20,7 +20,7 @@ pub(crate) struct NewPasswordArgs {
     /// Read the new password from this file. The default is -: standard input, or a prompt on a terminal
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
-    /// Generate the new password, and print it
+    /// Generate the new password, 192 random bits in hex, and print it alone on standard output
     #[arg(long)]
     pub generate: bool,
     /// Accept no password: the user authenticates only with a client certificate

@@ -24,10 +24,10 @@ pub(crate) struct SecurityArgs {
     /// Client certificate; without a password, its common name is the user [env: RAFTCACHE_CERT]
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     cert: Option<PathBuf>,
-    /// Its private key, unless the certificate's file holds it [env: RAFTCACHE_KEY]
+    /// Its unencrypted private key, unless the certificate's file holds it [env: RAFTCACHE_KEY]
     #[arg(long = "key", value_name = "FILE", help_heading = HEADING)]
     private_key: Option<PathBuf>,
-    /// Name in the nodes' certificates, if it is not their host [env: RAFTCACHE_TLS_SERVER_NAME]
+    /// Name in the nodes' certificates, if it is not their given or advertised host [env: RAFTCACHE_TLS_SERVER_NAME]
     #[arg(long, value_name = "NAME", help_heading = HEADING)]
     tls_server_name: Option<String>,
     /// Authenticate as this user; with only a password, as `default` [env: RAFTCACHE_USER]
@@ -36,7 +36,7 @@ pub(crate) struct SecurityArgs {
     /// That user's password. Other processes can see a flag [env: RAFTCACHE_PASSWORD]
     #[arg(long, allow_hyphen_values = true, help_heading = HEADING)]
     password: Option<Secret>,
-    /// Read that password from a file [env: RAFTCACHE_PASSWORD_FILE]
+    /// Read that password from a file; line ends after it are ignored [env: RAFTCACHE_PASSWORD_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "password", help_heading = HEADING)]
     password_file: Option<PathBuf>,
 }

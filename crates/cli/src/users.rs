@@ -25,6 +25,13 @@ const DATA_RULES: &str = "+keys +@transaction +@scripting -script +script|load +
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// Create a user. Exit code 1 if it exists.
+    ///
+    /// A preset other than `monitor` covers all keys, unless `--keys` or `--rules` has a key pattern. `read-only` and
+    /// `read-write` also allow `SCRIPT LOAD` and what client libraries send, such as `CLUSTER SLOTS` and `INFO`. The
+    /// right to `INFO` includes status and metrics. `monitor` also allows `CLUSTER`, `DBSIZE`, `CLIENT LIST` and
+    /// `CONFIG GET`.
+    ///
+    /// Of two simultaneous commands for one name, both can succeed, and the later one wins.
     Add {
         #[command(flatten)]
         rights: RightsArgs,
