@@ -6,6 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use clap::ValueEnum;
+use raftcache_admin_model::user_input::deprecated;
 use raftcache_base::trace::{Collector, Ratio};
 use raftcache_cli::cert;
 use raftcache_cli::exit::Error;
@@ -13,7 +14,7 @@ use raftcache_core::text::units::size;
 use raftcache_core::types::limits;
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::DevOptions;
-use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, deprecated};
+use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG};
 
 use crate::signals;
 

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use prost::Message as _;
 use tonic::{Code, Status};
 
 use super::answers::duration;
+use crate::shared::error_detail::detail_of;
 use crate::shared::stream::TlsFailure;
 use crate::{Outcome, pb};
 
@@ -230,13 +230,6 @@ fn never_sent(status: &Status) -> bool {
         cause = error.source();
     }
     false
-}
-
-/// The detail of a status that came from a node; `None` if another program sent it.
-fn detail_of(status: &Status) -> Option<pb::ErrorDetail> {
-    let details = pb::RpcStatus::decode(status.details()).ok()?;
-    let any = details.details.into_iter().find(|any| any.type_url == pb::ERROR_DETAIL_URL)?;
-    pb::ErrorDetail::decode(any.value).ok()
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use raftcache_admin_model::{DoctorPage, NodeStatus, TableSummary};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_cli::every_node;
@@ -12,10 +13,7 @@ use raftcache_cli::target::{Target, json};
 use raftcache_client::pb;
 use raftcache_core::time::log_time::AGREE_US;
 use raftcache_core::types::NodeId;
-use raftcache_front::diagnosis::DoctorPage;
-use raftcache_front::http::page::TableSummary;
 use raftcache_node::checkup;
-use raftcache_service::NodeStatus;
 
 use super::{Examined, reach};
 

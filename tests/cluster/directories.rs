@@ -73,7 +73,7 @@ async fn three_memory_nodes_that_come_back_one_by_one_all_serve_again() {
     cluster.launch(1);
     // The two that are back have lost the majority of every shard, and place replicas on the third.
     until("a new generation", SOON, async || {
-        let placed = |table: &raftcache_front::http::page::TableSummary| {
+        let placed = |table: &raftcache_admin_model::TableSummary| {
             table.shards.len() == 4 && table.shards.iter().all(|shard| shard.generation.0 == 2)
         };
         let (code, _) = cluster.page(1, "/status").await;

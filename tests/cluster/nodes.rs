@@ -4,8 +4,8 @@
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use raftcache_admin_model::{NodeState, NodeSummary};
 use raftcache_core::types::GroupId;
-use raftcache_front::http::page::{NodeState, NodeSummary};
 use raftcache_service::ReplicaStatus;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -11,8 +11,8 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 };
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
+use raftcache_admin_model::SlowLogPage;
 use raftcache_base::runtime::task::spawn;
-use raftcache_front::http::admin_slowlog::SlowLogPage;
 use raftcache_test_support::client::{client, set};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::ports::free_ports;

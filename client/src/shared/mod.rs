@@ -8,6 +8,7 @@ pub mod clock;
 pub mod codec;
 #[cfg(feature = "cork")]
 pub mod cork;
+pub mod error_detail;
 #[cfg(feature = "tls")]
 pub mod pem;
 pub mod random;

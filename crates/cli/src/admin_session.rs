@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::RoutingEpoch;
-use raftcache_front::http::page::StatusPage;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 

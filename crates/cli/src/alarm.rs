@@ -3,13 +3,12 @@
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
+use raftcache_admin_model::{Ack, AlarmsPage};
 use raftcache_client::pb;
 use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::limits::ALARMS_MAX;
 use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
-use raftcache_front::alarm_ack::Ack;
-use raftcache_front::http::page::AlarmsPage;
 
 use crate::target::{Target, TargetArgs, refused};
 use crate::{block_on, exit, http_addr, render};

@@ -6,12 +6,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use raftcache_admin_model::user_input::{address_list, parse_address};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::Security;
 use raftcache_core::text::units::{size, time};
 use raftcache_loadgen::keys::Distribution;
 use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot, replay};
-use raftcache_node::config::{address_list, parse_address};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::ports::{self, PortKind};

@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Method;
-use raftcache_front::http::admin_breakers::BreakersPage;
+use raftcache_admin_model::BreakersPage;
 
 use crate::target::{Target, TargetArgs};
 use crate::{block_on, exit};

@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_admin_model::CheckPage;
 use raftcache_client::pb;
-use raftcache_front::http::page::CheckPage;
 
 use crate::target::{Target, TargetArgs, connect_admin, json, refused};
 use crate::{block_on, exit, render};

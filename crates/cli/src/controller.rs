@@ -4,9 +4,9 @@ use std::io::{Write, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_admin_model::NodesPage;
 use raftcache_client::pb;
 use raftcache_core::types::NodeId;
-use raftcache_front::http::page::NodesPage;
 use tonic::Request;
 
 use crate::target::{Target, TargetArgs, json, refused};

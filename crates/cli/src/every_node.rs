@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_admin_model::{StatusPage, TableSummary};
 use raftcache_core::types::NodeId;
-use raftcache_front::http::page::{StatusPage, TableSummary};
 use tonic::{Code, Status};
 
 use crate::exit::Error;

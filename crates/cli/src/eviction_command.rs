@@ -4,13 +4,12 @@ use std::io::{IsTerminal as _, stdin, stdout};
 use std::process::ExitCode;
 
 use anyhow::{Context as _, ensure};
+use raftcache_admin_model::{
+    ClusterStatus, EvictionOrder, PlannedLimits, SHARD_MEMORY_METADATA, ShardUsage, StatusPage,
+};
 use raftcache_client::pb;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::text::units::size;
-use raftcache_front::eviction_page::{EvictionOrder, SHARD_MEMORY_METADATA};
-use raftcache_front::http::gather::ClusterStatus;
-use raftcache_front::http::page::StatusPage;
-use raftcache_service::{PlannedLimits, ShardUsage};
 
 use crate::confirmation::confirm;
 use crate::status::cluster_status;

@@ -5,16 +5,14 @@ use std::io::{Read as _, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use raftcache_admin_model::user_input::{address_list, parse_address};
+use raftcache_admin_model::{FeederStatus, FollowPage, RATE_DEFAULT, StatusPage};
 use raftcache_client::Security;
 use raftcache_client::pb;
 use raftcache_core::cluster::follow_config::FollowPhase;
 use raftcache_core::text::units::size;
 use raftcache_core::types::Level;
 use raftcache_core::types::limits::SOURCE_SECRET_BYTES_MAX;
-use raftcache_front::follow_page::{FollowPage, RATE_DEFAULT};
-use raftcache_front::http::page::StatusPage;
-use raftcache_node::config::{address_list, parse_address};
-use raftcache_service::follow::FeederStatus;
 use tonic::{Response, Status};
 
 use crate::confirmation::confirm;
@@ -252,8 +250,8 @@ fn text(page: &FollowPage) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_admin_model::FeederState;
     use raftcache_core::types::ShardId;
-    use raftcache_service::follow::FeederState;
 
     use super::*;
 

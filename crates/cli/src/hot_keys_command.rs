@@ -3,10 +3,10 @@
 use std::io::stdout;
 use std::process::ExitCode;
 
+use raftcache_admin_model::{HotKeyRow, HotKeysPage};
 use raftcache_client::pb;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::text::units::{size, time};
-use raftcache_front::hot_keys_page::{HotKeyRow, HotKeysPage};
 
 use crate::every_node::call_failed;
 use crate::target::{Target, TargetArgs, json};

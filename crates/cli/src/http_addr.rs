@@ -4,9 +4,8 @@
 
 use anyhow::Context as _;
 use http::Method;
-use raftcache_front::alarm_ack::Ack;
-use raftcache_front::http::page::{AlarmsPage, ReadyPage};
-use raftcache_node::config::deprecated;
+use raftcache_admin_model::user_input::deprecated;
+use raftcache_admin_model::{Ack, AlarmsPage, ReadyPage};
 use serde::Deserialize;
 
 use crate::exit::Error;

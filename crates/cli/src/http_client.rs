@@ -7,11 +7,11 @@ use bytes::Bytes;
 use http::Method;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::TokioIo;
+use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::Security;
 use raftcache_client::shared::stream::Stream;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
-use raftcache_front::http::page::StatusPage;
 
 /// Asks nodes over HTTP, with one connection for each call.
 #[derive(Clone, Copy, Debug)]

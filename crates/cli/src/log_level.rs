@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_admin_model::LogLevelPage;
 use raftcache_client::pb;
 use raftcache_core::text::units::time;
 use raftcache_core::types::NodeId;
-use raftcache_front::diagnosis::LogLevelPage;
 
 use crate::exit::{self, Error};
 use crate::target::{Target, TargetArgs, json};

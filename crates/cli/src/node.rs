@@ -4,10 +4,11 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_admin_model::{
+    Change, MovesPage, NodeOrder, NodeState, NodeSummary, NodesPage, StatusPage,
+};
 use raftcache_client::pb;
 use raftcache_core::types::NodeId;
-use raftcache_front::http::page::{MovesPage, NodeState, NodeSummary, NodesPage, StatusPage};
-use raftcache_front::orders::{Change, NodeOrder};
 
 use crate::admin_session::AdminSession;
 use crate::poll::poll_until;

@@ -4,9 +4,9 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_admin_model::MovesPage;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
-use raftcache_front::http::page::MovesPage;
 
 use crate::admin_session::AdminSession;
 use crate::poll::poll_until;

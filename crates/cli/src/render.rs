@@ -2,18 +2,16 @@
 
 use std::fmt::Write as _;
 
+use raftcache_admin_model::{
+    CheckPage, ClusterStatus, EvictionPage, MoveSummary, MovesPage, NodeReport, NodeState,
+    NodeSummary, ReplicaStatus, ShardRecovery, ShardSummary, SlotsPage,
+};
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
 use raftcache_core::cluster::table::Phase;
 use raftcache_core::text::units::size;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, NodeId};
-use raftcache_front::eviction_page::EvictionPage;
-use raftcache_front::http::gather::{ClusterStatus, NodeReport};
-use raftcache_front::http::page::{
-    CheckPage, MoveSummary, MovesPage, NodeState, NodeSummary, ShardSummary, SlotsPage,
-};
-use raftcache_service::{ReplicaStatus, ShardRecovery};
 
 /// Alarms that a status shows.
 const STATUS_ALARMS_MAX: usize = 16;

@@ -5,12 +5,11 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use raftcache_admin_model::{ShardRecovery, SlotsPage};
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::slots_change_request::Change;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
-use raftcache_front::http::page::SlotsPage;
-use raftcache_service::ShardRecovery;
 use tokio::time::timeout;
 use tonic::Request;
 

@@ -8,8 +8,8 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use http::Method;
+use raftcache_admin_model::{SlowLogPage, SlowLogRow};
 use raftcache_core::types::NodeId;
-use raftcache_front::http::admin_slowlog::{SlowLogPage, SlowLogRow};
 use serde::Serialize;
 
 use crate::target::{Target, TargetArgs};

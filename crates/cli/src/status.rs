@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_admin_model::user_input::{address_list, parse_address};
+use raftcache_admin_model::{ClusterStatus, NodeSummary, gather_from};
 use raftcache_client::Security;
 use raftcache_client::pb::health_response::Status;
 use raftcache_core::text::units::time;
-use raftcache_front::http::gather::{ClusterStatus, gather_from};
-use raftcache_front::http::page::NodeSummary;
-use raftcache_node::config::{address_list, parse_address};
 
 use crate::security_args::SecurityArgs;
 use crate::target::{Target, TargetArgs, health as health_of, page};

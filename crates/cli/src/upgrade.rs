@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use raftcache_admin_model::{NodeBuild, StatusPage, UpgradePage};
 use raftcache_base::runtime::build_id::build_id;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_core::types::Level;
-use raftcache_front::http::page::StatusPage;
-use raftcache_front::upgrade_page::{NodeBuild, UpgradePage};
 
 use crate::confirmation::confirm;
 use crate::poll::poll_until;

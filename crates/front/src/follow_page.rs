@@ -3,75 +3,49 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_admin_model::{
+    FeederState, FeederStatus, FollowPage, FollowStopOrder, NodeStatus, PromoteOrder, RATE_DEFAULT,
+};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase};
 use raftcache_core::text::units::size;
 use raftcache_core::types::{Error, GroupId, ShardId};
-use raftcache_service::follow::{FeederState, FeederStatus, SourceAccess, StartFollowing};
-use raftcache_service::{Admin, NodeStatus};
-use serde::{Deserialize, Serialize};
+use raftcache_service::Admin;
+use raftcache_service::follow::{SourceAccess, StartFollowing};
+use serde::Deserialize;
 
+use crate::orders::Perform;
 use crate::validate::invalid;
 
-/// About half of a link of 1 Gbit/s.
-pub const RATE_DEFAULT: &str = "64MiB";
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Answer of `/admin/follow`; the JSON of `raftcache follow --json`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct FollowPage {
-    /// `none`, `following`, `stopped` or `promoting`.
-    pub state: String,
-    pub from: Vec<String>,
-    pub bytes_per_second_max: u64,
-    /// The highest of all shards; `None` if one is unknown.
-    pub lag_ms: Option<u64>,
-    pub shards: Vec<FeederStatus>,
+/// Asks every node, unless the cluster follows nothing.
+pub async fn follow_page(service: &dyn Admin) -> FollowPage {
+    follow_page_by(service, now() + 2 * NODE_TIMEOUT).await
 }
 
-impl FollowPage {
-    /// Why a promotion now may lose more than the writes within the lag.
-    pub fn incomplete_copy(&self) -> Option<String> {
-        let copying: usize = self.shards.iter().map(|of| of.copying_slots).sum();
-        let unknown = self.shards.iter().find(|of| of.state == FeederState::Unknown);
-        match copying {
-            // A promoted shard no longer knows what it has copied.
-            _ if self.state == FollowPhase::Promoting.name() => None,
-            0 => unknown
-                .map(|of| format!("the state of the copy of shard {} is unknown", of.shard.0)),
-            _ => Some(format!("the copy of {copying} slots is incomplete")),
-        }
+pub async fn follow_page_by(service: &dyn Admin, deadline: Instant) -> FollowPage {
+    let (table, mut shards) = (service.table(), Vec::new());
+    if table.follow.phase != FollowPhase::None {
+        let own = service.status();
+        let until = now() + NODE_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
+        let others = Vec::from_iter(table.nodes.keys().copied().filter(|node| *node != own.node));
+        let answers =
+            join_all(others.into_iter().map(|node| service.peer_status(node, until))).await;
+        // The shards of a node that does not answer are shown as unknown.
+        let nodes = Vec::from_iter(answers.into_iter().flatten().chain([own]));
+        shards.extend(table.shards.iter().map(|(shard, of)| {
+            of_leader(*shard, &nodes)
+                .unwrap_or_else(|| unknown(*shard, of.role.halted_slots.into()))
+        }));
     }
-
-    /// Asks every node, unless the cluster follows nothing.
-    pub async fn gather(service: &dyn Admin) -> Self {
-        Self::gather_by(service, now() + 2 * NODE_TIMEOUT).await
-    }
-
-    pub async fn gather_by(service: &dyn Admin, deadline: Instant) -> Self {
-        let (table, mut shards) = (service.table(), Vec::new());
-        if table.follow.phase != FollowPhase::None {
-            let own = service.status();
-            let until = now() + NODE_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
-            let others =
-                Vec::from_iter(table.nodes.keys().copied().filter(|node| *node != own.node));
-            let answers =
-                join_all(others.into_iter().map(|node| service.peer_status(node, until))).await;
-            // The shards of a node that does not answer are shown as unknown.
-            let nodes = Vec::from_iter(answers.into_iter().flatten().chain([own]));
-            shards.extend(table.shards.iter().map(|(shard, of)| {
-                of_leader(*shard, &nodes)
-                    .unwrap_or_else(|| unknown(*shard, of.role.halted_slots.into()))
-            }));
-        }
-        FollowPage {
-            state: table.follow.phase.name().to_owned(),
-            from: table.follow.addrs.clone(),
-            bytes_per_second_max: table.follow.rate,
-            lag_ms: FeederStatus::highest_lag_ms(&shards),
-            shards,
-        }
+    FollowPage {
+        state: table.follow.phase.name().to_owned(),
+        from: table.follow.addrs.clone(),
+        bytes_per_second_max: table.follow.rate,
+        lag_ms: FeederStatus::highest_lag_ms(&shards),
+        shards,
     }
 }
 
@@ -111,12 +85,12 @@ impl FollowStartOrder {
             "FollowStart replace_keys={replace_keys} accept_data_loss={accept_data_loss} from={from:?} rate={rate:?}"
         )
     }
+}
 
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<FollowPage, Error> {
+impl Perform for FollowStartOrder {
+    type Answer = FollowPage;
+
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let rate = self.rate.as_deref().unwrap_or(RATE_DEFAULT).trim();
         let start = StartFollowing {
             from: self
@@ -132,41 +106,27 @@ impl FollowStartOrder {
             accept_data_loss: self.accept_data_loss,
         };
         service.start_following(start, deadline).await?;
-        Ok(FollowPage::gather_by(service, deadline).await)
+        Ok(follow_page_by(service, deadline).await)
     }
 }
 
-/// Body of `POST /admin/follow/stop`.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FollowStopOrder {}
+impl Perform for FollowStopOrder {
+    type Answer = FollowPage;
 
-impl FollowStopOrder {
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<FollowPage, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         service.change_follow(FollowOrder::Stop, deadline).await?;
-        Ok(FollowPage::gather_by(service, deadline).await)
+        Ok(follow_page_by(service, deadline).await)
     }
 }
 
-/// Body of `POST /admin/follow/promote`.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PromoteOrder {}
+impl Perform for PromoteOrder {
+    type Answer = FollowPage;
 
-impl PromoteOrder {
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<FollowPage, Error> {
-        if let Some(why) = FollowPage::gather_by(service, deadline).await.incomplete_copy() {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
+        if let Some(why) = follow_page_by(service, deadline).await.incomplete_copy() {
             tracing::warn!(why, "promoting a follower that may lack keys");
         }
         service.change_follow(FollowOrder::Promote, deadline).await?;
-        Ok(FollowPage::gather_by(service, deadline).await)
+        Ok(follow_page_by(service, deadline).await)
     }
 }

@@ -8,9 +8,7 @@
 
 pub mod access;
 mod acl_commands;
-pub mod alarm_ack;
 pub mod diagnosis;
-pub mod eviction_page;
 pub mod follow_page;
 pub mod front_end;
 pub mod front_handle;

@@ -1,7 +1,12 @@
-//! Operators' orders. Each struct is the body of a `POST` under `/admin`.
+//! Performs operators' orders, for gRPC and HTTP.
 
 use std::sync::Arc;
 
+use raftcache_admin_model::{
+    Change, EvictionOrder, EvictionPage, LeaderOrder, MoveSummary, MovesPage, NodeOrder, NodesPage,
+    RebalanceOrder, RecoverOrder, ShardOrder, ShardRecovery, ShardsPage, SlotsOrder, SlotsPage,
+    capacity_error, staying_shards,
+};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots};
 use raftcache_core::cluster::machine::{
@@ -10,40 +15,21 @@ use raftcache_core::cluster::machine::{
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
 use raftcache_core::types::limits::SHARDS_MAX;
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, ShardId};
-use raftcache_service::{Admin, RecoverShard, ShardRecovery, capacity_error};
-use serde::{Deserialize, Serialize};
+use raftcache_service::{Admin, RecoverShard};
+use serde::Serialize;
 
-use crate::http::page::{MovesPage, NodesPage, ShardsPage, SlotsPage, refused_plan};
 use crate::validate::invalid;
 
-/// Changes a node's membership: `/admin/nodes`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NodeOrder {
-    pub node: u64,
-    pub change: Change,
-    /// Replace it also if shards have no majority without it: they start again empty.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_data_loss: bool,
-    /// Change nothing, and say what would move.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
-}
+/// An order that changes the cluster.
+pub trait Perform {
+    /// The body of the response.
+    type Answer: Serialize;
 
-/// The JSON form of `NodeChange`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Change {
-    /// Its replicas go to other nodes, and it gets none.
-    Drain,
-    /// It takes replicas again.
-    Join,
-    /// It hands its leaderships over, and keeps its replicas however long it is away.
-    Maintenance,
-    /// The cluster forgets it; it must hold nothing.
-    Remove,
-    /// Its data directory is gone for good: its replicas are replaced, and it may start with an empty one.
-    Replace,
+    fn perform(
+        self,
+        service: &dyn Admin,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
 }
 
 /// The response to a `NodeOrder`.
@@ -63,81 +49,6 @@ pub struct WithPlan<State, Plan> {
     state: State,
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Plan>,
-}
-
-/// Transfers a shard's leadership: `/admin/leaders`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LeaderOrder {
-    pub shard: u64,
-    /// A node that holds a replica of it.
-    pub node: u64,
-    /// Change nothing, and say what would move.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
-}
-
-/// Spreads leaders over the nodes: `/admin/rebalance`. Replicas are rebalanced automatically.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RebalanceOrder {
-    /// Change nothing.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
-}
-
-/// Forces a new controller on the node that receives the order: `/admin/controller/recover`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RecoverOrder {
-    /// Nodes whose data directories are gone for good.
-    pub gone: Vec<u64>,
-    /// Do it also if shards have no majority without them: they start again empty.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub accept_data_loss: bool,
-}
-
-/// Recovers a shard that lost its majority from this node's set-aside data: `/admin/shards/recover`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ShardOrder {
-    pub shard: u64,
-    /// Restart a shard that waits for an operator empty, instead of recovering data.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub empty: bool,
-    /// The replica whose data it gets; if none is named, the one that was set aside last.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub replica: Option<u64>,
-    /// The position to resume from, as the previous response gave it.
-    #[serde(default)]
-    pub next: u32,
-    /// Write the keys also if the cluster has no room for them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub allow_eviction: bool,
-}
-
-/// Adds, removes or splits shards: `/admin/slots`. An empty order only reports the progress.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct SlotsOrder {
-    /// Number of shards to add.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub add: Option<u64>,
-    /// The shard to remove. Its slots migrate to the others.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub remove: Option<u64>,
-    /// The shard to split. A new shard takes half of its slots.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub split: Option<u64>,
-    /// Slots stay where they are now.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub stop: bool,
-    /// Remove the shard also if the others have no room for its keys.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub allow_eviction: bool,
-    /// Change nothing, and say what would move.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub dry_run: bool,
 }
 
 /// The response to a `ShardOrder`.
@@ -183,16 +94,14 @@ async fn check_drain(service: &dyn Admin, node: NodeId, order: Order) -> Result<
     })
 }
 
-impl NodeOrder {
+impl Perform for NodeOrder {
+    type Answer = NodeAnswer;
+
     /// Submits the order to the controller's leader.
     ///
     /// # Errors
     /// If there can be no node of that id; if data loss is accepted of a change that costs none; what the service says.
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<NodeAnswer, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let node = node_id("node", self.node)?;
         let accept_data_loss = self.accept_data_loss;
         if accept_data_loss && self.change != Change::Replace {
@@ -210,40 +119,40 @@ impl NodeOrder {
             check_drain(service, node, order).await?;
         }
         if self.dry_run {
-            return Ok(NodeAnswer::Planned(MovesPage::planned(service, Some(order))?));
+            return Ok(NodeAnswer::Planned(planned_moves(service, Some(order))?));
         }
         let table = service.order(order, deadline).await?;
         Ok(NodeAnswer::Changed(NodesPage::new(&table)))
     }
 }
 
-impl LeaderOrder {
+impl Perform for LeaderOrder {
+    type Answer = WithPlan<ShardsPage, MovesPage>;
+
     /// As `NodeOrder::perform`; answers the shards as they are placed then.
     ///
     /// # Errors
     /// If there can be no such shard or node; what the service says.
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<WithPlan<ShardsPage, MovesPage>, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let node = node_id("node", self.node)?;
         let order = Order::TransferLeader(TransferLeader { shard: shard_id(self.shard)?, node });
         if self.dry_run {
-            let plan = Some(MovesPage::planned(service, Some(order))?);
+            let plan = Some(planned_moves(service, Some(order))?);
             return Ok(WithPlan { state: ShardsPage::new(&service.table()), plan });
         }
         Ok(WithPlan { state: ShardsPage::new(&*service.order(order, deadline).await?), plan: None })
     }
 }
 
-impl RebalanceOrder {
+impl Perform for RebalanceOrder {
+    type Answer = MovesPage;
+
     /// As `NodeOrder::perform`; answers what moves.
     ///
     /// # Errors
     /// What the service says.
-    pub async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<MovesPage, Error> {
-        let moves = MovesPage::planned(service, Some(Order::SpreadLeaders))?;
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
+        let moves = planned_moves(service, Some(Order::SpreadLeaders))?;
         if !self.dry_run {
             service.order(Order::SpreadLeaders, deadline).await?;
         }
@@ -251,99 +160,98 @@ impl RebalanceOrder {
     }
 }
 
-impl SlotsOrder {
+impl Perform for SlotsOrder {
+    type Answer = WithPlan<SlotsPage, SlotsPlan>;
+
     /// As `NodeOrder::perform`; answers what is on its way then.
     ///
     /// # Errors
     /// If there can be no such shard, or several things are ordered; what the service says.
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<WithPlan<SlotsPage, SlotsPlan>, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         if self.dry_run {
-            let plan = Some(self.plan(service).await?);
+            let plan = Some(planned_slots(self, service).await?);
             return Ok(WithPlan { state: SlotsPage::new(&service.table()), plan });
         }
-        Ok(WithPlan { state: SlotsPage::new(&*self.execute(service, deadline).await?), plan: None })
-    }
-
-    async fn plan(self, service: &dyn Admin) -> Result<SlotsPlan, Error> {
-        let table = service.table();
-        if table.slots.is_empty() {
-            return Err(Reason::NotReady.into());
-        }
-        let order = self.order(&table)?;
-        let plan = plan_slots(&table, order).map_err(|problem| refused_plan(&problem))?;
-        if let Some(Order::ChangeShards(ChangeShards::Remove(shard))) = order
-            && !self.allow_eviction
-            && table.shards.get(&shard).is_some_and(|placement| !placement.leaves)
-            && let Some(shortage) = service.usage().await.removal_shortage(&table, shard)
-        {
-            return Err(capacity_error(&shortage));
-        }
-        Ok(plan)
-    }
-
-    /// As `perform`; answers the table that shows the order.
-    pub(crate) async fn execute(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<Arc<RoutingTable>, Error> {
-        let table = service.table();
-        match self.order(&table)? {
-            None => Ok(table),
-            Some(Order::ChangeShards(ChangeShards::Remove(shard))) if !self.allow_eviction => {
-                service.remove_shard(shard, deadline).await
-            }
-            Some(order) => service.order(order, deadline).await,
-        }
-    }
-
-    /// `None` if the body names no change.
-    fn order(self, table: &RoutingTable) -> Result<Option<Order>, Error> {
-        let fitting = |more: u64| {
-            let shards = (table.shards.len() as u64).saturating_add(more);
-            match u16::try_from(more) {
-                Ok(more) if shards <= u64::from(SHARDS_MAX) => Ok(more),
-                _ => Err(invalid("add", format!("would be {shards} shards, at most {SHARDS_MAX}"))),
-            }
-        };
-        let order = match self {
-            SlotsOrder { add: None, remove: None, split: None, stop: false, .. } => {
-                return Ok(None);
-            }
-            SlotsOrder { add: Some(add), remove: None, split: None, stop: false, .. } => {
-                Order::AddShards(fitting(add)?)
-            }
-            SlotsOrder { add: None, remove: Some(shard), split: None, stop: false, .. } => {
-                Order::ChangeShards(ChangeShards::Remove(shard_id(shard)?))
-            }
-            SlotsOrder { add: None, remove: None, split: Some(shard), stop: false, .. } => {
-                let shard = shard_id(shard)?;
-                fitting(1)?;
-                Order::SplitShard(shard)
-            }
-            SlotsOrder { add: None, remove: None, split: None, stop: true, .. } => {
-                Order::ChangeShards(ChangeShards::Stop)
-            }
-            _ => return Err(invalid("body", "names more than one change")),
-        };
-        Ok(Some(order))
+        Ok(WithPlan {
+            state: SlotsPage::new(&*change_slots(self, service, deadline).await?),
+            plan: None,
+        })
     }
 }
 
-impl ShardOrder {
+async fn planned_slots(slots: SlotsOrder, service: &dyn Admin) -> Result<SlotsPlan, Error> {
+    let table = service.table();
+    if table.slots.is_empty() {
+        return Err(Reason::NotReady.into());
+    }
+    let order = controller_order(slots, &table)?;
+    let plan = plan_slots(&table, order).map_err(|problem| refused_plan(&problem))?;
+    if let Some(Order::ChangeShards(ChangeShards::Remove(shard))) = order
+        && !slots.allow_eviction
+        && table.shards.get(&shard).is_some_and(|placement| !placement.leaves)
+        && let Some(shortage) = service.usage().await.removal_shortage(&table, shard)
+    {
+        return Err(capacity_error(&shortage));
+    }
+    Ok(plan)
+}
+
+/// As `SlotsOrder::perform`; answers the table that shows the order.
+pub(crate) async fn change_slots(
+    slots: SlotsOrder,
+    service: &dyn Admin,
+    deadline: Instant,
+) -> Result<Arc<RoutingTable>, Error> {
+    let table = service.table();
+    match controller_order(slots, &table)? {
+        None => Ok(table),
+        Some(Order::ChangeShards(ChangeShards::Remove(shard))) if !slots.allow_eviction => {
+            service.remove_shard(shard, deadline).await
+        }
+        Some(order) => service.order(order, deadline).await,
+    }
+}
+
+/// `None` if the body names no change.
+fn controller_order(slots: SlotsOrder, table: &RoutingTable) -> Result<Option<Order>, Error> {
+    let fitting = |more: u64| {
+        let shards = (table.shards.len() as u64).saturating_add(more);
+        match u16::try_from(more) {
+            Ok(more) if shards <= u64::from(SHARDS_MAX) => Ok(more),
+            _ => Err(invalid("add", format!("would be {shards} shards, at most {SHARDS_MAX}"))),
+        }
+    };
+    let order = match slots {
+        SlotsOrder { add: None, remove: None, split: None, stop: false, .. } => {
+            return Ok(None);
+        }
+        SlotsOrder { add: Some(add), remove: None, split: None, stop: false, .. } => {
+            Order::AddShards(fitting(add)?)
+        }
+        SlotsOrder { add: None, remove: Some(shard), split: None, stop: false, .. } => {
+            Order::ChangeShards(ChangeShards::Remove(shard_id(shard)?))
+        }
+        SlotsOrder { add: None, remove: None, split: Some(shard), stop: false, .. } => {
+            let shard = shard_id(shard)?;
+            fitting(1)?;
+            Order::SplitShard(shard)
+        }
+        SlotsOrder { add: None, remove: None, split: None, stop: true, .. } => {
+            Order::ChangeShards(ChangeShards::Stop)
+        }
+        _ => return Err(invalid("body", "names more than one change")),
+    };
+    Ok(Some(order))
+}
+
+impl Perform for ShardOrder {
+    type Answer = ShardOrderAnswer;
+
     /// Performs the order on this node.
     ///
     /// # Errors
     /// If there can be no such shard; what the service says.
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<ShardOrderAnswer, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let shard = shard_id(self.shard)?;
         if self.empty {
             let table = service.order(Order::RestartShard(shard), deadline).await?;
@@ -357,14 +265,64 @@ impl ShardOrder {
     }
 }
 
-impl RecoverOrder {
+impl Perform for RecoverOrder {
+    type Answer = NodesPage;
+
     /// Performs the order on this node. Returns the nodes as the new controller knows them.
     ///
     /// # Errors
     /// If there can be no node of such an id; what the service says.
-    pub async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<NodesPage, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         let gone = self.gone.iter().map(|node| node_id("gone", *node)).collect::<Result<_, _>>()?;
         let table = service.recover(gone, self.accept_data_loss, deadline).await?;
         Ok(NodesPage::new(&table))
+    }
+}
+
+/// The error of a dry run. The state machine begins `problem` with the field.
+fn refused_plan(problem: &str) -> Error {
+    match problem.split_once(": ") {
+        Some(("shard", problem)) => invalid("shard", problem),
+        Some(("shards", problem)) => invalid("shards", problem),
+        Some(("node", problem)) => invalid("node", problem),
+        _ => invalid("node", problem),
+    }
+}
+
+/// The moves that would follow from `order` alone, by this node's routing table.
+///
+/// # Errors
+/// `InvalidArgument` if the order cannot be; `NotReady` before the cluster has formed.
+fn planned_moves(service: &dyn Admin, order: Option<Order>) -> Result<MovesPage, Error> {
+    let (table, status) = (service.table(), service.status());
+    if table.cluster_id == 0 {
+        return Err(Reason::NotReady.into());
+    }
+    let plan = plan(&table, order).map_err(|problem| refused_plan(&problem))?;
+    let moves = plan.moves.iter().map(|next| {
+        let here = status.replicas.iter().find(|replica| replica.group == next.group);
+        let (shard, bytes) = (next.group.shard(), here.map(|replica| replica.bytes));
+        MoveSummary { shard, from: next.from, to: next.to, bytes }
+    });
+    let moves: Vec<MoveSummary> = moves.collect();
+    let known: Vec<u64> = moves.iter().filter_map(|next| next.bytes).collect();
+    let average = known.iter().sum::<u64>().checked_div(known.len() as u64).unwrap_or(0);
+    let bytes = average * moves.len() as u64;
+    Ok(MovesPage {
+        moves,
+        bytes,
+        seconds: bytes.div_ceil(status.snapshot_rate_max.max(1)),
+        leaders: plan.leaders,
+        emptied: plan.emptied.into_iter().collect(),
+    })
+}
+
+impl Perform for EvictionOrder {
+    type Answer = EvictionPage;
+
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
+        let change = self.change(staying_shards(&service.table()))?;
+        let changed = service.change_eviction(change, deadline).await?;
+        Ok(EvictionPage { warning: changed.warning, ..EvictionPage::new(&changed.table) })
     }
 }

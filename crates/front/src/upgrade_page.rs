@@ -4,119 +4,37 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use raftcache_admin_model::{FinishOrder, UpgradePage};
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, Level, NodeId};
-use raftcache_service::{Admin, NodeStatus};
-use serde::{Deserialize, Serialize};
+use raftcache_core::types::Error;
+use raftcache_service::Admin;
+
+use crate::orders::Perform;
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The levels of a cluster and its nodes.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct UpgradePage {
-    /// The cluster's level.
-    pub level: Level,
-    /// The highest level of the node that answers: `finish` raises the cluster to it.
-    pub target_level: Level,
-    /// The cluster, every shard and every node that answers are at the target level.
-    pub finished: bool,
-    /// What the upgrade waits for. Empty if it has finished, or if only `finish` is left to do.
-    pub missing: Vec<String>,
-    pub nodes: Vec<NodeBuild>,
-}
+impl Perform for FinishOrder {
+    type Answer = UpgradePage;
 
-/// One node's build. The fields are `None` if the node did not answer.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct NodeBuild {
-    pub node: NodeId,
-    pub version: Option<String>,
-    /// As `NodeStatus::build`.
-    pub build: Option<String>,
-    /// The highest level of the build.
-    pub level_max: Option<Level>,
-    /// No build below this level starts on the node's data directory.
-    pub directory_level: Option<Level>,
-    /// Why the node did not answer.
-    pub error: Option<String>,
-}
-
-/// Raises the cluster's level: `/admin/upgrade/finish`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FinishOrder {}
-
-impl FinishOrder {
     /// Performs the order. The page says whether every shard has followed.
     ///
     /// # Errors
     /// As `Admin::finish_upgrade`.
-    pub async fn perform(
-        self,
-        service: &dyn Admin,
-        deadline: Instant,
-    ) -> Result<UpgradePage, Error> {
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         service.finish_upgrade(deadline).await?;
-        Ok(UpgradePage::of(service, deadline).await)
+        Ok(upgrade_page(service, deadline).await)
     }
 }
 
-impl UpgradePage {
-    /// Asks every node that has a data directory.
-    pub async fn of(service: &dyn Admin, deadline: Instant) -> Self {
-        let (own, table) = (service.status(), service.table());
-        let until = now() + NODE_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
-        let others = table.stores().into_keys().filter(|node| *node != own.node);
-        let asked = others.map(async |node| (node, service.peer_status(node, until).await));
-        let mut statuses = BTreeMap::from_iter(join_all(asked).await);
-        let target_level = own.levels.level_max;
-        statuses.insert(own.node, Ok(own));
-        UpgradePage::new(&table, target_level, statuses)
-    }
-
-    fn new(
-        table: &RoutingTable,
-        target_level: Level,
-        statuses: BTreeMap<NodeId, Result<NodeStatus, String>>,
-    ) -> Self {
-        let (level, is_raised) = (table.level, table.level >= target_level);
-        let mut missing = Vec::new();
-        if table.cluster_id == 0 {
-            missing.push("the cluster has not formed, or this node has not joined it".to_owned());
-        }
-        for (NodeId(node), status) in &statuses {
-            missing.extend(match status.as_ref().map(|status| status.levels) {
-                Ok(of) if !is_raised && of.level_max < target_level => {
-                    Some(format!("node {node} has a build of {}", of.level_max))
-                }
-                Ok(of) if of.level < level => {
-                    Some(format!("node {node} has not learned of {level}"))
-                }
-                Err(_) if !is_raised => Some(format!("node {node} does not answer")),
-                Ok(_) | Err(_) => None,
-            });
-        }
-        missing.extend(table.upgrade_obstacle().filter(|_| !is_raised));
-        missing.extend(
-            table
-                .shards_below_level()
-                .map(|shard| format!("shard {} has not reached {level}", shard.0)),
-        );
-        let nodes = statuses.into_iter().map(|(node, status)| NodeBuild {
-            node,
-            version: status.as_ref().ok().map(|status| status.version.clone()),
-            build: status.as_ref().ok().and_then(|status| status.build.clone()),
-            level_max: status.as_ref().ok().map(|status| status.levels.level_max),
-            directory_level: status.as_ref().ok().map(|status| status.levels.directory_level),
-            error: status.err(),
-        });
-        UpgradePage {
-            level,
-            target_level,
-            finished: is_raised && missing.is_empty(),
-            missing,
-            nodes: nodes.collect(),
-        }
-    }
+/// Asks every node that has a data directory.
+pub async fn upgrade_page(service: &dyn Admin, deadline: Instant) -> UpgradePage {
+    let (own, table) = (service.status(), service.table());
+    let until = now() + NODE_TIMEOUT.min(deadline.saturating_duration_since(now()) / 2);
+    let others = table.stores().into_keys().filter(|node| *node != own.node);
+    let asked = others.map(async |node| (node, service.peer_status(node, until).await));
+    let mut statuses = BTreeMap::from_iter(join_all(asked).await);
+    let target_level = own.levels.level_max;
+    statuses.insert(own.node, Ok(own));
+    UpgradePage::new(&table, target_level, statuses)
 }

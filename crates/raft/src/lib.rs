@@ -53,5 +53,3 @@ mod types;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-
-pub use snapshot::build::build_allowance;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::follow_config::FollowOrder;
@@ -14,13 +15,12 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
-use crate::api::{Execute, NodeStatus, Verified};
+use crate::api::Execute;
 use crate::breakers::Breakers;
 use crate::follow::{Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
-use crate::shard_recovery::{RecoverShard, ShardRecovery};
-use crate::usage::{ImportCheck, ShardUsage};
+use crate::shard_recovery::RecoverShard;
 
 /// Administration: alarms, orders, recovery, backup and import. The gRPC and HTTP servers offer it; RESP does not.
 #[async_trait]

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_admin_model::{BreakerState, ClusterBreaker, PeerBreaker};
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::{NodeId, ShardId};
-use serde::{Deserialize, Serialize};
+use raftcache_core::types::NodeId;
 
 /// Unanswered frames in a row that open the breaker of a peer without earlier errors.
 const THRESHOLD_MAX: u32 = 5;
@@ -21,51 +21,12 @@ const STEP_PERMILLE: u32 = 200;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum BreakerState {
-    #[default]
-    Closed,
-    Open,
-    HalfOpen,
-}
-
-impl BreakerState {
-    pub const ALL: [Self; 3] = [Self::Closed, Self::Open, Self::HalfOpen];
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Closed => "closed",
-            Self::Open => "open",
-            Self::HalfOpen => "half_open",
-        }
-    }
-}
-
 #[derive(Debug, Default)]
 pub struct Breakers {
     pub cluster: ClusterBreaker,
     pub peers: Vec<PeerBreaker>,
     /// Only those that are not closed.
     pub keys: Vec<KeyBreaker>,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub struct ClusterBreaker {
-    pub state: BreakerState,
-    pub shards: usize,
-    pub shards_without_quorum: Vec<ShardId>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct PeerBreaker {
-    pub node: NodeId,
-    pub state: BreakerState,
-    pub connected: bool,
-    /// Share of the recently forwarded frames that got no answer.
-    pub error_percent: u32,
-    /// Unanswered frames in a row that open the breaker.
-    pub threshold: u32,
 }
 
 #[derive(Debug)]

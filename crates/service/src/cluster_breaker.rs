@@ -1,9 +1,9 @@
 //! The cluster's circuit breaker (docs/adr/0027). It has no state and no timer: it follows from quorums and connections.
 
+use raftcache_admin_model::{BreakerState, ClusterBreaker};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, NodeId, ShardId};
 
-use crate::breakers::{BreakerState, ClusterBreaker};
 use crate::local_group::LocalGroup;
 use crate::router::Router;
 use crate::status::StatusSource;

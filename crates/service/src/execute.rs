@@ -19,6 +19,7 @@ use std::sync::atomic::AtomicU64;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use raftcache_admin_model::NodeStatus;
 use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::pubsub::Broker;
@@ -44,8 +45,8 @@ use crate::acknowledger::Acknowledger;
 use crate::admin_api::Admin as _;
 use crate::admission::{Admission, Permit};
 use crate::api::{
-    AccessControl, ClusterView, Configure, Execute, Messaging, NodeStatus, Operation, Request,
-    Response, Scripting,
+    AccessControl, ClusterView, Configure, Execute, Messaging, Operation, Request, Response,
+    Scripting,
 };
 use crate::blocking::Waiters;
 use crate::check::{check, choose_read_mode, compress, stamp};

@@ -24,7 +24,6 @@ mod forward;
 mod forwarded;
 pub mod hot_keys;
 mod import;
-mod import_needs;
 mod local_group;
 mod measure;
 pub mod metrics;
@@ -50,29 +49,31 @@ mod survivor_cache;
 pub mod testing;
 mod usage;
 
+pub use raftcache_admin_model::{
+    ImportCheck, NodeLevels, NodeStatus, ReplicaStatus, ShardRecovery, ShardUsage, ShutdownPhase,
+    Verified,
+};
 pub use raftcache_core::types::commands::fields::Limits;
 
 pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
-    AccessControl, ClusterView, Configure, Execute, Messaging, Multi, NodeLevels, NodeStatus,
-    Operation, ReplicaStatus, Request, Response, ScanRequest, Scripting, ShutdownPhase, Verified,
+    AccessControl, ClusterView, Configure, Execute, Messaging, Multi, Operation, Request, Response,
+    ScanRequest, Scripting,
 };
 pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
-pub use eviction_forecast::{EvictionChanged, PlannedLimits};
+pub use eviction_forecast::EvictionChanged;
 pub use execute::{Service, ServiceParts};
 pub use import::{Import, Imported};
-pub use import_needs::ImportNeeds;
 pub use local_group::LocalGroup;
 pub use node_service::{NodeService, SharedService};
 pub use registry::Registry;
 pub use script_store::ScriptStore;
 pub use service_options::{ForwardLimits, Options};
-pub use shard_recovery::{RecoverShard, ShardRecovery, Survivor, SurvivorState};
+pub use shard_recovery::{RecoverShard, Survivor, SurvivorState};
 pub use shedder::{Demand, Shedder};
 pub use status::StatusSource;
 pub use survivor_cache::{SurvivorCache, SurvivorPermit};
-pub use usage::{ImportCheck, ShardUsage, capacity_error};
 
 #[cfg(test)]
 mod tests;

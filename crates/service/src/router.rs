@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use raftcache_admin_model::NodeStatus;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
@@ -13,7 +14,6 @@ use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::types::{GroupId, Level, NodeId, RoutingEpoch, ShardId, Slot};
 use tokio::time::sleep_until;
 
-use crate::api::NodeStatus;
 use crate::breakers::PeerBreakers;
 use crate::local_group::LocalGroup;
 use crate::registry::Registry;

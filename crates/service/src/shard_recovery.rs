@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_admin_model::{ImportCheck, ImportNeeds, ShardRecovery, ShardUsage, capacity_error};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
@@ -15,14 +16,11 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotSet};
 use raftcache_storage::tier;
-use serde::{Deserialize, Serialize};
 
 use crate::execute::Inner;
 use crate::import::{Import, Imported};
-use crate::import_needs::ImportNeeds;
 use crate::local_group::LocalGroup;
 use crate::survivor_cache::SurvivorPermit;
-use crate::usage::{ImportCheck, ShardUsage, capacity_error};
 
 /// A batch starts only if at least this much time is left, which is more than a batch takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
@@ -46,27 +44,6 @@ pub struct SurvivorState {
     pub machine: Arc<Machine>,
     /// What log time would be now if it had gone on, milliseconds.
     pub log_time_ms: u64,
-}
-
-/// Answer of `Admin::recover_shard`; the JSON of `raftcache shard recover --json`.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ShardRecovery {
-    pub shard: ShardId,
-    /// The replica that the keys came from.
-    pub replica: ReplicaId,
-    /// When that was set aside, milliseconds since 1970.
-    pub set_aside_unix_ms: u64,
-    /// Keys restored.
-    pub written: u64,
-    /// Keys that already existed: written since the loss, or by an earlier recovery.
-    pub present: u64,
-    /// Keys that are too large for the shard.
-    pub refused: u64,
-    /// Keys that the cluster evicted meanwhile.
-    #[serde(default)]
-    pub evicted: u64,
-    /// The cursor for the next call; `None` when done.
-    pub next: Option<u32>,
 }
 
 /// The request of `Admin::recover_shard`.

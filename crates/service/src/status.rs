@@ -2,13 +2,14 @@
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use raftcache_admin_model::{
+    FeederStatus, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
+};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, Level, NodeId};
 
-use crate::api::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
-use crate::follow::FeederStatus;
 use crate::registry::Registry;
 
 /// The parts of the status that only higher layers know.

@@ -1,153 +1,26 @@
-//! Shard usage, and the capacity check before an operator's command.
+//! Gathers the usage of shards, and checks the capacity before an operator's command.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use raftcache_admin_model::{ImportCheck, ShardUsage, capacity_error};
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::cluster::capacity::{
-    ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, replica_shortage,
-    tier_shortage,
-};
+use raftcache_core::cluster::capacity::tier_shortage;
 use raftcache_core::cluster::eviction_config::EvictionChange;
-use raftcache_core::cluster::machine::preview::Move;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
-use raftcache_core::cluster::quota_policy::CacheLimit;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::limits::collection_share_of;
 use raftcache_core::types::{
-    Answer, Error, Inspect, NodeId, Query, Reason, ReplicaId, ShardAnswer, ShardId, TransactionStep,
+    Answer, Error, Inspect, Query, Reason, ShardAnswer, ShardId, TransactionStep,
 };
-use serde::{Deserialize, Serialize};
 
-use crate::api::{Multi, Operation, ReplicaStatus, Response};
+use crate::api::{Multi, Operation, Response};
 use crate::execute::Inner;
 use crate::local_group::LocalGroup;
 
 /// Longest wait for the status of another node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-struct ReplicaUsage {
-    replica: ReplicaId,
-    /// Logical bytes.
-    bytes: u64,
-    /// Without locks. Older builds do not send it.
-    #[serde(default)]
-    keys: u64,
-    #[serde(default)]
-    unspillable_bytes: u64,
-    /// Keys evicted since the replica started.
-    evictions: u64,
-}
-
-/// The usage of the replicas that replied.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ShardUsage {
-    /// The most advanced replica of each shard comes first.
-    shards: BTreeMap<ShardId, Vec<ReplicaUsage>>,
-    /// `NodeStatus::tier_bytes_max` of the nodes that replied.
-    #[serde(skip)]
-    tiers: BTreeMap<NodeId, Option<u64>>,
-}
-
-impl ShardUsage {
-    pub fn new(mut replicas: Vec<ReplicaStatus>) -> Self {
-        replicas.sort_by_key(|of| std::cmp::Reverse((of.applied_index, of.role == "leader")));
-        let mut shards: BTreeMap<ShardId, Vec<ReplicaUsage>> = BTreeMap::new();
-        for of in replicas {
-            let usage = ReplicaUsage {
-                replica: of.replica,
-                bytes: of.bytes,
-                keys: of.keys.saturating_sub(of.locks),
-                unspillable_bytes: of.unspillable_bytes,
-                evictions: of.evictions,
-            };
-            if let Some(shard) = of.group.shard() {
-                shards.entry(shard).or_default().push(usage);
-            }
-        }
-        ShardUsage { shards, tiers: BTreeMap::new() }
-    }
-
-    /// Logical bytes of each shard of which a replica answered.
-    pub fn bytes(&self) -> BTreeMap<ShardId, u64> {
-        self.held(CacheLimit::Size)
-    }
-
-    /// The same in the unit of any limit.
-    pub fn held(&self, limit: CacheLimit) -> BTreeMap<ShardId, u64> {
-        let amount = |of: &ReplicaUsage| match limit {
-            CacheLimit::Size => of.bytes,
-            CacheLimit::Entries => of.keys,
-            CacheLimit::ShardMemory => of.unspillable_bytes,
-        };
-        self.shards.iter().filter_map(|(shard, of)| Some((*shard, amount(of.first()?)))).collect()
-    }
-
-    fn memory(&self, table: &RoutingTable) -> Option<ShardMemoryUse> {
-        ShardMemoryUse::new(table, self.held(CacheLimit::ShardMemory))
-    }
-
-    /// The figures, if a node cannot hold the replicas that move to it.
-    pub fn replica_shortage(&self, table: &RoutingTable, moves: &[Move]) -> Option<String> {
-        let held = [&self.bytes(), &self.held(CacheLimit::ShardMemory)];
-        self.tiers
-            .iter()
-            .find_map(|(node, tier)| replica_shortage(table, moves, (*node, *tier), held))
-    }
-
-    /// The figures, if the other shards cannot hold the keys of `shard`.
-    pub fn removal_shortage(&self, table: &RoutingTable, shard: ShardId) -> Option<String> {
-        removal_shortage(table, &self.bytes(), shard)
-            .or_else(|| self.memory(table)?.removal_shortage(table, shard))
-    }
-
-    /// Keys evicted since `before`, of each shard that evicted any.
-    pub fn evicted_since(&self, before: &ShardUsage) -> BTreeMap<ShardId, u64> {
-        let of_shard = |(shard, then): (&ShardId, &Vec<ReplicaUsage>)| {
-            // Each replica counts by itself, and from 0 when it restarts.
-            let since = |then: &ReplicaUsage| {
-                let now = self.shards.get(shard)?.iter().find(|now| now.replica == then.replica)?;
-                now.evictions.checked_sub(then.evictions)
-            };
-            Some((*shard, then.iter().find_map(since).filter(|keys| *keys > 0)?))
-        };
-        before.shards.iter().filter_map(of_shard).collect()
-    }
-}
-
-/// Answer of `Admin::check_import`.
-#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-pub struct ImportCheck {
-    /// The figures, if the keys do not fit.
-    pub shortage: Option<String>,
-    pub usage: ShardUsage,
-    /// Logical bytes of the largest entry that holds a collection. Older builds do not send it.
-    #[serde(default)]
-    pub collection_bytes_max: Option<u64>,
-    /// For `with_unspillable`, if the cluster has that limit.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    memory: Option<ShardMemoryUse>,
-}
-
-impl ImportCheck {
-    /// Also checks the bytes of each slot that cannot spill. The request has no field for them.
-    pub fn with_unspillable(mut self, slot_bytes: &[u64]) -> Self {
-        self.shortage = self.shortage.or_else(|| self.memory.as_ref()?.import_shortage(slot_bytes));
-        self
-    }
-}
-
-/// The refusal of a command that would evict.
-pub fn capacity_error(shortage: &str) -> Error {
-    let problem = format!(
-        "is needed, as keys would be evicted: {shortage}. Raise the limit with raftcache eviction set, or pass --allow-eviction"
-    );
-    Reason::InvalidArgument { field: "allow_eviction", problem }.into()
-}
 
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::usage`.
@@ -167,22 +40,14 @@ impl<G: LocalGroup> Inner<G> {
         let placed = replicas.chain(self.shards.status.replicas()).filter(|of| {
             table.group(of.group).is_some_and(|group| group.find(of.replica).is_some())
         });
-        ShardUsage { tiers, ..ShardUsage::new(placed.collect()) }
+        ShardUsage::new(placed.collect()).with_tiers(tiers)
     }
 
     /// See `Admin::check_import`.
     pub(crate) async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
         let usage = self.usage().await;
         let table = self.shards.router.table();
-        let shortage = import_shortage(&table, &usage.bytes(), slot_bytes)
-            .or_else(|| entries_shortage(&table, &usage.held(CacheLimit::Entries), slot_keys));
-        let share = collection_share_of(table.eviction.memory_bytes_of(table.formed.bytes_max));
-        ImportCheck {
-            shortage,
-            memory: usage.memory(&table),
-            usage,
-            collection_bytes_max: Some(share),
-        }
+        ImportCheck::new(&table, usage, slot_bytes, slot_keys)
     }
 
     /// Refuses a larger size that a node's disk tier cannot hold. The controller knows only the nodes' memory.
@@ -273,35 +138,5 @@ impl<G: LocalGroup> Inner<G> {
             }
         }
         Ok(exist)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn usage(evictions: &[(u64, u64)]) -> ShardUsage {
-        let replica = |(id, evictions): &(u64, u64)| ReplicaUsage {
-            replica: ReplicaId(*id),
-            bytes: 0,
-            keys: 0,
-            unspillable_bytes: 0,
-            evictions: *evictions,
-        };
-        ShardUsage {
-            shards: BTreeMap::from([(ShardId(0), evictions.iter().map(replica).collect())]),
-            tiers: BTreeMap::new(),
-        }
-    }
-
-    #[test]
-    fn evictions_are_counted_by_a_replica_that_ran_all_the_time() {
-        let before = usage(&[(1, 100), (2, 7)]);
-        let since =
-            |now: &[(u64, u64)]| usage(now).evicted_since(&before).into_values().sum::<u64>();
-        assert_eq!(since(&[(2, 9), (1, 100)]), 0, "a follower caught up");
-        assert_eq!(since(&[(2, 12), (1, 105)]), 5);
-        assert_eq!(since(&[(2, 12), (1, 0)]), 5, "the first one restarted");
-        assert_eq!(since(&[(2, 12), (3, 40)]), 5, "it was replaced");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -14,6 +15,14 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::disk::{Disk, FileReader};
 use crate::snapshot_format::{self as format, End, Kind};
 pub use crate::snapshot_writer::SnapshotWriter;
+
+/// The slowest build that is waited for. All replicas of a node may read their cold values at once.
+const BUILD_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
+
+/// The time that a wait for a snapshot allows for the size of the machine.
+pub fn build_allowance(live_bytes: u64) -> Duration {
+    Duration::from_secs(live_bytes / BUILD_BYTES_PER_SECOND_MIN)
+}
 
 /// Why a snapshot could not be written or read.
 #[derive(Debug, thiserror::Error)]

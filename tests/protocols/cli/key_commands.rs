@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use raftcache_admin_model::{Ack, ClusterStatus};
 use raftcache_cli::alarm::{run_ack, run_list};
 use raftcache_cli::keys::{Set, Streams, run_del, run_get, run_set};
 use raftcache_cli::status::run_status;
 use raftcache_cli::target::Target;
 use raftcache_client::{DeleteOptions, Expiry, GetOptions, Only, SetOptions};
 use raftcache_core::types::{NodeId, Reason, ShardId};
-use raftcache_front::alarm_ack::Ack;
-use raftcache_front::http::gather::ClusterStatus;
 use raftcache_front::testing::fake::FrontEnds;
 
 fn target(fronts: &FrontEnds, json: bool) -> Target {

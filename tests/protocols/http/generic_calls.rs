@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use raftcache_client::pb;
 use raftcache_client::pb::call_reply::Kind;
+use raftcache_client::shared::error_detail::detail_of;
 use raftcache_front::generic_call::NESTING_MAX;
-use raftcache_front::grpc::error_status::detail_of;
 use raftcache_front::testing::caller::{Answer, Caller, JSON};
 use serde_json::{Value, json};
 

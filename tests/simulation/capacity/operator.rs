@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_admin_model::{NodeOrder, SlotsOrder};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, ShardId, Slot};
-use raftcache_front::orders::{NodeOrder, SlotsOrder};
+use raftcache_front::orders::Perform as _;
 use serde_json::{Value, from_value, json};
 
 use super::dataset::usage;

@@ -6,6 +6,7 @@ mod copied_bank;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_admin_model::{FeederState, FollowPage, PromoteOrder};
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::eviction_config::EvictionChange;
@@ -13,9 +14,9 @@ use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase, StartFoll
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
-use raftcache_front::follow_page::{FollowPage, FollowStartOrder, PromoteOrder};
+use raftcache_front::follow_page::{FollowStartOrder, follow_page};
+use raftcache_front::orders::Perform as _;
 use raftcache_service::Response;
-use raftcache_service::follow::FeederState;
 use tokio::time::sleep;
 
 use self::contents::{Contents, SHORT_TTL, answer, change, contents, differences};
@@ -68,7 +69,7 @@ impl Site {
     async fn wait_for(&self, is_done: impl Fn(&FollowPage) -> bool) {
         let (life, until) = (self.cluster.life(1).unwrap(), now() + PATIENCE);
         loop {
-            let page = Box::pin(FollowPage::gather(&*life.service)).await;
+            let page = Box::pin(follow_page(&*life.service)).await;
             if is_done(&page) {
                 return;
             }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::now;
 use raftcache_cli::http_client::{fetch, http_get};
-use raftcache_front::http::page::StatusPage;
 
 use crate::mount::Mount;
 use crate::ports::free_ports;

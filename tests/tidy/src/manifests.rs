@@ -20,7 +20,7 @@ const ORDER: &[(&str, &[&str])] = &[
     ("front", &["service"]),
     ("controller", &["service"]),
     ("node", &["front", "controller"]),
-    ("cli", &["node", "loadgen"]),
+    ("cli", &["storage", "admin-model", "loadgen"]),
     ("simulation", &["node", "jepsen"]),
     // The last two only for the tests of processes, and the benchmarks.
     ("raftcache", &["node", "cli", "jepsen", "test-support"]),

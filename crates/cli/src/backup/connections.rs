@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use raftcache_admin_model::StatusPage;
 use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
-use raftcache_front::http::page::StatusPage;
 use tonic::Status;
 use tonic::transport::Endpoint;
 

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
 use raftcache_core::text::units::size;
 use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
-use raftcache_front::http::page::StatusPage;
-use raftcache_raft::build_allowance;
+use raftcache_storage::snapshot_files::build_allowance;
 use tokio::time::timeout;
 use tonic::{Request, Streaming};
 

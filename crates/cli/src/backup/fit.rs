@@ -1,11 +1,11 @@
 //! Checks whether a backup fits into the cluster, and reads the eviction counters.
 
 use bytes::Bytes;
+use raftcache_admin_model::{ImportCheck, ImportNeeds};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::types::Database;
 use raftcache_core::types::database::client_key;
-use raftcache_service::{ImportCheck, ImportNeeds};
 
 use super::connections::NodeConnection;
 use super::directory::BackupDirectory;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use raftcache_admin_model::{DATABASE_METADATA, StatusPage, capacity_error};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
@@ -16,9 +17,6 @@ use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, ValueKind};
-use raftcache_front::grpc::DATABASE_METADATA;
-use raftcache_front::http::page::StatusPage;
-use raftcache_service::capacity_error;
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 

@@ -6,11 +6,11 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
+use raftcache_admin_model::ImportNeeds;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::size;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
-use raftcache_service::ImportNeeds;
 
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart, is_newer};

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftcache_admin_model::{Change, NodeState};
 use raftcache_core::text::units::size;
 use raftcache_core::types::{GroupId, ShardId};
-use raftcache_front::http::page::NodeState;
-use raftcache_front::orders::Change;
 use serde::Deserialize;
 
 #[derive(Clone, Debug, Deserialize)]

@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
+use raftcache_admin_model::user_input::parse_address;
+use raftcache_admin_model::{Change, EvictionPage, NodeOrder};
 use raftcache_client::Security;
-use raftcache_front::eviction_page::EvictionPage;
-use raftcache_front::orders::{Change, NodeOrder};
-use raftcache_node::config::parse_address;
 
 use super::cluster_view::ClusterView;
 use crate::exit::Error;

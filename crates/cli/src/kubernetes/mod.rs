@@ -12,9 +12,9 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use raftcache_admin_model::Change;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::text::units::{size, time};
-use raftcache_front::orders::Change;
 
 use self::api_server::{Pod, PodArgs};
 use self::http_admin::{HttpAdmin, HttpAdminArgs};

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use raftcache_admin_model::Change;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::text::units::time;
 use raftcache_core::types::ids::names;
-use raftcache_front::orders::Change;
 
 use super::api_server::Pod;
 use super::cluster_view::ClusterView;

@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures_util::future::try_join_all;
+use raftcache_admin_model::ImportCheck;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
 use raftcache_core::types::Level;
-use raftcache_service::ImportCheck;
 use serde::Serialize;
 
 use self::copy_key::{KeyCopier, KeyResult};

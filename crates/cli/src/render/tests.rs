@@ -1,8 +1,7 @@
+use raftcache_admin_model::{NodeStatus, ShutdownPhase, TableSummary};
 use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::{Generation, ReplicaId, RoutingEpoch, ShardId};
-use raftcache_front::http::page::TableSummary;
-use raftcache_service::{NodeStatus, ShutdownPhase};
 
 use super::*;
 

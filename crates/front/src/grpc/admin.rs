@@ -6,6 +6,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
+use raftcache_admin_model::{
+    Ack, Change, EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder,
+    LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, SHARD_MEMORY_METADATA,
+    ShardOrder, SlotsOrder, SlotsPage, StatusPage,
+};
 use raftcache_client::pb;
 use raftcache_core::acl::Access;
 use raftcache_core::cluster::machine::alarms::Alarm;
@@ -20,17 +25,12 @@ use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import};
 use crate::access::Category;
-use crate::alarm_ack::Ack;
-use crate::diagnosis::{DoctorPage, LogLevelOrder};
-use crate::eviction_page::{EvictionOrder, SHARD_MEMORY_METADATA};
-use crate::follow_page::{FollowPage, FollowStartOrder, FollowStopOrder, PromoteOrder};
+use crate::diagnosis::{check_page, doctor_page, log_level_page};
+use crate::follow_page::{FollowStartOrder, follow_page_by};
 use crate::front_end::FrontEnd;
-use crate::hot_keys_page::{HotKeyOrder, HotKeysPage};
-use crate::http::page::{CheckPage, SlotsPage, StatusPage};
-use crate::orders::{
-    Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder, shard_id,
-};
-use crate::upgrade_page::{FinishOrder, UpgradePage};
+use crate::hot_keys_page::hot_keys_page;
+use crate::orders::{Perform as _, change_slots, shard_id};
+use crate::upgrade_page::upgrade_page;
 use crate::validate::invalid;
 
 /// Serves `cache.AdminService`.
@@ -195,7 +195,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::CheckRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
         self.audit(&request, None).await?;
-        let json = self.json(Ok(CheckPage::of(&*self.admin).await))?;
+        let json = self.json(Ok(check_page(&*self.admin).await))?;
         Ok(self.answer(pb::CheckResponse { json }))
     }
 
@@ -204,7 +204,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::DoctorRequest>,
     ) -> Result<Response<pb::DoctorResponse>, Status> {
         self.audit(&request, None).await?;
-        let json = self.json(Ok(DoctorPage::of(&*self.admin).await))?;
+        let json = self.json(Ok(doctor_page(&*self.admin).await))?;
         Ok(self.answer(pb::DoctorResponse { json }))
     }
 
@@ -216,7 +216,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             self.audit(&request, None).await?;
         }
         let pb::LogLevelRequest { level, duration } = request.into_inner();
-        let json = self.json(LogLevelOrder { level, duration }.perform(&*self.admin))?;
+        let json = self.json(log_level_page(LogLevelOrder { level, duration }, &*self.admin))?;
         Ok(self.answer(pb::LogLevelResponse { json }))
     }
 
@@ -225,7 +225,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::UpgradeStatusRequest>,
     ) -> Result<Response<pb::UpgradeStatusResponse>, Status> {
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(Ok(UpgradePage::of(&*self.admin, deadline).await))?;
+        let json = self.json(Ok(upgrade_page(&*self.admin, deadline).await))?;
         Ok(self.answer(pb::UpgradeStatusResponse { json }))
     }
 
@@ -262,7 +262,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
     ) -> Result<Response<pb::HotKeysResponse>, Status> {
         // Checks the right again: the message may have come much later than the head.
         self.audit(&request, Some(Access::READ)).await?;
-        let json = self.json(Ok(HotKeysPage::of(&*self.admin)))?;
+        let json = self.json(Ok(hot_keys_page(&*self.admin)))?;
         Ok(self.answer(pb::HotKeysResponse { json }))
     }
 
@@ -329,7 +329,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             Some(Wire::SplitShard(shard)) => SlotsOrder { split: Some(shard.into()), ..none },
             Some(Wire::Stop(stop)) => SlotsOrder { stop, ..none },
         };
-        let table = order.execute(&*self.admin, deadline).await;
+        let table = change_slots(order, &*self.admin, deadline).await;
         let table = table.map_err(|error| self.refused(&error))?;
         let json = self.json(Ok(SlotsPage::new(&table)))?;
         let planned = table.planned_slots().into_iter();
@@ -379,7 +379,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::FollowStatusRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(Ok(FollowPage::gather_by(&*self.admin, deadline).await))?;
+        let json = self.json(Ok(follow_page_by(&*self.admin, deadline).await))?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 

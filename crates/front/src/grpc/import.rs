@@ -1,5 +1,6 @@
 //! The messages of `AdminService.Restore`, `RestorePieces` and `RestoreCheck`.
 
+use raftcache_admin_model::DATABASE_METADATA;
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
@@ -10,10 +11,6 @@ use raftcache_service::{Import, Imported};
 use tonic::metadata::MetadataMap;
 
 use crate::validate::invalid;
-
-/// The metadata key that names the database of a request's keys. A field would break programs that build the messages
-/// with struct literals.
-pub const DATABASE_METADATA: &str = "raftcache-database";
 
 /// The database of a request's keys; 0 unless its metadata names one.
 ///

@@ -18,5 +18,3 @@ pub mod rpc_access;
 pub mod service;
 mod stream_buffers;
 mod watch_rpc;
-
-pub use import::DATABASE_METADATA;

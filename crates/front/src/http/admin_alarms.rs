@@ -2,11 +2,10 @@
 
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
+use raftcache_admin_model::{Ack, AlarmsPage};
 
 use super::handler::{Http, Shared, respond};
-use super::page::AlarmsPage;
 use super::problem::Problem;
-use crate::alarm_ack::Ack;
 
 pub(super) async fn list(State(http): Shared) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();

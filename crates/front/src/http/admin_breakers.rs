@@ -2,32 +2,12 @@
 
 use axum::Json;
 use axum::extract::State;
-use raftcache_core::types::NodeId;
+use raftcache_admin_model::{BreakersPage, KeyBreakerRow};
 use raftcache_core::types::database::split_stored_key;
-use raftcache_service::breakers::{
-    BreakerState, Breakers, ClusterBreaker, KeyBreaker, PeerBreaker,
-};
-use serde::{Deserialize, Serialize};
+use raftcache_service::breakers::{Breakers, KeyBreaker};
 
 use super::handler::Shared;
 use crate::hot_keys_page::escaped;
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct BreakersPage {
-    pub node: NodeId,
-    pub cluster: ClusterBreaker,
-    pub peers: Vec<PeerBreaker>,
-    pub keys: Vec<KeyBreakerRow>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub struct KeyBreakerRow {
-    /// Safe to print on a terminal.
-    pub key: String,
-    pub database: u8,
-    pub access: String,
-    pub state: BreakerState,
-}
 
 fn row(KeyBreaker { stored_key, access, state }: KeyBreaker) -> KeyBreakerRow {
     let (database, key) = split_stored_key(&stored_key);

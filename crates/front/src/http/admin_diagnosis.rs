@@ -3,23 +3,24 @@
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use raftcache_admin_model::LogLevelOrder;
 
 use super::handler::{Shared, respond};
 use super::request_head::RequestHead;
-use crate::diagnosis::{DoctorPage, LogLevelOrder};
+use crate::diagnosis::{doctor_page, log_level_page};
 
 pub(super) async fn doctor(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
-        Ok(()) => axum::Json(DoctorPage::of(&*http.admin).await).into_response(),
+        Ok(()) => axum::Json(doctor_page(&*http.admin).await).into_response(),
         Err(problem) => problem.into_response(),
     }
 }
 
 pub(super) async fn level(State(http): Shared) -> Response {
-    respond(http.done(LogLevelOrder::default().perform(&*http.admin)))
+    respond(http.done(log_level_page(LogLevelOrder::default(), &*http.admin)))
 }
 
 pub(super) async fn set_level(State(http): Shared, request: Request) -> Response {
     let order = http.read_order::<LogLevelOrder>(request).await;
-    respond(order.and_then(|(order, _)| http.done(order.perform(&*http.admin))))
+    respond(order.and_then(|(order, _)| http.done(log_level_page(order, &*http.admin))))
 }

@@ -5,11 +5,12 @@ use axum::response::{IntoResponse, Response};
 use raftcache_core::acl::Access;
 
 use super::handler::{Shared, respond};
-use crate::follow_page::{FollowPage, FollowStartOrder};
+use crate::follow_page::{FollowStartOrder, follow_page};
+use crate::orders::Perform as _;
 
 pub(super) async fn status(State(http): Shared) -> Response {
     match http.admit_gather() {
-        Ok(_permit) => axum::Json(FollowPage::gather(&*http.admin).await).into_response(),
+        Ok(_permit) => axum::Json(follow_page(&*http.admin).await).into_response(),
         Err(error) => http.problem(&error).into_response(),
     }
 }

@@ -5,10 +5,10 @@ use axum::response::{IntoResponse, Response};
 
 pub(super) use super::admin_orders::set_hot_key_config as set;
 use super::handler::{Shared, respond};
-use crate::hot_keys_page::HotKeysPage;
+use crate::hot_keys_page::hot_keys_page;
 
 pub(super) async fn list(State(http): Shared) -> Response {
-    respond(Ok(axum::Json(HotKeysPage::of(&*http.admin)).into_response()))
+    respond(Ok(axum::Json(hot_keys_page(&*http.admin)).into_response()))
 }
 
 pub(super) async fn config(State(http): Shared) -> Response {

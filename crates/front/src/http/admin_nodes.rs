@@ -2,9 +2,9 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use raftcache_admin_model::NodesPage;
 
 use super::handler::Shared;
-use super::page::NodesPage;
 
 pub(super) async fn list(State(http): Shared) -> Response {
     axum::Json(NodesPage::new(&http.front.table())).into_response()

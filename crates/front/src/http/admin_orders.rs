@@ -5,6 +5,10 @@ use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use raftcache_admin_model::{
+    EvictionOrder, EvictionPage, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder, NodeOrder,
+    PromoteOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
+};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::Error;
 use serde::Serialize;
@@ -12,15 +16,11 @@ use serde::de::DeserializeOwned;
 
 use super::body::{json_or_empty, parsed};
 use super::handler::{Http, Shared, respond};
-use super::page::CheckPage;
 use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::RequestHead;
-use crate::eviction_page::{EvictionOrder, EvictionPage};
-use crate::follow_page::{FollowStopOrder, PromoteOrder};
-use crate::hot_keys_page::HotKeyOrder;
-use crate::orders::{LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder};
-use crate::upgrade_page::FinishOrder;
+use crate::diagnosis::check_page;
+use crate::orders::Perform as _;
 
 /// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
@@ -57,7 +57,7 @@ pub(super) async fn eviction(State(http): Shared) -> Response {
 
 pub(super) async fn check(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
-        Ok(()) => axum::Json(CheckPage::of(&*http.admin).await).into_response(),
+        Ok(()) => axum::Json(check_page(&*http.admin).await).into_response(),
         Err(problem) => problem.into_response(),
     }
 }

@@ -2,6 +2,7 @@
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use raftcache_admin_model::SlotsPage;
 use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::preview::{Move, plan};
 use raftcache_core::cluster::table::RoutingTable;
@@ -9,7 +10,6 @@ use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch, ShardId, Slot};
 use serde::Serialize;
 
 use super::handler::Shared;
-use super::page::SlotsPage;
 
 #[derive(Serialize)]
 struct PlacementPage {

@@ -5,19 +5,19 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
+use raftcache_admin_model::{
+    ClusterStatus, NodeReport, NodeSummary, ReplicaStatus, ShardSummary, StatusPage, gather_from,
+};
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
-use raftcache_service::ReplicaStatus;
 use serde::Serialize;
 use tokio::sync::SemaphorePermit;
 
-use super::gather::{ClusterStatus, GATHERS_MAX, NodeReport, gather_from};
-use super::handler::{Http, Shared};
-use super::page::{NodeSummary, ShardSummary, StatusPage};
+use super::handler::{GATHERS_MAX, Http, Shared};
 use super::problem::Problem;
-use crate::upgrade_page::UpgradePage;
+use crate::upgrade_page::upgrade_page;
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ pub(super) async fn upgrade(State(http): Shared) -> Response {
         Ok(permit) => permit,
         Err(error) => return http.problem(&error).into_response(),
     };
-    axum::Json(UpgradePage::of(&*http.admin, now() + 2 * NODE_TIMEOUT).await).into_response()
+    axum::Json(upgrade_page(&*http.admin, now() + 2 * NODE_TIMEOUT).await).into_response()
 }
 
 impl Http {

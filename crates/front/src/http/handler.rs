@@ -13,12 +13,14 @@ use serde::Serialize;
 use tokio::sync::Semaphore;
 
 use super::body::Bodies;
-use super::gather::GATHERS_MAX;
 use super::problem::{Problem, with_nosniff};
 use super::request_head::RequestHead;
 use super::scrape::Scrape;
 use crate::FrontLimits;
 use crate::front_end::{Checked, FrontEnd};
+
+/// Callers that ask the other nodes at the same time; the next is refused.
+pub(super) const GATHERS_MAX: usize = 8;
 
 pub(super) struct Http {
     pub(super) front: FrontEnd,

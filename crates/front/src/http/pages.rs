@@ -7,6 +7,7 @@ use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use raftcache_admin_model::{ReadyPage, StatusPage};
 use raftcache_base::runtime::watchdog;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::Reason;
@@ -14,7 +15,6 @@ use raftcache_service::{Execute, NodeStatus};
 use serde_json::{Value, json};
 
 use super::handler::Shared;
-use super::page::{ReadyPage, StatusPage};
 use super::problem::Problem;
 use super::route_access::sender;
 

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::{IntGaugeVec, TextEncoder};
+use raftcache_admin_model::BreakerState;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::legacy::{self, MetricsOptions};
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_service::breakers::{BreakerState, Breakers};
+use raftcache_service::breakers::Breakers;
 use raftcache_service::follow::{FeederState, FeederStatus};
 use raftcache_service::metrics::RaftMetrics;
 use raftcache_service::metrics::ServiceMetrics;

@@ -9,6 +9,7 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
+use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, ShardId};
 use tonic::codec::CompressionEncoding;
@@ -99,7 +100,7 @@ async fn every_reason_reaches_the_client_with_code_detail_and_metadata() {
         assert_eq!(rpc.details.len(), 1);
         assert_eq!(rpc.details[0].type_url, "type.googleapis.com/cache.ErrorDetail");
         let detail = pb::ErrorDetail::decode(rpc.details[0].value.clone()).unwrap();
-        assert_eq!(error_status::detail_of(&status).as_ref(), Some(&detail));
+        assert_eq!(detail_of(&status).as_ref(), Some(&detail));
 
         let (wire, word) = match reason.outcome() {
             Outcome::Rejected => (pb::error_detail::Outcome::Rejected, "rejected"),
@@ -133,7 +134,7 @@ async fn the_leader_hint_has_its_address_from_the_table() {
             },
         );
         let status = client.get(get("f")).await.unwrap_err();
-        error_status::detail_of(&status).unwrap().leader
+        detail_of(&status).unwrap().leader
     };
     let known = pb::LeaderHint { node_id: 2, grpc_address: "127.0.0.1:8082".to_owned() };
     assert_eq!(hint(Some(2)).await, Some(known));
@@ -184,8 +185,7 @@ async fn a_deadline_that_passes_says_what_may_have_happened() {
         }
     }
     assert_eq!(status.code(), Code::DeadlineExceeded);
-    let detail =
-        error_status::detail_of(&status).expect("the node's own answer, not the library's");
+    let detail = detail_of(&status).expect("the node's own answer, not the library's");
     assert_eq!(detail.outcome(), pb::error_detail::Outcome::Unknown);
     assert_eq!(detail.reason, "deadline_after_propose");
 
@@ -193,7 +193,7 @@ async fn a_deadline_that_passes_says_what_may_have_happened() {
     request.metadata_mut().insert("grpc-timeout", "soon".parse().unwrap());
     let status = client.set(request).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument);
-    assert_eq!(error_status::detail_of(&status).unwrap().field, "grpc-timeout");
+    assert_eq!(detail_of(&status).unwrap().field, "grpc-timeout");
     fronts.close().await;
 }
 
@@ -209,7 +209,7 @@ async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
     };
     let status = asking("0m").unwrap_err();
     assert_eq!(status.code(), Code::DeadlineExceeded);
-    let detail = error_status::detail_of(&status).unwrap();
+    let detail = detail_of(&status).unwrap();
     assert_eq!(detail.outcome(), pb::error_detail::Outcome::Rejected);
     assert_eq!(detail.reason, "deadline_before_propose");
     assert!(asking("1n").is_ok());
@@ -277,9 +277,9 @@ async fn a_request_may_be_compressed_and_is_bounded_as_any_other() {
 
 #[test]
 fn a_foreign_status_has_no_detail() {
-    assert_eq!(error_status::detail_of(&Status::unavailable("proxy")), None);
+    assert_eq!(detail_of(&Status::unavailable("proxy")), None);
     let garbage = Status::with_details(Code::Unknown, "x", Bytes::from_static(&[0xff; 3]));
-    assert_eq!(error_status::detail_of(&garbage), None);
+    assert_eq!(detail_of(&garbage), None);
     let ours = error_status::status(&Reason::NotReady.into(), &RoutingTable::default());
-    assert_eq!(error_status::detail_of(&ours).unwrap().reason, "not_ready");
+    assert_eq!(detail_of(&ours).unwrap().reason, "not_ready");
 }

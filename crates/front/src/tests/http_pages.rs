@@ -3,13 +3,13 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use raftcache_admin_model::StatusPage;
 use raftcache_client::pb;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpStream;
 
 use crate::FrontLimits;
-use crate::http::page::StatusPage;
 use crate::metrics::FrontMetrics;
 use crate::testing::caller::Caller;
 use crate::testing::fake::{FrontEnds, eventually};

@@ -8,15 +8,14 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::NodeReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
+use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::types::{OperationKind, Reason};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
 use crate::FrontLimits;
 use crate::front_end::{FrontEnd, RequestContext};
 use crate::grpc::commands::ShardRequest as _;
-use crate::grpc::error_status;
 use crate::metrics::FrontMetrics;
 use crate::socket::activity::{Activity, ConnTimeouts};
 use crate::testing::fake::{Fake, FrontEnds, eventually};
@@ -143,7 +142,7 @@ async fn a_connection_that_takes_no_answers_is_refused_more_and_others_are_not()
     for status in refused {
         assert_eq!(status.code(), Code::ResourceExhausted);
         assert!(status.message().contains("replies not taken on the connection"), "{status}");
-        let detail = error_status::detail_of(&status).unwrap();
+        let detail = detail_of(&status).unwrap();
         assert_eq!(detail.outcome(), pb::error_detail::Outcome::Rejected);
         assert!(detail.retry_after.is_some());
     }
@@ -215,7 +214,7 @@ async fn past_its_share_a_connection_is_refused_and_others_are_not() {
     eventually("both run", || fronts.fake.running.load(Ordering::SeqCst) == 2).await;
     let refused = greedy.clone().get(get("k")).await.unwrap_err();
     assert_eq!(refused.code(), Code::ResourceExhausted);
-    let detail = error_status::detail_of(&refused).unwrap();
+    let detail = detail_of(&refused).unwrap();
     assert!(detail.retry_after.is_some());
     assert!(refused.message().contains("on the connection is at its limit of 2"), "{refused}");
     modest.get(get("k")).await.unwrap();
@@ -240,7 +239,7 @@ async fn a_request_that_panics_is_answered_and_costs_no_other() {
     let before = raftcache_base::runtime::task::panics();
     let failed = client.get(get("panic")).await.unwrap_err();
     assert_eq!(failed.code(), Code::Internal);
-    let detail = error_status::detail_of(&failed).unwrap();
+    let detail = detail_of(&failed).unwrap();
     assert_eq!(detail.outcome(), pb::error_detail::Outcome::Unknown);
     assert!(raftcache_base::runtime::task::panics() > before, "it is counted");
     client.get(get("k")).await.unwrap();

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use raftcache_client::pb;
+use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
 use raftcache_core::types::{
@@ -11,7 +12,6 @@ use raftcache_core::types::{
 use tonic::Code;
 
 use crate::grpc::commands::ShardRequest as _;
-use crate::grpc::error_status;
 use crate::testing::fake::FrontEnds;
 use crate::{FrontLimits, validate};
 
@@ -212,7 +212,7 @@ async fn bad_input_is_invalid_argument_over_the_wire_and_reaches_no_service() {
         assert_eq!(status.code(), Code::InvalidArgument, "{field}");
         assert!(status.message().starts_with(field), "{}", status.message());
         assert!(status.message().contains(problem), "{}", status.message());
-        let detail = error_status::detail_of(&status).unwrap();
+        let detail = detail_of(&status).unwrap();
         assert_eq!((detail.field.as_str(), detail.retryable), (field, false));
         assert_eq!(detail.outcome(), pb::error_detail::Outcome::Rejected);
     }

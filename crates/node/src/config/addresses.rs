@@ -1,57 +1,10 @@
 //! Normalizes addresses, and handles advertised addresses that nobody can connect to.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 
+use raftcache_admin_model::user_input::{is_host_port, split_again, without_scheme};
+
 use super::Config;
-use super::env_text::unquoted;
-
-/// Longest `host:port`, bytes: RFC 1035 allows 253 for a host name.
-const ADDRESS_BYTES_MAX: usize = 260;
-/// Not `https` or `rediss`: they ask for TLS, and must not get plain text.
-const SCHEMES: [&str; 4] = ["http", "grpc", "redis", "tcp"];
-
-/// Whether the address is `host:port` or `[v6]:port`. The host is resolved only when connecting.
-pub(super) fn is_host_port(address: &str) -> bool {
-    let Some((host, port)) = address.rsplit_once(':') else { return false };
-    let bare_v6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
-    let spaced = address.chars().any(|c| c.is_whitespace() || c.is_control() || c == '/');
-    !host.is_empty()
-        && !bare_v6
-        && !spaced
-        && address.len() <= ADDRESS_BYTES_MAX
-        && port.parse::<u16>().is_ok_and(|port| port > 0)
-}
-
-/// `host:port` of `http://host:port/`, as etcd's addresses are written.
-fn without_scheme(text: &str) -> &str {
-    let text = unquoted(text);
-    match text.split_once("://") {
-        Some((scheme, rest))
-            if SCHEMES.iter().any(|it| it.eq_ignore_ascii_case(scheme)) && !rest.contains('@') =>
-        {
-            rest.strip_suffix('/').unwrap_or(rest)
-        }
-        _ => text,
-    }
-}
-
-/// One item of `--addr`, for clap: `a:8080, http://b:8080` names `a:8080` and `b:8080`.
-///
-/// # Errors
-/// None: a wrong address fails when connecting, and one address that answers is enough.
-pub fn parse_address(text: &str) -> Result<String, Infallible> {
-    Ok(without_scheme(text).to_owned())
-}
-
-/// The addresses among the items of `--addr`, which may be written as `cluster.seeds` is. A list without any address
-/// stays as it is and fails when connecting: it must not select a default cluster.
-pub fn address_list(mut items: Vec<String>) -> Vec<String> {
-    if items.iter().any(|item| !item.is_empty()) {
-        items.retain(|item| !item.is_empty());
-    }
-    split_again(&items).unwrap_or(items)
-}
 
 /// Converts `localhost:8080` to `IP:port`, and also `:8080` and `*:8080`, which mean all interfaces.
 pub(super) fn to_listen_on(text: &str) -> String {
@@ -61,17 +14,6 @@ pub(super) fn to_listen_on(text: &str) -> String {
         Some((host, port)) if host.eq_ignore_ascii_case("localhost") => format!("127.0.0.1:{port}"),
         _ => text.to_owned(),
     }
-}
-
-/// The addresses of a list that is separated by spaces or semicolons, or stands in brackets without quotes.
-fn split_again(seeds: &[String]) -> Option<Vec<String>> {
-    let all = seeds.join(",");
-    let all = unquoted(&all);
-    let all = all.strip_prefix('[').and_then(|all| all.strip_suffix(']')).unwrap_or(all);
-    let items = all.split(|c: char| c == ',' || c == ';' || c.is_whitespace());
-    let items: Vec<String> =
-        items.filter(|item| !item.is_empty()).map(|item| without_scheme(item).to_owned()).collect();
-    (!items.is_empty() && items.iter().all(|item| is_host_port(item))).then_some(items)
 }
 
 fn host(address: &str) -> &str {

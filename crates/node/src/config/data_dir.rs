@@ -5,13 +5,14 @@
 
 use std::path::{Path, PathBuf};
 
+use raftcache_admin_model::user_input::unquoted;
 use raftcache_core::types::NodeId;
 use raftcache_storage::disk::RealDisk;
 use raftcache_storage::identity::{self, Error};
 use rustix::fs::{Access, access};
 
 use super::Node;
-use super::env_text::{self, unquoted};
+use super::env_text;
 
 pub(super) const KEY: &str = "node.data_dir";
 /// What people guess from the flag `--data-dir`.

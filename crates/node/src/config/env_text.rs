@@ -1,5 +1,7 @@
 //! The names of variables, and their text as shells and env files pass it on.
 
+use raftcache_admin_model::user_input::unquoted;
+
 pub(super) const PREFIX: &str = "RAFTCACHE_";
 /// Separates sections in the name of a variable.
 pub(super) const SEPARATOR: &str = "__";
@@ -11,13 +13,6 @@ pub(super) fn variable(key: &str) -> String {
 
 pub(super) fn value<'a>(env: &'a [(String, String)], name: &str) -> Option<&'a str> {
     env.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
-}
-
-/// Strips surrounding whitespace and quotes: env files pass both on.
-pub(super) fn unquoted(text: &str) -> &str {
-    let text = text.trim();
-    let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote);
-    inside('"').or_else(|| inside('\'')).map_or(text, str::trim)
 }
 
 /// A boolean as TOML, Redis, YAML and shells write it.

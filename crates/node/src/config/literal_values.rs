@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
+use raftcache_admin_model::user_input::unquoted;
+
 use super::Config;
-use super::env_text::unquoted;
 use super::rules::Validator;
 
 /// The start of a path that names another machine: `s3:` of `s3://bucket/a`, or `host:` of scp's `host:/a`. The rest may

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 use std::path::{Path, PathBuf};
 
+use raftcache_admin_model::user_input::deprecated;
 use raftcache_core::text::units::size;
 use raftcache_core::types::section::Section as _;
 use toml::{Table, Value};
 
 use super::env_text::{self, variable};
 use super::keys::{SECRET_KEYS, Values, flat, plain, read};
-use super::names::{SHARD_BYTES_FLAG, closest, deprecated, new_name, retired, with_unit};
+use super::names::{SHARD_BYTES_FLAG, closest, new_name, retired, with_unit};
 use super::security::{readings_of, secret_problem};
 use super::spelling::{self, readings};
 use super::variables::{self, VariableKind};

@@ -30,10 +30,9 @@ mod tests;
 mod toml_file;
 mod variables;
 
-pub use addresses::{address_list, parse_address};
 pub use literal_values::url_scheme;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
-pub use names::{SHARD_BYTES_FLAG, deprecated};
+pub use names::SHARD_BYTES_FLAG;
 pub use rules::Problem;
 pub use sections::{
     Addresses, Config, Durability, Listen, Log, LogFormat, Node, Runtime, Wal, WalEngine,

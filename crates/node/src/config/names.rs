@@ -102,11 +102,6 @@ pub(super) fn with_unit(old: &str, readings: &[Value]) -> Vec<Value> {
     }
 }
 
-/// The warning for an old name. `new` is what to write instead.
-pub fn deprecated(old: &str, new: &str) -> String {
-    format!("{old} is deprecated; use {new}")
-}
-
 /// Whether the names are at most one edit apart.
 pub(super) fn near(name: &str, other: &str) -> bool {
     strsim::damerau_levenshtein(name, other) <= 1

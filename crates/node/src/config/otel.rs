@@ -3,9 +3,10 @@
 //! A platform may set those variables for every program, and earlier releases start with any value of them. So one that
 //! the node cannot follow gives a warning, and then none of them counts.
 
+use raftcache_admin_model::user_input::unquoted;
 use raftcache_base::trace::{Collector, Exporter, TraceSettings, parse_headers};
 
-use super::env_text::{self, switch, unquoted};
+use super::env_text::{self, switch};
 use super::rules::Validator;
 use super::spelling::is_allowed;
 use super::{Config, Problem};

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::SocketAddr;
 
+use raftcache_admin_model::user_input::is_host_port;
 use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
 use raftcache_core::text::units::{size, time};
 use raftcache_storage::tier::TierSettings;
 use toml::Value;
 use tracing_subscriber::EnvFilter;
 
-use super::addresses::is_host_port;
 use super::keys::{Values, plain};
 use super::{Config, Durability, Wal};
 

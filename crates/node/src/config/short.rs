@@ -1,10 +1,11 @@
 //! Environment variable names that other caches use. They are read only if `RAFTCACHE_SHORT_ENV` is true.
 //! docs/reference/configuration.md lists them.
 
+use raftcache_admin_model::user_input::unquoted;
 use raftcache_core::text::units::time;
 
 use super::Problem;
-use super::env_text::{self, switch, unquoted};
+use super::env_text::{self, switch};
 
 /// Enables the short names.
 pub(super) const SWITCH: &str = "RAFTCACHE_SHORT_ENV";

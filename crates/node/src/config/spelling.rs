@@ -2,11 +2,12 @@
 //!
 //! A value is tried literally before any other spelling, so free text is never changed.
 
+use raftcache_admin_model::user_input::unquoted;
 use raftcache_core::text::units::{size, time};
 use toml::{Table, Value};
 
 use super::addresses;
-use super::env_text::{switch, unquoted};
+use super::env_text::switch;
 use super::keys::{Values, plain, read};
 
 /// A number without a unit that is at least this large is surely bytes, not megabytes.

@@ -12,12 +12,13 @@ use futures_util::{Stream, StreamExt as _, stream};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
+use raftcache_storage::snapshot_files::build_allowance;
 
 use crate::applied_by_all;
 use crate::applied_machine::SharedMachine;
 use crate::log::store::LogStore;
 use crate::network::NetworkContext;
-use crate::snapshot::build::{BuildStatus, build_allowance};
+use crate::snapshot::build::BuildStatus;
 use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
 use crate::types::TypeConfig;

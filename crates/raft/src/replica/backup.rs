@@ -8,9 +8,9 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, t
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::Error;
 use raftcache_storage::snapshot_files::SnapshotFile;
+use raftcache_storage::snapshot_files::build_allowance;
 
 use super::{Replica, StateMachine, internal};
-use crate::snapshot::build::build_allowance;
 use crate::snapshot::data::stored_file;
 
 /// Longest that a snapshot may take to be written, besides its `build_allowance`.

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use openraft::storage::{RaftSnapshotBuilder, Snapshot};
 use prometheus::Histogram;
@@ -20,14 +19,6 @@ use crate::state_machine::StateMachine;
 use crate::tier::cold_streams::fill;
 use crate::tier::replica_tier::ReplicaTier;
 use crate::types::{SnapshotMeta, TypeConfig};
-
-/// The slowest build that is waited for. All replicas of a node may read their cold values at once.
-const BUILD_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;
-
-/// The time that a wait for a snapshot allows for the size of the machine.
-pub fn build_allowance(live_bytes: u64) -> Duration {
-    Duration::from_secs(live_bytes / BUILD_BYTES_PER_SECOND_MIN)
-}
 
 /// Walks the machine in chunks, between applies, into a file.
 pub struct SnapshotBuilder<M: StateMachine> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::follow_config::FollowOrder;
@@ -16,15 +17,13 @@ use raftcache_raft::replica::Chunks;
 
 use super::Service;
 use crate::admin_api::Admin;
-use crate::api::{NodeStatus, Verified};
 use crate::breakers::Breakers;
 use crate::follow::{self, Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
 use crate::local_group::LocalGroup;
-use crate::shard_recovery::{RecoverShard, ShardRecovery};
+use crate::shard_recovery::RecoverShard;
 use crate::shards::Shards;
-use crate::usage::{ImportCheck, ShardUsage};
 
 #[async_trait]
 impl<G: LocalGroup> Admin for Service<G> {

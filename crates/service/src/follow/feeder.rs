@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::TryStreamExt as _;
 use futures_util::stream::FuturesOrdered;
 use parking_lot::Mutex;
+use raftcache_admin_model::FeederState;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::log_limit::LogLimit;
@@ -20,7 +21,6 @@ use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::sleep;
 
 use super::dialer::SourceAccess;
-use super::feeder_status::FeederState;
 use super::link_format::{LinkMessage, LinkRequest, LinkStep};
 use super::source_connection::SourceConnection;
 use crate::ClusterControl;

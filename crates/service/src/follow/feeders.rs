@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use raftcache_admin_model::{FeederState, FeederStatus};
 use raftcache_base::runtime::{task, watch};
 use raftcache_core::cluster::follow_config::FollowConfig;
 use raftcache_core::cluster::table::RoutingTable;
@@ -16,7 +17,6 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::feeder::{Feeder, FeederReport};
-use super::feeder_status::{FeederState, FeederStatus};
 use crate::metrics::follow_metrics::FollowMetrics;
 use crate::{ClusterControl, Registry};
 

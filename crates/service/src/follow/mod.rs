@@ -5,7 +5,6 @@
 
 mod dialer;
 mod feeder;
-mod feeder_status;
 mod feeders;
 pub mod link_format;
 mod source_connection;
@@ -13,8 +12,8 @@ mod source_stream;
 mod start_following;
 
 pub use dialer::{GrpcDialer, LinkStream, SourceAccess, SourceDialer};
-pub use feeder_status::{FeederState, FeederStatus};
 pub use feeders::Feeders;
+pub use raftcache_admin_model::{FeederState, FeederStatus};
 pub use source_stream::Replication;
 pub(crate) use source_stream::replicate;
 pub use start_following::StartFollowing;

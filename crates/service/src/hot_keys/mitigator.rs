@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
+use raftcache_admin_model::BreakerState;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::{Command, Consistency, Error, Query, Reason, ShardOp, TransactionStep};
 
-use crate::breakers::{BreakerState, KeyBreaker};
+use crate::breakers::KeyBreaker;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::read_rounds::ReadRounds;
 use crate::metrics::ServiceMetrics;

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftcache_admin_model::BreakerState::{self, Closed, HalfOpen, Open};
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::hot_key_config::{HotKeyConfig, Mitigation};
 use raftcache_core::types::*;
 use tokio::time::{advance, sleep};
 
 use super::fake::*;
-use crate::breakers::BreakerState::{self, Closed, HalfOpen, Open};
 use crate::hot_keys::HotSet;
 use crate::{Admin, Execute};
 

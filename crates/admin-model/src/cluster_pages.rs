@@ -1,17 +1,12 @@
 //! The JSON bodies of `GET /ready`, `GET /status` and the admin routes.
 
-use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::Alarm;
-use raftcache_core::cluster::machine::preview::{NewLeader, plan};
+use raftcache_core::cluster::machine::preview::NewLeader;
 use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
-use raftcache_core::types::{
-    Error, Generation, MigrationId, NodeId, Reason, RoutingEpoch, ShardId,
-};
-use raftcache_service::{Admin, Execute, NodeStatus, Verified};
+use raftcache_core::types::{Generation, MigrationId, NodeId, RoutingEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::eviction_page::EvictionPage;
-use crate::validate::invalid;
+use crate::{EvictionPage, NodeStatus, Verified};
 
 /// Answer of `GET /status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -193,53 +188,6 @@ pub struct CheckPage {
     pub node: NodeId,
     /// Its replicas of shards.
     pub replicas: Vec<Verified>,
-}
-
-impl CheckPage {
-    /// Verifies the replicas of the node behind `service`.
-    pub async fn of(service: &dyn Admin) -> Self {
-        CheckPage { node: service.status().node, replicas: service.verify().await }
-    }
-}
-
-/// The error of a dry run. The state machine begins `problem` with the field.
-pub fn refused_plan(problem: &str) -> Error {
-    match problem.split_once(": ") {
-        Some(("shard", problem)) => invalid("shard", problem),
-        Some(("shards", problem)) => invalid("shards", problem),
-        Some(("node", problem)) => invalid("node", problem),
-        _ => invalid("node", problem),
-    }
-}
-
-impl MovesPage {
-    /// The moves that would follow from `order` alone, by this node's routing table.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if the order cannot be; `NotReady` before the cluster has formed.
-    pub fn planned(service: &dyn Execute, order: Option<Order>) -> Result<Self, Error> {
-        let (table, status) = (service.table(), service.status());
-        if table.cluster_id == 0 {
-            return Err(Reason::NotReady.into());
-        }
-        let plan = plan(&table, order).map_err(|problem| refused_plan(&problem))?;
-        let moves = plan.moves.iter().map(|next| {
-            let here = status.replicas.iter().find(|replica| replica.group == next.group);
-            let (shard, bytes) = (next.group.shard(), here.map(|replica| replica.bytes));
-            MoveSummary { shard, from: next.from, to: next.to, bytes }
-        });
-        let moves: Vec<MoveSummary> = moves.collect();
-        let known: Vec<u64> = moves.iter().filter_map(|next| next.bytes).collect();
-        let average = known.iter().sum::<u64>().checked_div(known.len() as u64).unwrap_or(0);
-        let bytes = average * moves.len() as u64;
-        Ok(MovesPage {
-            moves,
-            bytes,
-            seconds: bytes.div_ceil(status.snapshot_rate_max.max(1)),
-            leaders: plan.leaders,
-            emptied: plan.emptied.into_iter().collect(),
-        })
-    }
 }
 
 /// A shard of the table.

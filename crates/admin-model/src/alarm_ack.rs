@@ -3,9 +3,8 @@
 use raftcache_core::cluster::machine::alarms::AckAlarms;
 use raftcache_core::types::Error;
 use raftcache_core::types::limits::ALARMS_MAX;
+use raftcache_core::types::validate::invalid;
 use serde::{Deserialize, Serialize};
-
-use crate::validate::invalid;
 
 /// The body of `POST /admin/alarms/ack`.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

@@ -1,14 +1,11 @@
-//! The eviction policy and the limits of the cache, and the order that changes them: `/admin/eviction`.
+//! The eviction policy and the limits of the cache: `/admin/eviction`.
 
-use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::text::units::size;
+use raftcache_core::types::validate::invalid;
 use raftcache_core::types::{Error, EvictionPolicy, Reason, ShardId};
-use raftcache_service::Execute;
 use serde::{Deserialize, Serialize};
-
-use crate::validate::invalid;
 
 /// The gRPC metadata for `EvictionOrder::shard_memory`. A new field would break struct literals of the request.
 pub const SHARD_MEMORY_METADATA: &str = "raftcache-shard-memory";
@@ -44,7 +41,8 @@ pub struct EvictionOrder {
     pub shard_memory: Option<String>,
 }
 
-fn staying_shards(table: &RoutingTable) -> u64 {
+/// The number of shards that are not being removed.
+pub fn staying_shards(table: &RoutingTable) -> u64 {
     table.shards.values().filter(|placement| !placement.leaves).count() as u64
 }
 
@@ -63,16 +61,6 @@ impl EvictionPage {
 }
 
 impl EvictionOrder {
-    pub async fn perform(
-        self,
-        service: &dyn Execute,
-        deadline: Instant,
-    ) -> Result<EvictionPage, Error> {
-        let change = self.change(staying_shards(&service.table()))?;
-        let changed = service.change_eviction(change, deadline).await?;
-        Ok(EvictionPage { warning: changed.warning, ..EvictionPage::new(&changed.table) })
-    }
-
     /// The change for a cache of so many shards.
     ///
     /// # Errors

@@ -2,13 +2,9 @@
 
 use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
-use raftcache_service::NodeStatus;
 use serde::{Deserialize, Serialize};
 
-use super::page::{NodeSummary, StatusPage, TableSummary};
-
-/// Callers that ask the other nodes at the same time; the next is refused.
-pub(super) const GATHERS_MAX: usize = 8;
+use crate::{NodeStatus, NodeSummary, StatusPage, TableSummary};
 
 /// The status of a cluster; the JSON of `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

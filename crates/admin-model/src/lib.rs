@@ -1,0 +1,49 @@
+//! The pages and orders of the admin interface, which nodes and the command line exchange as JSON.
+//!
+//! Builds of different versions read each other's JSON: rename no field, and give a new field a default.
+//!
+//! Internal to raftcache: any version may change any Rust item.
+#![forbid(unsafe_code)]
+
+mod alarm_ack;
+mod breaker_states;
+mod cache_limits;
+mod cluster_orders;
+mod cluster_pages;
+mod diagnosis_pages;
+mod feeder_status;
+mod following;
+mod gather;
+mod grpc_metadata;
+mod hot_key_list;
+mod import_needs;
+mod node_status;
+mod planned_limits;
+mod shard_usage;
+mod slow_requests;
+mod upgrade_state;
+pub mod user_input;
+
+pub use alarm_ack::Ack;
+pub use breaker_states::{BreakerState, BreakersPage, ClusterBreaker, KeyBreakerRow, PeerBreaker};
+pub use cache_limits::{EvictionOrder, EvictionPage, SHARD_MEMORY_METADATA, staying_shards};
+pub use cluster_orders::{
+    Change, LeaderOrder, NodeOrder, RebalanceOrder, RecoverOrder, ShardOrder, ShardRecovery,
+    SlotsOrder,
+};
+pub use cluster_pages::{
+    AlarmsPage, CheckPage, MigrationSummary, MoveSummary, MovesPage, NodeState, NodeSummary,
+    NodesPage, ReadyPage, ShardSummary, ShardsPage, SlotsPage, StatusPage, TableSummary,
+};
+pub use diagnosis_pages::{DoctorPage, LogLevelOrder, LogLevelPage};
+pub use feeder_status::{FeederState, FeederStatus};
+pub use following::{FollowPage, FollowStopOrder, PromoteOrder, RATE_DEFAULT};
+pub use gather::{ClusterStatus, NodeReport, gather_from};
+pub use grpc_metadata::DATABASE_METADATA;
+pub use hot_key_list::{HotKeyOrder, HotKeyRow, HotKeysPage};
+pub use import_needs::ImportNeeds;
+pub use node_status::{NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified};
+pub use planned_limits::PlannedLimits;
+pub use shard_usage::{ImportCheck, ShardUsage, capacity_error};
+pub use slow_requests::{SlowLogPage, SlowLogRow, StageRow};
+pub use upgrade_state::{FinishOrder, NodeBuild, UpgradePage};
