@@ -6,77 +6,16 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache_base::runtime::clock::now;
 use raftcache_cli::http_client::http_get;
 use raftcache_core::types::limits::VALUE_BYTES_MAX;
-use raftcache_front::testing::grpc_json::{JsonClient, Reflection};
+use raftcache_front::testing::grpc_json::Reflection;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::commands::{grpcurls, readme, run};
-use raftcache_test_support::harness::FORMS;
-use raftcache_test_support::ports::free_ports;
-use raftcache_test_support::process::{Process, until};
+use raftcache_test_support::dev::Dev;
+use raftcache_test_support::process::until;
 use tonic::Code;
 
 use crate::half_a_turn;
-
-/// `dev` with its ports.
-struct Dev {
-    process: Process,
-    ports: Vec<u16>,
-    grpc: Vec<String>,
-    http: Vec<String>,
-}
-
-impl Dev {
-    async fn start(dir: &Path, name: &str, flags: &[&str]) -> Dev {
-        Dev::on_ports(dir, name, flags, free_ports(15, 1)).await
-    }
-
-    async fn on_ports(dir: &Path, name: &str, flags: &[&str], ports: Vec<u16>) -> Dev {
-        // Two apart, as dev counts them: gRPC on even places, HTTP on odd ones.
-        let (grpc, http, peer) = (ports[0].to_string(), ports[1].to_string(), ports[6].to_string());
-        let (resp, resp_cluster) = (ports[9].to_string(), ports[12].to_string());
-        let fronts = ["--grpc-port", &grpc, "--http-port", &http, "--resp-port", &resp];
-        let args = [
-            &["dev", "--peer-port", &peer, "--resp-cluster-port", &resp_cluster],
-            &fronts[..],
-            flags,
-        ]
-        .concat();
-        let mut process = Process::start(name, dir, &args);
-        let started = now();
-        until("dev says that the cluster is ready", FORMS, async || {
-            assert_eq!(process.ended(), None, "dev ended");
-            // The commands come in one piece after this line.
-            process.out().contains("/metrics").then_some(())
-        })
-        .await;
-        println!("dev is ready after {:?}", now() - started);
-        let addrs = |first: usize| {
-            (0..3).map(|i| format!("127.0.0.1:{}", ports[first + 2 * i])).collect::<Vec<_>>()
-        };
-        Dev { process, grpc: addrs(0), http: addrs(1), ports }
-    }
-
-    async fn json(&self, node: usize, reflection: Reflection) -> JsonClient {
-        JsonClient::connect(&self.grpc[node], reflection).await.unwrap()
-    }
-
-    /// Stops `dev` with `signal`, checks that it exits cleanly and removes its data, and returns its log.
-    async fn end(mut self, signal: &str) -> String {
-        let out = self.process.out();
-        let line = out.lines().find_map(|line| line.strip_prefix("data in ")).unwrap();
-        let data = Path::new(line.split(';').next().unwrap()).to_owned();
-        assert!(data.is_dir(), "{}", data.display());
-        let started = now();
-        self.process.signal(signal);
-        let status = self.process.exit(Duration::from_secs(30)).await;
-        println!("dev ended by SIG{signal} after {:?}", now() - started);
-        assert_eq!(status.code(), Some(0), "after SIG{signal}");
-        assert!(!data.exists(), "{} was left behind", data.display());
-        self.process.err()
-    }
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_printed_commands_work_at_every_node_and_a_signal_ends_it() {

@@ -5,23 +5,37 @@
 //! Only addresses are exchanged. A command of grpcurl is sent as grpcurl sends it, by reflection. A target of
 //! make must exist; what it does has tests of its own. `tests/protocols/application.rs` does what is marked
 //! `<!-- application -->`.
+//!
+//! The guides share one default `raftcache dev`, and their blocks of `bash` run too. A block that cannot run has
+//! `<!-- not run: REASON -->` on the line above it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftcache_front::testing::grpc_json::{JsonClient, Reflection};
 use raftcache_test_support::commands::grpcurls;
+use raftcache_test_support::dev::Dev;
 use raftcache_test_support::harness::{FORMS, Member, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
 /// Documents whose every command is run.
 const DOCUMENTS: [&str; 5] = [
     "README.md",
-    "docs/guide/getting-started.md",
+    GETTING_STARTED,
     "docs/guide/migrating.md",
     "docs/reference/cli.md",
     "docs/operate/runbook.md",
 ];
+
+/// Prefixes of the pages whose commands run against `raftcache dev`.
+const GUIDES: [&str; 4] = [
+    "docs/guide/",
+    "docs/operate/diagnose.md",
+    "docs/operate/hot-keys.md",
+    "docs/operate/tracing.md",
+];
+/// This guide kills a node, so it needs the separate processes that [`DOCUMENTS`] get.
+const GETTING_STARTED: &str = "docs/guide/getting-started.md";
 
 /// gRPC, HTTP and Redis ports of the nodes, as documents have them.
 const PORTS: [[u16; 3]; 3] = [[8080, 8081, 7001], [8082, 8083, 7002], [8084, 8085, 7003]];
@@ -65,6 +79,16 @@ fn commands(text: &str, wanted: impl Fn(&str) -> bool) -> Vec<Shown> {
     commands
 }
 
+/// Whether a block runs, by the line above it. A mark without a reason does not count.
+fn runs(above: &str) -> bool {
+    let reason = above.strip_prefix("<!-- not run:").and_then(|rest| rest.strip_suffix("-->"));
+    above != APPLICATION && reason.is_none_or(|reason| reason.trim().is_empty())
+}
+
+fn guide_commands(text: &str) -> Vec<Shown> {
+    commands(&text.replace("```bash\n", "```sh\n"), runs)
+}
+
 /// `text` with each number that is a port of a document exchanged.
 fn at(text: &str, ports: &[(u16, u16)]) -> String {
     let mut out = String::new();
@@ -82,38 +106,78 @@ fn port(addr: &str) -> u16 {
     addr.rsplit(':').next().unwrap().parse().unwrap()
 }
 
-/// Ports of the documents, and those of a cluster for them.
-fn ports(cluster: &ProcessCluster) -> Vec<(u16, u16)> {
-    let of = |(node, shown): (&Member, &[u16; 3])| {
-        let here = [&node.grpc, &node.http, &node.resp].map(|addr| port(addr));
-        shown.iter().copied().zip(here).collect::<Vec<_>>()
-    };
-    cluster.members.iter().zip(&PORTS).flat_map(of).collect()
+/// Where a reader types the commands.
+struct Terminal {
+    dir: PathBuf,
+    /// Ports of the documents, and those of the cluster for them.
+    ports: Vec<(u16, u16)>,
+    grpc: Vec<String>,
+}
+
+impl Terminal {
+    fn of_processes(cluster: &ProcessCluster) -> Terminal {
+        let of = |node: &Member| [&node.grpc, &node.http, &node.resp].map(|addr| port(addr));
+        Terminal {
+            dir: cluster.dir.path().to_owned(),
+            ports: PORTS.into_iter().flatten().zip(cluster.members.iter().flat_map(of)).collect(),
+            grpc: cluster.members.iter().map(|node| node.grpc.clone()).collect(),
+        }
+    }
+
+    fn of_dev(dev: &Dev, dir: &Path) -> Terminal {
+        let shown = (8080..=8085).chain(7001..=7003).chain(7101..=7103);
+        let without_peers = dev.ports[..6].iter().chain(&dev.ports[9..]).copied();
+        Terminal {
+            dir: dir.to_owned(),
+            ports: shown.zip(without_peers).collect(),
+            grpc: dev.grpc.clone(),
+        }
+    }
 }
 
 /// Does what a reader does; `None` where the program is not installed.
-async fn follow(command: &str, cluster: &mut ProcessCluster) -> Option<String> {
+async fn follow(command: &str, terminal: &Terminal) -> Option<String> {
     if let Some(words) = command.strip_prefix("make ") {
-        make(words, cluster).await;
+        for target in targets(words) {
+            assert!(
+                read("Makefile").contains(&format!("\n{target}:")),
+                "make has no target {target}"
+            );
+        }
         return Some(String::new());
     }
-    let here = at(command, &ports(cluster));
+    let here = at(command, &terminal.ports);
     if command.starts_with("grpcurl ") {
         return Some(grpcurl(&here).await);
     }
-    let program = command.split(' ').next().unwrap();
-    let installed = || Command::new(program).arg("--version").output().is_ok();
-    if matches!(program, "redis-cli" | "curl") && !installed() {
-        raftcache_test_support::skip::missing(program);
-        return None;
+    for program in ["redis-cli", "curl", "jq"] {
+        let used = command.split('|').any(|stage| stage.split_whitespace().next() == Some(program));
+        if used && Command::new(program).arg("--version").output().is_err() {
+            raftcache_test_support::skip::missing(program);
+            return None;
+        }
     }
     // As on a terminal.
     let here = here.replacen("redis-cli ", "redis-cli --no-raw ", 1);
-    let printed = shell(here, cluster).await;
-    if program == "kill" {
-        every_shard_is_served(&cluster.members[0].grpc).await;
+    let printed = shell(here, terminal).await;
+    if command.starts_with("kill ") {
+        every_shard_is_served(&terminal.grpc[0]).await;
     }
     Some(printed)
+}
+
+/// Runs a command and compares its output with the document's.
+async fn check(document: &str, shown: &Shown, terminal: &Terminal) {
+    let Shown { command, expected } = shown;
+    println!("{document}: {command}");
+    let Some(text) = follow(command, terminal).await else { return };
+    println!("{text}");
+    if let Some(expected) = expected {
+        assert!(same(expected, &text), "{document}: {command}: {text} is not {expected}");
+    } else {
+        // redis-cli exits with 0 after an error reply.
+        assert!(!text.contains("(error) "), "{document}: {command}: {text}");
+    }
 }
 
 /// Waits for new leaders: on a busy machine that takes longer than a reader's request waits.
@@ -125,11 +189,13 @@ async fn every_shard_is_served(addr: &str) {
     .await;
 }
 
-/// Targets that exist. Those that start and stop a cluster do it to this one.
+fn targets(words: &str) -> Vec<&str> {
+    words.split('#').next().unwrap().split_whitespace().filter(|word| !word.contains('=')).collect()
+}
+
+/// Targets that start and stop a cluster do it to this one.
 async fn make(words: &str, cluster: &mut ProcessCluster) {
-    let targets = words.split('#').next().unwrap().split_whitespace();
-    for target in targets.filter(|word| !word.contains('=')) {
-        assert!(read("Makefile").contains(&format!("\n{target}:")), "make has no target {target}");
+    for target in targets(words) {
         let stopped = |at: &usize| cluster.running[*at].is_none();
         match target {
             "stop-cluster" => (0..cluster.members.len()).for_each(|at| cluster.kill(at)),
@@ -155,13 +221,12 @@ fn write_pids(cluster: &ProcessCluster) {
 }
 
 /// What a command prints where a reader types it: in the repository, with `raftcache` on the path.
-async fn shell(command: String, cluster: &ProcessCluster) -> String {
+async fn shell(command: String, terminal: &Terminal) -> String {
     let binary = Path::new(env!("CARGO_BIN_EXE_raftcache")).parent().unwrap();
     let path = format!("{}:{}", binary.display(), std::env::var("PATH").unwrap());
-    let nodes: Vec<&str> = cluster.members.iter().map(|node| node.grpc.as_str()).collect();
     let mut shell = Command::new("sh");
-    shell.args(["-c", &command]).current_dir(cluster.dir.path());
-    shell.env("PATH", path).env("RAFTCACHE_ADDR", nodes.join(","));
+    shell.args(["-c", &command]).current_dir(&terminal.dir);
+    shell.env("PATH", path).env("RAFTCACHE_ADDR", terminal.grpc.join(","));
     let output = raftcache_base::runtime::task::spawn_blocking(move || shell.output())
         .await
         .unwrap()
@@ -190,17 +255,44 @@ async fn grpcurl(command: &str) -> String {
 async fn commands_of_the_documents_work_as_printed() {
     let mut cluster = ProcessCluster::start(Shape::new("wal")).await;
     write_pids(&cluster);
+    let terminal = Terminal::of_processes(&cluster);
     for document in DOCUMENTS {
-        let shown = commands(&read(document), |above| above != APPLICATION);
-        assert!(!shown.is_empty(), "{document} shows no command");
-        for Shown { command, expected } in shown {
-            let Some(text) = follow(&command, &mut cluster).await else { continue };
-            println!("{document}: {command}\n{text}");
-            if let Some(expected) = expected {
-                assert!(same(&expected, &text), "{document}: {command}: {text} is not {expected}");
+        let text = read(document);
+        let all =
+            if document == GETTING_STARTED { guide_commands(&text) } else { commands(&text, runs) };
+        assert!(!all.is_empty(), "{document} shows no command");
+        for shown in all {
+            check(document, &shown, &terminal).await;
+            if let Some(words) = shown.command.strip_prefix("make ") {
+                make(words, &mut cluster).await;
             }
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn commands_of_the_guides_work_as_printed() {
+    let dir = tempfile::tempdir().unwrap();
+    let dev = Dev::start(dir.path(), "dev", &[]).await;
+    let terminal = Terminal::of_dev(&dev, dir.path());
+    let pages = raftcache_tidy::pages::documents();
+    for prefix in GUIDES {
+        let mut count = 0;
+        for page in
+            pages.iter().filter(|page| page.starts_with(prefix) && page.as_str() != GETTING_STARTED)
+        {
+            for mut shown in guide_commands(&read(page)) {
+                // Otherwise curl exits with 0 after any status.
+                if shown.expected.is_none() && shown.command.starts_with("curl ") {
+                    shown.command.insert_str("curl ".len(), "--fail ");
+                }
+                check(page, &shown, &terminal).await;
+                count += 1;
+            }
+        }
+        assert!(count > 0, "{prefix} shows no command");
+    }
+    dev.end("TERM").await;
 }
 
 /// Runs the marked commands of every document through the proxy at `addr`; false if there is no curl.
@@ -265,4 +357,14 @@ fn commands_are_taken_from_blocks_of_sh() {
     assert_eq!(commands(text, |_| true)[0].expected.as_deref(), Some("1"));
     let ports = [(8080, 18081), (7001, 20000)];
     assert_eq!(at("-p 7001 a:8080/x 18080 8080", &ports), "-p 20000 a:18081/x 18080 18081");
+}
+
+#[test]
+fn a_block_of_a_guide_runs_unless_its_mark_gives_a_reason() {
+    for (above, count) in [("", 1), ("<!-- not run: -->", 1), ("<!-- not run: endless -->", 0)] {
+        for language in ["sh", "bash"] {
+            let text = format!("{above}\n```{language}\na\n```");
+            assert_eq!(guide_commands(&text).len(), count, "{text}");
+        }
+    }
 }

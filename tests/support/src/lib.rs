@@ -4,6 +4,7 @@
 
 pub mod client;
 pub mod commands;
+pub mod dev;
 pub mod fuzz_targets;
 pub mod harness;
 pub mod mount;
