@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::NodeStatus;
 use raftcache_base::auth::{Authenticator, UserChange};
