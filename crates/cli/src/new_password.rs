@@ -16,7 +16,7 @@ const _: () = assert!(INPUT_BYTES_MAX >= 2 * PASSWORD_BYTES_MAX);
 
 #[derive(Debug, clap::Args)]
 #[group(multiple = false)]
-pub(crate) struct NewPasswordArgs {
+pub struct NewPasswordArgs {
     /// Read the new password from this file. The default is -: standard input, or a prompt on a terminal
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,

@@ -17,7 +17,7 @@ use crate::http_client::HttpClient;
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct PodArgs {
+pub struct PodArgs {
     /// Name of this pod, for example raftcache-0
     #[arg(long, value_name = "NAME", env = "POD_NAME")]
     pod: String,

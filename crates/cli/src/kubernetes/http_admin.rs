@@ -19,7 +19,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct HttpAdminArgs {
+pub struct HttpAdminArgs {
     /// HTTP address of a node
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:8081", value_parser = parse_address)]
     http: String,

@@ -10,6 +10,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::types::{OperationKind, Reason};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
 
