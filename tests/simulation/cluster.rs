@@ -27,6 +27,7 @@ use raftcache_node::{Environment, Node};
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{NodeStatus, ReplicaStatus, SharedService};
 use raftcache_storage::directory_level::{DirectoryLevel as _, MemoryLevel};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
@@ -568,6 +569,8 @@ impl Cluster {
 
     pub fn mitigations(&self, strategy: &str) -> u64 {
         let all = self.metrics.lock();
-        all.iter().map(|of| of.hot_key_mitigations.with_label_values(&[strategy]).get()).sum()
+        let counters =
+            all.iter().map(|metrics| &metrics.of::<ServiceMetrics>().hot_key_mitigations);
+        counters.map(|counter| counter.with_label_values(&[strategy]).get()).sum()
     }
 }

@@ -399,7 +399,7 @@ impl Nemesis {
     }
 
     /// Only once the others hold all that it acknowledged. With one that is behind it would be a majority that lacks
-    /// writes, which Raft does not survive (docs/internals/failures.md, "A log is shorter than it was").
+    /// writes, which Raft does not survive (docs/internals/failures.md, "A log loses acknowledged entries").
     async fn old_copy(&mut self) {
         let Some(backup) = self.backup.clone() else { return };
         let id = self.weak;

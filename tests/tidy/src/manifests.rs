@@ -29,7 +29,7 @@ const ORDER: &[(&str, &[&str])] = &[
 /// Crates that the core crate must not depend on, directly or not.
 const NOT_BELOW_CORE: [&str; 5] = ["tokio", "tonic", "prometheus", "openraft", "raftcache-client"];
 
-const USERS_OF_OPENRAFT: &[&str] = &["node", "raft"];
+const USERS_OF_OPENRAFT: &[&str] = &["raft"];
 
 struct Manifest {
     name: String,
