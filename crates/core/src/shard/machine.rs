@@ -380,7 +380,7 @@ impl Machine {
             _ if may_refuse => self.execute_if_fits(write, version),
             Command::Set(set) if is_owned => self.set_owned(set, version),
             Command::Transaction(steps) if is_owned => {
-                self.transaction_owned(steps, version, Fit::Certain, Some(idempotency_key.origin))
+                self.transaction_owned(steps, version, Fit::Certain)
             }
             command => self.execute(command, version),
         };

@@ -357,8 +357,8 @@ reasons! {
 
     /// The value does not fit into the reply. The limits are `limits.reads_reply_size_max`, `clients.grpc_reply_max`
     /// over gRPC, and 2 MiB per shard that the request also writes to. If the operation beyond those 2 MiB writes or
-    /// precedes a write, its transaction has no effect. With a request id, only a later write to the same key has that
-    /// result, also for the shard's part of a batch. Request fewer values.
+    /// precedes a write, its transaction has no effect, nor has its shard's part of a batch with a request id. Request
+    /// fewer values.
     #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max}")]
     ReplyTooLarge {
         /// Bytes of values, this operation's included.

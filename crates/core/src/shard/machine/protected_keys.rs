@@ -145,22 +145,15 @@ impl Machine {
             let writable = self.check_writable(std::slice::from_ref(command));
             return writable.map_or_else(Reply::Refused, |()| self.execute(command, version));
         }
-        let is_owned = || keys_of(command).all(|key| self.not_owned(key).is_none());
-        if let Command::Transaction(transaction) = command
-            && self.level >= Level::THREE
-            && is_owned()
-        {
-            let fit = if self.surely_fits(write) { Fit::Certain } else { Fit::Uncertain };
-            if fit == Fit::Uncertain {
-                self.reap(REAP_BEFORE_REFUSAL);
-            }
-            let origin = write.request_id.map(|idempotency_key| idempotency_key.origin);
-            return self.transaction_owned(transaction, version, fit, origin);
-        }
-        if self.surely_fits(write) || !is_owned() {
+        if self.surely_fits(write) || keys_of(command).any(|key| self.not_owned(key).is_some()) {
             return self.execute(command, version);
         }
         self.reap(REAP_BEFORE_REFUSAL);
+        if let Command::Transaction(transaction) = command
+            && self.level >= Level::THREE
+        {
+            return self.transaction_owned(transaction, version, Fit::Uncertain);
+        }
         // At level 2 a transaction's own trial nests in this one, and both count as work of the entry.
         let tried = self.trial(keys_of(command), Fit::Uncertain, |copy| {
             copy.execute(command, version);

@@ -1,8 +1,6 @@
 //! The loop over the steps of a transaction: at apply, in a trial, and on the overlay of scripts.
 //!
-//! No write may change the key of an earlier step that met a limit: `DEL` would remove what a refused `GET` did not return.
-
-use std::collections::BTreeSet;
+//! No write may run behind a step that met a limit: `DEL` would remove what a refused `GET` did not return.
 
 use super::{Due, Machine};
 use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
@@ -10,7 +8,7 @@ use crate::types::{Query, Refusal, Reply, TransactionStep};
 
 /// What happens to a transaction when a step meets a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum AtLimit<'a> {
+pub(super) enum AtLimit {
     /// It has no effect.
     Refuse,
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
@@ -18,9 +16,6 @@ pub(super) enum AtLimit<'a> {
     /// As `Refuse` for so many first steps. A later one fails alone. For a transaction without calls: the steps up to its
     /// last write, or none at levels 1 and 2.
     RefuseFirst(usize),
-    /// As `Refuse` for the marked steps: see `overwritten_steps`. Any other fails alone. For a transaction without calls
-    /// under a caller's request id: it may be a batch of independent operations, which the node cannot split.
-    RefuseMarked(&'a [bool]),
 }
 
 /// The replies of the steps that ran.
@@ -32,7 +27,7 @@ pub(super) struct StepsRun {
     pub(super) reply_bytes: usize,
 }
 
-impl AtLimit<'_> {
+impl AtLimit {
     /// Whether this refusal of step `at` ends its transaction. A call gives Redis's errors as replies, so any refusal
     /// of it is a limit.
     pub(super) fn stops_at(self, at: usize, step: &TransactionStep, refusal: &Refusal) -> bool {
@@ -42,28 +37,15 @@ impl AtLimit<'_> {
             AtLimit::Refuse => is_shared_limit || step.call().is_some(),
             AtLimit::Pause => is_shared_limit,
             AtLimit::RefuseFirst(count) => is_shared_limit && at < count,
-            AtLimit::RefuseMarked(marks) => is_shared_limit && marks[at],
         }
     }
-}
-
-/// For each step, whether a later write names one of its keys.
-pub(super) fn overwritten_steps(steps: &[TransactionStep]) -> Vec<bool> {
-    let (mut marks, mut written) = (vec![false; steps.len()], BTreeSet::<&[u8]>::new());
-    for (mark, step) in marks.iter_mut().zip(steps).rev() {
-        *mark = step.keys().any(|key| written.contains(&key[..]));
-        if step.write().is_some() {
-            written.extend(step.keys().map(|key| &key[..]));
-        }
-    }
-    marks
 }
 
 /// Passes each step to `run` with the bytes of the replies so far, until one meets a limit or `run` fails.
 #[inline]
 pub(super) fn run_steps(
     steps: &[TransactionStep],
-    at_limit: AtLimit<'_>,
+    at_limit: AtLimit,
     mut run: impl FnMut(&TransactionStep, &mut usize) -> Result<Reply, Refusal>,
 ) -> StepsRun {
     let (mut replies, mut reply_bytes) = (Vec::with_capacity(steps.len()), 0);

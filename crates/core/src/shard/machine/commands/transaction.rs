@@ -1,13 +1,12 @@
 //! `Transaction`: several operations on one shard, applied atomically.
 
-use crate::shard::machine::step_runner::{AtLimit, StepsRun, overwritten_steps, run_steps};
+use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
 use crate::shard::machine::trial::Fit;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
 use crate::types::{
-    CallOrigin, Command, Condition, Level, Origin, Refusal, Reply, Transaction, TransactionStep,
-    Version,
+    CallOrigin, Command, Condition, Level, Refusal, Reply, Transaction, TransactionStep, Version,
 };
 
 impl Machine {
@@ -17,17 +16,16 @@ impl Machine {
     pub(super) fn transaction(&mut self, transaction: &Transaction, version: u64) -> Reply {
         match transaction.keys().find_map(|key| self.not_owned(key)) {
             Some(refusal) => Reply::Refused(refusal),
-            None => self.transaction_owned(transaction, version, Fit::Certain, None),
+            None => self.transaction_owned(transaction, version, Fit::Certain),
         }
     }
 
-    /// As `transaction`, if all its slots are known to be owned. No step changes that. `origin` is that of its request id.
+    /// As `transaction`, if all its slots are known to be owned. No step changes that.
     pub(in crate::shard::machine) fn transaction_owned(
         &mut self,
         transaction: &Transaction,
         version: u64,
         fit: Fit,
-        origin: Option<Origin>,
     ) -> Reply {
         if let Some(reply) = self.check_owned_transaction(transaction) {
             return reply;
@@ -35,16 +33,11 @@ impl Machine {
         let steps = &transaction.steps[..];
         let mut calls = steps.iter().filter_map(TransactionStep::call).peekable();
         let has_calls = calls.peek().is_some();
-        let marks;
         let at_limit = match has_calls {
             true if self.budget.is_entry_full() => return Reply::Refused(Refusal::EntryFull),
             true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
             true => AtLimit::Refuse,
             false if self.level < Level::THREE => AtLimit::RefuseFirst(0),
-            false if origin == Some(Origin::Caller) && !self.replies_surely_fit(steps) => {
-                marks = overwritten_steps(steps);
-                AtLimit::RefuseMarked(&marks)
-            }
             false => {
                 let last_write = steps.iter().rposition(|step| step.write().is_some());
                 AtLimit::RefuseFirst(last_write.map_or(0, |at| at + 1))
@@ -55,7 +48,6 @@ impl Machine {
             _ if fit == Fit::Uncertain => true,
             AtLimit::Refuse => steps.len() > 1 && !self.is_far_from_limits(steps),
             AtLimit::RefuseFirst(count) => !self.replies_surely_fit(&steps[..count]),
-            AtLimit::RefuseMarked(marks) => marks.contains(&true),
             AtLimit::Pause => false,
         };
         let is_atomic = at_limit != AtLimit::Pause;
@@ -88,7 +80,7 @@ impl Machine {
         &mut self,
         steps: &[TransactionStep],
         first_version: u64,
-        at_limit: AtLimit<'_>,
+        at_limit: AtLimit,
     ) -> StepsRun {
         self.budget.request_work = 0;
         let mut next_version = first_version;

@@ -7,7 +7,7 @@ use super::script_rules::{eval, script};
 use super::*;
 use crate::types::RespValue::Integer;
 use crate::types::commands::StopCause;
-use crate::types::{CallOrigin, EvictionPolicy, IdempotencyKey, Origin};
+use crate::types::{CallOrigin, EvictionPolicy};
 
 const READ_THEN_DELETE: [&str; 4] = ["get a", "get b", "get x", "del x"];
 
@@ -63,31 +63,6 @@ fn a_read_behind_the_last_write_fails_alone() {
         [false, false, false, true, false]
     );
     assert_eq!(redis(&mut machine, "exists w"), Integer(1));
-}
-
-#[test]
-fn under_a_callers_id_a_step_fails_alone_unless_its_key_is_written_later() {
-    for policy in [EvictionPolicy::default(), EvictionPolicy::NoEviction] {
-        for (origin, third, last, fails_alone) in [
-            (Origin::Caller, "get c", "del a", true),
-            (Origin::Caller, "getdel c", "get c", true),
-            (Origin::Caller, "get c", "del c", false),
-            (Origin::Caller, "get c", "rename w c", false),
-            (Origin::Node, "get c", "del a", false),
-        ] {
-            let mut machine = with_large_values(Level::THREE, policy);
-            let steps = ["get a", "get b", third, "set w v", last].map(step).to_vec();
-            let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
-            let id = RequestId { session: 1, sequence: 1 };
-            let request_id = Some(IdempotencyKey { id, part: 0, origin, age_ms_max: None });
-            match apply(&mut machine, &at(0, vec![Write { request_id, command }])).remove(0) {
-                Reply::Transaction(replies) => assert!(fails_alone && is_too_large(&replies[2])),
-                reply => assert!(!fails_alone && is_too_large(&reply), "{third}, {last}"),
-            }
-            assert_eq!(redis(&mut machine, "exists w"), Integer(fails_alone.into()));
-            assert_eq!(redis(&mut machine, "strlen c"), Integer(1_000_000));
-        }
-    }
 }
 
 #[test]
