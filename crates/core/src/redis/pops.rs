@@ -59,11 +59,13 @@ fn row_removes(row: &Row) -> bool {
 #[inline]
 fn as_pop(command: &Command) -> Option<&Call> {
     let Command::Call(call) = command else { return None };
-    let finishes = || {
-        command_table::call_row(call.id)
-            .is_some_and(|row| matches!(row.if_abandoned, IfAbandoned::Finish))
-    };
-    (call.effect.returns_elements() && !finishes()).then_some(&**call)
+    (call.effect.returns_elements() && !finishes_if_abandoned(call)).then_some(&**call)
+}
+
+/// Whether the call takes effect although its client has left, so that nothing is put back.
+pub fn finishes_if_abandoned(call: &Call) -> bool {
+    command_table::call_row(call.id)
+        .is_some_and(|row| matches!(row.if_abandoned, IfAbandoned::Finish))
 }
 
 /// The command itself, or the writes of its transaction, with their indices.

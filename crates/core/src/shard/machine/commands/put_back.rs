@@ -1,6 +1,6 @@
 //! `PutBack`: returns the elements in the remembered reply of a pop to their key (docs/adr/0029-blocking.md).
 
-use crate::redis::pops::inverse_of;
+use crate::redis::pops::{finishes_if_abandoned, inverse_of};
 use crate::shard::keyspace::NEVER;
 use crate::shard::machine::Machine;
 use crate::shard::session::Slots;
@@ -15,6 +15,7 @@ impl Machine {
     pub(in crate::shard::machine) fn note_pop(&mut self, call: &Call, version: u64) {
         if call.effect == CallEffect::Pops
             && self.level >= Level::THREE
+            && !finishes_if_abandoned(call)
             && let Some(key) = call.keys.iter().find(|key| self.live_entry(key).is_some())
         {
             self.popped.on_pop(key, version);

@@ -52,3 +52,10 @@ fn no_part_of_its_transaction_is_put_back() {
         assert!(!is_revocable(&request(1, text).command), "{text}");
     }
 }
+
+#[test]
+fn it_displaces_no_record_of_a_pop_that_can_be_put_back() {
+    let machine = &mut shard(Level::THREE);
+    must(machine, "hgetdel h fields 2 a b");
+    assert!(machine.popped.is_empty());
+}
