@@ -17,6 +17,10 @@ use tokio_util::sync::CancellationToken;
 use crate::handle::Controller;
 use crate::timing::{POLL_INTERVAL, REPORT_TIMEOUT};
 
+/// Log targets, which users' filters may name.
+const LEVELS: &str = "raftcache_controller::shard_levels";
+const ROLES: &str = "raftcache_controller::shard_roles";
+
 /// A setting of the cluster that each shard logs. Each has its own task, so that none waits for another's retries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ShardSetting {
@@ -83,12 +87,13 @@ impl ShardSetting {
             return;
         };
         let led = LedShard { controller, table, shard, placement, group: &group };
-        let (action, result) = match self {
-            ShardSetting::Level => ("raise the level", led.raise_level().await),
-            ShardSetting::Role => ("set the role", led.set_role().await),
-        };
-        if let Err(error) = result {
-            tracing::debug!(shard = shard.0, %error, "cannot {action}; will retry");
+        match self {
+            ShardSetting::Level => led.raise_level().await.unwrap_or_else(|error| {
+                tracing::debug!(target: LEVELS, shard = shard.0, %error, "cannot raise the level; will retry");
+            }),
+            ShardSetting::Role => led.set_role().await.unwrap_or_else(|error| {
+                tracing::debug!(target: ROLES, shard = shard.0, %error, "cannot set the role; will retry");
+            }),
         }
     }
 }
@@ -171,7 +176,7 @@ async fn restore_level(controller: &Controller, table: &RoutingTable, service: &
     if let Some(level) = reached.filter(|level| *level > table.level)
         && let Err(error) = controller.raise_cluster(level, now() + REPORT_TIMEOUT).await
     {
-        tracing::info!(%error, "cannot finish the upgrade again; will retry");
+        tracing::info!(target: LEVELS, %error, "cannot finish the upgrade again; will retry");
         sleep(REPORT_TIMEOUT).await;
     }
 }

@@ -200,7 +200,7 @@ async fn a_deadline_that_passes_says_what_may_have_happened() {
 #[tokio::test]
 async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
     let (fake, metrics) = (Fake::new(), Metrics::new());
-    let front = FrontEnd::new("grpc", fake.clone(), FrontLimits::default(), &metrics);
+    let front = FrontEnd::new("grpc", fake, FrontLimits::default(), &metrics);
     let head = head(Arc::new(front));
     let asking = |timeout: &'static str| {
         let mut request = Request::new(());
