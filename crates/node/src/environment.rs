@@ -15,10 +15,10 @@ use raftcache_storage::directory_level::DirectoryLevel;
 use raftcache_storage::disk::{Disk, RealDisk};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
 use raftcache_storage::identity::{self, DirLock, Identity, boot_id};
-use raftcache_storage::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::raft_engine_wal;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::set_aside;
-use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::sled_wal;
 use raftcache_storage::wal::{self, FlushMode, Wal};
 use raftcache_storage::wal_slot::WalSlot;
 
@@ -241,10 +241,10 @@ fn open_engine(
     metrics: &Arc<Metrics>,
     mode: FlushMode,
 ) -> Result<Arc<dyn Wal>, wal::Error> {
-    Ok(match engine {
-        WalEngine::Sled => SledWal::open(dir, Arc::clone(metrics), mode)?,
-        WalEngine::RaftEngine => RaftEngineWal::open(dir, Arc::clone(metrics), mode)?,
-    })
+    match engine {
+        WalEngine::Sled => sled_wal::open_shared(dir, Arc::clone(metrics), mode),
+        WalEngine::RaftEngine => raft_engine_wal::open_shared(dir, Arc::clone(metrics), mode),
+    }
 }
 
 #[cfg(test)]

@@ -23,18 +23,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fmt, io};
 
 use parking_lot::Mutex;
 use protobuf::well_known_types::BytesValue;
 use raft_engine::{Command, Config, LogBatch, MessageExt, ReadableSize, RecoveryMode};
+use raftcache_base::metrics::Metrics;
 use raftcache_core::types::LogKey;
 use rustix::io::Errno;
 
 use crate::engine::{Change, Engine, LogPart, Numbered, ReclaimSizes, Visit, WriteLevel};
 use crate::engine_wal::EngineWal;
 use crate::raft_engine_directory::{self as directory, Directory, META};
-use crate::wal::Error;
+use crate::wal::{Error, FlushMode, Wal};
 use crate::{raft_engine_files as files, store_record as record};
 
 /// Key of a log's head.
@@ -48,6 +50,15 @@ const READ_BYTES: usize = 2 << 20;
 
 /// Write-ahead log of a node on raft-engine.
 pub type RaftEngineWal = EngineWal<RaftEngine>;
+
+/// Opens the log as a trait object, so that the engine compiles in this crate and not in each caller's.
+pub fn open_shared(
+    path: &Path,
+    metrics: Arc<Metrics>,
+    mode: FlushMode,
+) -> Result<Arc<dyn Wal>, Error> {
+    Ok(RaftEngineWal::open(path, metrics, mode)?)
+}
 
 /// Sizes of raft-engine's files, bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -392,14 +403,11 @@ impl Engine for RaftEngine {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use bytes::Bytes;
-    use raftcache_base::metrics::Metrics;
 
     use super::*;
     use crate::tests::wal_suite::{key, submit};
-    use crate::wal::{FlushMode, LogRecord, Wal, WalOp};
+    use crate::wal::{LogRecord, WalOp};
 
     #[test]
     fn a_full_disk_is_told_in_the_words_of_the_system() {

@@ -4,17 +4,19 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftcache_base::metrics::Metrics;
 use raftcache_core::types::LogKey;
 
 use crate::engine::{Change, Engine, LogPart, Visit, WriteLevel};
 use crate::engine_wal::EngineWal;
 use crate::sled_files::SledFiles;
 use crate::store_record as record;
-use crate::wal::Error;
 pub use crate::wal::FlushMode;
+use crate::wal::{Error, Wal};
 
 /// sled's page cache: the logs are read once, at open. Its default is 1 GiB.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;
@@ -28,6 +30,15 @@ const LOCK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Write-ahead log of a node on sled.
 pub type SledWal = EngineWal<Sled>;
+
+/// Opens the log as a trait object, so that the engine compiles in this crate and not in each caller's.
+pub fn open_shared(
+    path: &Path,
+    metrics: Arc<Metrics>,
+    mode: FlushMode,
+) -> Result<Arc<dyn Wal>, Error> {
+    Ok(SledWal::open(path, metrics, mode)?)
+}
 
 /// One sled database. sled gains nothing from concurrent flushes.
 #[derive(Debug)]

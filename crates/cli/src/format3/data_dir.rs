@@ -15,10 +15,10 @@ use raftcache_core::types::{GroupId, LogKey};
 use raftcache_storage::disk::{self, RealDisk};
 use raftcache_storage::engine::Engine as _;
 use raftcache_storage::identity::boot_id;
-use raftcache_storage::raft_engine_wal::{RaftEngine, RaftEngineWal};
+use raftcache_storage::raft_engine_wal::{self, RaftEngine};
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
-use raftcache_storage::sled_wal::{Sled, SledWal};
+use raftcache_storage::sled_wal::{self, Sled};
 use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles};
 use raftcache_storage::wal::{FlushMode, Wal};
 
@@ -220,8 +220,8 @@ fn open_copy(dir: &Path, name: &str, scratch: &Scratch) -> anyhow::Result<Arc<dy
         ))
     })?;
     let opened = match is_sled {
-        true => SledWal::open(&copy, Metrics::new(), FlushMode::Always).map(|wal| wal as _),
-        false => RaftEngineWal::open(&copy, Metrics::new(), FlushMode::Always).map(|wal| wal as _),
+        true => sled_wal::open_shared(&copy, Metrics::new(), FlushMode::Always),
+        false => raft_engine_wal::open_shared(&copy, Metrics::new(), FlushMode::Always),
     };
     opened.with_context(|| damaged(dir))
 }
