@@ -56,7 +56,7 @@ select_tier() {
 # Without cargo-nextest. Tests that start nodes mostly wait for them. They run in a lane beside the others, which keep
 # the processors busy; what the second lane says is shown when the first has ended.
 run_in_lanes() {
-  local first=(--lib --bins --examples --test features --test simulation) second=(--test cluster --test memory --test wal)
+  local first=(--lib --bins --examples --test simulation) second=(--test cluster --test memory --test wal)
   # Little is left of the second lane, and these tests mostly wait too.
   if [[ "$TIER" == quick ]]; then second+=(--test protocols); fi
   for file in tests/*/main.rs {crates/*,jepsen-like}/tests/*/main.rs; do

@@ -63,8 +63,7 @@ const FUNCTION_LINES_MAX: usize = 70;
 const LONG_FILES: [(&str, &str); 0] = [];
 
 /// Functions that may be longer, as file and name, and why.
-const LONG_FUNCTIONS: [(&str, &str, &str); 1] =
-    [("crates/base/src/metrics/mod.rs", "new", "one flat list of metrics, nothing to follow")];
+const LONG_FUNCTIONS: [(&str, &str, &str); 0] = [];
 
 #[test]
 fn imports_point_down() {

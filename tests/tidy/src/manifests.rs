@@ -165,3 +165,13 @@ fn the_server_alone_has_the_features_of_the_workspace() {
     alone.retain(|line| !all.contains(line));
     none(alone, "another member turns on more features of these crates");
 }
+
+/// Otherwise `make check` would compile libraries a second time.
+#[test]
+fn the_features_package_selects_those_of_the_workspace() {
+    let selected = dependencies(&["--package", "raftcache-features"]);
+    let mut missing = dependencies(&["--workspace"]);
+    // Nothing can depend on a package without a library.
+    missing.retain(|line| !selected.contains(line) && !line.starts_with("raftcache-simulation "));
+    none(missing, "tests/features/Cargo.toml lists the dependencies of all tests");
+}

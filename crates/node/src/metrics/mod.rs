@@ -1,7 +1,7 @@
 //! Metrics of the node's guards.
 
 #[cfg(test)]
-mod reference_page;
+mod tests;
 
 use std::sync::Arc;
 
