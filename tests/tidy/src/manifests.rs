@@ -132,7 +132,8 @@ fn dependencies(arguments: &[&str]) -> Vec<String> {
         .expect("cargo starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let lines = String::from_utf8(output.stdout).expect("cargo prints UTF-8");
-    lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    let packages = lines.lines().filter(|line| !line.is_empty());
+    packages.map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
 }
 
 #[test]
