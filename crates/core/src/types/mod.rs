@@ -19,6 +19,7 @@ pub mod packed_resp;
 pub mod reply;
 pub mod reply_record;
 pub mod request;
+mod request_limits;
 pub mod resp_value;
 pub mod script;
 pub mod section;
@@ -54,5 +55,6 @@ pub use operation::{
 pub use packed_resp::PackedResp;
 pub use raftcache_common::slot;
 pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
+pub use request_limits::RequestLimits;
 pub use resp_value::RespValue;
 pub use slot_set::SlotSet;

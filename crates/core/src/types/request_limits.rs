@@ -1,0 +1,65 @@
+//! How large one request may be (INV-8).
+//!
+//! Levels 1 and 2 have constants. From level 3 on, the controller decides the limits, and apply reads them from the log.
+//! Decoders know no level, and use `RequestLimits::CEILING`.
+
+use super::Level;
+use super::limits::{
+    TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
+};
+
+/// A request may have one step for this many bytes of its limit.
+const BYTES_PER_STEP: usize = 128;
+/// A request may touch this many times its limit.
+const WORK_FACTOR: usize = 16;
+
+/// The limits on one command, transaction or script.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RequestLimits {
+    /// Longest string value.
+    pub value_bytes: usize,
+    /// Keys, values and arguments together; also the writes of a script.
+    pub request_bytes: usize,
+    /// Values in the replies of a request that goes through the log.
+    pub reply_bytes: usize,
+    /// Steps of a transaction, and keys of a call or script.
+    pub steps: usize,
+    /// Stored bytes that the request touches.
+    pub work_bytes: usize,
+}
+
+impl RequestLimits {
+    /// The limits of levels 1 and 2. At level 3, a request within them takes the fast path.
+    pub const SMALL: Self = RequestLimits {
+        value_bytes: VALUE_BYTES_MAX,
+        request_bytes: TRANSACTION_BYTES_MAX,
+        reply_bytes: TRANSACTION_REPLY_BYTES_MAX,
+        steps: TRANSACTION_OPERATIONS_MAX,
+        work_bytes: TRANSACTION_WORK_BYTES_MAX,
+    };
+    pub const DEFAULT: Self = Self::new(64 << 20, 128 << 20);
+    pub const CEILING: Self = Self::new(512 << 20, 1 << 30);
+
+    /// The limits that follow from two sizes. None is below its value in `SMALL`.
+    pub const fn new(value_bytes: usize, request_bytes: usize) -> Self {
+        let request_bytes = larger(request_bytes, Self::SMALL.request_bytes);
+        RequestLimits {
+            value_bytes: larger(value_bytes, Self::SMALL.value_bytes),
+            request_bytes,
+            reply_bytes: larger(request_bytes, Self::SMALL.reply_bytes),
+            steps: request_bytes / BYTES_PER_STEP,
+            work_bytes: larger(request_bytes.saturating_mul(WORK_FACTOR), Self::SMALL.work_bytes),
+        }
+    }
+
+    /// The limits in force at `level`.
+    #[inline]
+    pub fn at(self, level: Level) -> Self {
+        if level < Level::THREE { Self::SMALL } else { self }
+    }
+}
+
+const fn larger(a: usize, b: usize) -> usize {
+    if a > b { a } else { b }
+}
