@@ -1,7 +1,7 @@
 //! SIGTERM and SIGINT stop the process gracefully; a second one stops it at once.
 
 use anyhow::Context;
-use raftcache_base::runtime::{task, watchdog};
+use raftcache_base::runtime::{heavy, task, watchdog};
 use raftcache_node::config::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -23,6 +23,7 @@ where
         workers => task::runtime(None, workers),
     };
     let runtime = runtime.context("cannot start the runtime")?;
+    heavy::use_threads();
     runtime.block_on(async {
         watchdog::watch_process(settings.watchdog()).context("cannot start the watchdog")?;
         let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
