@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::table::{RoutingTable, ShardPlacement};
 use crate::types::{
-    EvictionPolicy, Level, NodeId, Overdraft, ReplicaId, RoutingEpoch, SLOTS, SetEviction, ShardId,
+    EvictionPolicy, Level, NodeId, Overdraft, ReplicaId, RequestLimits, RoutingEpoch, SLOTS,
+    SetEviction, ShardId,
 };
 
 /// Largest limit in entries.
@@ -101,6 +102,12 @@ impl From<EvictionConfig> for SetEviction {
 }
 
 impl RoutingTable {
+    /// The limits on one request. The shards follow through their logs.
+    #[inline]
+    pub fn request_limits(&self) -> RequestLimits {
+        RequestLimits::DEFAULT.at(self.level)
+    }
+
     /// The settings that `shard` shall have. Slots that move count for both of their shards.
     pub fn eviction_of(&self, shard: ShardId) -> SetEviction {
         let slots = if self.eviction.entries_max == 0 { 0 } else { self.slots_involving(shard) };

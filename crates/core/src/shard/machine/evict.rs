@@ -8,7 +8,7 @@ use crate::redis::cause::Cause;
 use crate::shard::eviction::EvictionStep;
 use crate::shard::keyspace::{EntryId, EntryRef};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Level, Reply, SetEviction};
+use crate::types::{Level, Reply, RequestLimits, SetEviction};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -80,6 +80,12 @@ impl Machine {
 
     pub fn eviction(&self) -> SetEviction {
         self.order.settings()
+    }
+
+    /// The limits on one request, by the log.
+    #[inline]
+    pub fn request_limits(&self) -> RequestLimits {
+        RequestLimits::DEFAULT.at(self.level)
     }
 
     /// The entries that `entries_max` counts: all but the locks.
