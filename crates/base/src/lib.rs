@@ -6,6 +6,7 @@
 //! auth, tls, reply_budget   users; certificates; the memory that unsent replies may hold
 //! trace, diagnostics        spans and the slow log; CPU profiles, threads, the log filter at run time
 //! metrics                   the registry of a node's metrics
+//! spare_memory              the memory for large requests and replies
 //! runtime                   clocks, tasks, watches
 //! ```
 //!
@@ -18,6 +19,7 @@ pub mod metrics;
 pub mod pubsub;
 pub mod reply_budget;
 pub mod runtime;
+pub mod spare_memory;
 pub mod tls;
 pub mod trace;
 pub mod transport;

@@ -6,7 +6,7 @@ use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::types::limits::{
     WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
     WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
-    WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_TIER,
+    WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_SPARE_MEMORY, WHAT_TIER,
 };
 use raftcache_core::types::{
     Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
@@ -17,7 +17,7 @@ use crate::hot_keys::mitigator::WHAT_HOT_KEY;
 use crate::metrics::ServiceMetrics;
 
 /// Each limit's name in errors, and its label in metrics.
-const LIMITS: [(&str, &str); 24] = [
+const LIMITS: [(&str, &str); 25] = [
     ("requests in flight", "requests"),
     ("bytes in flight", "request_bytes"),
     ("milliseconds of waiting at the front end", "admission_delay"),
@@ -40,6 +40,7 @@ const LIMITS: [(&str, &str); 24] = [
     (WHAT_FILL_WAITERS_KEY, "key_waiters"),
     (WHAT_DISK_SPACE, "disk"),
     (WHAT_MEMORY, "memory"),
+    (WHAT_SPARE_MEMORY, "spare_memory"),
     (WHAT_LOG_WITHOUT_SNAPSHOT, "log"),
     (WHAT_TIER, "tier"),
 ];

@@ -8,20 +8,22 @@ use prometheus::{IntGauge, IntGaugeVec};
 
 use super::Section;
 use crate::metric_set;
+use crate::spare_memory::SpareMemory;
 
 metric_set! {
     /// The usage counters of all budgets, by name.
     pub struct Budgets(r) {
         /// parking_lot: locked when a node starts and when metrics are read.
         budgets: Arc<Mutex<Vec<BudgetGauge>>> = Arc::default();
+        pub spare: SpareMemory = SpareMemory::default();
         /// Memory in use: `process` (all memory that the kernel cannot reclaim), `replies`, `requests`, `http_bodies`,
-        /// `watches`, `resp_buffers`, `tracking`, `invalidations`, `pushes` or `subscriptions`.
+        /// `watches`, `resp_buffers`, `tracking`, `invalidations`, `pushes`, `subscriptions` or `spare`.
         #[metric(Section::Connections, "bytes")]
         used: IntGaugeVec = r.gauges("budget_used_bytes", "Bytes used of a budget", &["budget"]);
         /// The limits, in the order of `raftcache_budget_used_bytes`: `memory.process_max`, `clients.replies_size_max`,
         /// `admission.requests_size_max`, `clients.http_bodies_size_max`, `feed.buffers_size_max`,
         /// `resp.buffers_size_max`, [two shares](../guide/client-caching.md#limits), `resp.pubsub_size_max`, half of
-        /// that.
+        /// that, the memory for large requests.
         #[metric(Section::Connections, "bytes")]
         limits: IntGaugeVec = r.gauges("budget_max_bytes", "Limit of a budget", &["budget"]);
     }
@@ -46,6 +48,17 @@ impl Budgets {
         let gauge = self.used.with_label_values(&[name]);
         budgets.push(BudgetGauge { name, used: Arc::clone(&used), gauge });
         used
+    }
+
+    /// Sets the memory for large requests and replies.
+    pub fn limit_spare(&self, bytes_max: usize) {
+        let name = "spare";
+        self.spare.set_limit(bytes_max);
+        self.limits.with_label_values(&[name]).set(gauge_value(bytes_max));
+        let (used, gauge) = (self.spare.counter(), self.used.with_label_values(&[name]));
+        let mut budgets = self.budgets.lock();
+        budgets.retain(|budget| budget.name != name);
+        budgets.push(BudgetGauge { name, used, gauge });
     }
 
     /// Copies the counters to the gauges.

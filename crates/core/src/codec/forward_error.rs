@@ -44,6 +44,7 @@ const NAMES: &[&str] = &[
     "offset",
     crate::types::limits::WHAT_DISK_SPACE,
     crate::types::limits::WHAT_MEMORY,
+    crate::types::limits::WHAT_SPARE_MEMORY,
     crate::types::limits::WHAT_LOG_WITHOUT_SNAPSHOT,
     "bytes in flight",
     "milliseconds of queueing at the shard",

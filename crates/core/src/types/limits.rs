@@ -159,6 +159,8 @@ pub const WAL_MANIFEST_FULL_EVERY: u64 = 32;
 pub const WHAT_DISK_SPACE: &str = "space on the leader's disk (wal.reserve)";
 /// Names the exhausted resource when the process uses too much memory.
 pub const WHAT_MEMORY: &str = "memory of the process (memory.process_max)";
+/// Names the exhausted resource when other large requests hold the spare memory.
+pub const WHAT_SPARE_MEMORY: &str = "memory for large requests (memory.process_max)";
 /// Names the exhausted resource when values cannot leave memory.
 pub const WHAT_TIER: &str = "memory for values (the disk tier is full, failing or slow)";
 /// Names the exhausted resource when the log is full and no snapshot can be written.

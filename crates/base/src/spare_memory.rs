@@ -1,0 +1,219 @@
+//! The memory that a node keeps for large requests and replies. They reserve it before they buffer (INV-8).
+//!
+//! New reservations wait in order of arrival, and hold nothing meanwhile. A reservation that grows does hold memory, so
+//! two of them could wait for each other. Therefore one at a time may exceed the limit. The node then holds at most the
+//! limit and one request.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::time::Duration;
+
+use raftcache_core::types::Error;
+use raftcache_core::types::limits::WHAT_SPARE_MEMORY;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::timeout_at;
+
+use crate::runtime::clock::{Instant, now};
+
+/// Longest wait, whatever the caller's deadline.
+const WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// The spare memory of one node. Cheap to clone. The default has no limit.
+#[derive(Clone, Debug, Default)]
+pub struct SpareMemory(Arc<SparePool>);
+
+#[derive(Debug, Default)]
+struct SparePool {
+    /// 0 means no limit.
+    bytes_max: AtomicUsize,
+    /// Invariant: the sum over the live reservations.
+    used: Arc<AtomicUsize>,
+    /// A live reservation has grown past the limit.
+    is_overdrawn: AtomicBool,
+    /// tokio: fair, and held by the first new reservation while it waits.
+    queue: Mutex<()>,
+    released: Notify,
+}
+
+/// Reserved bytes; released on drop.
+#[derive(Debug)]
+#[must_use]
+pub struct SpareReservation {
+    pool: Arc<SparePool>,
+    bytes: usize,
+    overdraws: bool,
+}
+
+impl SpareMemory {
+    /// `Budgets::limit_spare` also reports the limit as a metric.
+    pub(crate) fn set_limit(&self, bytes_max: usize) {
+        self.0.bytes_max.store(bytes_max, SeqCst);
+        self.0.released.notify_waiters();
+    }
+
+    pub(crate) fn counter(&self) -> Arc<AtomicUsize> {
+        Arc::clone(&self.0.used)
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.0.used.load(SeqCst)
+    }
+
+    /// Waits until `bytes` fit, or nothing else is reserved. A caller that holds a reservation grows that instead.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` at the deadline, or after 10 s.
+    pub async fn reserve(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<SpareReservation, Error> {
+        let mut reservation = self.hold(0);
+        reservation.grow(bytes, deadline).await?;
+        Ok(reservation)
+    }
+
+    /// As `reserve`, without waiting.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if the bytes do not fit, or others wait.
+    pub fn try_reserve(&self, bytes: usize) -> Result<SpareReservation, Error> {
+        let mut reservation = self.hold(0);
+        reservation.try_grow(bytes)?;
+        Ok(reservation)
+    }
+
+    /// Counts bytes that are in memory already, without checking the limit.
+    pub fn hold(&self, bytes: usize) -> SpareReservation {
+        self.0.used.fetch_add(bytes, SeqCst);
+        SpareReservation { pool: Arc::clone(&self.0), bytes, overdraws: false }
+    }
+}
+
+impl SparePool {
+    fn exhausted(&self) -> Error {
+        Error::exhausted(WHAT_SPARE_MEMORY, self.bytes_max.load(SeqCst))
+    }
+}
+
+impl SpareReservation {
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Reserves `more` bytes. Cancel safe.
+    ///
+    /// # Errors
+    /// As `SpareMemory::reserve`. The reservation is unchanged.
+    pub async fn grow(&mut self, more: usize, deadline: Instant) -> Result<(), Error> {
+        if self.try_grow(more).is_ok() {
+            return Ok(());
+        }
+        // Boxed, so that the futures of callers stay small.
+        let waited =
+            Box::pin(timeout_at(deadline.min(now() + WAIT_MAX), self.wait_for(more))).await;
+        waited.map_err(|_| self.pool.exhausted())
+    }
+
+    /// As `grow`, without waiting.
+    ///
+    /// # Errors
+    /// As `SpareMemory::try_reserve`.
+    pub fn try_grow(&mut self, more: usize) -> Result<(), Error> {
+        let is_next = self.bytes > 0 || self.pool.queue.try_lock().is_ok();
+        if more == 0 || (is_next && self.take(more)) { Ok(()) } else { Err(self.pool.exhausted()) }
+    }
+
+    /// Releases all but `bytes`.
+    pub fn shrink_to(&mut self, bytes: usize) {
+        let freed = self.bytes.saturating_sub(bytes);
+        if freed == 0 {
+            return;
+        }
+        self.bytes -= freed;
+        self.pool.used.fetch_sub(freed, SeqCst);
+        if self.bytes == 0 && std::mem::take(&mut self.overdraws) {
+            self.pool.is_overdrawn.store(false, SeqCst);
+        }
+        self.pool.released.notify_waiters();
+    }
+
+    async fn wait_for(&mut self, more: usize) {
+        let pool = Arc::clone(&self.pool);
+        let _first = if self.bytes == 0 { Some(pool.queue.lock().await) } else { None };
+        loop {
+            // Created before the check, so that it sees every later release.
+            let released = pool.released.notified();
+            if self.take(more) {
+                return;
+            }
+            released.await;
+        }
+    }
+
+    fn take(&mut self, more: usize) -> bool {
+        let bytes_max = self.pool.bytes_max.load(SeqCst);
+        let fitting = |used: usize| {
+            used.checked_add(more).filter(|sum| bytes_max == 0 || used == 0 || *sum <= bytes_max)
+        };
+        if self.pool.used.fetch_update(SeqCst, SeqCst, fitting).is_err() {
+            if self.bytes == 0 || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
+                return false;
+            }
+            self.overdraws = true;
+            self.pool.used.fetch_add(more, SeqCst);
+        }
+        self.bytes += more;
+        true
+    }
+}
+
+impl Drop for SpareReservation {
+    fn drop(&mut self) {
+        self.shrink_to(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use raftcache_core::types::{Outcome, Reason};
+
+    use super::*;
+
+    fn spare(bytes_max: usize) -> (SpareMemory, Instant) {
+        let spare = SpareMemory::default();
+        spare.set_limit(bytes_max);
+        (spare, now() + 2 * WAIT_MAX)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reservations_wait_in_order_and_an_oversized_one_runs_alone() {
+        let (spare, deadline) = spare(100);
+        let first = spare.try_reserve(60).unwrap();
+        let mut oversized = Box::pin(spare.reserve(150, deadline));
+        assert!(oversized.as_mut().now_or_never().is_none());
+        assert!(spare.try_reserve(1).is_err(), "it would overtake");
+        drop(first);
+        let oversized = oversized.await.unwrap();
+        let error = spare.reserve(1, deadline).await.unwrap_err();
+        assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_SPARE_MEMORY, limit: 100 });
+        assert_eq!(error.outcome(), Outcome::Rejected);
+        drop(oversized);
+        assert_eq!(spare.used_bytes(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn growing_reservations_do_not_wait_for_each_other() {
+        let (spare, deadline) = spare(100);
+        let (mut first, mut second) = (spare.hold(50), spare.hold(50));
+        first.try_grow(10).unwrap();
+        first.try_grow(10).unwrap();
+        let mut waiting = Box::pin(second.grow(70, deadline));
+        assert!(waiting.as_mut().now_or_never().is_none(), "only one exceeds the limit");
+        drop(first);
+        waiting.await.unwrap();
+        assert_eq!(spare.used_bytes(), 120);
+    }
+}
