@@ -8,7 +8,8 @@
 
 use bytes::{BufMut as _, Bytes};
 use raftcache_core::redis::pubsub::ChannelMessage;
-use raftcache_core::types::limits::{CHANNEL_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::RequestLimits;
+use raftcache_core::types::limits::CHANNEL_BYTES_MAX;
 use raftcache_core::types::wire::{
     self, get_bytes, get_u8, get_u64, get_varint, put_bytes, put_varint,
 };
@@ -62,7 +63,7 @@ pub(super) fn decode_frame(
         let (channel, payload) = (get_bytes(input, WHAT)?, get_bytes(input, WHAT)?);
         if flags > SHARDED + HAS_RETRY_ID
             || channel.len() > CHANNEL_BYTES_MAX
-            || payload.len() > VALUE_BYTES_MAX
+            || payload.len() > RequestLimits::CEILING.value_bytes
         {
             return Err(wire::Error::Malformed { what: WHAT });
         }

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::frame::{Frame, Hello};
+use super::frame::{Frame, Hello, Status};
 use super::frame_socket::FrameSocket;
 use super::link::{Link, QueueStatus};
 use super::peer_security::PeerSecurity;
@@ -195,9 +195,21 @@ impl OutboundConnection {
             let frames = self.link.take(self.generation);
             self.metrics.peer_messages.inc();
             self.metrics.peer_frames.inc_by(frames.len() as u64);
-            frames.into_iter().for_each(|frame| self.socket.push(frame));
-            // The socket was flushed, so it holds only these frames.
-            self.metrics.peers.sent_bytes.inc_by(self.socket.unsent_bytes() as u64);
+            let mut bytes = 0;
+            for frame in frames {
+                if self.socket.has_room_for(&frame) {
+                    bytes += frame.size_bytes();
+                    self.socket.push(frame);
+                } else {
+                    let why = "too many large frames wait for the connection".into();
+                    self.link.answer(std::iter::once(Frame::answer(
+                        frame.id,
+                        Status::Refused,
+                        why,
+                    )))?;
+                }
+            }
+            self.metrics.peers.sent_bytes.inc_by(bytes as u64);
         }
         Ok(())
     }

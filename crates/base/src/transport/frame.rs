@@ -11,8 +11,10 @@
 use std::io;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use raftcache_core::types::GroupId;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_core::types::{GroupId, RequestLimits};
+
+use super::fragments::WINDOW_BYTES;
 
 /// The first bytes of a hello.
 pub const MAGIC: [u8; 4] = *b"RCPH";
@@ -20,6 +22,8 @@ pub const MAGIC: [u8; 4] = *b"RCPH";
 pub const HELLO_BYTES: usize = 32;
 /// Bytes of a frame before its payload.
 pub const HEAD_BYTES: usize = 18;
+/// Longest payload: the largest request or reply, with the framing of its steps.
+pub const PAYLOAD_BYTES_MAX: usize = RequestLimits::CEILING.request_bytes / 2 * 3;
 
 /// The handshake: the first message of each side.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,12 +69,18 @@ pub enum Status {
     Failed = 3,
     /// Neither a request nor a reply.
     Keepalive = 4,
+    /// The payload is the header of a frame that follows in `fragments`.
+    Large = 5,
+    /// The next bytes of that frame.
+    Fragment = 6,
+    /// Acknowledges one fragment.
+    Received = 7,
 }
 
 impl Status {
     fn from_tag(tag: u8) -> Option<Self> {
-        let all =
-            [Status::Request, Status::Answer, Status::Refused, Status::Failed, Status::Keepalive];
+        use Status::*;
+        let all = [Request, Answer, Refused, Failed, Keepalive, Large, Fragment, Received];
         all.into_iter().find(|status| *status as u8 == tag)
     }
 }
@@ -85,7 +95,7 @@ pub struct Frame {
     /// Tag of a `FrameKind`; 0 in answers.
     pub kind: u8,
     pub status: Status,
-    /// At most `FRAME_BYTES_MAX` bytes, together with `rest`.
+    /// At most `PAYLOAD_BYTES_MAX` bytes, together with `rest`.
     pub payload: Bytes,
     /// Further pieces of the payload, sent without a copy. Empty in a frame that was read.
     pub rest: Vec<Bytes>,
@@ -102,9 +112,20 @@ impl Frame {
         HEAD_BYTES + self.payload.len() + self.rest.iter().map(Bytes::len).sum::<usize>()
     }
 
+    /// Whether it travels in fragments.
+    pub fn is_large(&self) -> bool {
+        self.size_bytes() > HEAD_BYTES + FRAME_BYTES_MAX
+    }
+
+    /// Bytes that count against the limits of a connection. A large frame must not stop Raft's: its sender and its
+    /// handler bound its memory.
+    pub fn charged_bytes(&self) -> usize {
+        if self.is_large() { WINDOW_BYTES } else { self.size_bytes() }
+    }
+
     /// Appends the frame's header.
     pub fn put_head(&self, out: &mut BytesMut) {
-        let len = u32::try_from(self.size_bytes() - HEAD_BYTES).expect("at most FRAME_BYTES_MAX");
+        let len = u32::try_from(self.size_bytes() - HEAD_BYTES).expect("at most PAYLOAD_BYTES_MAX");
         out.put_u32_le(len);
         out.put_u32_le(self.group.0);
         out.put_u64_le(self.id);
@@ -116,10 +137,14 @@ impl Frame {
     ///
     /// # Errors
     /// The length exceeds `FRAME_BYTES_MAX`, or the status is unknown.
-    pub fn get_head(mut head: &[u8]) -> io::Result<(Self, usize)> {
+    pub fn get_head(head: &[u8]) -> io::Result<(Self, usize)> {
+        Self::get_head_within(head, FRAME_BYTES_MAX)
+    }
+
+    pub(super) fn get_head_within(mut head: &[u8], len_max: usize) -> io::Result<(Self, usize)> {
         let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         let len = head.get_u32_le() as usize;
-        if len > FRAME_BYTES_MAX {
+        if len > len_max {
             return Err(invalid(format!("a frame of {len} bytes")));
         }
         let (group, id, kind) = (GroupId(head.get_u32_le()), head.get_u64_le(), head.get_u8());
@@ -174,7 +199,7 @@ mod tests {
         };
         assert_eq!(head(FRAME_BYTES_MAX, 4), Ok(FRAME_BYTES_MAX));
         assert_eq!(head(FRAME_BYTES_MAX + 1, 0), Err("a frame of 8388609 bytes".to_owned()));
-        assert_eq!(head(0, 5), Err("status 5".to_owned()));
+        assert_eq!(head(0, 8), Err("status 8".to_owned()));
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Interval, MissedTickBehavior, interval};
 use tokio_util::io::poll_read_buf;
 
+use super::fragments::{Joiner, Splitter};
 use super::frame::{Frame, HEAD_BYTES, Status};
 use super::transport_options::PeerOptions;
 use crate::runtime::clock::{Instant, now};
@@ -30,6 +31,8 @@ pub struct FrameSocket<S> {
     input: BytesMut,
     /// A frame larger than `input`, with its own buffer and its full payload length.
     large: Option<(Frame, BytesMut, usize)>,
+    splitter: Splitter,
+    joiner: Joiner,
     /// Queued for writing, ahead of `gathered`.
     pieces: VecDeque<Bytes>,
     gathered: BytesMut,
@@ -57,6 +60,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             stream,
             input: BytesMut::new(),
             large: None,
+            splitter: Splitter::default(),
+            joiner: Joiner::default(),
             pieces: VecDeque::new(),
             gathered: BytesMut::new(),
             unsent_bytes: 0,
@@ -91,8 +96,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         };
         self.peer_active_at = now();
         while let Some(frame) = self.next_frame()? {
-            if frame.status != Status::Keepalive {
-                frames.push_back(frame);
+            match frame.status {
+                Status::Request | Status::Answer | Status::Refused | Status::Failed => {
+                    frames.push_back(frame)
+                }
+                Status::Keepalive => {}
+                Status::Large => self.joiner.begin(&frame.payload)?,
+                Status::Fragment => {
+                    frames.extend(self.joiner.add(&frame.payload)?);
+                    self.put(Frame::answer(0, Status::Received, Bytes::new()));
+                }
+                Status::Received => self.splitter.on_received()?,
             }
         }
         Poll::Ready(Ok(read > 0))
@@ -121,8 +135,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         Ok(None)
     }
 
+    /// False if `frame` would join too many large frames (INV-8).
+    pub fn has_room_for(&self, frame: &Frame) -> bool {
+        !(self.splitter.is_full() && self.splitter.takes(frame))
+    }
+
     /// Queues a frame for `poll_flush`.
     pub fn push(&mut self, frame: Frame) {
+        if self.splitter.takes(&frame) { self.splitter.push(frame) } else { self.put(frame) }
+    }
+
+    fn put(&mut self, frame: Frame) {
         self.unsent_bytes += frame.size_bytes();
         self.has_sent |= frame.status != Status::Keepalive;
         frame.put_head(&mut self.gathered);
@@ -143,7 +166,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
         self.unsent_bytes
     }
 
-    /// Writes what is queued. Ready when all of it is with the kernel.
+    /// Writes what is queued. Ready when all of it is with the kernel, except fragments that wait for `poll_read`
+    /// to see an acknowledgement.
     ///
     /// # Errors
     /// If the connection broke.
@@ -152,6 +176,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> FrameSocket<S> {
             // First: a write into the stream's buffer would count as progress of the peer.
             ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
             (self.is_buffering, self.is_blocked, self.peer_active_at) = (false, false, now());
+        }
+        while let Some(frame) = self.splitter.next_frame() {
+            self.put(frame);
         }
         if !self.gathered.is_empty() {
             self.pieces.push_back(self.gathered.split().freeze());

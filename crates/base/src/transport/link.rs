@@ -12,7 +12,7 @@ use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
-use super::frame::{Frame, Status};
+use super::frame::{Frame, PAYLOAD_BYTES_MAX, Status};
 use super::transport_options::PeerOptions;
 use super::{Error, FrameKind, Pieces};
 use crate::runtime::clock::Instant;
@@ -119,11 +119,11 @@ impl Link {
         kind: FrameKind,
         payload: Pieces,
     ) -> Result<(u64, oneshot::Receiver<CallResult>), Error> {
-        if payload.size_bytes() > FRAME_BYTES_MAX {
+        if payload.size_bytes() > PAYLOAD_BYTES_MAX {
             return Err(Error::Refused {
                 peer: self.peer,
                 detail: format!(
-                    "a frame of {} bytes is over the limit of {FRAME_BYTES_MAX}",
+                    "a frame of {} bytes is over the limit of {PAYLOAD_BYTES_MAX}",
                     payload.size_bytes()
                 ),
             });
@@ -136,12 +136,12 @@ impl Link {
         let Pieces { first: payload, rest } = payload;
         let frame = Frame { id, group, kind: kind.tag(), status: Status::Request, payload, rest };
         if state.queue.len() >= self.queue_frames_max
-            || state.queue_bytes + frame.size_bytes() > self.queue_bytes_max
+            || state.queue_bytes + frame.charged_bytes() > self.queue_bytes_max
         {
             return Err(self.unreachable("queue full"));
         }
         state.next_id += 1;
-        state.queue_bytes += frame.size_bytes();
+        state.queue_bytes += frame.charged_bytes();
         state.queue.push_back(frame);
         let (sender, answer) = oneshot::channel();
         state.waiting.insert(id, PendingCall { answer: sender, sent: false });
@@ -177,7 +177,7 @@ impl Link {
         while state.generation == generation
             && let Some(frame) = state.queue.front()
         {
-            let size = frame.size_bytes();
+            let size = frame.charged_bytes();
             if !frames.is_empty() && bytes + size > FRAME_BYTES_MAX {
                 break;
             }
@@ -259,9 +259,11 @@ impl Link {
             Status::Answer => Ok(Ok(frame.payload)),
             Status::Refused => Ok(Err(Error::Refused { peer: self.peer, detail: text() })),
             Status::Failed => Ok(Err(Error::NoAnswer { peer: self.peer, detail: text() })),
-            Status::Request | Status::Keepalive => {
-                Err(format!("malformed answer: {:?}", frame.status))
-            }
+            Status::Request
+            | Status::Keepalive
+            | Status::Large
+            | Status::Fragment
+            | Status::Received => Err(format!("malformed answer: {:?}", frame.status)),
         }
     }
 

@@ -8,6 +8,7 @@
 pub mod cluster_clock;
 pub mod cluster_secret;
 pub mod dial;
+mod fragments;
 pub mod frame;
 pub mod frame_socket;
 pub mod link;
@@ -211,8 +212,8 @@ pub trait Handler: Send + Sync + 'static {
 /// is known to be down fails at once.
 pub trait Transport: Send + Sync + Debug + 'static {
     /// Sends a frame and waits for the answer until `deadline`. The frame is queued before the
-    /// returned future is first polled, so calls made in order are delivered in order. Dropping
-    /// the future withdraws a frame that was not yet sent.
+    /// returned future is first polled, so calls made in order are delivered in order, except that
+    /// others may pass a frame that travels in `fragments`. Dropping the future withdraws a frame that was not yet sent.
     fn call(
         &self,
         to: NodeId,

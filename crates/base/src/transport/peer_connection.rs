@@ -15,7 +15,7 @@ use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
 
 use super::UNKNOWN_KIND;
-use super::frame::{Frame, Status};
+use super::frame::{Frame, PAYLOAD_BYTES_MAX, Status};
 use super::frame_socket::FrameSocket;
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
@@ -114,7 +114,7 @@ impl InboundConnection {
                 let what = format!("a request of status {:?}", frame.status);
                 return Err(io::Error::new(io::ErrorKind::InvalidData, what));
             }
-            let (id, size_bytes) = (frame.id, frame.size_bytes());
+            let (id, size_bytes) = (frame.id, frame.charged_bytes());
             let Some(kind) = FrameKind::from_tag(frame.kind) else {
                 let refusal = PeerRefusal(format!("{UNKNOWN_KIND} {}", frame.kind));
                 self.finish(id, Ok(Err(refusal)));
@@ -168,9 +168,10 @@ impl InboundConnection {
     /// Puts a handler's answer into the outbox.
     fn finish(&mut self, id: u64, answer: HandlerResult) {
         let (status, payload) = match answer {
-            Ok(Ok(payload)) if payload.len() > FRAME_BYTES_MAX => {
+            Ok(Ok(payload)) if payload.len() > PAYLOAD_BYTES_MAX => {
                 let size = payload.len();
-                let text = format!("an answer of {size} bytes is over the limit {FRAME_BYTES_MAX}");
+                let text =
+                    format!("an answer of {size} bytes is over the limit {PAYLOAD_BYTES_MAX}");
                 (Status::Failed, Bytes::from(text))
             }
             Ok(Ok(payload)) => (Status::Answer, payload),
@@ -187,7 +188,11 @@ impl InboundConnection {
                 (Status::Failed, Bytes::from_static(b"its handler panicked"))
             }
         };
-        let frame = Frame::answer(id, status, payload);
+        let mut frame = Frame::answer(id, status, payload);
+        if !self.socket.has_room_for(&frame) {
+            let why = "too many large answers wait for the connection".into();
+            frame = Frame::answer(id, Status::Failed, why);
+        }
         self.outbox_bytes += frame.size_bytes();
         self.outbox.push_back(frame);
     }

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
-use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
 use tokio::sync::oneshot;
 
+use super::frame::PAYLOAD_BYTES_MAX;
 use super::sim_link::{SimLink, SimRequest};
 use super::{Error, FrameKind, Handler, SharedTransport, Transport};
 use crate::runtime::clock::{Instant, now};
@@ -203,9 +203,10 @@ impl SimNetwork {
         kind: FrameKind,
         payload: Bytes,
     ) -> Result<oneshot::Receiver<Result<Bytes, Error>>, Error> {
-        if payload.len() > FRAME_BYTES_MAX {
+        if payload.len() > PAYLOAD_BYTES_MAX {
             let size = payload.len();
-            let detail = format!("a frame of {size} bytes is over the limit of {FRAME_BYTES_MAX}");
+            let detail =
+                format!("a frame of {size} bytes is over the limit of {PAYLOAD_BYTES_MAX}");
             return Err(Error::Refused { peer: to, detail });
         }
         let unreachable = |detail: &str| Error::Unreachable { peer: to, detail: detail.to_owned() };

@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::metrics::Metrics;
 use crate::runtime::clock::{Instant, now};
-use crate::transport::frame::{Frame, HELLO_BYTES, Hello, Status};
+use crate::transport::frame::{Frame, HELLO_BYTES, Hello, PAYLOAD_BYTES_MAX, Status};
 use crate::transport::frame_socket::FrameSocket;
 use crate::transport::server::PeerService;
 use crate::transport::tcp_peer::TcpTransport;
@@ -301,14 +301,15 @@ async fn the_queue_is_bounded_by_frames_and_by_bytes() {
 
 #[tokio::test]
 async fn frames_and_answers_over_the_limit_are_refused() {
-    let handler = Serve(|_, _, _| async { Ok(Bytes::from(vec![0; FRAME_BYTES_MAX + 1])) }.boxed());
+    let handler =
+        Serve(|_, _, _| async { Ok(Bytes::from(vec![0; PAYLOAD_BYTES_MAX + 1])) }.boxed());
     let big = node(Arc::new(handler)).await;
     let (transport, _) = transport_to(big.address, PeerOptions::default());
-    let over = detail(call(&transport, vec![0; FRAME_BYTES_MAX + 1]).await);
-    assert_eq!(over, "refused: a frame of 8388609 bytes is over the limit of 8388608");
+    let over = detail(call(&transport, vec![0; PAYLOAD_BYTES_MAX + 1]).await);
+    assert_eq!(over, "refused: a frame of 1610612737 bytes is over the limit of 1610612736");
     // The handler ran, so what it did is unknown.
     let answer = detail(call(&transport, "x").await);
-    assert_eq!(answer, "no answer: an answer of 8388609 bytes is over the limit 8388608");
+    assert_eq!(answer, "no answer: an answer of 1610612737 bytes is over the limit 1610612736");
 
     let node = node(echo()).await;
     let (transport, _) = transport_to(node.address, PeerOptions::default());
@@ -317,6 +318,19 @@ async fn frames_and_answers_over_the_limit_are_refused() {
     for answer in join_all(calls).await {
         assert_eq!(answer.unwrap(), largest);
     }
+}
+
+#[tokio::test]
+async fn large_frames_and_answers_travel_in_fragments_and_others_pass_them() {
+    let node = node(echo()).await;
+    let (transport, _) = transport_to(node.address, PeerOptions::default());
+    let large = Bytes::from(Vec::from_iter(0..251_u8).repeat(40_000));
+    let mut calls = join_all((0..3).map(|_| call(&transport, large.clone())));
+    let deadline = now() + Duration::from_secs(60);
+    let small = transport.call(NodeId(2), GroupId(99), FrameKind::Vote, "x".into(), deadline);
+    assert_eq!(small.await.unwrap(), "x");
+    assert!((&mut calls).now_or_never().is_none());
+    assert!(calls.await.into_iter().all(|answer| answer.unwrap() == large));
 }
 
 #[tokio::test]
