@@ -6,5 +6,6 @@ pub mod forward;
 mod forward_error;
 pub mod forward_timing;
 pub mod log_record;
+pub mod part_record;
 pub mod resp;
 pub mod wait_frames;

@@ -2,3 +2,4 @@
 
 pub mod mutant;
 pub mod probe;
+pub mod tiny;
