@@ -12,6 +12,7 @@ mod feed_hooks;
 mod feed_reads;
 mod key_access;
 mod late_answer;
+mod long_requests;
 mod outgoing;
 mod overdraft;
 mod overlay;
@@ -353,6 +354,9 @@ impl Machine {
         let is_step = matches!(write.command, Command::Migrate(_));
         let may_refuse = self.order.settings().policy.protects_keys() || self.is_follower();
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
+            if let Some(refusal) = self.check_budget(&write.command) {
+                return Reply::Refused(refusal);
+            }
             return match may_refuse {
                 true => self.execute_if_fits(write, version),
                 false => self.execute(&write.command, version),
@@ -369,6 +373,9 @@ impl Machine {
                 return Reply::Refused(Refusal::SessionExpired);
             }
             RetryStatus::New => {}
+        }
+        if let Some(refusal) = self.check_budget(&write.command) {
+            return Reply::Refused(refusal);
         }
         let pops = is_pop(&write.command);
         if pops && let Err(refusal) = self.admit_pop(idempotency_key.origin) {

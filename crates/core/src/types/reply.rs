@@ -240,9 +240,16 @@ pub enum Refusal {
     PopRepliesFull,
     /// The shard belongs to a follower cluster.
     ReadOnly { source_addrs: Box<str> },
+    /// The write exceeds the budget of an ordinary entry. The leader proposes it again in a long one. Level 3.
+    NeedsLong,
 }
 
 impl Refusal {
+    /// Whether the request met its limit on work or on replies, which its steps share.
+    pub fn is_over_budget(&self) -> bool {
+        matches!(self, Refusal::ReplyTooLarge { .. } | Refusal::TooMuchWork { .. })
+    }
+
     /// True if the same write, under the same request id, may be applied later.
     pub fn is_transient(&self) -> bool {
         match self {
@@ -251,6 +258,7 @@ impl Refusal {
             | Refusal::NoWallTime
             | Refusal::OutOfMemory
             | Refusal::EntryFull
+            | Refusal::NeedsLong
             | Refusal::PopRepliesFull
             | Refusal::ReadOnly { .. }
             | Refusal::RunAgain { .. }
@@ -291,7 +299,7 @@ impl From<Refusal> for Error {
             Refusal::PopRepliesFull => return Error::exhausted(WHAT_POP_REPLIES, POP_REPLIES_BYTES_MAX),
             Refusal::ReadOnly { source_addrs } => Reason::ReadOnly { source_addrs: source_addrs.into() },
             Refusal::OutOfMemory => Reason::OutOfMemory,
-            Refusal::RunAgain { .. } | Refusal::EntryFull => Reason::ScriptNotRun,
+            Refusal::RunAgain { .. } | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
             Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
             Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },

@@ -8,8 +8,8 @@ use crate::types::commands::StopCause;
 use crate::types::limits::{SCAN_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::types::wire::{self, Error};
 use crate::types::{
-    Answer, Deadline, Found, Keys, Meta, PackedResp, Refusal, Reply, RoutingEpoch, SLOTS, Slot,
-    Value, ValueKind, Version,
+    Answer, Deadline, Found, Keys, Meta, PackedResp, Refusal, Reply, RequestLimits, RoutingEpoch,
+    SLOTS, Slot, Value, ValueKind, Version,
 };
 
 const WHAT: &str = "reply";
@@ -111,6 +111,7 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::ScriptStopped { .. }) => 39,
         Reply::Refused(Refusal::OutOfMemory) => 40,
         Reply::Refused(Refusal::EntryFull) => 42,
+        Reply::Refused(Refusal::NeedsLong) => 43,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
         Reply::Refused(Refusal::ReadOnly { .. }) => 50,
     }
@@ -141,6 +142,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::OutdatedToken
         | Refusal::OutOfMemory
         | Refusal::EntryFull
+        | Refusal::NeedsLong
         | Refusal::PopRepliesFull
         | Refusal::NoWallTime => {}
         Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
@@ -179,8 +181,8 @@ pub fn get_reply_of(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
     if tag != 23 {
         return get_plain(tag, input);
     }
-    let count = get_count(input, TRANSACTION_OPERATIONS_MAX)?;
-    let mut replies = Vec::with_capacity(count.min(input.len()));
+    let count = get_count(input, RequestLimits::CEILING.steps)?;
+    let mut replies = Vec::with_capacity(count.min(TRANSACTION_OPERATIONS_MAX));
     for _ in 0..count {
         let tag = wire::get_u8(input, WHAT)?;
         replies.push(get_plain(tag, input)?);
@@ -247,6 +249,7 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         41 => Reply::Refused(Refusal::PopRepliesFull),
         50 => Reply::Refused(get_read_only(input)?),
         42 => Reply::Refused(Refusal::EntryFull),
+        43 => Reply::Refused(Refusal::NeedsLong),
         40 => Reply::Refused(Refusal::OutOfMemory),
         39 => Reply::Refused(Refusal::ScriptStopped {
             cause: StopCause::decode(input)?,

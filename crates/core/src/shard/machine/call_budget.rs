@@ -10,10 +10,9 @@ use crate::collection::CollectionRef;
 use crate::redis::error_reply::error_reply;
 use crate::types::database::client_key;
 use crate::types::limits::{
-    BATCH_WORK_BYTES_MAX, REPLY_ELEMENT_BYTES, TRANSACTION_REPLY_BYTES_MAX,
-    TRANSACTION_WORK_BYTES_MAX, WORK_SCAN_BYTES, logical_bytes,
+    BATCH_WORK_BYTES_MAX, REPLY_ELEMENT_BYTES, WORK_SCAN_BYTES, logical_bytes,
 };
-use crate::types::{CollectionType, Refusal, RespValue};
+use crate::types::{CollectionType, Level, Refusal, RequestLimits, RespValue};
 
 /// The counts that outlast one call. None of them passes from one log entry to the next.
 #[derive(Debug, Default)]
@@ -22,6 +21,8 @@ pub(super) struct CallBudget {
     pub(super) entry_work: usize,
     /// Work of the calls of the current command, transaction or script.
     pub(super) request_work: usize,
+    /// Set in a long entry, and in the overlay of scripts from level 3 on.
+    pub(super) long_limits: Option<RequestLimits>,
     /// Set in the overlay of scripts, which has other limits than its shard.
     pub(super) shard_collection_bytes_max: Option<u64>,
     /// Counts the calls that were read outside the log, so that `SRANDMEMBER` varies in an idle shard. Apply never reads it.
@@ -31,7 +32,7 @@ pub(super) struct CallBudget {
 impl CallBudget {
     /// Whether further requests with calls must wait for another log entry.
     pub(super) fn is_entry_full(&self) -> bool {
-        self.entry_work > BATCH_WORK_BYTES_MAX
+        self.entry_work > self.long_limits.map_or(BATCH_WORK_BYTES_MAX, |limits| limits.work_bytes)
     }
 }
 
@@ -39,6 +40,8 @@ impl CallBudget {
 pub(super) struct CallMeter {
     work: Cell<usize>,
     reply_bytes: Cell<usize>,
+    work_max: usize,
+    reply_bytes_max: usize,
     refusal: Cell<Option<Refusal>>,
 }
 
@@ -49,21 +52,28 @@ fn add(count: &Cell<usize>, elements: usize, bytes_each: usize, bytes: usize) ->
 }
 
 impl CallMeter {
-    pub(super) fn new(work: usize, reply_bytes: usize) -> Self {
+    pub(super) fn new(limits: RequestLimits, work: usize, reply_bytes: usize) -> Self {
         let (work, reply_bytes) = (work.into(), reply_bytes.into());
-        CallMeter { work, reply_bytes, refusal: Cell::new(None) }
+        CallMeter {
+            work,
+            reply_bytes,
+            work_max: limits.work_bytes,
+            reply_bytes_max: limits.reply_bytes,
+            refusal: Cell::new(None),
+        }
     }
 
     /// The work so far. A charge beyond the limit was not carried out.
     pub(super) fn work(&self) -> usize {
-        self.work.get().min(TRANSACTION_WORK_BYTES_MAX)
+        self.work.get().min(self.work_max)
     }
 
     /// Notes why the call cannot go on, and returns the error that ends its function.
     #[cold]
     pub(super) fn refuse(&self, refusal: Refusal) -> RespValue {
         self.refusal.set(Some(refusal.clone()));
-        limit_error(refusal)
+        // The runner replaces this error by the refusal.
+        limit_error(refusal, Level::TWO)
     }
 
     pub(super) fn take_refusal(&self) -> Option<Refusal> {
@@ -78,7 +88,7 @@ impl CallMeter {
         bytes: usize,
     ) -> Result<(), RespValue> {
         let bytes = add(&self.work, elements, bytes_each, bytes) as u64;
-        let bytes_max = TRANSACTION_WORK_BYTES_MAX as u64;
+        let bytes_max = self.work_max as u64;
         if bytes > bytes_max {
             return Err(self.refuse(Refusal::TooMuchWork { bytes, bytes_max }));
         }
@@ -88,26 +98,27 @@ impl CallMeter {
     #[inline]
     pub(super) fn charge_reply(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
         let total = add(&self.reply_bytes, elements, REPLY_ELEMENT_BYTES, bytes);
-        check_reply(total).map_err(|refusal| self.refuse(refusal))?;
+        self.check_reply(total).map_err(|refusal| self.refuse(refusal))?;
         self.charge_work(elements, WORK_SCAN_BYTES, bytes)
+    }
+
+    /// Checks the bytes of all replies of a request.
+    #[inline]
+    pub(super) fn check_reply(&self, total: usize) -> Result<(), Refusal> {
+        let (bytes, bytes_max) = (total as u64, self.reply_bytes_max as u64);
+        if bytes > bytes_max { Err(Refusal::ReplyTooLarge { bytes, bytes_max }) } else { Ok(()) }
     }
 }
 
-/// Checks the bytes of all replies of a request.
-#[inline]
-pub(super) fn check_reply(total: usize) -> Result<(), Refusal> {
-    let (bytes, bytes_max) = (total as u64, TRANSACTION_REPLY_BYTES_MAX as u64);
-    if bytes > bytes_max { Err(Refusal::ReplyTooLarge { bytes, bytes_max }) } else { Ok(()) }
-}
-
-/// The error of a call that exceeds a limit by itself.
-pub(super) fn limit_error(refusal: Refusal) -> RespValue {
+/// The error of a call that exceeds a limit by itself. Replies are replicated, so levels 1 and 2 keep their texts.
+pub(super) fn limit_error(refusal: Refusal, level: Level) -> RespValue {
+    let setting = if level < Level::THREE { "" } else { " (limits.request_max)" };
     match refusal {
         Refusal::ReplyTooLarge { bytes_max, .. } => RespValue::error(format!(
-            "ERR reply: takes more than {bytes_max} bytes; ask for fewer elements, by a range, a count or a scan"
+            "ERR reply: takes more than {bytes_max} bytes{setting}; ask for fewer elements, by a range, a count or a scan"
         )),
         Refusal::TooMuchWork { bytes_max, .. } => RespValue::error(format!(
-            "ERR work: the command touches more than {bytes_max} bytes; use smaller ranges or keys"
+            "ERR work: the command touches more than {bytes_max} bytes{setting}; use smaller ranges or keys"
         )),
         other => error_reply(&other.into()),
     }

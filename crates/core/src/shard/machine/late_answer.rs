@@ -13,6 +13,7 @@ use super::overlay::Overlay;
 use super::value_pins::ValuePins;
 use crate::shard::keyspace::EntryRef;
 use crate::shard::tiered::{PinnedValue, StoredValue, TieredValue};
+use crate::types::limits::BATCH_WORK_BYTES_MAX;
 use crate::types::{Answer, Call, PackedResp, RespValue};
 
 /// The missing part of one answer of `Machine::read_all_lazily`.
@@ -21,6 +22,7 @@ pub struct LateAnswer {
     index: usize,
     pins: Vec<PinnedValue>,
     read: LateRead,
+    is_long: bool,
 }
 
 #[derive(Debug)]
@@ -37,10 +39,19 @@ impl LateAnswer {
         self.index
     }
 
-    /// Bytes of the value that `finish` adds to the answer. A call on strings returns only numbers.
+    /// Whether `finish` exceeds the budget of an ordinary read, and belongs outside the runtime.
+    pub fn is_long(&self) -> bool {
+        self.is_long
+    }
+
+    /// Bytes of the value that `finish` adds to the answer; for a call on collections, their sizes. A call on strings
+    /// returns only numbers.
     pub fn reply_bytes(&self) -> usize {
         match &self.read {
             LateRead::Value(_, range) => range.len(),
+            LateRead::Call { call, keys, .. } if call.effect.returns_data() => {
+                keys.held_bytes(call)
+            }
             LateRead::Call { .. } => 0,
         }
     }
@@ -49,7 +60,9 @@ impl LateAnswer {
     pub fn work_bytes(&self) -> usize {
         match &self.read {
             LateRead::Value(value, _) => value.plain_len(),
-            LateRead::Call { keys, .. } => keys.entries().map(|entry| entry.value_len()).sum(),
+            LateRead::Call { keys, .. } => {
+                keys.entries().map(|entry| entry.value_len().max(entry.tree_bytes())).sum()
+            }
         }
     }
 
@@ -95,7 +108,12 @@ impl LateSink<'_> {
         }
         let range = range.unwrap_or(0..value.plain_len());
         let pins = Vec::from_iter(value.cold().map(TieredValue::pin));
-        self.late.push(LateAnswer { index: self.index, pins, read: LateRead::Value(value, range) });
+        self.late.push(LateAnswer {
+            index: self.index,
+            pins,
+            read: LateRead::Value(value, range),
+            is_long: false,
+        });
         Bytes::new()
     }
 }
@@ -122,12 +140,32 @@ impl Machine {
         needed.add_call(call);
         needed.note_reads();
         if needed.are_loaded() {
-            return self.read_reply(call, seed, work);
+            return self.read_briefly(call, seed, work, sink);
         }
         *work += needed.bytes;
+        let is_long = self.may_go_long() && self.held_bytes(call) > BATCH_WORK_BYTES_MAX;
+        self.read_later(call, seed, needed.pins, is_long, sink)
+    }
+
+    /// Leaves a call that has exceeded the budget of an ordinary read to a late answer. Returns its placeholder.
+    #[cold]
+    pub(super) fn read_long(&self, call: &Arc<Call>, seed: u64, sink: LateSink<'_>) -> PackedResp {
+        let mut needed = ValuePins::new(self);
+        needed.add_call(call);
+        self.read_later(call, seed, needed.pins, true, sink)
+    }
+
+    fn read_later(
+        &self,
+        call: &Arc<Call>,
+        seed: u64,
+        pins: Vec<PinnedValue>,
+        is_long: bool,
+        sink: LateSink<'_>,
+    ) -> PackedResp {
         let keys = Box::new(Overlay::for_trial(self, call.keys.iter()).machine);
         let read = LateRead::Call { call: Arc::clone(call), keys, seed };
-        sink.late.push(LateAnswer { index: sink.index, pins: needed.pins, read });
+        sink.late.push(LateAnswer { index: sink.index, pins, read, is_long });
         PackedResp::new(&RespValue::Null)
     }
 }

@@ -49,6 +49,8 @@ impl Overlay {
         (machine.log_time_ms, machine.wall_offset_ms) = (shard.log_time_ms, shard.wall_offset_ms);
         machine.budget.shard_collection_bytes_max = Some(shard.collection_bytes_max());
         machine.advance_log_time(batch);
+        // Scripts have their own thread, so they need no first attempt.
+        machine.budget.long_limits = shard.may_go_long().then(|| shard.request_limits());
         Overlay {
             machine,
             loaded: BTreeSet::new(),
@@ -69,6 +71,7 @@ impl Overlay {
         trial.machine.bytes_max = shard.bytes_max;
         trial.machine.budget.shard_collection_bytes_max = shard.budget.shard_collection_bytes_max;
         trial.machine.budget.entry_work = shard.budget.entry_work;
+        trial.machine.budget.long_limits = shard.budget.long_limits;
         for key in keys {
             if let (Some(entry), None) = (shard.entry(key), trial.machine.entry(key)) {
                 trial.machine.insert(&entry);

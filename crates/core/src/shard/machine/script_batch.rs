@@ -19,7 +19,9 @@ use crate::types::limits::{
     BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, SCRIPT_BUSY_MS,
 };
 use crate::types::script::Interpreter;
-use crate::types::{Batch, Command, Origin, Refusal, Reply, Script, ScriptResult, Write};
+use crate::types::{
+    Batch, Command, Origin, Refusal, Reply, RequestLimits, Script, ScriptResult, Write,
+};
 
 /// What running scripts needs from outside the core.
 pub trait ScriptShell {
@@ -83,6 +85,8 @@ pub struct ScriptsRun {
     /// Recency hints for the keys that were used.
     pub touches: Vec<u32>,
     pub published: ScriptMessages,
+    /// The results exceed the budget of an ordinary entry. Never below level 3.
+    pub is_long: bool,
 }
 
 /// The replies that carry published messages or the keys that were read. Only the leader that ran the scripts has them,
@@ -197,11 +201,19 @@ impl ScriptBatch {
             }
             writes.push(Write { request_id, command: Command::ScriptResult(Box::new(result)) });
         }
-        ScriptsRun { writes, touches: overlay.touches, published }
+        let is_long = overlay.machine.is_long() && spent.needs_long();
+        ScriptsRun { writes, touches: overlay.touches, published, is_long }
     }
 }
 
 impl Spent {
+    fn needs_long(&self) -> bool {
+        let small = RequestLimits::SMALL;
+        self.writes > 8 * BATCH_WRITES_MAX
+            || self.bytes > small.request_bytes
+            || self.work > small.work_bytes
+    }
+
     fn fills_entry(&self, overlay: &Overlay) -> bool {
         self.writes >= 4 * BATCH_WRITES_MAX
             || self.bytes >= BATCH_BYTES_MAX

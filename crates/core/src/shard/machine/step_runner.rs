@@ -2,9 +2,10 @@
 //!
 //! No write may run behind a step that met a limit: `DEL` would remove what a refused `GET` did not return.
 
+use super::read::byte_range;
 use super::{Due, Machine};
-use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::types::{Query, Refusal, Reply, TransactionStep};
+use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::{Level, Query, Refusal, Reply, TransactionStep};
 
 /// What happens to a transaction when a step meets a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -13,8 +14,8 @@ pub(super) enum AtLimit {
     Refuse,
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
     Pause,
-    /// As `Refuse` for so many first steps. A later one fails alone. For a transaction without calls: the steps up to its
-    /// last write, or none at levels 1 and 2.
+    /// As `Refuse` for so many first steps. A later one fails alone. For a transaction without calls: all steps, in a
+    /// long entry those up to its last write, and none at levels 1 and 2.
     RefuseFirst(usize),
 }
 
@@ -31,8 +32,7 @@ impl AtLimit {
     /// Whether this refusal of step `at` ends its transaction. A call gives Redis's errors as replies, so any refusal
     /// of it is a limit.
     pub(super) fn stops_at(self, at: usize, step: &TransactionStep, refusal: &Refusal) -> bool {
-        let is_shared_limit =
-            matches!(refusal, Refusal::ReplyTooLarge { .. } | Refusal::TooMuchWork { .. });
+        let is_shared_limit = refusal.is_over_budget();
         match self {
             AtLimit::Refuse => is_shared_limit || step.call().is_some(),
             AtLimit::Pause => is_shared_limit,
@@ -66,6 +66,17 @@ pub(super) fn run_steps(
 }
 
 impl Machine {
+    /// Upper bound of the bytes of a string that a step returns.
+    fn returned_bytes(&self, step: &TransactionStep) -> usize {
+        let whole = step.returned_key().map_or(0, |key| self.string_bytes(key));
+        match step {
+            TransactionStep::Read(Query::GetRange(range)) if self.level >= Level::THREE => {
+                byte_range(whole, range.start, range.end).len()
+            }
+            _ => whole,
+        }
+    }
+
     /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
     pub(super) fn step(
         &mut self,
@@ -76,15 +87,17 @@ impl Machine {
         if let Some(call) = step.call() {
             return self.call_step(call, step.write().is_some(), version, bytes);
         }
-        let value_bytes = match *bytes + VALUE_BYTES_MAX <= TRANSACTION_REPLY_BYTES_MAX {
+        let bytes_max = self.budget_limits().reply_bytes;
+        let are_values_short = self.level < Level::THREE || self.keyspace.large() == 0;
+        let value_bytes = match are_values_short && *bytes + VALUE_BYTES_MAX <= bytes_max {
             // Any value fits, which saves the look-up.
             true => 0,
-            false => step.returned_key().map_or(0, |key| self.string_bytes(key)),
+            false => self.returned_bytes(step),
         };
-        if value_bytes > 0 && *bytes + value_bytes > TRANSACTION_REPLY_BYTES_MAX {
+        if value_bytes > 0 && *bytes + value_bytes > bytes_max {
             return Reply::Refused(Refusal::ReplyTooLarge {
                 bytes: (*bytes + value_bytes) as u64,
-                bytes_max: TRANSACTION_REPLY_BYTES_MAX as u64,
+                bytes_max: bytes_max as u64,
             });
         }
         let mut reply = match step {

@@ -7,7 +7,8 @@ use super::Machine;
 use super::overlay::Overlay;
 use crate::shard::keyspace::LARGE_BYTES;
 use crate::types::limits::{
-    FLOAT_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
+    FLOAT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    TRANSACTION_WORK_BYTES_MAX,
 };
 use crate::types::{CallEffect, Command, Refusal, TransactionStep};
 
@@ -64,7 +65,8 @@ impl Machine {
                     longest = longest.max(held(&copy.key));
                 }
                 Some(Command::SetRange(range)) => {
-                    let offset = range.offset.min(VALUE_BYTES_MAX as u64) as usize;
+                    let offset =
+                        range.offset.min(self.request_limits().value_bytes as u64) as usize;
                     longest = longest.max(offset + range.value.data.len());
                 }
                 Some(Command::Append(append)) => appended += append.value.data.len(),
@@ -73,7 +75,7 @@ impl Machine {
                 _ => {}
             }
         }
-        total <= TRANSACTION_REPLY_BYTES_MAX
+        total <= self.budget_limits().reply_bytes
     }
 
     /// Whether steps with calls return no stored data and use little, as `HSET` with `EXPIRE` on a small hash does.
@@ -88,6 +90,7 @@ impl Machine {
         let bytes_max =
             self.collection_bytes_max().min(TRANSACTION_WORK_BYTES_MAX as u64 / steps.len() as u64);
         self.wall_offset_ms.is_some()
+            && steps.len() <= TRANSACTION_OPERATIONS_MAX
             && steps
                 .iter()
                 .map(bytes_of)

@@ -7,12 +7,13 @@ use super::fields::{
     CacheSettings, Limits, get_bounded, get_count, get_key, get_option, invalid, put_bounded,
     put_key, put_option,
 };
-use crate::types::limits::{CALL_KEYS_MAX, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use super::large_shape::{ARGUMENTS_CEILING, STEPS_CEILING, VALUE_BYTES_CEILING};
+use crate::types::limits::CALL_KEYS_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{Error, Level};
 
 /// Counted for each key and argument besides its bytes: its framing. So the limit of bytes bounds their number too.
-const ARGUMENT_BYTES: usize = 8;
+pub(super) const ARGUMENT_BYTES: usize = 8;
 
 /// One call of a row of the command table.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,7 +22,7 @@ pub struct Call {
     pub id: u16,
     /// The row's level.
     pub level: Level,
-    /// Invariant: 1 to `CALL_KEYS_MAX`.
+    /// Invariant: 1 to `RequestLimits::steps`.
     pub keys: Vec<Bytes>,
     /// The other arguments, in their order, without the command's name.
     pub args: Vec<Bytes>,
@@ -130,7 +131,10 @@ impl CommandBody for Call {
     }
 
     fn encode(&self, out: &mut BytesMut) {
-        assert!(self.length_max.max(self.value_bytes_max) <= VALUE_BYTES_MAX, "values are bounded");
+        assert!(
+            self.length_max.max(self.value_bytes_max) <= VALUE_BYTES_CEILING,
+            "values are bounded"
+        );
         put_varint(out, self.id.into());
         put_varint(out, self.level.0.into());
         put_arguments(out, &self.keys, &self.args);
@@ -156,8 +160,8 @@ impl CommandBody for Call {
             level,
             keys,
             args,
-            length_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
-            value_bytes_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
+            length_max: get_count(input, WHAT, VALUE_BYTES_CEILING)?,
+            value_bytes_max: get_count(input, WHAT, VALUE_BYTES_CEILING)?,
             new_ttl_ms: get_option(input, WHAT)?,
             effect: CallEffect::BY_TAG[get_count(input, WHAT, CallEffect::BY_TAG.len() - 1)?],
             origin: match get_varint(input, WHAT)? {
@@ -197,23 +201,23 @@ pub(super) fn check_arguments(
 }
 
 pub(super) fn put_arguments(out: &mut BytesMut, keys: &[Bytes], args: &[Bytes]) {
-    assert!((1..=CALL_KEYS_MAX).contains(&keys.len()), "keys are bounded");
-    assert!(args.len() <= TRANSACTION_BYTES_MAX / ARGUMENT_BYTES, "arguments are bounded");
+    assert!((1..=STEPS_CEILING).contains(&keys.len()), "keys are bounded");
+    assert!(args.len() <= ARGUMENTS_CEILING, "arguments are bounded");
     put_varint(out, keys.len() as u64);
     keys.iter().for_each(|key| put_key(out, key));
     put_varint(out, args.len() as u64);
-    args.iter().for_each(|arg| put_bounded(out, arg, VALUE_BYTES_MAX));
+    args.iter().for_each(|arg| put_bounded(out, arg, VALUE_BYTES_CEILING));
 }
 
 /// Reads keys and arguments.
 pub(super) fn get_arguments(input: &mut Bytes) -> Result<(Vec<Bytes>, Vec<Bytes>), wire::Error> {
     const WHAT: &str = "arguments";
-    let count = get_count(input, WHAT, CALL_KEYS_MAX)?;
+    let count = get_count(input, WHAT, STEPS_CEILING)?;
     let keys = (0..count).map(|_| get_key(input)).collect::<Result<Vec<Bytes>, _>>()?;
     if keys.is_empty() {
         return Err(wire::Error::Malformed { what: WHAT });
     }
-    let count = get_count(input, WHAT, TRANSACTION_BYTES_MAX / ARGUMENT_BYTES)?;
-    let args = (0..count).map(|_| get_bounded(input, WHAT, VALUE_BYTES_MAX));
+    let count = get_count(input, WHAT, ARGUMENTS_CEILING)?;
+    let args = (0..count).map(|_| get_bounded(input, WHAT, VALUE_BYTES_CEILING));
     Ok((keys, args.collect::<Result<_, _>>()?))
 }

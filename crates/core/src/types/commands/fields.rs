@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::large_shape::VALUE_BYTES_CEILING;
 use crate::section;
 use crate::text::units::{size, time};
 use crate::types::Level;
@@ -301,14 +302,14 @@ impl ValueKind {
 impl Value {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         out.put_u8(self.kind.tag());
-        put_bounded(out, &self.data, VALUE_BYTES_MAX);
+        put_bounded(out, &self.data, VALUE_BYTES_CEILING);
     }
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let tag = get_u8(input, "value kind")?;
         let kind = ValueKind::from_tag(tag);
         let kind = kind.ok_or(wire::Error::Tag { what: "value kind", tag: u64::from(tag) })?;
-        let data = get_bounded(input, "value", VALUE_BYTES_MAX)?;
+        let data = get_bounded(input, "value", VALUE_BYTES_CEILING)?;
         if kind.is_compressed() {
             compression::header(&data)?;
         }
@@ -405,11 +406,11 @@ impl Condition {
             }
             Condition::IfValue(value) => {
                 out.put_u8(4);
-                put_bounded(out, value, VALUE_BYTES_MAX);
+                put_bounded(out, value, VALUE_BYTES_CEILING);
             }
             Condition::IfNotValue(value) => {
                 out.put_u8(5);
-                put_bounded(out, value, VALUE_BYTES_MAX);
+                put_bounded(out, value, VALUE_BYTES_CEILING);
             }
             Condition::IfDigest(digest) => {
                 out.put_u8(6);
@@ -423,7 +424,7 @@ impl Condition {
     }
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let value = |input: &mut Bytes| get_bounded(input, "condition", VALUE_BYTES_MAX);
+        let value = |input: &mut Bytes| get_bounded(input, "condition", VALUE_BYTES_CEILING);
         Ok(match get_u8(input, "condition")? {
             0 => Condition::Always,
             1 => Condition::IfAbsent,

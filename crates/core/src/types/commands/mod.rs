@@ -17,6 +17,7 @@ mod fills;
 mod following;
 mod group;
 mod keys;
+mod large_shape;
 mod locks;
 mod migration;
 mod operation_kind;

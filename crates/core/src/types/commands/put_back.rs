@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{get_bool, get_count, get_key, put_key};
-use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
+use super::large_shape::STEPS_CEILING;
 use crate::types::wire::{self, get_u64, get_varint, put_varint};
 use crate::types::{IdempotencyKey, RequestId};
 
@@ -18,7 +18,7 @@ pub struct PutBack {
     pub key: Bytes,
     pub id: RequestId,
     pub part: u16,
-    /// The write's pops that name the key, in their order. Invariant: at most `TRANSACTION_OPERATIONS_MAX`.
+    /// The write's pops that name the key, in their order. Invariant: at most `RequestLimits::steps`.
     pub pops: Vec<PopStep>,
 }
 
@@ -58,11 +58,11 @@ impl CommandBody for PutBack {
     }
 
     fn encoded_bytes(&self) -> usize {
-        OVERHEAD_BYTES + self.key.len() + size_of::<RequestId>() + self.pops.len() * (3 + 1 + 1)
+        OVERHEAD_BYTES + self.key.len() + size_of::<RequestId>() + self.pops.len() * (4 + 1 + 1)
     }
 
     fn encode(&self, out: &mut BytesMut) {
-        assert!(self.pops.len() <= TRANSACTION_OPERATIONS_MAX, "steps are bounded");
+        assert!(self.pops.len() <= STEPS_CEILING, "steps are bounded");
         put_key(out, &self.key);
         out.put_u128_le(self.id.session);
         put_varint(out, self.id.sequence);
@@ -81,9 +81,9 @@ impl CommandBody for PutBack {
         let session = u128::from(high) << 64 | u128::from(low);
         let id = RequestId { session, sequence: get_varint(input, WHAT)? };
         let (part, mut pops) = (get_count(input, WHAT, u16::MAX.into())? as u16, Vec::new());
-        for _ in 0..get_count(input, WHAT, TRANSACTION_OPERATIONS_MAX)? {
+        for _ in 0..get_count(input, WHAT, STEPS_CEILING)? {
             pops.push(PopStep {
-                index: get_count(input, WHAT, TRANSACTION_OPERATIONS_MAX)?,
+                index: get_count(input, WHAT, STEPS_CEILING)?,
                 source: PopSource::BY_TAG[get_count(input, WHAT, PopSource::BY_TAG.len() - 1)?],
                 names_key: get_bool(input, WHAT)?,
             });

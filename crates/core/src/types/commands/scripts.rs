@@ -11,17 +11,17 @@ use super::calls::{arguments_bytes, check_arguments, get_arguments, put_argument
 use super::fields::{
     CacheSettings, Limits, get_bool, get_bounded, get_count, invalid, put_bounded,
 };
+use super::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
 use super::transaction::decode_unnested;
 use crate::text::units::time;
 use crate::types::compression::Codec;
 use crate::types::limits::{
-    KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, SCRIPT_WRITES_MAX,
-    TRANSACTION_OPERATIONS_MAX, USER_NAME_BYTES_MAX, VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, USER_NAME_BYTES_MAX, VALUE_BYTES_MAX,
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::script::{ScriptSha, ScriptSource};
 use crate::types::wire::{self, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Database, Error, Reply, Slot};
+use crate::types::{Database, Error, Reply, SLOTS, Slot};
 
 /// Tag of a script's result among the commands.
 pub(super) const RESULT_TAG: u8 = 35;
@@ -31,7 +31,7 @@ pub(super) const RESULT_TAG: u8 = 35;
 pub struct Script {
     pub source: ScriptSource,
     /// The stored keys that route the script and name its remembered reply: those that it declares, else any one key.
-    /// A transaction leaves out those whose slots it names already. Invariant: 1 to `CALL_KEYS_MAX`.
+    /// A transaction leaves out those whose slots it names already. Invariant: 1 to `RequestLimits::steps`.
     pub keys: Vec<Bytes>,
     /// It declares no valid key, so any shard may run it.
     pub is_keyless: bool,
@@ -89,9 +89,9 @@ impl ScriptSettings {
         let duration = |input: &mut Bytes| get_varint(input, WHAT).map(Duration::from_millis);
         let limits = Limits {
             key_max: get_count(input, WHAT, KEY_BYTES_MAX)?,
-            value_max: get_count(input, WHAT, VALUE_BYTES_MAX)?,
+            value_max: get_count(input, WHAT, VALUE_BYTES_CEILING)?,
             script_memory_max: get_count(input, WHAT, 1 << 30)?,
-            script_writes_max: get_count(input, WHAT, SCRIPT_WRITES_MAX)?,
+            script_writes_max: get_count(input, WHAT, STEPS_CEILING)?,
             ttl_max: duration(input)?,
             script_time_max: duration(input)?,
             ..Limits::default()
@@ -225,7 +225,7 @@ pub struct ScriptResult {
     pub after_index: u64,
     /// The slots under which the reply is remembered.
     pub slots: Vec<Slot>,
-    /// Invariant: at most `SCRIPT_WRITES_MAX`, and each has a key.
+    /// Invariant: at most `limits.script_writes_max`, and each has a key.
     pub writes: Vec<Command>,
     /// `Refusal::RunAgain` if the script did not run. A retry then gets its remembered reply.
     pub reply: Reply,
@@ -251,7 +251,7 @@ impl CommandBody for ScriptResult {
     }
 
     fn encode(&self, out: &mut BytesMut) {
-        assert!(self.writes.len() <= SCRIPT_WRITES_MAX, "writes of a script are bounded");
+        assert!(self.writes.len() <= STEPS_CEILING, "writes of a script are bounded");
         put_varint(out, self.after_index);
         put_varint(out, self.slots.len() as u64);
         self.slots.iter().for_each(|slot| put_varint(out, slot.0.into()));
@@ -263,9 +263,9 @@ impl CommandBody for ScriptResult {
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         const WHAT: &str = "result of a script";
         let after_index = get_varint(input, WHAT)?;
-        let count = get_count(input, WHAT, 3 * TRANSACTION_OPERATIONS_MAX)?;
+        let count = get_count(input, WHAT, SLOTS.into())?;
         let slots = (0..count).map(|_| get_slot(input)).collect::<Result<_, _>>()?;
-        let count = get_count(input, WHAT, SCRIPT_WRITES_MAX)?;
+        let count = get_count(input, WHAT, STEPS_CEILING)?;
         let writes: Vec<Command> =
             (0..count).map(|_| decode_unnested(input)).collect::<Result<_, _>>()?;
         if writes.iter().any(|write| write.key().is_none()) {

@@ -6,6 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
+use super::large_shape::STEPS_CEILING;
 use super::scripts::RESULT_TAG;
 use super::{Call, Command, Query};
 use crate::types::Level;
@@ -24,7 +25,7 @@ pub(super) const TAG: u8 = 13;
 pub struct Transaction {
     /// Checked at apply, before the first step.
     pub watches: Vec<Watch>,
-    /// Invariant: at most `TRANSACTION_OPERATIONS_MAX`, and each has a key (`TransactionStep::key`).
+    /// Invariant: at most `RequestLimits::steps`, and each has a key (`TransactionStep::key`).
     pub steps: Vec<TransactionStep>,
 }
 
@@ -269,7 +270,7 @@ impl CommandBody for Transaction {
 
     fn encode(&self, out: &mut BytesMut) {
         let Transaction { watches, steps } = self;
-        let bounded = watches.len().max(steps.len()) <= TRANSACTION_OPERATIONS_MAX;
+        let bounded = watches.len().max(steps.len()) <= STEPS_CEILING;
         assert!(bounded, "operations of a transaction are bounded");
         put_varint(out, watches.len() as u64);
         watches.iter().for_each(|watch| watch.encode(out));
@@ -279,16 +280,16 @@ impl CommandBody for Transaction {
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let mut transaction = Transaction::default();
-        for _ in 0..get_count(input, "watches", TRANSACTION_OPERATIONS_MAX)? {
+        for _ in 0..get_count(input, "watches", STEPS_CEILING)? {
             transaction.watches.push(Watch::decode(input)?);
         }
-        let count = get_count(input, "steps", TRANSACTION_OPERATIONS_MAX)?;
-        transaction.steps.reserve_exact(count.min(input.len()));
+        let count = get_count(input, "steps", STEPS_CEILING)?;
+        transaction.steps.reserve_exact(count.min(TRANSACTION_OPERATIONS_MAX));
         for _ in 0..count {
             transaction.steps.push(TransactionStep::decode(input)?);
         }
         let weight: usize = transaction.steps.iter().map(TransactionStep::weight).sum();
-        if weight > TRANSACTION_OPERATIONS_MAX {
+        if weight > STEPS_CEILING {
             return Err(wire::Error::Malformed { what: "steps" });
         }
         Ok(transaction)

@@ -5,13 +5,16 @@ use std::sync::atomic::Ordering;
 
 use crate::redis::call::{CallFn, WriteFn};
 use crate::redis::command_table;
-use crate::shard::machine::call_budget::{CallMeter, check_reply, limit_error};
+use crate::shard::machine::call_budget::{CallMeter, limit_error};
 use crate::shard::machine::call_scope::CallScope;
 use crate::shard::machine::late_answer::LateSink;
+use crate::shard::machine::long_requests::UNLIMITED;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
-use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX};
-use crate::types::{Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RespValue};
+use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX};
+use crate::types::{
+    Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RequestLimits, RespValue,
+};
 
 type FunctionResult = Result<RespValue, RespValue>;
 
@@ -21,18 +24,21 @@ impl Machine {
         if let Some(refusal) = call.keys.iter().find_map(|key| self.not_owned(key)) {
             return Reply::Refused(refusal);
         }
-        if self.budget.is_entry_full() && !matches!(call.origin, CallOrigin::Script { .. }) {
+        let is_decided = matches!(call.origin, CallOrigin::Script { .. });
+        if self.budget.is_entry_full() && !is_decided {
             return Reply::Refused(Refusal::EntryFull);
         }
         self.budget.request_work = 0;
-        match self.call_step(call, true, version, &mut 0) {
+        let run = |machine: &mut Machine| machine.call_step(call, true, version, &mut 0);
+        // A refusal would leave half a script, or lose the elements of a pop.
+        let reply = if is_decided { self.with_limits(UNLIMITED, run) } else { run(self) };
+        let Reply::Refused(refusal) = reply else { return reply };
+        match self.or_needs_long(refusal) {
             // A node would send these again, in smaller requests.
-            Reply::Refused(
-                refusal @ (Refusal::ReplyTooLarge { .. } | Refusal::TooMuchWork { .. }),
-            ) if call.effect != CallEffect::Strings => {
-                Reply::Resp(PackedResp::new(&limit_error(refusal)))
+            refusal if refusal.is_over_budget() && call.effect != CallEffect::Strings => {
+                Reply::Resp(PackedResp::new(&limit_error(refusal, self.level)))
             }
-            reply => reply,
+            refusal => Reply::Refused(refusal),
         }
     }
 
@@ -44,12 +50,13 @@ impl Machine {
         version: u64,
         reply_bytes: &mut usize,
     ) -> Reply {
+        let limits = self.budget_limits();
         let mut long_keys = call.keys.iter().filter(|key| key.len() > KEY_BYTES_MAX);
         let refusal = long_keys.find_map(|key| self.check_key(key));
-        if let Some(refusal) = refusal.or_else(|| self.too_much_work(call)) {
+        if let Some(refusal) = refusal.or_else(|| self.too_much_work(call, limits.work_bytes)) {
             return Reply::Refused(refusal);
         }
-        let meter = CallMeter::new(self.budget.request_work, *reply_bytes);
+        let meter = CallMeter::new(limits, self.budget.request_work, *reply_bytes);
         let packed = match command_table::function_of(call) {
             Ok(CallFn::Write(run)) if may_write => match self.run_write(run, call, &meter, version)
             {
@@ -125,8 +132,37 @@ impl Machine {
         seed: u64,
         work: &mut usize,
     ) -> PackedResp {
-        let meter = CallMeter::new(0, 0);
-        let packed = match self.too_much_work(call) {
+        self.read_within(self.read_limits(call), call, seed, work)
+            .unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal, self.level)))
+    }
+
+    /// As `read_reply`, within the budget of an ordinary entry. A larger read leaves a late answer, and its reply here is a
+    /// placeholder.
+    pub(in crate::shard::machine) fn read_briefly(
+        &self,
+        call: &Arc<Call>,
+        seed: u64,
+        work: &mut usize,
+        sink: LateSink<'_>,
+    ) -> PackedResp {
+        match self.read_within(RequestLimits::SMALL, call, seed, work) {
+            Ok(packed) => packed,
+            Err(refusal) if refusal.is_over_budget() && self.may_go_long() => {
+                self.read_long(call, seed, sink)
+            }
+            Err(refusal) => PackedResp::new(&limit_error(refusal, self.level)),
+        }
+    }
+
+    fn read_within(
+        &self,
+        limits: RequestLimits,
+        call: &Call,
+        seed: u64,
+        work: &mut usize,
+    ) -> Result<PackedResp, Refusal> {
+        let meter = CallMeter::new(limits, 0, 0);
+        let packed = match self.too_much_work(call, limits.work_bytes) {
             Some(refusal) => Err(refusal),
             None => pack_within(
                 self.run_read(command_table::function_of(call), call, &meter, seed),
@@ -135,7 +171,7 @@ impl Machine {
             ),
         };
         *work += meter.work();
-        packed.unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal)))
+        packed
     }
 
     /// Answers a call of `read_all`, whose calls have done `work` so far.
@@ -169,7 +205,7 @@ impl Machine {
         let seed = self.budget.reads.fetch_add(1, Ordering::Relaxed);
         let reply = match has_tiered {
             true => self.read_reply_lazily(call, seed, work, sink),
-            false => self.read_reply(call, seed, work),
+            false => self.read_briefly(call, seed, work, sink),
         };
         Ok(Answer::Resp(reply, is_hit))
     }
@@ -209,13 +245,13 @@ impl Machine {
         longest
     }
 
-    fn too_much_work(&self, call: &Call) -> Option<Refusal> {
+    fn too_much_work(&self, call: &Call, bytes_max: usize) -> Option<Refusal> {
         if call.keys.len() < 2 {
             return None;
         }
         let mut work = ApplyWork::default();
         self.work_of_reading(call, &mut work);
-        let (bytes, bytes_max) = (work.bytes as u64, TRANSACTION_WORK_BYTES_MAX as u64);
+        let (bytes, bytes_max) = (work.bytes as u64, bytes_max as u64);
         (bytes > bytes_max).then_some(Refusal::TooMuchWork { bytes, bytes_max })
     }
 }
@@ -235,7 +271,7 @@ fn pack_within(
     }
     let packed = pack(result);
     if packed.heap_bytes() > 0 {
-        check_reply(earlier_bytes + packed.heap_bytes())?;
+        meter.check_reply(earlier_bytes + packed.heap_bytes())?;
     }
     Ok(packed)
 }
@@ -271,7 +307,7 @@ mod tests {
             origin: CallOrigin::Request,
         };
         let version = machine.extra_version();
-        machine.run_write(write_all, &call, &CallMeter::new(0, 0), version).0
+        machine.run_write(write_all, &call, &CallMeter::new(RequestLimits::SMALL, 0, 0), version).0
     }
 
     #[test]

@@ -4,7 +4,6 @@ use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
 use crate::shard::machine::trial::Fit;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::TRANSACTION_WORK_BYTES_MAX;
 use crate::types::{
     CallOrigin, Command, Condition, Level, Refusal, Reply, Transaction, TransactionStep, Version,
 };
@@ -38,6 +37,7 @@ impl Machine {
             true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
             true => AtLimit::Refuse,
             false if self.level < Level::THREE => AtLimit::RefuseFirst(0),
+            false if self.may_go_long() => AtLimit::RefuseFirst(steps.len()),
             false => {
                 let last_write = steps.iter().rposition(|step| step.write().is_some());
                 AtLimit::RefuseFirst(last_write.map_or(0, |at| at + 1))
@@ -57,7 +57,7 @@ impl Machine {
                 .trial(transaction.keys(), fit, |copy| run(copy).stopped.filter(|_| is_atomic))
             {
                 Ok(work) => trial_work = work,
-                Err(refusal) => return Reply::Refused(refusal),
+                Err(refusal) => return Reply::Refused(self.or_needs_long(refusal)),
             }
         }
         // An eviction between the steps could make them do more than in the trial.
@@ -70,7 +70,9 @@ impl Machine {
             Some(_) if !is_atomic => {
                 replies.resize(steps.len(), Reply::Refused(Refusal::EntryFull))
             }
-            Some(refusal) if replies.is_empty() => return Reply::Refused(refusal),
+            Some(refusal) if replies.is_empty() => {
+                return Reply::Refused(self.or_needs_long(refusal));
+            }
             Some(refusal) => replies.resize(steps.len(), Reply::Refused(refusal)),
         }
         Reply::Transaction(replies)
@@ -143,9 +145,10 @@ impl Machine {
             return Some(Reply::Refused(refusal));
         }
         let work = self.work_of(transaction);
-        if transaction.steps.len() > 1 && work > TRANSACTION_WORK_BYTES_MAX {
-            let (bytes, bytes_max) = (work as u64, TRANSACTION_WORK_BYTES_MAX as u64);
-            return Some(Reply::Refused(Refusal::TooMuchWork { bytes, bytes_max }));
+        let (bytes, bytes_max) = (work as u64, self.budget_limits().work_bytes as u64);
+        if bytes > bytes_max && (transaction.steps.len() > 1 || self.level >= Level::THREE) {
+            let refusal = Refusal::TooMuchWork { bytes, bytes_max };
+            return Some(Reply::Refused(self.or_needs_long(refusal)));
         }
         None
     }
@@ -158,7 +161,9 @@ mod tests {
     use crate::shard::machine::commands::tests::*;
     use crate::shard::machine::tests::config;
     use crate::types::Watch;
-    use crate::types::limits::{TRANSACTION_REPLY_BYTES_MAX, VALUE_BYTES_MAX};
+    use crate::types::limits::{
+        TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
+    };
     use crate::types::slot::slot_of;
     use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Query};
 

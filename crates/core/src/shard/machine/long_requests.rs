@@ -1,0 +1,111 @@
+//! Which budget a request has (docs/adr/0036-large-requests.md).
+//!
+//! An ordinary entry has the limits of level 2. From level 3 on, a request that exceeds them is refused with `NeedsLong`
+//! before it has any effect. The leader proposes it again in a long entry, which has the shard's request limits.
+
+use super::Machine;
+use super::work::ApplyWork;
+use crate::types::limits::BATCH_WORK_BYTES_MAX;
+use crate::types::{Call, Command, Level, Refusal, RequestLimits};
+
+/// For a call that apply must not refuse. Sums of work cannot overflow.
+pub(super) const UNLIMITED: RequestLimits = RequestLimits {
+    reply_bytes: usize::MAX / 4,
+    work_bytes: usize::MAX / 4,
+    ..RequestLimits::CEILING
+};
+
+impl Machine {
+    /// The limits on the work and the reply of the current request.
+    #[inline]
+    pub fn budget_limits(&self) -> RequestLimits {
+        self.budget.long_limits.unwrap_or(RequestLimits::SMALL)
+    }
+
+    /// Whether a long entry is being applied.
+    #[inline]
+    pub fn is_long(&self) -> bool {
+        self.budget.long_limits.is_some()
+    }
+
+    /// Runs `apply` under the shard's request limits.
+    pub fn as_long<R>(&mut self, apply: impl FnOnce(&mut Self) -> R) -> R {
+        self.with_limits(self.request_limits(), apply)
+    }
+
+    /// Levels 1 and 2 keep their limits.
+    pub(super) fn with_limits<R>(
+        &mut self,
+        limits: RequestLimits,
+        apply: impl FnOnce(&mut Self) -> R,
+    ) -> R {
+        let limits = (self.level >= Level::THREE).then_some(limits);
+        let outer = std::mem::replace(&mut self.budget.long_limits, limits);
+        let result = apply(self);
+        self.budget.long_limits = outer;
+        result
+    }
+
+    /// Whether a request that exceeds its budget gets a second attempt.
+    #[inline]
+    pub(super) fn may_go_long(&self) -> bool {
+        self.level >= Level::THREE && !self.is_long()
+    }
+
+    /// The refusal of a whole request, which must have had no effect.
+    pub(super) fn or_needs_long(&self, refusal: Refusal) -> Refusal {
+        if refusal.is_over_budget() && self.may_go_long() { Refusal::NeedsLong } else { refusal }
+    }
+
+    /// Refuses a write that is too large for the level or for an ordinary entry, where that is known before it runs.
+    #[inline]
+    pub(super) fn check_budget(&self, command: &Command) -> Option<Refusal> {
+        match command {
+            Command::Set(set) if !set.condition.reads_value() => None,
+            _ => self.check_budget_of_any(command),
+        }
+    }
+
+    #[inline(never)]
+    fn check_budget_of_any(&self, command: &Command) -> Option<Refusal> {
+        if self.level < Level::THREE {
+            let refusal = Refusal::LevelTooLow { needed: Level::THREE, level: self.level };
+            return command.has_large_shape().then_some(refusal);
+        }
+        (!self.is_long() && self.is_predicted_long(command)).then_some(Refusal::NeedsLong)
+    }
+
+    fn is_predicted_long(&self, command: &Command) -> bool {
+        let small = RequestLimits::SMALL;
+        match command {
+            // It checks itself, after its watches.
+            Command::Transaction(_) => return false,
+            Command::PutBack(put_back) => {
+                let popped = self.retries.reply(&put_back.pop_id());
+                return popped.is_some_and(|reply| reply.weight() > small.reply_bytes);
+            }
+            Command::SetRange(_) => {}
+            Command::Call(call) if call.length_max > small.value_bytes => {}
+            _ if self.keyspace.large() == 0 => return false,
+            _ => {}
+        }
+        let mut work = ApplyWork::default();
+        self.add_work(command, &mut work);
+        work.bytes > BATCH_WORK_BYTES_MAX
+            || command.returned_key().is_some_and(|key| self.string_bytes(key) > small.reply_bytes)
+    }
+
+    /// Logical bytes of the keys of a call. A key counts as often as it is named.
+    pub(super) fn held_bytes(&self, call: &Call) -> usize {
+        let entries = call.keys.iter().filter_map(|key| self.live_entry(key));
+        entries.map(|entry| entry.bytes() as usize + entry.saved_bytes()).sum()
+    }
+
+    /// The limits of a call outside the log. It may return its whole collection.
+    pub(super) fn read_limits(&self, call: &Call) -> RequestLimits {
+        let limits = self.request_limits();
+        // A reply frames short elements with more bytes than a page does.
+        let whole = self.held_bytes(call).saturating_mul(4).min(RequestLimits::CEILING.reply_bytes);
+        RequestLimits::new(limits.value_bytes, limits.request_bytes.max(whole)).at(self.level)
+    }
+}
