@@ -12,6 +12,7 @@ mod feed_hooks;
 mod feed_reads;
 mod key_access;
 mod late_answer;
+mod long_entries;
 mod long_requests;
 mod outgoing;
 mod overdraft;
@@ -47,6 +48,7 @@ pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, 
 use self::call_budget::CallBudget;
 use self::feed_hooks::MachineFeed;
 use self::trial::Fit;
+use super::assembly::Assembly;
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
@@ -151,6 +153,7 @@ pub struct Machine {
     retries: RetryMemory,
     removals: Removals,
     pub(super) popped: PoppedKeys,
+    pub(super) assembly: Assembly,
     /// The role, and on a follower its position in the source's feed.
     copy: CopyState,
     /// Invariant: the wrapping sum of `of_entry` over all entries.
@@ -198,6 +201,7 @@ impl Machine {
             retries,
             removals: Removals::new(),
             popped: PoppedKeys::default(),
+            assembly: Assembly::default(),
             copy: CopyState::default(),
             content_digest: 0,
             order_digest: 0,
@@ -300,11 +304,11 @@ impl Machine {
     /// Each write gets the next version, and a transaction one for each step.
     ///
     /// # Panics
-    /// If the batch has more than `BATCH_WRITES_MAX` writes, steps of transactions counted, which no
+    /// If a batch that is not long has more than `BATCH_WRITES_MAX` writes, steps of transactions counted, which no
     /// encoder makes and no decoder lets through.
     pub fn apply_at(&mut self, index: u64, batch: &Batch, replies: &mut Vec<Reply>) {
         let positions = positions(&batch.writes);
-        assert!(positions <= BATCH_WRITES_MAX, "a batch is bounded at both ends");
+        assert!(positions <= BATCH_WRITES_MAX || self.is_long(), "a batch is bounded at both ends");
         self.feed_entry(index);
         self.advance_log_time(batch);
         self.reap(REAP_STEP + 2 * positions);

@@ -1,6 +1,7 @@
 //! The state machine of a shard ([`machine::Machine`]) and its parts: keyspace, expiry, eviction, remembered
 //! replies, slot ownership and snapshots.
 
+pub mod assembly;
 mod bucket_set;
 mod cache_entry;
 pub mod catch_up;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::assembly::Assembly;
 use super::eviction::{VictimOrder, tick_of};
 use super::follower::CopyState;
 use super::keyspace::{Entry, EntryId, Keyspace};
@@ -18,6 +19,7 @@ use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
 use super::staging::{StagedEntry, Staging};
 use super::tiered::{TierUsage, TieredValue, WeakValue};
 use super::uploads::Uploads;
+use crate::testing::probe::{Probe, reached};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::Error;
 use crate::types::{MigrationId, SlotSet};
@@ -42,6 +44,7 @@ struct PartialMachine {
     retries: RetryMemory,
     removals: Removals,
     popped: PoppedKeys,
+    assembly: Assembly,
     copy: CopyState,
     stagings: BTreeMap<MigrationId, Staging>,
     uploads: Uploads,
@@ -144,6 +147,7 @@ impl PartialMachine {
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
             removals: Removals::new(),
             popped: PoppedKeys::default(),
+            assembly: Assembly::default(),
             copy: CopyState::default(),
             stagings: BTreeMap::new(),
             uploads: Uploads::default(),
@@ -187,6 +191,11 @@ impl PartialMachine {
             }
             Record::PoppedKey(popped) => {
                 self.popped.insert(popped);
+                Ok(())
+            }
+            Record::Part(part) => {
+                reached(Probe::PartRestored);
+                self.assembly.push(part);
                 Ok(())
             }
             Record::Follower(item) => self.copy.import(item),
@@ -291,6 +300,7 @@ impl PartialMachine {
         };
         let mut machine = Machine::assemble(config, time, parts)?;
         machine.popped = self.popped;
+        machine.assembly = self.assembly;
         machine.restore_feed_lease(self.feed_lease);
         if machine.digest() != digest {
             return Err(Error::Malformed { what: "snapshot digest" });

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::assembly::LoggedPart;
 use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
 use super::popped_keys::PoppedKey;
@@ -180,6 +181,8 @@ pub struct SnapshotWalk {
     pub(super) follower: VecDeque<Bytes>,
     /// The unwritten popped keys.
     pub(super) popped: Vec<PoppedKey>,
+    /// The unwritten parts of a large batch.
+    pub(super) parts: VecDeque<LoggedPart>,
     eviction: EvictionExport,
     /// The record of an active feed lease, until it is written.
     pub(super) feed_lease: Option<Bytes>,
@@ -222,6 +225,7 @@ impl SnapshotWalk {
             entries: EntryWriter::default(),
             follower: VecDeque::new(),
             popped: Vec::new(),
+            parts: VecDeque::new(),
             eviction,
             feed_lease: None,
             finished: false,
@@ -274,6 +278,13 @@ impl SnapshotWalk {
         std::mem::take(&mut self.entries.written)
     }
 
+    /// The next record of the follower's state, the popped keys or the parts.
+    fn next_exported(&mut self) -> Option<Bytes> {
+        let item = self.follower.pop_front().map(|item| follower_record(&item));
+        item.or_else(|| self.popped.pop().map(|popped| popped.to_record()))
+            .or_else(|| self.parts.pop_front().map(|part| part.to_record()))
+    }
+
     /// Writes the next chunk of about `bytes_max` bytes; `None` after the last.
     pub fn chunk(&mut self, keyspace: &Keyspace, bytes_max: usize) -> Option<Unfilled<Bytes>> {
         if self.finished {
@@ -297,12 +308,8 @@ impl SnapshotWalk {
             self.entries.write(&mut out, EntryHome::Upload, (&entry.view(), next), bytes_max);
         }
         while out.records_bytes() < bytes_max {
-            let Some(item) = self.follower.pop_front() else { break };
-            out.page(&follower_record(&item));
-        }
-        while out.records_bytes() < bytes_max {
-            let Some(popped) = self.popped.pop() else { break };
-            out.page(&popped.to_record());
+            let Some(record) = self.next_exported() else { break };
+            out.page(&record);
         }
         // Pre-images first, so that they free their memory soon.
         while out.records_bytes() < bytes_max {
@@ -341,6 +348,7 @@ impl SnapshotWalk {
             && self.uploads.is_empty()
             && self.follower.is_empty()
             && self.popped.is_empty()
+            && self.parts.is_empty()
             && self.entries.unfinished.is_none();
         self.flushed = flushed;
         Some(out.seal(self.finished))

@@ -11,6 +11,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::assembly::{LoggedPart, RECORD_PART};
 use super::eviction::EvictionRecord;
 use super::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
@@ -422,6 +423,7 @@ pub enum Record {
     Upload(PageRecord),
     FeedLease(FeedLease),
     PoppedKey(PoppedKey),
+    Part(LoggedPart),
 }
 
 impl Record {
@@ -432,7 +434,7 @@ impl Record {
             Record::Entry(entry) => entry.kind.level(),
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
-            Record::PoppedKey(_) => Level::THREE,
+            Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)
@@ -525,6 +527,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
             tag => Err(Error::Tag { what: "upload", tag: u64::from(tag) }),
         },
         RECORD_FEED_LEASE => FeedLease::decode(input).map(Record::FeedLease),
+        RECORD_PART => LoggedPart::decode(input).map(Record::Part),
         RECORD_POPPED_KEY => PoppedKey::decode(input).map(Record::PoppedKey),
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),
         RECORD_EVICTION => Ok(Record::Eviction(EvictionRecord {

@@ -34,6 +34,14 @@ pub enum Probe {
     ShortLogFound,
     /// A snapshot was installed.
     SnapshotInstalled,
+    /// A batch was assembled from parts and applied.
+    PartsRun,
+    /// The parts of an unfinished batch were dropped.
+    PartsDropped,
+    /// A part was read from a snapshot.
+    PartRestored,
+    /// A batch without parts was applied as long work.
+    LongBatch,
     /// Leadership was handed over on request.
     HandedOver,
     /// A shard lost a minority of its replicas and went on.
@@ -67,7 +75,7 @@ pub enum Probe {
 }
 
 impl Probe {
-    pub const ALL: [Probe; 29] = [
+    pub const ALL: [Probe; 33] = [
         Probe::RetryAnswered,
         Probe::ReplyForgotten,
         Probe::SessionForgotten,
@@ -82,6 +90,10 @@ impl Probe {
         Probe::StaleEchoDropped,
         Probe::ShortLogFound,
         Probe::SnapshotInstalled,
+        Probe::PartsRun,
+        Probe::PartsDropped,
+        Probe::PartRestored,
+        Probe::LongBatch,
         Probe::HandedOver,
         Probe::MinorityLost,
         Probe::NewGeneration,

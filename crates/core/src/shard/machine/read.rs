@@ -414,7 +414,7 @@ impl Machine {
                 of_level_1,
                 self.level.0.into(),
                 self.order.digest(),
-                self.copy.digest(self.uploads.digest()),
+                self.copy.digest(self.uploads.digest()).wrapping_add(self.assembly.digest()),
             ]))
         }
     }

@@ -1,7 +1,7 @@
 //! Applies the results of scripts, which the leader computed (`script_batch`).
 //!
-//! Each script may have read what those before it wrote. So an entry's scripts are applied all or none: only if the
-//! entry directly follows the state that they ran on, and none of them was applied before.
+//! Each script may have read what those before it wrote. So an entry's scripts are applied all or none: only if nothing
+//! but parts has followed the state that they ran on, and none of them was applied before.
 
 use super::Machine;
 use crate::redis::pops::is_pop;
@@ -43,7 +43,7 @@ impl Machine {
     fn apply_results(&mut self, index: u64, writes: &[Write], replies: &mut Vec<Reply>) -> usize {
         let results = || writes.iter().map_while(result_of);
         let is_valid = results().all(|(write, result)| {
-            let follows = index.checked_sub(1) == Some(result.after_index);
+            let follows = self.assembly.fills(result.after_index, index);
             let is_new = |id| self.retries.is_new(id, &Slots::of(&write.command));
             (follows || is_disabled(Safeguard::ScriptIndex))
                 && (has_no_effect(result)

@@ -42,6 +42,7 @@ impl Machine {
         ));
         walk.feed_lease = self.feed.lease.to_record();
         walk.popped = self.popped.iter().cloned().collect();
+        walk.parts = self.assembly.export();
         walk.follower = self.copy.export().collect();
     }
 

@@ -221,7 +221,7 @@ impl Limits {
 /// What a script did at the leader. The results stand first in their entry, and are applied all or none.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ScriptResult {
-    /// The applied index that the script ran on. Its entry must be the next.
+    /// The applied index that the script ran on. Only parts may come between that and its entry.
     pub after_index: u64,
     /// The slots under which the reply is remembered.
     pub slots: Vec<Slot>,
