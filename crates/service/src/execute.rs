@@ -157,6 +157,7 @@ impl<G: LocalGroup> Service<G> {
             ),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             shards: Shards {
+                spare: metrics.budgets.spare.clone(),
                 node,
                 router,
                 forwarder,

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::heavy;
+use raftcache_base::spare_memory::SpareReservation;
 use raftcache_base::trace::{StageTimes, Timeline};
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::codec::forward::{
@@ -16,22 +18,23 @@ use raftcache_core::types::limits::{
     FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
 };
 use raftcache_core::types::{
-    Answer, Error, FillAnswer, GroupId, NodeId, Reason, Reply, Write, reply,
+    Answer, Error, FillAnswer, GroupId, Level, NodeId, Reason, Reply, RequestLimits, Write, reply,
 };
 use raftcache_raft::late_answers::LateAnswers;
 use tracing::Instrument;
 
 use crate::admission::Admission;
+use crate::forward::LARGE_BYTES;
 use crate::local_group::LocalGroup;
 use crate::reply_sizes;
 use crate::shards::Shards;
 
 /// Upper bound of a forwarded frame's deadline.
 const DEADLINE_MS_MAX: u64 = 60_000;
-/// Bytes of values in one response, whatever the origin's budget. The frame limit is higher, because values may grow
+/// Bytes of values in one response, unless one result needs more. The frame limit is higher, because values may grow
 /// before their writes are applied.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Largest result: a transaction's. The one step that answers no value counts as well.
+/// Largest result below level 3: a transaction's. The one step that answers no value counts as well.
 const RESULT_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX + 64 * (TRANSACTION_OPERATIONS_MAX + 1);
 const _: () = assert!(RESULT_BYTES_MAX <= ANSWER_BYTES_MAX);
 const _: () = assert!(ANSWER_BYTES_MAX + RESULT_BYTES_MAX < FRAME_BYTES_MAX);
@@ -46,7 +49,13 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     payload: Bytes,
 ) -> Result<Bytes, PeerRefusal> {
     let bytes = payload.len();
-    let request = Request::decode(payload).map_err(|error| PeerRefusal(error.to_string()))?;
+    // Counted without waiting: two nodes that forward to each other would wait for each other's reservations.
+    let _held = (bytes > LARGE_BYTES).then(|| shards.spare.hold(bytes));
+    let request = match bytes > LARGE_BYTES {
+        true => Box::pin(heavy::run(move || Request::decode(payload))).await,
+        false => Request::decode(payload),
+    };
+    let request = request.map_err(|error| PeerRefusal(error.to_string()))?;
     shards.router.learn_epoch(request.epoch);
     let span = tracing::debug_span!(
         "serve_forward", origin = %from, %group, batch = request.batch,
@@ -59,15 +68,14 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let deadline = received + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
     let skips_cold = request.timing.is_some() && !request.waits_for_disk;
     let serving = pin!(async {
-        let _permit = admission.admit(request.operations.len(), bytes)?;
+        let _permit = admission.admit(request.operations.len(), bytes.min(LARGE_BYTES))?;
         // A write that frees memory is served, and so is the rest of its frame.
         if let Operations::Writes(writes) = &request.operations
             && writes.iter().all(|write| write.command.may_increase_size())
         {
             admission.admit_growth()?;
         }
-        let budget_bytes =
-            usize::try_from(request.reply_budget_bytes).unwrap_or(usize::MAX).min(ANSWER_BYTES_MAX);
+        let budget_bytes = answer_budget(shards, request.reply_budget_bytes);
         let served = serve(
             shards,
             group,
@@ -89,7 +97,35 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
         StageTimes::of_frame(received, ended, last)
     });
     let results = served.unwrap_or_else(Results::Failed);
-    Ok(Response { epoch: shards.router.epoch(), results, times }.encode())
+    let bytes = results.bytes_hint();
+    let response = Response { epoch: shards.router.epoch(), results, times };
+    if bytes <= LARGE_BYTES {
+        return Ok(response.encode());
+    }
+    let _reservation = shards.spare.hold(bytes);
+    let frame = Box::pin(heavy::run(move || response.encode())).await;
+    Ok(Bytes::from_owner(LargeResponse { frame, _reservation }))
+}
+
+/// Counts against the node's spare memory until it is sent.
+struct LargeResponse {
+    frame: Bytes,
+    _reservation: SpareReservation,
+}
+
+impl AsRef<[u8]> for LargeResponse {
+    fn as_ref(&self) -> &[u8] {
+        &self.frame
+    }
+}
+
+/// Bytes of values that a response may have. An origin reserves more than a frame only for one large result.
+fn answer_budget<G: LocalGroup>(shards: &Shards<G>, reserved_bytes: u64) -> usize {
+    let reserved_bytes = usize::try_from(reserved_bytes).unwrap_or(usize::MAX);
+    match reserved_bytes > ANSWER_BYTES_MAX && shards.router.table().level >= Level::THREE {
+        true => reserved_bytes.min(RequestLimits::CEILING.reply_bytes + ANSWER_BYTES_MAX),
+        false => reserved_bytes.min(ANSWER_BYTES_MAX),
+    }
 }
 
 async fn serve<G: LocalGroup>(
@@ -196,7 +232,7 @@ async fn serve_writes<G: LocalGroup>(
         });
     }
     let behind = refused.map_or_else(Vec::new, |at| asked.split_off(at));
-    // A result above the limit is refused at apply.
+    // A larger result is refused at apply, or sent whatever the budget.
     let mut not_started =
         truncate_to_fit(&mut asked, |(_, length)| (*length).min(RESULT_BYTES_MAX), budget_bytes);
     not_started.extend(behind.into_iter().map(|(_, length)| length as u64));
@@ -211,7 +247,9 @@ async fn serve_writes<G: LocalGroup>(
     let repeatable = begun.iter().all(|write| write.request_id.is_some());
     let mut replies = local.write(begun, deadline).await?;
     shards.measures.wrote(&replies);
-    let done = match repeatable {
+    // A large reply is never deferred: no later frame would have room for it.
+    let has_large = replies.iter().any(|reply| reply_bytes(reply) > RESULT_BYTES_MAX);
+    let done = match repeatable && !has_large {
         true => truncate_to_fit(&mut replies, reply_bytes, ANSWER_BYTES_MAX),
         false => Vec::new(),
     };

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::spare_memory::SpareMemory;
 use raftcache_base::trace::{self, Stage, Tracer};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
@@ -48,6 +49,7 @@ pub(crate) struct Shards<G> {
     pub(crate) measures: Measures,
     pub(crate) mitigator: Mitigator,
     pub(crate) tracer: Arc<Tracer>,
+    pub(crate) spare: SpareMemory,
     pub(crate) options: Options,
     pub(crate) status: Arc<dyn StatusSource>,
     /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.

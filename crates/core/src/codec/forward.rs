@@ -167,7 +167,8 @@ impl Results {
 }
 
 impl Results {
-    fn bytes_hint(&self) -> usize {
+    /// About the encoded size.
+    pub fn bytes_hint(&self) -> usize {
         let deferred = |deferred: &Deferred| 10 * deferred.bytes.len();
         match self {
             Results::Writes { replies, deferred: rest } => {

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use prometheus::{Histogram, IntCounter};
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::runtime::watch;
+use raftcache_base::runtime::{heavy, watch};
 use raftcache_base::trace::FrameTimes;
 use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
@@ -24,7 +24,7 @@ use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
     Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, RoutingEpoch, ShardAnswer,
-    ShardId,
+    ShardId, wire,
 };
 use raftcache_raft::delay::DelayWatch;
 use raftcache_raft::settings::RaftSettings;
@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::payload::{Outgoing, Payload, is_cold, keep_unknown, lost};
+use super::payload::{LARGE_BYTES, Outgoing, Payload, is_cold, keep_unknown, lost};
 use crate::attempts::lacks_space;
 use crate::breakers::PeerBreakers;
 use crate::reply_sizes::Reservation;
@@ -80,6 +80,8 @@ enum LaneKind {
     Long,
     /// Reads that wait for the peer's disk. Each belongs to a running request, so admission bounds the lane.
     Cold,
+    /// Large requests, one at a time. Their wait is no sign of overload.
+    Large,
 }
 
 #[derive(Debug)]
@@ -116,8 +118,10 @@ struct CompletedFrame {
     long_bytes: usize,
     sent: Vec<Outgoing>,
     sent_at: Instant,
-    answer: Result<Bytes, transport::Error>,
+    answer: FrameResult,
 }
+
+type FrameResult = Result<Result<Response, wire::Error>, transport::Error>;
 
 /// The lanes to one peer.
 pub(super) struct Lanes {
@@ -178,6 +182,7 @@ impl Lanes {
         let is_kill = matches!(&outgoing.payload, Payload::One(one) if one.kind() == OperationKind::KillScript);
         let kind = match (outgoing.is_cold, is_kill || outgoing.is_long()) {
             (true, _) => LaneKind::Cold,
+            _ if outgoing.is_large => LaneKind::Large,
             (false, true) => LaneKind::Long,
             (false, false) => LaneKind::Usual,
         };
@@ -201,7 +206,9 @@ impl Lanes {
     /// Sends frames of a lane while it has something queued and may have more in flight.
     fn send_frames(&mut self, id: LaneId) {
         let Some(lane) = self.lanes.get_mut(&id) else { return };
-        while lane.in_flight < self.links.raft.batches_in_flight {
+        let in_flight_max =
+            if id.2 == LaneKind::Large { 1 } else { self.links.raft.batches_in_flight };
+        while lane.in_flight < in_flight_max {
             let next_is_long = lane.queued.front().is_some_and(|next| next.reservation.is_some());
             if next_is_long && lane.in_flight > 0 && self.long_bytes >= LONG_IN_FLIGHT_BYTES_MAX {
                 self.held_back.insert(id);
@@ -230,8 +237,8 @@ impl Lanes {
     fn complete(&mut self, completed: CompletedFrame) {
         let CompletedFrame { lane: id, sent, sent_at, answer, .. } = completed;
         let Some(shard) = sent.first().map(|outgoing| outgoing.shard) else { return };
-        // A slow disk must not open the breaker for the reads of memory.
-        if id.2 != LaneKind::Cold && !matches!(answer, Err(transport::Error::Unreachable { .. })) {
+        // A slow disk or a large request must not open the breaker for the others.
+        if id.2 < LaneKind::Cold && !matches!(answer, Err(transport::Error::Unreachable { .. })) {
             let is_answered = !matches!(answer, Err(transport::Error::NoAnswer { .. }));
             self.links.breakers.record(self.to, is_answered);
         }
@@ -270,18 +277,17 @@ impl Lanes {
         (_, consistency, _): LaneId,
         shard: ShardId,
         asked: usize,
-        answer: Result<Bytes, transport::Error>,
+        answer: FrameResult,
         served: &mut ServedTimes,
     ) -> Result<(Vec<ShardAnswer>, Deferred), Error> {
-        let bytes = answer.map_err(|error| match error {
+        let decoded = answer.map_err(|error| match error {
             transport::Error::Unreachable { .. } | transport::Error::Refused { .. } => {
                 tracing::debug!(to = %self.to, %error, "not delivered");
                 Error::from(Reason::NoLeader { group: GroupId::of_shard(shard) })
             }
             transport::Error::NoAnswer { .. } => lost(consistency, error.to_string()),
         })?;
-        let response =
-            Response::decode(bytes).map_err(|error| lost(consistency, error.to_string()))?;
+        let response = decoded.map_err(|error| lost(consistency, error.to_string()))?;
         (self.links.learn_epoch)(response.epoch);
         *served = response.times.unwrap_or_default();
         let (answers, deferred) = response.results.into_answers()?;
@@ -358,8 +364,9 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
             || bytes >= limits.batch_size_max
             || known >= ANSWERS_BYTES_MAX
             || guessed.saturating_add(guess - lane.answer_bytes) >= ANSWERS_FREE_BYTES;
-        let ends_before =
-            |first: &Outgoing| full || first.avoids_growth && next.may_increase_size();
+        let ends_before = |first: &Outgoing| {
+            full || first.is_large || first.avoids_growth && next.may_increase_size()
+        };
         if taken.first().is_some_and(ends_before) {
             break;
         }
@@ -371,6 +378,7 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
         // A resent operation waited for a response, not in the queue.
         if !outgoing.claim.is_sent()
             && outgoing.reservation.is_none()
+            && !outgoing.is_large
             && let Err(error) = lane.delay.take(outgoing.queued_at, 1)
         {
             refuse(outgoing, error);
@@ -432,14 +440,31 @@ fn send(
         "forward", origin = %links.node, %to, group = %lane.0, batch, operations = count
     );
     // Queued here, before the future is polled, so frames leave in the order they were made.
-    let call = {
+    let call = if lane.2 == LaneKind::Large {
+        let transport = Arc::clone(&links.transport);
+        let call = async move {
+            let frame = heavy::run(move || request.encode()).await;
+            transport.call(to, lane.0, FrameKind::Forward, frame, deadline).await
+        };
+        call.boxed()
+    } else {
         let _entered = span.enter();
         links.transport.call(to, lane.0, FrameKind::Forward, request.encode(), deadline)
     };
     Box::pin(
-        async move { CompletedFrame { lane, long_bytes, sent, sent_at, answer: call.await } }
-            .instrument(span),
+        async move {
+            CompletedFrame { lane, long_bytes, sent, sent_at, answer: response_of(call).await }
+        }
+        .instrument(span),
     )
+}
+
+async fn response_of(call: BoxFuture<'static, Result<Bytes, transport::Error>>) -> FrameResult {
+    let frame = call.await?;
+    Ok(match frame.len() > LARGE_BYTES {
+        true => Box::pin(heavy::run(move || Response::decode(frame))).await,
+        false => Response::decode(frame),
+    })
 }
 
 pub(super) fn left_ms(at: Instant, deadline: Instant) -> u64 {

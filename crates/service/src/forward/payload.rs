@@ -22,6 +22,9 @@ use crate::shards::StepResult;
 /// Answers up to this size never wait behind long ones.
 const SHORT_BYTES_MAX: usize = 16 * 1024;
 
+/// A larger request or response is encoded and decoded outside the runtime. No such operation exists below level 3.
+pub(crate) const LARGE_BYTES: usize = 2304 * 1024;
+
 /// What one caller forwards.
 #[derive(Debug)]
 pub(super) enum Payload {
@@ -58,6 +61,13 @@ impl Payload {
         match self {
             Payload::One(_) => 1,
             Payload::Reads { count, .. } => *count,
+        }
+    }
+
+    pub(super) fn positions(&self) -> usize {
+        match self {
+            Payload::One(ShardOp::Write(write)) => write.command.positions(),
+            reads => reads.count(),
         }
     }
 
@@ -104,6 +114,8 @@ pub(super) struct Outgoing {
     pub(super) claim: Claim,
     /// The peer served the operation, but its answer did not fit the frame.
     pub(super) served: bool,
+    /// It exceeds `LARGE_BYTES` or the positions of a frame, and travels alone.
+    pub(super) is_large: bool,
     /// It needs a value from the peer's disk.
     pub(super) is_cold: bool,
     /// The peer's tier refused its frame because of other writes. It is resent without such writes.
@@ -131,10 +143,7 @@ impl Outgoing {
 
     /// How many of a frame's positions the operation takes.
     pub(super) fn positions(&self) -> usize {
-        match &self.payload {
-            Payload::One(ShardOp::Write(write)) => write.command.positions(),
-            reads => reads.count(),
-        }
+        self.payload.positions()
     }
 
     /// Marks the operation as served and to be resent: a write may have been applied.
@@ -162,7 +171,8 @@ impl Outgoing {
                 Ok(())
             }
         };
-        if taken.is_ok() {
+        // A large answer is most of its frame, so a copy would free little.
+        if taken.is_ok() && bytes <= LARGE_BYTES {
             answer.detach();
         }
         self.answer(taken.map(|()| Delivered::One(answer)), Some(times));
@@ -193,10 +203,13 @@ impl Outgoing {
         }
         let all_fit = self.budget.reserve_all(own[..served].iter().map(ShardAnswer::payload_bytes));
         let charged = |mut answer: ShardAnswer| {
+            let bytes = answer.payload_bytes();
             if !all_fit {
-                self.budget.reserve(answer.payload_bytes())?;
+                self.budget.reserve(bytes)?;
             }
-            answer.detach();
+            if bytes <= LARGE_BYTES {
+                answer.detach();
+            }
             answer.into_result()
         };
         let unused = own.len() - served;

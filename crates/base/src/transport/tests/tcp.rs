@@ -326,8 +326,7 @@ async fn large_frames_and_answers_travel_in_fragments_and_others_pass_them() {
     let (transport, _) = transport_to(node.address, PeerOptions::default());
     let large = Bytes::from(Vec::from_iter(0..251_u8).repeat(40_000));
     let mut calls = join_all((0..3).map(|_| call(&transport, large.clone())));
-    let deadline = now() + Duration::from_secs(60);
-    let small = transport.call(NodeId(2), GroupId(99), FrameKind::Vote, "x".into(), deadline);
+    let small = transport.call(B, G, FrameKind::Vote, "x".into(), soon());
     assert_eq!(small.await.unwrap(), "x");
     assert!((&mut calls).now_or_never().is_none());
     assert!(calls.await.into_iter().all(|answer| answer.unwrap() == large));
