@@ -13,6 +13,7 @@ use super::pops::IfAbandoned;
 use super::render;
 use super::row::Row;
 use crate::collection::{Collection, CollectionRef};
+use crate::types::limits::CALL_KEYS_MAX;
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
     TransactionStep,
@@ -205,6 +206,11 @@ pub(super) fn plan(
             Some(_) => keys.push(key(arg, context)?),
             None => others.push(arg.clone()),
         }
+    }
+    // All keys of a waiter travel in one small frame.
+    if keys.len() > CALL_KEYS_MAX && call.blocking.is_some() {
+        let problem = format!("{} are named, at most {CALL_KEYS_MAX}", keys.len());
+        return Err(error_reply(&Reason::InvalidArgument { field: "key", problem }.into()));
     }
     // A longer value is refused when the call runs.
     let length =

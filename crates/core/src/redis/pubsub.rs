@@ -7,7 +7,7 @@ use super::row::{KeyAccess, Row};
 use super::server::ServerCommand::{Help, PubSub, Publish, Subscribe, Unsubscribe};
 use crate::types::commands::fields::Limits;
 use crate::types::limits::CHANNEL_BYTES_MAX;
-use crate::types::validate::invalid;
+use crate::types::validate::{invalid, too_long};
 use crate::types::{Level, PackedResp, Reply, RespValue};
 
 /// The three separate name spaces of subscriptions. Tags go over the wire.
@@ -90,7 +90,11 @@ impl ChannelMessage {
     pub fn parse(kind: ChannelKind, args: &[Bytes], limits: &Limits) -> Result<Self, RespValue> {
         let [_, channel, payload] = args else { return Err(super::parse::syntax_error()) };
         check_length("channel", channel, CHANNEL_BYTES_MAX)?;
-        check_length("message", payload, limits.value_max)?;
+        if payload.len() > limits.value_max {
+            let error =
+                too_long("message", payload.len(), limits.value_max, &limits.value_setting());
+            return Err(error_reply(&error));
+        }
         let is_sharded = kind == ChannelKind::Sharded;
         Ok(ChannelMessage {
             is_sharded,

@@ -193,8 +193,8 @@ fn parse_digest(arg: &[u8]) -> Result<u64, RespValue> {
 pub fn compared(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> {
     let (bytes, bytes_max) = (arg.len(), context.limits.value_max);
     if bytes > bytes_max {
-        let problem = format!("has {bytes} bytes; at most {bytes_max} are allowed");
-        return Err(error_reply(&validate::invalid("condition", problem)));
+        let setting = context.limits.value_setting();
+        return Err(error_reply(&validate::too_long("condition", bytes, bytes_max, &setting)));
     }
     Ok(arg.clone())
 }
@@ -504,7 +504,8 @@ mod tests {
         {
             assert_eq!(error(&["set", "k", "v", "IFDNE", digest]), BAD_DIGEST);
         }
-        let long = "ERR condition: has 1048577 bytes; at most 1048576 are allowed";
+        let long =
+            "ERR condition: has 1048577 bytes; at most 1048576 are allowed (limits.value_max)";
         assert_eq!(error_of(&[b"set", b"k", b"v", b"ifeq", &vec![0; (1 << 20) + 1]]), long);
     }
 
@@ -579,7 +580,7 @@ mod tests {
     #[test]
     fn limits_are_named() {
         assert_eq!(error(&["set", "", "v"]), "ERR key: is empty; 1 to 4096 bytes are allowed");
-        let long = "ERR value: has 1048577 bytes; at most 1048576 are allowed";
+        let long = "ERR value: has 1048577 bytes; at most 1048576 are allowed (limits.value_max)";
         assert_eq!(error_of(&[b"set", b"k", &vec![0; (1 << 20) + 1]]), long);
     }
 

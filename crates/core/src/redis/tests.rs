@@ -22,7 +22,7 @@ pub const NOW_MS: u64 = 1_700_000_000_000;
 /// Translates the words of a data command.
 pub fn planned(words: &[&[u8]]) -> Result<Plan, RespValue> {
     let args: Vec<Bytes> = words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-    let limits = Limits::default();
+    let limits = Limits { value_max: 1 << 20, ..Limits::default() };
     let consistency = Consistency::Linearizable;
     let context =
         Context { limits: &limits, now_ms: NOW_MS, consistency, database: Database::ZERO };

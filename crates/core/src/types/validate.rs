@@ -11,12 +11,18 @@ pub fn invalid(field: &'static str, problem: impl Into<String>) -> Error {
     Reason::InvalidArgument { field, problem: problem.into() }.into()
 }
 
+/// The error for a field that exceeds a setting.
+#[cold]
+pub fn too_long(field: &'static str, bytes: usize, bytes_max: usize, setting: &str) -> Error {
+    invalid(field, format!("has {bytes} bytes; at most {bytes_max} are allowed ({setting})"))
+}
+
 /// A key: 1..=`limits.key_max` bytes.
 pub fn key(limits: &Limits, key: Bytes) -> Result<Bytes, Error> {
     let max = limits.key_max;
     match key.len() {
         0 => Err(invalid("key", format!("is empty; 1 to {max} bytes are allowed"))),
-        n if n > max => Err(invalid("key", format!("has {n} bytes; at most {max} are allowed"))),
+        n if n > max => Err(too_long("key", n, max, "limits.key_max")),
         _ => Ok(key),
     }
 }
@@ -26,7 +32,7 @@ pub fn value(limits: &Limits, data: Bytes) -> Result<Bytes, Error> {
     let max = limits.value_max;
     let n = data.len();
     if n > max {
-        return Err(invalid("value", format!("has {n} bytes; at most {max} are allowed")));
+        return Err(too_long("value", n, max, &limits.value_setting()));
     }
     Ok(data)
 }

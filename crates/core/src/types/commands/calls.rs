@@ -8,7 +8,6 @@ use super::fields::{
     put_key, put_option,
 };
 use super::large_shape::{ARGUMENTS_CEILING, STEPS_CEILING, VALUE_BYTES_CEILING};
-use crate::types::limits::CALL_KEYS_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{Error, Level};
 
@@ -128,6 +127,10 @@ impl CommandBody for Call {
 
     fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
         (self.value_bytes_max, self.new_ttl_ms) = (limits.value_max, cache.new_ttl_ms());
+        // It was planned under higher limits, and is refused when it runs.
+        if self.length_max > limits.value_max {
+            self.length_max = 0;
+        }
     }
 
     fn encode(&self, out: &mut BytesMut) {
@@ -187,14 +190,15 @@ pub(super) fn check_arguments(
     args: &[Bytes],
     payload_bytes: usize,
 ) -> Result<(), Error> {
-    if keys.len() > CALL_KEYS_MAX {
-        return invalid("key", format!("{} are named, at most {CALL_KEYS_MAX}", keys.len()));
+    if keys.len() > limits.keys_max {
+        let (count, keys_max, setting) = (keys.len(), limits.keys_max, limits.request_setting());
+        return invalid("key", format!("{count} are named, at most {keys_max} ({setting})"));
     }
     args.iter().try_for_each(|arg| limits.check_value_bytes("value", arg.len() as u64))?;
     let bytes_max = limits.transaction_size_max;
     if payload_bytes > bytes_max {
-        let problem =
-            format!("{payload_bytes} bytes, at most {bytes_max} (limits.transaction_size_max)");
+        let setting = limits.transaction_size_setting();
+        let problem = format!("{payload_bytes} bytes, at most {bytes_max} ({setting})");
         return invalid("command", problem);
     }
     Ok(())

@@ -7,18 +7,20 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::large_shape::VALUE_BYTES_CEILING;
+pub use super::limits_in_force::Lowering;
 use crate::section;
 use crate::text::units::{size, time};
 use crate::types::Level;
 use crate::types::compression::{self, Codec};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::{
-    KEY_BYTES_MAX, LOCKS_MAX, READS_REPLY_BYTES_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX,
-    SCRIPT_WRITES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX,
-    VALUE_BYTES_MAX,
+    KEY_BYTES_MAX, LOCKS_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
 };
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Database, Error, Reason, Version};
+use crate::types::{Database, Error, Reason, RequestLimits, Version};
+
+const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
+const CEILING: RequestLimits = RequestLimits::CEILING;
 
 /// A value and its kind, so that text is read back as text.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -81,27 +83,31 @@ pub enum Condition {
 }
 
 section! {
-    /// Limits on client requests: section `limits`. The constants in `types::limits` are the ceilings.
+    /// Limits on client requests: section `limits`. `Limits::within` gives those in force.
     #[derive(Copy)]
     pub struct Limits {
         /// Largest key.
         #[serde(with = "size")]
         key_max: usize = KEY_BYTES_MAX, 1..=KEY_BYTES_MAX;
-        /// Largest value. A shard also refuses values above 1/64 of `cluster.shard_size_max`.
+        /// Largest value, element or published message. A small node lowers it for the whole cluster.
         #[serde(with = "size")]
-        value_max: usize = VALUE_BYTES_MAX, 1..=VALUE_BYTES_MAX;
+        value_max: usize = DEFAULT.value_bytes, 1..=CEILING.value_bytes;
+        /// Largest command, transaction or script. A small node lowers it for the whole cluster.
+        #[serde(with = "size")]
+        request_max: usize = DEFAULT.request_bytes, 2 << 20..=CEILING.request_bytes;
         /// Longest TTL. The default is that of Redis. A lower one catches wrong units. It does not limit Unix
         /// timestamps.
         #[serde(with = "time")]
         ttl_max: Duration = time::ms(TTL_MS_MAX), time::ms(1)..=time::ms(TTL_MS_MAX);
-        /// Operations per batch or transaction.
-        transaction_operations_max: usize = TRANSACTION_OPERATIONS_MAX, 1..=TRANSACTION_OPERATIONS_MAX;
-        /// Size of their keys and values.
+        /// Operations per batch or transaction. The default follows `limits.request_max`: one for each 128 bytes.
+        transaction_operations_max: usize = DEFAULT.steps, 1..=CEILING.steps;
+        /// Size of their keys and values. The default follows `limits.request_max`.
         #[serde(with = "size")]
-        transaction_size_max: usize = TRANSACTION_BYTES_MAX, 1..=TRANSACTION_BYTES_MAX;
-        /// Total size of the values that one request reads. Further reads in the request fail.
+        transaction_size_max: usize = DEFAULT.request_bytes, 1..=CEILING.request_bytes;
+        /// Total size of the values that one request reads. Further reads in the request fail. The default is 64 MiB and
+        /// twice `limits.request_max`.
         #[serde(with = "size")]
-        reads_reply_size_max: usize = READS_REPLY_BYTES_MAX, 1..=1 << 30;
+        reads_reply_size_max: usize = 320 << 20, 1..=1 << 30;
         /// Keys that one scan call examines per shard.
         scan_keys_max: u32 = SCAN_KEYS_MAX, 1..=SCAN_KEYS_MAX;
         /// Locks per shard. Locks are also limited to a quarter of the shard's memory limit. The node that receives the
@@ -110,20 +116,28 @@ section! {
         /// Longest run of a [Lua script](docs/reference/scripts.md#limits). The other writes of its shard wait
         /// meanwhile.
         #[serde(with = "time")]
-        script_time_max: Duration = time::secs(1), time::ms(1)..=time::secs(60);
-        /// Memory of a running script. A shard runs one script at a time.
+        script_time_max: Duration = time::secs(5), time::ms(1)..=time::secs(60);
+        /// Memory of a running script. A shard runs one script at a time. The default is 64 MiB and three times
+        /// `limits.request_max`.
         #[serde(with = "size")]
-        script_memory_max: usize = 64 << 20, 1 << 20..=1 << 30;
+        script_memory_max: usize = 448 << 20, 1 << 20..=1 << 30;
         /// Longest text of a script.
         #[serde(with = "size")]
         script_size_max: usize = 256 << 10, 1..=SCRIPT_BYTES_MAX;
-        /// Writes of one script.
-        script_writes_max: usize = 8 * 1024, 1..=SCRIPT_WRITES_MAX;
+        /// Writes of one script. The default follows `limits.request_max`.
+        script_writes_max: usize = DEFAULT.steps, 1..=CEILING.steps;
         /// Scripts kept for `EVALSHA`, by the cluster and by each node. The oldest are dropped.
         scripts_cached_max: usize = 4 * 1024, 1..=1 << 16;
         /// Total size of these scripts.
         #[serde(with = "size")]
         scripts_cached_size_max: usize = 16 << 20, SCRIPT_BYTES_MAX..=64 << 20;
+        /// Keys of one call or script.
+        #[serde(skip)]
+        keys_max: usize = DEFAULT.steps;
+        #[serde(skip)]
+        value_lowering: Lowering = Lowering::None;
+        #[serde(skip)]
+        request_lowering: Lowering = Lowering::None;
     }
 }
 
@@ -177,7 +191,9 @@ impl Limits {
         let bytes_max = self.key_max;
         match client_key(key).len() {
             0 => invalid("key", "is empty".to_owned()),
-            len if len > bytes_max => invalid("key", format!("{len} bytes, at most {bytes_max}")),
+            len if len > bytes_max => {
+                invalid("key", format!("{len} bytes, at most {bytes_max} (limits.key_max)"))
+            }
             _ => Ok(()),
         }
     }
@@ -205,7 +221,8 @@ impl Limits {
     pub(super) fn check_value_bytes(&self, field: &'static str, len: u64) -> Result<(), Error> {
         let bytes_max = self.value_max;
         if len > bytes_max as u64 {
-            return invalid(field, format!("{len} bytes, at most {bytes_max}"));
+            let setting = self.value_setting();
+            return invalid(field, format!("{len} bytes, at most {bytes_max} ({setting})"));
         }
         Ok(())
     }
@@ -219,11 +236,12 @@ impl Limits {
     ) -> Result<(), Error> {
         let bytes = condition.value_bytes();
         self.check_value_bytes("condition", bytes as u64)?;
-        if bytes > 0 && payload_bytes > TRANSACTION_BYTES_MAX {
+        if bytes > 0 && payload_bytes > self.request_max {
+            let (bytes_max, setting) = (self.request_max, self.request_setting());
             let beside = payload_bytes - bytes;
             return invalid(
                 "condition",
-                format!("{bytes} bytes and {beside} beside it, at most {TRANSACTION_BYTES_MAX}"),
+                format!("{bytes} bytes and {beside} beside it, at most {bytes_max} ({setting})"),
             );
         }
         Ok(())

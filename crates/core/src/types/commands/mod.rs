@@ -18,6 +18,7 @@ mod following;
 mod group;
 mod keys;
 mod large_shape;
+mod limits_in_force;
 mod locks;
 mod migration;
 mod operation_kind;

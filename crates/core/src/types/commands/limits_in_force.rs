@@ -1,0 +1,164 @@
+//! The limits in force: a node's settings, lowered to those of the cluster. Errors name the setting that decides.
+
+use super::fields::Limits;
+use crate::text::units::time;
+use crate::types::RequestLimits;
+use crate::types::limits::{READS_REPLY_BYTES_MAX, SCRIPT_WRITES_MAX};
+
+/// The defaults below level 3.
+const SMALL_SCRIPT_WRITES: usize = 8 * 1024;
+const SMALL_SCRIPT_MEMORY_BYTES: usize = 64 << 20;
+/// The ceiling of a script's memory, and of the replies of reads.
+const FOLLOWING_BYTES_MAX: usize = 1 << 30;
+
+/// Why a limit is below its setting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum Lowering {
+    #[default]
+    None,
+    Level,
+    SmallestNode,
+}
+
+impl Lowering {
+    fn describe(self, setting: &str) -> String {
+        match self {
+            Lowering::None => setting.to_owned(),
+            Lowering::Level => format!("{setting}, lowered until raftcache upgrade finish"),
+            Lowering::SmallestNode => format!("{setting}, lowered to fit the smallest node"),
+        }
+    }
+}
+
+impl Limits {
+    /// The defaults that levels 1 and 2 were released with.
+    pub fn small() -> Self {
+        Limits { script_time_max: time::secs(1), ..Limits::default().within(RequestLimits::SMALL) }
+    }
+
+    /// These settings under the limits of the cluster. A setting that has its default follows `request_max`.
+    ///
+    /// Under `RequestLimits::SMALL`, a build of level 2 can decode every command that is stamped and checked with the result.
+    pub fn within(&self, cluster: RequestLimits) -> Self {
+        let (default, is_small) = (Limits::default(), cluster == RequestLimits::SMALL);
+        let request_max = self.request_max.min(cluster.request_bytes);
+        let steps = RequestLimits::new(0, request_max).steps.min(cluster.steps);
+        let or_following = |setting: fn(&Limits) -> usize, following: usize| {
+            if setting(self) == setting(&default) { following } else { setting(self) }
+        };
+        let grown = |base: usize, factor: usize| match is_small {
+            true => base,
+            false => (base + factor * request_max).min(FOLLOWING_BYTES_MAX),
+        };
+        let lowering = |is_lowered: bool| match (is_lowered, is_small) {
+            (false, _) => Lowering::None,
+            (true, true) => Lowering::Level,
+            (true, false) => Lowering::SmallestNode,
+        };
+        let writes = if is_small { SMALL_SCRIPT_WRITES } else { steps };
+        Limits {
+            value_max: self.value_max.min(cluster.value_bytes).min(request_max),
+            request_max,
+            transaction_operations_max: or_following(|of| of.transaction_operations_max, steps)
+                .min(steps),
+            transaction_size_max: or_following(|of| of.transaction_size_max, request_max)
+                .min(request_max),
+            reads_reply_size_max: or_following(
+                |of| of.reads_reply_size_max,
+                grown(READS_REPLY_BYTES_MAX, 2),
+            ),
+            script_memory_max: or_following(
+                |of| of.script_memory_max,
+                grown(SMALL_SCRIPT_MEMORY_BYTES, 3),
+            ),
+            script_writes_max: or_following(|of| of.script_writes_max, writes)
+                .min(steps.max(SCRIPT_WRITES_MAX)),
+            keys_max: steps,
+            value_lowering: lowering(cluster.value_bytes < self.value_max),
+            request_lowering: lowering(cluster.request_bytes < self.request_max),
+            ..*self
+        }
+    }
+
+    /// Whether the cluster is below level 3.
+    pub fn are_small(&self) -> bool {
+        self.keys_max == RequestLimits::SMALL.steps
+    }
+
+    /// What an error says about `value_max`.
+    #[cold]
+    pub fn value_setting(&self) -> String {
+        match self.value_max == self.request_max {
+            true => self.request_setting(),
+            false => self.value_lowering.describe("limits.value_max"),
+        }
+    }
+
+    /// The same for `request_max` and `keys_max`.
+    #[cold]
+    pub fn request_setting(&self) -> String {
+        self.request_lowering.describe("limits.request_max")
+    }
+
+    /// The same for `transaction_size_max`.
+    #[cold]
+    pub fn transaction_size_setting(&self) -> String {
+        match self.transaction_size_max < self.request_max {
+            true => "limits.transaction_size_max".to_owned(),
+            false => self.request_setting(),
+        }
+    }
+
+    /// The same for `transaction_operations_max`.
+    #[cold]
+    pub fn operations_setting(&self) -> String {
+        match self.transaction_operations_max < self.keys_max {
+            true => "limits.transaction_operations_max".to_owned(),
+            false => self.request_setting(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sizes(of: Limits) -> [usize; 6] {
+        let (steps, writes) = (of.transaction_operations_max, of.script_writes_max);
+        [of.value_max, of.transaction_size_max, of.script_memory_max, of.keys_max, steps, writes]
+            .map(|n| n >> 10)
+    }
+
+    #[test]
+    fn below_level_3_no_setting_exceeds_what_an_older_build_decodes() {
+        assert_eq!(sizes(Limits::small()), [1024, 1536, 64 << 10, 1, 1, 8]);
+        let n = 4 << 20;
+        let raised = Limits {
+            transaction_operations_max: n,
+            transaction_size_max: n,
+            script_writes_max: n,
+            ..Limits::default()
+        };
+        assert_eq!(sizes(raised.within(RequestLimits::SMALL)), [1024, 1536, 64 << 10, 1, 1, 32]);
+        assert!(Limits::small().value_setting().ends_with("upgrade finish"));
+    }
+
+    #[test]
+    fn defaults_follow_the_request_limit_and_explicit_sizes_stay() {
+        assert_eq!(Limits::default().within(RequestLimits::DEFAULT), Limits::default());
+        let raised = Limits { request_max: 256 << 20, ..Limits::default() };
+        assert_eq!(
+            sizes(raised.within(RequestLimits::CEILING)),
+            [64 << 10, 256 << 10, 832 << 10, 2048, 2048, 2048]
+        );
+        let explicit = Limits { value_max: 2048, transaction_size_max: 4096, ..raised };
+        let lowered = explicit.within(RequestLimits::new(4 << 20, 8 << 20));
+        assert_eq!(sizes(lowered), [2, 4, 88 << 10, 64, 64, 64]);
+        assert_eq!(lowered.value_setting(), "limits.value_max");
+        assert_eq!(lowered.transaction_size_setting(), "limits.transaction_size_max");
+        assert_eq!(
+            lowered.operations_setting(),
+            "limits.request_max, lowered to fit the smallest node"
+        );
+    }
+}
