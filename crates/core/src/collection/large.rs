@@ -16,6 +16,8 @@ use crate::types::CollectionType;
 pub const EMPTY_BYTES: u64 = 384;
 /// Above this size, one blob for both trees of a sorted set is smaller than two copies.
 const SCORED_INLINE_BYTES_MAX: usize = 64;
+/// A removal of this many members, and half of its sorted set, copies the others instead of searching for each.
+const SWEPT_MEMBERS_MIN: usize = if cfg!(test) { 16 } else { 4096 };
 /// Scan cursors are hashes. Lua and JavaScript keep this many bits of a number.
 const CURSOR_BITS: u32 = 53;
 /// What the memory check charges for an element beside its bytes.
@@ -217,6 +219,12 @@ impl Trees {
     pub fn remove_range(&mut self, ranks: Range<usize>) {
         let (of, ranks) = (self.collection_type, clamp(ranks, self.elements.len()));
         match &self.scores {
+            Some(scores)
+                if (SWEPT_MEMBERS_MIN.max(scores.len() / 2)..scores.len())
+                    .contains(&ranks.len()) =>
+            {
+                self.elements = without_ranks(&self.elements, scores, &ranks);
+            }
             Some(scores) if ranks.len() < scores.len() => {
                 let mut cursor = TreeCursor::new(scores);
                 for member in ranks.clone().filter_map(|rank| cursor.get(rank)) {
@@ -239,6 +247,23 @@ impl Trees {
         let end = last.map_or(tree.len(), |last| tree.search(last.order + 1, &[]).0);
         (reader.get(end).map_or(0, |next| next.order), start..end)
     }
+}
+
+/// The `members` that do not have these ranks in `scores`, in one pass. `ranks` is not empty.
+fn without_ranks(members: &Tree, scores: &Tree, ranks: &Range<usize>) -> Tree {
+    let [first, last] = [ranks.start, ranks.end - 1].map(|rank| {
+        let (leaf, index) = scores.leaf_at(rank);
+        let member = leaf.get(index);
+        (member.order, member.key)
+    });
+    let (mut kept, mut cursor) = (Tree::default(), TreeCursor::new(members));
+    for member in (0..members.len()).filter_map(|rank| cursor.get(rank)) {
+        if !(first..=last).contains(&(member.by_score().order, member.key)) {
+            kept.insert(kept.len(), &member, CollectionType::SortedSet);
+        }
+    }
+    assert_eq!(kept.len() + ranks.len(), scores.len(), "both trees hold the same members");
+    kept
 }
 
 fn remove_member(tree: &mut Tree, order: u64, member: &[u8]) {

@@ -18,6 +18,8 @@ const SCAN_COUNT_DEFAULT: usize = 10;
 const SCAN_PAGE_BYTES: usize = 1 << 20;
 /// A match that could take more steps is not started. It counts as more work than a call may do.
 const MATCH_STEPS_MAX: usize = 1 << 27;
+/// The steps that are reported for a match that could exceed `MATCH_STEPS_MAX`.
+pub(super) const MATCH_NOT_TRIED: u64 = u32::MAX as u64;
 
 /// The timeout of a blocking pop, rounded up to milliseconds. `None` waits forever.
 ///
@@ -197,7 +199,7 @@ impl<'a> ScanOptions<'a> {
     pub fn matches(&self, name: &[u8]) -> (bool, u64) {
         let Some(pattern) = self.pattern else { return (true, 0) };
         if pattern.len().saturating_mul(name.len()) > MATCH_STEPS_MAX {
-            return (false, u32::MAX.into());
+            return (false, MATCH_NOT_TRIED);
         }
         let (matches, steps) = glob::matches(pattern, name);
         (matches, steps as u64)

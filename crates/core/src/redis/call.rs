@@ -96,6 +96,12 @@ pub trait Db: View {
     /// Names the cause of the next writes for the change feed, in place of the row's.
     fn set_cause(&mut self, cause: Cause);
 
+    /// Counts the work of removing a range of elements. In a long entry, no range is too large by itself.
+    ///
+    /// # Errors
+    /// As `charge_scan`.
+    fn charge_trim(&self, work_bytes: usize) -> Result<(), RespValue>;
+
     /// Checks that a string of this length can be stored, before it is built.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::arguments::ScanOptions;
+use super::arguments::{MATCH_NOT_TRIED, ScanOptions};
 use super::call::View;
 use crate::types::{FlatBuilder, FlatShape, RespValue};
 
@@ -47,6 +47,10 @@ pub(super) fn is_scanned(
 ) -> Result<bool, RespValue> {
     let (matches, steps) = options.matches(name);
     db.charge_scan(1, steps as usize)?;
+    if steps == MATCH_NOT_TRIED {
+        // Whatever the limit is, the scan must fail, or it would skip the element.
+        db.charge_scan(0, usize::MAX)?;
+    }
     Ok(matches)
 }
 

@@ -22,6 +22,7 @@ use crate::collection::{CollectionRef, ListMut, ListRef};
 use crate::types::CallEffect::{Adds, Moves, Pops, Removes};
 use crate::types::commands::PopSource;
 use crate::types::database::client_key;
+use crate::types::limits::WORK_SCAN_BYTES;
 use crate::types::waiting::Awaited;
 use crate::types::{Call, CollectionType, FlatShape, Level, RespValue};
 use ListEnd::{Left, Right};
@@ -418,7 +419,7 @@ fn ltrim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, R
     let len = read(db, &keys[0])?.len();
     let kept = rank_range(start, stop, len);
     if kept.len() < len {
-        db.charge_scan(len - kept.len(), 0)?;
+        db.charge_trim((len - kept.len()) * WORK_SCAN_BYTES)?;
         update(db, &keys[0], &mut |list| {
             Right.remove(list, len - kept.end);
             Left.remove(list, kept.start);

@@ -18,6 +18,7 @@ use super::stream_arguments::{NewEntryId, StreamWrite, entry_id, id_range, read_
 use crate::collection::{CollectionRef, StreamFields, StreamId, StreamMeta, StreamMut, StreamRef};
 use crate::types::CallEffect::{Adds, Removes};
 use crate::types::database::client_key;
+use crate::types::limits::WORK_SCAN_BYTES;
 use crate::types::{Call, CollectionType, FlatBuilder, FlatShape, Level, RespValue};
 
 causes! {
@@ -134,7 +135,7 @@ fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     };
     let id = next_id(db, write.id, stream.meta().last_id)?;
     let trimmed = write.entries_to_trim(stream, Some(id));
-    db.charge_scan(trimmed, 0)?;
+    db.charge_trim(trimmed * WORK_SCAN_BYTES)?;
     let bytes = fields.iter().map(Bytes::len).sum();
     let mut edit = |stream: &mut StreamMut<'_>| {
         let appended = stream.append(id, fields);
@@ -179,7 +180,7 @@ fn trim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     let write = StreamWrite::parse(args, false)?;
     let trimmed = write.entries_to_trim(stream(db, &keys[0])?.unwrap_or_default(), None);
     if trimmed > 0 {
-        db.charge_scan(trimmed, 0)?;
+        db.charge_trim(trimmed * WORK_SCAN_BYTES)?;
         change(db, &keys[0], &mut |stream| stream.remove_range(0..trimmed) > 0)?;
     }
     Ok(integer(trimmed as u64))

@@ -306,7 +306,7 @@ impl From<Refusal> for Error {
             Refusal::TooMuchWork { bytes, bytes_max } => Reason::InvalidArgument {
                 field: FIELD_WORK,
                 problem: format!(
-                    "the operations touch {bytes} bytes of them; at most {bytes_max} are allowed at once"
+                    "the operations touch {bytes} bytes of them; at most {bytes_max} are allowed at once (limits.request_max)"
                 ),
             },
         }

@@ -16,6 +16,10 @@ pub(super) fn set_limit(lua: &Lua, bytes_max: usize) {
     lua.set_app_data(BufferBytesMax(bytes_max));
 }
 
+pub(super) fn limit(lua: &Lua) -> usize {
+    lua.app_data_ref::<BufferBytesMax>().map_or(0, |limit| limit.0)
+}
+
 pub(super) struct Buffer {
     /// Invariant: its capacity is at most `bytes_max`.
     bytes: Vec<u8>,
@@ -24,8 +28,7 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn new(lua: &Lua) -> Self {
-        let bytes_max = lua.app_data_ref::<BufferBytesMax>().map_or(0, |limit| limit.0);
-        Self { bytes: Vec::new(), bytes_max }
+        Self { bytes: Vec::new(), bytes_max: limit(lua) }
     }
 
     pub(super) fn len(&self) -> usize {

@@ -5,6 +5,7 @@ use std::fmt::Display;
 
 use mlua::{Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value};
 
+use super::buffer;
 use super::number_format::format_g;
 
 /// The deepest nesting of tables. Encoders and decoders recurse on the thread's stack.
@@ -13,6 +14,8 @@ pub(super) const DEPTH_MAX: usize = 1000;
 pub(super) const VALUES_MAX: usize = 8000;
 /// Bounds the time of a call. A step is about the work of reading or writing one value.
 pub(super) const STEPS_MAX: usize = 1_000_000;
+/// A call has `STEPS_MAX` for each such unit of the script's memory.
+const MEMORY_UNIT_BYTES: usize = 64 << 20;
 const STEPS_PER_CHECKPOINT: usize = 256;
 /// Converting a string to a number reads the whole string.
 const BYTES_PER_STEP: usize = 32;
@@ -57,10 +60,11 @@ impl Call<'_> {
         if before / STEPS_PER_CHECKPOINT == self.steps.get() / STEPS_PER_CHECKPOINT {
             return Ok(());
         }
-        if self.steps.get() > STEPS_MAX {
+        let steps_max = STEPS_MAX * (buffer::limit(self.lua) / MEMORY_UNIT_BYTES).max(1);
+        if self.steps.get() > steps_max {
             let name = self.name;
             let text =
-                format!("too many values for one call of '{name}' (limit: {STEPS_MAX} steps)");
+                format!("too many values for one call of '{name}' (limit: {steps_max} steps)");
             return Err(Error::runtime(text));
         }
         let checkpoint = self.lua.app_data_ref::<Checkpoint>().map(|function| function.0.clone());

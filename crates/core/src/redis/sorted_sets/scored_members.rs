@@ -5,6 +5,7 @@ use std::ops::Range;
 use crate::collection::{Collection, CollectionRef, SortedSetMut, SortedSetRef};
 use crate::redis::call::{Db, View, wrong_type};
 use crate::redis::elements::number;
+use crate::types::limits::WORK_LOOKUP_BYTES;
 use crate::types::{CollectionType, FlatBuilder, FlatShape, RespValue};
 
 /// A member and its score.
@@ -79,8 +80,8 @@ pub(super) fn remove_ranks(
         return db.delete(key);
     }
     // The count comes first: it bounds the walk.
-    db.charge_lookups(ranks.len(), 0)?;
-    db.charge_lookups(0, set.range(ranks.clone()).map(|(member, _)| member.len()).sum())?;
+    db.charge_trim(ranks.len() * WORK_LOOKUP_BYTES)?;
+    db.charge_trim(set.range(ranks.clone()).map(|(member, _)| member.len()).sum())?;
     change(db, key, &mut |set| set.remove_range(ranks.clone()) > 0)
 }
 

@@ -14,6 +14,10 @@ use crate::types::limits::{
 };
 use crate::types::{CollectionType, Level, Refusal, RequestLimits, RespValue};
 
+/// A long request may have this many trims of any size. They are not free: a copy of a collection costs little, so a
+/// request could trim one again and again.
+const LARGE_TRIMS_MAX: usize = 4;
+
 /// The counts that outlast one call. None of them passes from one log entry to the next.
 #[derive(Debug, Default)]
 pub(super) struct CallBudget {
@@ -40,6 +44,7 @@ impl CallBudget {
 pub(super) struct CallMeter {
     work: Cell<usize>,
     reply_bytes: Cell<usize>,
+    trim_work: Cell<usize>,
     work_max: usize,
     reply_bytes_max: usize,
     refusal: Cell<Option<Refusal>>,
@@ -57,6 +62,7 @@ impl CallMeter {
         CallMeter {
             work,
             reply_bytes,
+            trim_work: Cell::new(0),
             work_max: limits.work_bytes,
             reply_bytes_max: limits.reply_bytes,
             refusal: Cell::new(None),
@@ -93,6 +99,13 @@ impl CallMeter {
             return Err(self.refuse(Refusal::TooMuchWork { bytes, bytes_max }));
         }
         Ok(())
+    }
+
+    pub(super) fn charge_trim(&self, bytes: usize, is_long: bool) -> Result<(), RespValue> {
+        let share = if is_long { self.work_max / LARGE_TRIMS_MAX } else { usize::MAX };
+        let bytes = bytes.min(share - self.trim_work.get());
+        self.trim_work.set(self.trim_work.get() + bytes);
+        self.charge_work(0, 0, bytes)
     }
 
     #[inline]

@@ -224,6 +224,10 @@ impl Db for CallScope<'_, &mut Machine> {
         self.machine.feed_cause(cause);
     }
 
+    fn charge_trim(&self, work_bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_trim(work_bytes, self.machine.is_long())
+    }
+
     fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
         let fits = length <= self.call.value_bytes_max as u64
             && self.machine.too_large(key, length as usize).is_none();

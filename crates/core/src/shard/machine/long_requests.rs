@@ -5,6 +5,7 @@
 
 use super::Machine;
 use super::work::ApplyWork;
+use crate::testing::tiny;
 use crate::types::limits::BATCH_WORK_BYTES_MAX;
 use crate::types::{Call, Command, Level, Refusal, RequestLimits};
 
@@ -15,11 +16,16 @@ pub(super) const UNLIMITED: RequestLimits = RequestLimits {
     ..RequestLimits::CEILING
 };
 
+const TINY: RequestLimits =
+    RequestLimits { reply_bytes: 64, work_bytes: 512, ..RequestLimits::SMALL };
+
 impl Machine {
     /// The limits on the work and the reply of the current request.
     #[inline]
     pub fn budget_limits(&self) -> RequestLimits {
-        self.budget.long_limits.unwrap_or(RequestLimits::SMALL)
+        self.budget
+            .long_limits
+            .unwrap_or_else(|| tiny::or(RequestLimits::SMALL, TINY.at(self.level)))
     }
 
     /// Whether a long entry is being applied.
@@ -76,7 +82,7 @@ impl Machine {
     }
 
     fn is_predicted_long(&self, command: &Command) -> bool {
-        let small = RequestLimits::SMALL;
+        let small = self.budget_limits();
         match command {
             // It checks itself, after its watches.
             Command::Transaction(_) => return false,
@@ -86,7 +92,7 @@ impl Machine {
             }
             Command::SetRange(_) => {}
             Command::Call(call) if call.length_max > small.value_bytes => {}
-            _ if self.keyspace.large() == 0 => return false,
+            _ if self.keyspace.large() == 0 && !tiny::is_enabled() => return false,
             _ => {}
         }
         let mut work = ApplyWork::default();

@@ -14,6 +14,7 @@ use crate::redis::pubsub::{ChannelMessage, without_messages};
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::session::Slots;
 use crate::shard::tiered::TieredValue;
+use crate::testing::tiny;
 use crate::types::commands::StopCause;
 use crate::types::limits::{
     BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, SCRIPT_BUSY_MS,
@@ -208,10 +209,9 @@ impl ScriptBatch {
 
 impl Spent {
     fn needs_long(&self) -> bool {
-        let small = RequestLimits::SMALL;
-        self.writes > 8 * BATCH_WRITES_MAX
-            || self.bytes > small.request_bytes
-            || self.work > small.work_bytes
+        self.writes > tiny::or(8 * BATCH_WRITES_MAX, 2)
+            || self.bytes > RequestLimits::SMALL.request_bytes
+            || self.work >= BATCH_WORK_BYTES_MAX
     }
 
     fn fills_entry(&self, overlay: &Overlay) -> bool {

@@ -1,6 +1,7 @@
 //! Runs one script, or one transaction with scripts, on the overlay, and collects its writes.
 
 mod key_listing;
+mod script_limits;
 
 use std::collections::BTreeMap;
 
@@ -22,14 +23,11 @@ use crate::redis::{command_table, parse};
 use crate::shard::digest::fold;
 use crate::text::units::time::millis;
 use crate::types::commands::{ScriptSettings, StopCause};
-use crate::types::limits::{
-    TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
-};
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost, ScriptSource};
 use crate::types::{
     CallOrigin, Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply,
-    RespValue, Script, ShardAnswer, Transaction, TransactionStep, Version,
+    RequestLimits, RespValue, Script, ShardAnswer, Transaction, TransactionStep, Version,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -42,6 +40,7 @@ pub(super) struct ScriptRun<'a, S> {
     overlay: &'a mut Overlay,
     shell: &'a S,
     settings: ScriptSettings,
+    budget: RequestLimits,
     database: Database,
     /// The name and rights of the current script's user, if it has restrictions.
     user: Option<(Bytes, Rights)>,
@@ -71,23 +70,6 @@ fn stopped(cause: StopCause, limit: usize) -> Refusal {
     Refusal::ScriptStopped { cause, limit: limit as u64 }
 }
 
-/// Ends the script if a step met a limit that Redis does not have. No script expects that error, and half of a job's move
-/// would stay.
-fn within_limits(step: &TransactionStep, reply: Reply) -> Result<Reply, Refusal> {
-    match reply {
-        Reply::Refused(refusal) if AtLimit::Refuse.stops_at(0, step, &refusal) => {
-            Err(match refusal {
-                Refusal::TooMuchWork { .. } => stopped(StopCause::Work, TRANSACTION_WORK_BYTES_MAX),
-                Refusal::ReplyTooLarge { .. } => {
-                    stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)
-                }
-                other => other,
-            })
-        }
-        reply => Ok(reply),
-    }
-}
-
 impl<'a, S: ScriptShell> ScriptRun<'a, S> {
     pub(super) fn new(
         overlay: &'a mut Overlay,
@@ -97,9 +79,10 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
     ) -> Self {
         ScriptRun {
             began_loaded_bytes: overlay.loaded_bytes,
+            budget: overlay.machine.budget_limits(),
+            settings: script_limits::within_shard(settings, &overlay.machine),
             overlay,
             shell,
-            settings,
             database: Database::ZERO,
             user: None,
             began_us,
@@ -129,7 +112,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             Command::Transaction(transaction) => self.transaction(transaction, interpreter),
             Command::Script(script) => {
                 self.load_declared(&script.keys)?;
-                self.script(script, &script.source, interpreter, TRANSACTION_REPLY_BYTES_MAX)
+                self.script(script, &script.source, interpreter, self.budget.reply_bytes)
             }
             _ => Err(stopped(StopCause::Fault, 0)),
         }
@@ -168,7 +151,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         let mut sources = BTreeMap::new();
         let run = run_steps(&transaction.steps, AtLimit::Refuse, |step, reply_bytes| match step {
             TransactionStep::Write(Command::Script(script)) => {
-                let bytes_max = TRANSACTION_REPLY_BYTES_MAX.saturating_sub(*reply_bytes);
+                let bytes_max = self.budget.reply_bytes.saturating_sub(*reply_bytes);
                 let source =
                     sources.entry(script.source.sha).or_insert_with(|| script.source.clone());
                 let reply = self.script(script, source, interpreter, bytes_max)?;
@@ -180,8 +163,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         match run.stopped {
             Some(refusal) => Err(refusal),
             // A write does not charge the numbers in its reply.
-            None if run.reply_bytes > TRANSACTION_REPLY_BYTES_MAX => {
-                Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX))
+            None if run.reply_bytes > self.budget.reply_bytes => {
+                Err(stopped(StopCause::ReplySize, self.budget.reply_bytes))
             }
             None => Ok(Reply::Transaction(run.replies)),
         }
@@ -222,14 +205,12 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 self.has_attached |= matches!(reply, RespValue::Push(_));
                 let packed = PackedResp::new(&reply);
                 match packed.heap_bytes() > reply_bytes_max {
-                    true => Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX)),
+                    true => Err(stopped(StopCause::ReplySize, self.budget.reply_bytes)),
                     false => Ok(Reply::Resp(packed)),
                 }
             }
             Err(Abort::Memory) => Err(stopped(StopCause::Memory, memory_bytes_max)),
-            Err(Abort::ReplySize) => {
-                Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX))
-            }
+            Err(Abort::ReplySize) => Err(stopped(StopCause::ReplySize, self.budget.reply_bytes)),
             Err(Abort::Halted) => Err(stopped(StopCause::Fault, 0)),
             Err(Abort::Internal(detail)) => {
                 self.shell.report_fault(&detail);
@@ -253,7 +234,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         let TransactionStep::Write(command) = &mut step else {
             // Only the leader runs a read, within the script's time.
             self.overlay.machine.budget.request_work = 0;
-            let reply = within_limits(&step, self.overlay.machine.step(&step, 0, reply_bytes))?;
+            let reply = self.overlay.machine.script_step(&step, 0, reply_bytes)?;
             if self.overlay.machine.budget.request_work > WORK_BYTES_PER_POLL {
                 self.check_time()?;
             }
@@ -264,15 +245,15 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         let mut work = ApplyWork::default();
         self.overlay.machine.add_work(command, &mut work);
         self.work += work.bytes;
-        if self.work > TRANSACTION_WORK_BYTES_MAX {
-            return Err(stopped(StopCause::Work, TRANSACTION_WORK_BYTES_MAX));
+        if self.work > self.budget.work_bytes {
+            return Err(stopped(StopCause::Work, self.budget.work_bytes));
         }
         command.keys().for_each(|key| self.overlay.before_write(key));
         let version = self.overlay.machine.extra_version();
         let machine = &mut self.overlay.machine;
         let before = (machine.content_digest, machine.removals.digest());
         machine.budget.request_work = self.work;
-        let reply = within_limits(&step, machine.step(&step, version, reply_bytes))?;
+        let reply = machine.script_step(&step, version, reply_bytes)?;
         self.work = machine.budget.request_work;
         let has_effect = match reply {
             Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. } => false,
@@ -288,8 +269,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         }
         match (self.writes.len(), self.settings.limits.script_writes_max) {
             (count, count_max) if count > count_max => Err(stopped(StopCause::Writes, count_max)),
-            _ if self.bytes > TRANSACTION_BYTES_MAX => {
-                Err(stopped(StopCause::WriteBytes, TRANSACTION_BYTES_MAX))
+            _ if self.bytes > self.budget.request_bytes => {
+                Err(stopped(StopCause::WriteBytes, self.budget.request_bytes))
             }
             _ => Ok(reply),
         }
@@ -344,6 +325,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         let _pins =
             self.overlay.pin_values(self.shell, |pins| pins.add_watches(&transaction.watches))?;
         if let Some(reply) = self.overlay.machine.check_transaction(&transaction) {
+            let reply = self.overlay.machine.unless_too_large(reply)?;
             return Ok(ShardAnswer::Written(reply).into_result().map(Response::Shard));
         }
         Ok(Ok(Response::Multi(self.planned_steps(transaction.steps)?)))
@@ -373,6 +355,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 denial.error(&name)
             )));
         }
+        self.check_argument_sizes(args)?;
         match row.run {
             Run::Server(ServerCommand::Publish(kind)) => return self.publish(kind, args),
             Run::Server(command) => return Ok(self.server_command(command, row, args)),
@@ -410,8 +393,8 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             Err(error) => return Ok(error),
         };
         self.message_bytes += message.bytes();
-        if self.message_bytes > TRANSACTION_REPLY_BYTES_MAX {
-            return Err(stopped(StopCause::ReplySize, TRANSACTION_REPLY_BYTES_MAX));
+        if self.message_bytes > self.budget.reply_bytes {
+            return Err(stopped(StopCause::ReplySize, self.budget.reply_bytes));
         }
         let receivers = i64::try_from(self.shell.receivers(&message)).unwrap_or(i64::MAX);
         self.messages.push(message);

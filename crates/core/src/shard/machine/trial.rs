@@ -90,6 +90,7 @@ impl Machine {
         let bytes_max =
             self.collection_bytes_max().min(TRANSACTION_WORK_BYTES_MAX as u64 / steps.len() as u64);
         self.wall_offset_ms.is_some()
+            && self.budget_limits().work_bytes >= TRANSACTION_WORK_BYTES_MAX
             && steps.len() <= TRANSACTION_OPERATIONS_MAX
             && steps
                 .iter()

@@ -286,12 +286,14 @@ pub enum StopCause {
     ReplySize = 6,
     Killed = 7,
     Fault = 8,
+    /// Level 3.
+    ValueSize = 9,
 }
 
 impl StopCause {
-    pub const ALL: [StopCause; 8] = {
+    pub const ALL: [StopCause; 9] = {
         use StopCause::*;
-        [Time, Memory, Writes, WriteBytes, Work, ReplySize, Killed, Fault]
+        [Time, Memory, Writes, WriteBytes, Work, ReplySize, Killed, Fault, ValueSize]
     };
 
     /// The label in metrics.
@@ -305,6 +307,7 @@ impl StopCause {
             StopCause::ReplySize => "reply_size",
             StopCause::Killed => "killed",
             StopCause::Fault => "fault",
+            StopCause::ValueSize => "value_size",
         }
     }
 
@@ -318,9 +321,18 @@ impl StopCause {
             StopCause::Writes => {
                 format!("it made more than {limit} writes (limits.script_writes_max)")
             }
-            StopCause::WriteBytes => format!("its writes take more than {limit} bytes"),
-            StopCause::Work => format!("its writes touch more than {limit} bytes of large values"),
-            StopCause::ReplySize => format!("its reply takes more than {limit} bytes"),
+            StopCause::WriteBytes => {
+                format!("its writes take more than {limit} bytes (limits.request_max)")
+            }
+            StopCause::Work => format!(
+                "its writes touch more than {limit} bytes of large values (limits.request_max)"
+            ),
+            StopCause::ReplySize => {
+                format!("its reply takes more than {limit} bytes (limits.request_max)")
+            }
+            StopCause::ValueSize => {
+                format!("it used a value of more than {limit} bytes (limits.value_max)")
+            }
             StopCause::Killed => "Script killed by user with SCRIPT KILL...".to_owned(),
             StopCause::Fault => "the interpreter failed; the leader's log says why".to_owned(),
         }

@@ -145,7 +145,7 @@ impl Machine {
         work: &mut usize,
         sink: LateSink<'_>,
     ) -> PackedResp {
-        match self.read_within(RequestLimits::SMALL, call, seed, work) {
+        match self.read_within(self.budget_limits(), call, seed, work) {
             Ok(packed) => packed,
             Err(refusal) if refusal.is_over_budget() && self.may_go_long() => {
                 self.read_long(call, seed, sink)

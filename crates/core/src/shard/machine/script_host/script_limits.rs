@@ -1,0 +1,79 @@
+//! A limit that Redis does not have ends a script, and drops its writes. No script expects such an error, and half of a
+//! job's move would stay.
+
+use bytes::Bytes;
+
+use super::{ScriptRun, stopped};
+use crate::shard::machine::step_runner::AtLimit;
+use crate::shard::machine::{Machine, ScriptShell};
+use crate::types::commands::{ScriptSettings, StopCause};
+use crate::types::limits::{KEY_BYTES_MAX, SCRIPT_WRITES_MAX};
+use crate::types::{Level, Refusal, Reply, TransactionStep};
+
+/// Fits the settings of the node that took the request to the shard, whose level may still be lower.
+pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> ScriptSettings {
+    let (limits, shard) = (&mut settings.limits, overlay.budget_limits());
+    limits.value_max = limits.value_max.min(shard.value_bytes);
+    limits.script_writes_max = limits.script_writes_max.min(shard.steps.max(SCRIPT_WRITES_MAX));
+    // These do not travel with a script.
+    limits.transaction_size_max = shard.request_bytes;
+    limits.transaction_operations_max = shard.steps;
+    settings
+}
+
+impl Machine {
+    /// As `step`, on the overlay of scripts.
+    ///
+    /// # Errors
+    /// The script must end.
+    pub(super) fn script_step(
+        &mut self,
+        step: &TransactionStep,
+        version: u64,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
+        let limits = self.budget_limits();
+        match self.step(step, version, reply_bytes) {
+            Reply::Refused(refusal) if AtLimit::Refuse.stops_at(0, step, &refusal) => {
+                Err(match refusal {
+                    Refusal::TooMuchWork { .. } => stopped(StopCause::Work, limits.work_bytes),
+                    Refusal::ReplyTooLarge { .. } => {
+                        stopped(StopCause::ReplySize, limits.reply_bytes)
+                    }
+                    other => other,
+                })
+            }
+            reply => self.unless_too_large(reply),
+        }
+    }
+
+    /// At level 2, a string that is too long is an error of its command.
+    pub(super) fn unless_too_large(&self, reply: Reply) -> Result<Reply, Refusal> {
+        match reply {
+            Reply::Refused(refusal @ Refusal::TooLarge { .. }) if self.level >= Level::THREE => {
+                Err(refusal)
+            }
+            reply => Ok(reply),
+        }
+    }
+}
+
+impl<S: ScriptShell> ScriptRun<'_, S> {
+    /// From level 3 on, ends the script before the command's own check would give it an error.
+    pub(super) fn check_argument_sizes(&self, args: &[Bytes]) -> Result<(), Refusal> {
+        if self.overlay.machine.level < Level::THREE {
+            return Ok(());
+        }
+        let value_max = self.settings.limits.value_max;
+        // A shorter argument may be a key.
+        if args.iter().any(|arg| arg.len() > value_max.max(KEY_BYTES_MAX)) {
+            return Err(stopped(StopCause::ValueSize, value_max));
+        }
+        // No command counts more framing for an argument.
+        let bytes: usize = args.iter().map(|arg| arg.len() + size_of::<u64>()).sum();
+        match bytes > self.budget.request_bytes {
+            true => Err(stopped(StopCause::WriteBytes, self.budget.request_bytes)),
+            false => Ok(()),
+        }
+    }
+}
