@@ -1,5 +1,7 @@
 //! openraft's network over the peer transport.
 
+mod log_retention;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::io;
@@ -38,7 +40,6 @@ use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
 use crate::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use crate::quorum::{QuorumTracker, majority_time};
-use crate::replica::members::BEHIND_MAX;
 use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, stored_file};
@@ -196,27 +197,6 @@ impl NetworkContext {
             followers: Arc::default(),
             promise_ms: Arc::new(AtomicU64::new(millis(settings.promise()))),
         }
-    }
-
-    /// Highest index that may be purged while followers catch up from snapshots: beyond it they would need one snapshot
-    /// after another. `None` if there is no such follower.
-    pub(crate) fn purge_limit(&self) -> Option<u64> {
-        let last = self.log.last_index();
-        let followers = self.followers.lock();
-        let needs = followers.values().filter_map(|state| {
-            let mut state = state.lock();
-            let at = state.catches_up_from?.max(state.acknowledged.index());
-            if last.saturating_sub(state.acknowledged.index()) <= BEHIND_MAX {
-                state.catches_up_from = None;
-            }
-            state.catches_up_from.map(|_| at)
-        });
-        needs.min()
-    }
-
-    /// The log is kept for no follower any more: those that still need it get another snapshot.
-    pub(crate) fn cut_off_followers(&self) {
-        self.followers.lock().values().for_each(|state| state.lock().catches_up_from = None);
     }
 
     /// Age of the newest append that a majority acknowledged to this replica as the leader of `term`, from its send
@@ -558,10 +538,20 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
             send_snapshot(context, peer, vote, &meta, file, ttl).await
         };
         let sending = SnapshotGuard::new(&self.follower, meta.last_log_id);
-        let sent = match select(std::pin::pin!(cancel), std::pin::pin!(send)).await {
+        let mut cancel = std::pin::pin!(cancel);
+        let sent = match select(cancel.as_mut(), std::pin::pin!(send)).await {
             Either::Left((closed, _)) => return Err(StreamingError::Closed(closed)),
-            Either::Right((sent, _)) => sent?,
+            Either::Right((sent, _)) => sent,
         };
+        if sent.is_err() && self.context.log.early_purge_bytes().is_some() {
+            drop(sending);
+            return match select(cancel, Box::pin(self.context.wait_until_running(peer, vote))).await
+            {
+                Either::Left((closed, _)) => Err(StreamingError::Closed(closed)),
+                Either::Right(_) => sent,
+            };
+        }
+        let sent = sent?;
         sending.arrived();
         if sent.vote == vote {
             let term = vote.leader_id.term;

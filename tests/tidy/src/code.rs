@@ -23,6 +23,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         "base",
         &[
             &["runtime"],
+            &["spare_memory"],
             &["metrics"],
             &["reply_budget", "tls", "auth", "diagnostics", "trace"],
             &["transport"],

@@ -4,6 +4,7 @@
 //! megabyte, so bytes decide.
 //!
 //! A log in memory alone needs no snapshot file. So it is also trimmed to a small reserve once every member has applied it.
+//! Before it would spill, it is trimmed past the members that are down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,6 +132,26 @@ async fn trim<M: StateMachine>(
     raft.trigger().purge_log(index).await
 }
 
+/// Purges a log in memory down to `LogStore::early_purge_bytes`, as far as running followers allow. Returns the log size
+/// of the next check.
+async fn purge_early<M: StateMachine>(
+    raft: &Raft<TypeConfig, StateStore<M>>,
+    context: &NetworkContext,
+    applied: Option<u64>,
+    builds: &BuildStatus,
+) -> Result<u64, Fatal<TypeConfig>> {
+    let (log, bytes) = (&context.log, context.log.bytes());
+    let Some(early) = log.early_purge_bytes().filter(|early| bytes > *early) else { return Ok(0) };
+    let wanted = log.purge_candidate(kept(early, false)).unwrap_or(0);
+    let held = context.held_by_running_followers().unwrap_or(u64::MAX);
+    // One entry stays, as in `trim_points`.
+    let index = wanted.min(held).min(applied.unwrap_or(0).saturating_sub(1));
+    if index <= log.purged_index() {
+        return Ok(bytes + early / 8);
+    }
+    trim(raft, log.purged_index(), index, builds).await.map(|()| 0)
+}
+
 /// The index to purge up to without another snapshot, if that frees half as much. The last snapshot never covers the
 /// whole log: entries were appended while it was written.
 fn covered_by_last_snapshot<M: StateMachine>(
@@ -184,6 +205,7 @@ pub async fn run<M: StateMachine>(
     loop {
         let live = machine.read().machine.live_bytes();
         let due = budget(log.base_budget(log_bytes), log.budgeted_bytes(live));
+        let due = due.min(log.early_purge_bytes().unwrap_or(due));
         // Polls too: a full log grows no more, and its entries may be applied only later.
         let trim_point = tokio::select! {
             biased;
@@ -208,8 +230,9 @@ pub async fn run<M: StateMachine>(
             let state = machine.read();
             (state.machine.live_bytes(), state.applied.map(|id| id.index))
         };
+        let Ok(next) = purge_early(&raft, &context, applied, &builds).await else { return };
         let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
-        next_check = 0;
+        next_check = next;
         if bytes <= threshold {
             continue;
         }

@@ -86,7 +86,8 @@ pub(crate) async fn restore_spilling(
         while let Some(entry) = receiver.recv().await {
             overwrite(&mut log.lock(), entry);
             // While the tier takes no writes, a start may hold as much as a running follower.
-            let fits = log.lock().resident_bytes() <= FOLLOWER_BUDGETS * spill.memory_budget();
+            let fits = spill.is_scratch()
+                || log.lock().resident_bytes() <= FOLLOWER_BUDGETS * spill.memory_budget();
             if fits && spill.is_failing() {
                 continue;
             }

@@ -1,4 +1,8 @@
-//! Keeps a log within its share of memory, on a node with a tier: the oldest entries spill to the value log.
+//! Keeps a log within its share of memory: the oldest entries spill to the tier, or to the scratch log of a node without
+//! one.
+//!
+//! Such a node's data fits in memory, and compaction bounds a log by its data. So if the scratch log fails or hangs, the
+//! entries stay in memory and writes continue.
 
 use std::io;
 use std::sync::Arc;
@@ -6,9 +10,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_base::runtime::log_limit::LogLimit;
+use raftcache_core::shard::tiered::ColdRecord;
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
-use raftcache_storage::tier::{self, ValueLog};
+use raftcache_storage::tier::{self, ScratchLog, ValueLog};
 use tokio::sync::Notify;
 
 use crate::log::spilled_run::SpilledRun;
@@ -27,19 +34,72 @@ const SHARE_BYTES_MIN: u64 = 1024;
 /// Bytes in one write, not counting the entry that crosses the limit.
 const WRITE_BYTES_MAX: u64 = 1 << 20;
 const FAILED_WRITE_PAUSE: Duration = Duration::from_millis(100);
+/// A write to the scratch log that takes longer counts as failed until it ends.
+const HUNG_AFTER: Duration = Duration::from_secs(2);
+const LOG_INTERVAL: Duration = Duration::from_secs(30);
+/// Under memory pressure, the shares are divided by this.
+const PRESSURE_DIVISOR: u64 = 4;
 
-/// The memory and the tier that the logs of a node share equally.
+#[derive(Clone, Debug)]
+enum SpillTarget {
+    Tier(ValueLog),
+    Scratch(Arc<ScratchLog>),
+}
+
+/// The memory and the disk space that the logs of a node share equally.
 #[derive(Clone, Debug)]
 pub struct LogTier {
-    values: ValueLog,
+    target: SpillTarget,
     memory_bytes: u64,
     tier_bytes: u64,
     open_logs: Arc<AtomicU64>,
+    is_under_pressure: Arc<AtomicBool>,
+    log_limit: Arc<LogLimit<()>>,
 }
 
 impl LogTier {
     pub fn new(values: ValueLog, memory_bytes: u64, tier_bytes: u64) -> Self {
-        LogTier { values, memory_bytes, tier_bytes, open_logs: Arc::default() }
+        Self::with(SpillTarget::Tier(values), memory_bytes, tier_bytes)
+    }
+
+    /// For a node without a tier.
+    pub fn on_scratch(scratch: Arc<ScratchLog>, memory_bytes: u64) -> Self {
+        Self::with(SpillTarget::Scratch(scratch), memory_bytes, ScratchLog::BYTES_MAX)
+    }
+
+    fn with(target: SpillTarget, memory_bytes: u64, tier_bytes: u64) -> Self {
+        let (open_logs, is_under_pressure) = Default::default();
+        let log_limit = Arc::new(LogLimit::new(LOG_INTERVAL));
+        LogTier { target, memory_bytes, tier_bytes, open_logs, is_under_pressure, log_limit }
+    }
+
+    /// While set, each log keeps fewer entries in memory, from its next append on.
+    pub fn set_under_pressure(&self, is_under_pressure: bool) {
+        self.is_under_pressure.store(is_under_pressure, Relaxed);
+    }
+
+    /// Deletes the files of the tier or the scratch log.
+    pub async fn close(&self) {
+        match &self.target {
+            SpillTarget::Tier(values) => values.close().await,
+            SpillTarget::Scratch(scratch) => scratch.close().await,
+        }
+    }
+
+    /// Failures are logged here.
+    async fn append(&self, runs: Vec<Bytes>) -> Result<Vec<Arc<dyn ColdRecord>>, tier::Error> {
+        let values = match &self.target {
+            SpillTarget::Tier(values) => Ok(values),
+            SpillTarget::Scratch(scratch) => scratch.open().await,
+        };
+        let written = async { values?.append_short_lived(runs).await }.await;
+        if let Err(error) = &written
+            && *error != tier::Error::Stopped
+            && self.log_limit.allows(())
+        {
+            tracing::warn!(%error, "cannot move log entries to disk; they stay in memory");
+        }
+        written
     }
 }
 
@@ -63,8 +123,19 @@ impl LogSpill {
         LogSpill { tier, due, is_failing, replica, unflushed_bytes }
     }
 
+    pub(crate) fn is_scratch(&self) -> bool {
+        matches!(self.tier.target, SpillTarget::Scratch(_))
+    }
+
     /// Entries spill when they take more memory than this.
-    fn share(&self) -> u64 {
+    pub(crate) fn resident_bytes_max(&self) -> u64 {
+        match self.tier.is_under_pressure.load(Relaxed) {
+            true => (self.share() / PRESSURE_DIVISOR).max(SHARE_BYTES_MIN),
+            false => self.share(),
+        }
+    }
+
+    pub(crate) fn share(&self) -> u64 {
         (self.tier.memory_bytes / self.tier.open_logs.load(Relaxed)).max(SHARE_BYTES_MIN)
     }
 
@@ -97,7 +168,7 @@ impl LogSpill {
     }
 
     pub(crate) fn wake_if_due(&self, log: &MemoryLog) {
-        if log.resident_bytes() > self.share() {
+        if log.resident_bytes() > self.resident_bytes_max() {
             self.due.notify_one();
         }
     }
@@ -105,7 +176,7 @@ impl LogSpill {
     /// Spills one batch of entries. False if the log is within its share.
     pub(crate) async fn step(&self, log: &Mutex<MemoryLog>) -> Result<bool, tier::Error> {
         let entries = {
-            let (log, share) = (log.lock(), self.share());
+            let (log, share) = (log.lock(), self.resident_bytes_max());
             if log.resident_bytes() <= share {
                 return Ok(false);
             }
@@ -113,7 +184,7 @@ impl LogSpill {
         };
         let runs = SpilledRun::split(&entries);
         let encoded = runs.iter().copied().map(SpilledRun::encode).collect();
-        let written = self.tier.values.append_short_lived(encoded).await;
+        let written = self.tier.append(encoded).await;
         self.is_failing.store(written.is_err(), Relaxed);
         for (run, record) in runs.into_iter().zip(written?) {
             log.lock().on_spilled(SpilledRun::new(run, record));
@@ -124,11 +195,23 @@ impl LogSpill {
     /// Runs until dropped.
     pub(crate) async fn run(&self, log: &Mutex<MemoryLog>, shrank: &Notify) {
         loop {
-            match self.step(log).await {
+            let mut step = Box::pin(self.step(log));
+            let stepped = match tokio::time::timeout(HUNG_AFTER, &mut step).await {
+                Ok(stepped) => stepped,
+                Err(_) => {
+                    self.is_failing.fetch_or(self.is_scratch(), Relaxed);
+                    shrank.notify_one();
+                    step.await
+                }
+            };
+            match stepped {
                 Ok(true) => shrank.notify_one(),
                 Ok(false) => self.due.notified().await,
-                // The value log has reported it. The entries stay in memory.
-                Err(_) => tokio::time::sleep(FAILED_WRITE_PAUSE).await,
+                // `append` has reported it. The entries stay in memory.
+                Err(_) => {
+                    shrank.notify_one();
+                    tokio::time::sleep(FAILED_WRITE_PAUSE).await;
+                }
             }
         }
     }

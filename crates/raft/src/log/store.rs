@@ -1,7 +1,6 @@
 //! openraft's log storage: entries in memory, mirrored into the node's write-ahead log.
 //!
-//! The write-ahead log is read once, at start. Without a tier, every entry that is not purged stays in memory (bounded
-//! by the compactor), so replication and apply never read the device. With one, old entries spill (`log_spill`).
+//! The write-ahead log is read once, at start. Entries beyond the log's share of memory spill (`spill`).
 
 use std::fmt::Debug;
 use std::io;
@@ -42,7 +41,7 @@ struct LogShared {
     state: Mutex<MemoryLog>,
     /// `None` in `memory` durability.
     wal: Option<Arc<dyn Wal>>,
-    /// `None` without a tier.
+    /// `None` for the controller, whose log is small.
     spill: Option<LogSpill>,
     /// Waited for by the compactor alone.
     grew: Notify,
@@ -177,16 +176,35 @@ impl LogStore {
         let state = self.shared.state.lock();
         // The share shrinks without an append when another replica starts.
         spill.wake_if_due(&state);
-        let held = state.resident_bytes().max(spill.unflushed_bytes.load(Ordering::Relaxed));
+        let resident =
+            if spill.is_scratch() && spill.is_failing() { 0 } else { state.resident_bytes() };
+        let held = resident.max(spill.unflushed_bytes.load(Ordering::Relaxed));
         held >= budgets * spill.memory_budget()
     }
 
     /// The memory budget, while the tier takes no writes.
     pub(crate) fn budget_without_tier(&self) -> Option<u64> {
-        self.shared.spill.as_ref().filter(|spill| spill.is_failing()).map(LogSpill::memory_budget)
+        let spill = self.shared.spill.as_ref()?;
+        (spill.is_failing() && !spill.is_scratch()).then(|| spill.memory_budget())
     }
 
-    /// With a tier, spills entries until dropped.
+    fn scratch(&self) -> Option<&LogSpill> {
+        self.shared.spill.as_ref().filter(|spill| spill.is_scratch())
+    }
+
+    /// The size from which a log in memory alone drops the entries that no running follower needs. It then spills only
+    /// for a follower that lags.
+    pub(crate) fn early_purge_bytes(&self) -> Option<u64> {
+        self.scratch().filter(|_| !self.is_durable()).map(|spill| spill.resident_bytes_max() / 2)
+    }
+
+    /// The outdated data that this replica may hold while it builds or receives a snapshot: as much as its log. `None`
+    /// with a tier, where that data spills.
+    pub(crate) fn snapshot_memory_bytes(&self) -> Option<u64> {
+        self.scratch().map(LogSpill::share)
+    }
+
+    /// Spills entries until dropped.
     pub(crate) async fn run_spiller(&self) {
         if let Some(spill) = &self.shared.spill {
             spill.run(&self.shared.state, &self.shared.shrank).await;
@@ -297,21 +315,12 @@ impl LogStore {
     }
 
     /// Counts `records` as memory until they are flushed. A leader commits without its own disk, so a slow one would
-    /// queue the whole log.
-    fn count_unflushed(
-        &self,
-        records: &[LogRecord],
-        done: wal::FlushCallback,
-    ) -> wal::FlushCallback {
-        let Some(spill) = &self.shared.spill else { return done };
+    /// queue the whole log. Returns their bytes, the counter, and whom to wake.
+    fn count_unflushed(&self, records: &[LogRecord]) -> Option<(u64, Arc<AtomicU64>, Arc<Notify>)> {
+        let spill = self.shared.spill.as_ref().filter(|_| !records.is_empty())?;
         let bytes = records.iter().map(|record| record.payload.len() as u64).sum();
-        let (count, shrank) = (Arc::clone(&spill.unflushed_bytes), Arc::clone(&self.shared.shrank));
-        count.fetch_add(bytes, Ordering::Relaxed);
-        Box::new(move |result| {
-            count.fetch_sub(bytes, Ordering::Relaxed);
-            shrank.notify_one();
-            done(result);
-        })
+        spill.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        Some((bytes, Arc::clone(&spill.unflushed_bytes), Arc::clone(&self.shared.shrank)))
     }
 
     fn submit(&self, op: WalOp, done: wal::FlushCallback) {
@@ -484,14 +493,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .first()
             .zip(records.last())
             .map(|(first, last)| (Arc::clone(&self.shared.timer), first.index..=last.index));
+        let unflushed = self.count_unflushed(&records);
         // Persist, then acknowledge: the callback runs after the flush.
         let done: wal::FlushCallback = Box::new(move |result| {
             if let Some((timer, indexes)) = timed {
                 timer.on_flushed(indexes, now());
             }
+            if let Some((bytes, count, shrank)) = unflushed {
+                count.fetch_sub(bytes, Ordering::Relaxed);
+                shrank.notify_one();
+            }
             callback.io_completed(result.map_err(io_error));
         });
-        let done = self.count_unflushed(&records, done);
         self.submit(WalOp::Append(records), done);
         Ok(())
     }

@@ -26,6 +26,7 @@ use crate::tier::residency::{LOADING_BYTES_MAX, Residency};
 #[derive(Clone, Debug)]
 pub struct ReplicaTier {
     link: Option<Arc<TierLink>>,
+    residency: Option<Arc<Residency>>,
     /// See `StateStore::broken`.
     pub(crate) broken: CancellationToken,
     /// A child of `broken`, cancelled when the replica stops for any reason.
@@ -34,7 +35,6 @@ pub struct ReplicaTier {
 
 #[derive(Debug)]
 struct TierLink {
-    residency: Arc<Residency>,
     key: LogKey,
     node: NodeId,
     /// Set if the replica has a log on the disk.
@@ -46,26 +46,29 @@ struct TierLink {
 impl Default for ReplicaTier {
     fn default() -> Self {
         let broken = CancellationToken::new();
-        ReplicaTier { link: None, stopped: broken.child_token(), broken }
+        ReplicaTier { link: None, residency: None, stopped: broken.child_token(), broken }
     }
 }
 
 impl ReplicaTier {
     pub(crate) fn new(key: LogKey, node: NodeId, deps: &ReplicaDeps) -> Self {
-        let link = deps.residency.clone().map(|residency| TierLink {
-            residency,
+        let link = (deps.residency.is_some() || deps.log_tier.is_some()).then(|| TierLink {
             key,
             node,
             storage: deps.wal.as_ref().map(|_| deps.storage.clone()),
             lost: deps.lost.clone(),
             is_starting: AtomicBool::new(true),
         });
-        ReplicaTier { link: link.map(Arc::new), ..ReplicaTier::default() }
+        ReplicaTier {
+            link: link.map(Arc::new),
+            residency: deps.residency.clone(),
+            ..ReplicaTier::default()
+        }
     }
 
     #[inline]
     pub fn residency(&self) -> Option<&Arc<Residency>> {
-        self.link.as_ref().map(|link| &link.residency)
+        self.residency.as_ref()
     }
 
     /// The log is replayed.
@@ -75,12 +78,17 @@ impl ReplicaTier {
         }
     }
 
-    /// Stops the replica, because the tier has failed it. A durable one restarts from its own snapshot and log, as after
+    /// Stops the replica, because it cannot read data back. A durable one restarts from its own snapshot and log, as after
     /// any disk failure. Another is lost, and replaced from its peers.
     pub fn stop_unreadable(&self, error: &dyn Display) -> io::Error {
-        let why = format!("the disk tier failed: {error}");
+        let what = if self.residency.is_some() { "the disk tier" } else { "a temporary file" };
+        let why = format!("{what} failed: {error}");
         if let Some(link) = self.link.as_ref().filter(|_| !self.stopped.is_cancelled()) {
-            tracing::error!(replica = %link.key, %error, "the disk tier failed; the replica stops");
+            if self.residency.is_some() {
+                tracing::error!(replica = %link.key, %error, "the disk tier failed; the replica stops");
+            } else {
+                tracing::error!(replica = %link.key, %error, "cannot read a temporary file; the replica stops");
+            }
             match &link.storage {
                 // This kind says that the write-ahead log has lost nothing, also in `wal-async`.
                 Some(storage) => storage.failed(TIER_STALL, &why, io::ErrorKind::StorageFull),
@@ -204,17 +212,21 @@ impl ReplicaTier {
 
     /// Hands an entry's new values to the spiller, and waits if that lags. Entries that add no value never wait.
     pub(crate) async fn after_apply(&self, values: Vec<WeakValue>, leads: bool) -> io::Result<()> {
-        let Some(link) = self.link.as_ref().filter(|_| !values.is_empty()) else { return Ok(()) };
-        link.residency.admit(values);
+        let Some((link, residency)) =
+            self.link.as_ref().zip(self.residency()).filter(|_| !values.is_empty())
+        else {
+            return Ok(());
+        };
+        residency.admit(values);
         if link.is_starting.load(Ordering::Relaxed) {
             // A start that waited for a full disk would keep the node from starting or stopping other replicas.
-            let spilled = link.residency.wait_for_spill().await;
+            let spilled = residency.wait_for_spill().await;
             return spilled.map_err(|error| self.stop_unreadable(&error));
         }
         // openraft takes an error for a storage failure, so a stop fails only an apply that waits.
         tokio::select! {
             biased;
-            () = link.residency.wait_to_apply(leads) => Ok(()),
+            () = residency.wait_to_apply(leads) => Ok(()),
             () = self.stopped.cancelled() => Err(has_stopped()),
         }
     }

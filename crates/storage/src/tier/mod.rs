@@ -9,6 +9,7 @@ mod bulk_read;
 mod cold_reads;
 mod dead_space;
 mod read_pool;
+mod scratch_log;
 mod segment;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ mod value_log;
 use std::sync::Arc;
 
 pub use cold_reads::{read_bulk, read_many, read_record};
+pub use scratch_log::ScratchLog;
 pub use tier_settings::TierSettings;
 pub use value_log::ValueLog;
 

@@ -95,7 +95,8 @@ impl ValueLog {
         self.append_as(values, RecordLifetime::Unknown).await
     }
 
-    /// As `append`, for records that are dropped soon and about in the order of their writes.
+    /// As `append`, for records that are dropped soon and about in the order of their writes. The caller logs
+    /// failures.
     pub async fn append_short_lived(
         &self,
         values: Vec<Bytes>,
@@ -123,7 +124,7 @@ impl ValueLog {
         *state.problem.lock() = result.clone().err().map(|error| (now(), error));
         if let Err(error) = result {
             metrics.write_errors.inc();
-            if state.log_limit.allows(()) {
+            if matches!(lifetime, RecordLifetime::Unknown) && state.log_limit.allows(()) {
                 tracing::warn!(%error, "cannot move values to the tier; they stay in memory");
             }
             if records.is_empty() {
