@@ -13,6 +13,7 @@ import time
 import traceback
 import uuid
 from dataclasses import dataclass
+from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 
@@ -20,6 +21,7 @@ import caching
 import checks
 import probes
 import queues
+import sizes
 from checks import Skip, node_redis
 from cluster import Cluster
 
@@ -33,6 +35,7 @@ PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
 # Their versions are those of the machine.
 DEBIAN_PACKAGES = ("phpredis", "node-redis")
 BULK_ROW = "bullmq: addBulk"
+ROWS = [*CHECKS, *probes.PROBES, BULK_ROW]
 
 
 @dataclass
@@ -200,6 +203,29 @@ def run_many_jobs(report, binary, selected, count):
             cluster.stop()
 
 
+def run_sizes(report, binary, selected, scale):
+    """Each use runs on six shards if it can. With a `scale`, leaders are killed meanwhile."""
+    root, ports = Path(tempfile.mkdtemp(prefix="raftcache-sizes-")), unused_ports()
+    for shards in SHARDS:
+        names = [name for name in filter(selected, sizes.USES) if (name in sizes.ONE_SHARD) == (shards == 1)]
+        if not names:
+            continue
+        cluster = Cluster(binary, shards, ports, root / f"shards{shards}")
+        del cluster.defaults["clients.deadline_default"]
+        target = Target(f"shards={shards}", cluster.entry.address["resp"], None, shards)
+        try:
+            cluster.start()
+            for name in names:
+                report.run(target.label, name, partial(sizes.run, name, target, fresh_key, scale or 1, cluster if scale else None))
+        finally:
+            queues.stop_workers()
+            cluster.stop()
+    if report.failures:
+        print(f"the logs and data of the nodes stay in {root}")
+    else:
+        shutil.rmtree(root)
+
+
 def check_page():
     """The page has a row for each check and probe, with its version and verdict, and no other row."""
     found = {}
@@ -208,7 +234,7 @@ def check_page():
         if len(cells) == 5 and cells[1][0].isdigit():
             found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[4] == "needs one shard")
     expected = {}
-    for name in [*CHECKS, *probes.PROBES, BULK_ROW]:
+    for name in ROWS:
         package = name.split(":")[0]
         version = None if package in DEBIAN_PACKAGES else importlib.metadata.version(package)
         expected[name] = (version, package == "rq" or probes.needs_one_shard(name))
@@ -219,20 +245,23 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     server = parser.add_mutually_exclusive_group(required=True)
     server.add_argument("--binary", help="the raftcache program")
-    server.add_argument("--redis", metavar="HOST:PORT", help="check the test itself on an idle, disposable Redis; no kills")
+    server.add_argument("--redis", metavar="HOST:PORT", help="check the test itself on an idle Redis, which it empties; no kills")
     parser.add_argument("--redis-cluster", metavar="HOST:PORT", help="with --redis: a Redis Cluster node, for createCluster")
     parser.add_argument("--only", metavar="REGEX", type=re.compile, default="", help="run the rows that match, such as '^limits'")
     parser.add_argument("--jobs", metavar="COUNT", type=int, help="instead, run so many jobs on each queue library under kills")
     parser.add_argument("--kills", metavar="COUNT", type=int, default=2, help="kills of leaders during the checks (default: 2)")
+    parser.add_argument("--scale", metavar="FACTOR", type=int, help="instead, run the large requests at this multiple, under kills")
     args = parser.parse_args()
+    if args.scale is not None and not (args.scale > 0 and args.binary and any(map(args.only.search, sizes.USES))):
+        parser.error(f"--scale: needs a factor above 0, --binary, and one of {', '.join(sizes.USES)}")
     if args.kills < 1:
         parser.error("--kills: needs a count above 0")
     if args.jobs is not None and not (args.jobs > 0 and args.binary and any(map(args.only.search, queues.APPS))):
         parser.error(f"--jobs: needs a count above 0, --binary, and one of {', '.join(queues.APPS)}")
     if args.binary and not shutil.which(args.binary):
         parser.error(f"--binary: {args.binary} is not a program")
-    if not any(map(args.only.search, [*CHECKS, *probes.PROBES, BULK_ROW])):
-        parser.error(f"--only: matches none of: {', '.join([*CHECKS, *probes.PROBES, BULK_ROW])}")
+    if not any(map(args.only.search, [*ROWS, *sizes.USES])):
+        parser.error(f"--only: matches none of: {', '.join([*ROWS, *sizes.USES])}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
 
     report, started = Report(), time.monotonic()
@@ -240,12 +269,16 @@ def main():
     if args.jobs:
         run_many_jobs(report, shutil.which(args.binary), args.only.search, args.jobs)
     elif args.binary:
-        run_clusters(report, shutil.which(args.binary), args.only.search, args.kills)
+        if not args.scale and any(map(args.only.search, ROWS)):
+            run_clusters(report, shutil.which(args.binary), args.only.search, args.kills)
+        run_sizes(report, shutil.which(args.binary), args.only.search, args.scale)
     else:
         target = Target("Redis", args.redis, args.redis_cluster)
         report.run(target.label, "the server", lambda: run_libraries(report, target, args.only.search))
         if args.only.search(BULK_ROW):
             report.run(target.label, BULK_ROW, lambda: queues.bulk(target))
+        for name in filter(args.only.search, sizes.USES):
+            report.run(target.label, name, partial(sizes.run, name, target, fresh_key, 1))
     print(f"{len(report.failures)} failed in {time.monotonic() - started:.0f} s", *report.failures, sep="\n  ", flush=True)
     # A normal exit would wait for the threads of a check that hangs.
     os._exit(1 if report.failures else 0)

@@ -16,6 +16,14 @@ def job(ledger, token):
     return token.upper()
 
 
+def text(size):
+    return "x" * size
+
+
+def length(texts):
+    return sum(map(len, texts))
+
+
 # A worker imports only its own library. `enqueue` returns a function that waits for the job's result.
 class Celery:
     def __init__(self, url, name):
@@ -25,6 +33,8 @@ class Celery:
         self.app = celery.Celery(name, broker=url, backend=url, set_as_current=False)
         self.app.conf.update(broker_transport_options=prefix, result_backend_transport_options=prefix, task_acks_late=True)
         self.task = self.app.task(job, name="job", shared=False)
+        self.text = self.app.task(text, name="text", shared=False)
+        self.length = self.app.task(length, name="length", shared=False)
 
     def enqueue(self, *args):
         result = self.task.delay(*args)

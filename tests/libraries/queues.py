@@ -37,19 +37,15 @@ def stop_workers():
 
 
 @contextmanager
-def working(library, target):
-    """Starts a worker. Yields a function that enqueues a token, and one that counts the runs of each token."""
-    name = f"jobs{uuid.uuid4().hex}"
-    if (target.shards or 1) > 1:
-        name = f"{{{name}}}"
+def running_worker(library, url, name):
+    """Starts a worker, and yields its producer."""
     with tempfile.TemporaryDirectory() as directory:
-        ledger, log = Path(directory, "ledger"), Path(directory, "log")
-        ledger.touch()
-        command = [sys.executable, HERE / "job_apps.py", library, target.url(), name]
+        log = Path(directory, "log")
+        command = [sys.executable, HERE / "job_apps.py", library, url, name]
         with log.open("wb") as out, subprocess.Popen(command, stdout=out, stderr=out, process_group=0) as worker:
             WORKERS.add(worker.pid)
             try:
-                yield partial(APPS[library](target.url(), name).enqueue, str(ledger)), lambda: Counter(ledger.read_text().split())
+                yield APPS[library](url, name)
                 assert "Traceback" not in log.read_text(), "the worker met an error"
             except Exception as error:
                 error.add_note(f"the worker's log ends with:\n{log.read_text()[-3000:]}")
@@ -57,6 +53,16 @@ def working(library, target):
             finally:
                 WORKERS.remove(worker.pid)
                 os.killpg(worker.pid, signal.SIGKILL)
+
+
+@contextmanager
+def working(library, target):
+    """Starts a worker. Yields a function that enqueues a token, and one that counts the runs of each token."""
+    name = f"jobs{uuid.uuid4().hex}"
+    if (target.shards or 1) > 1:
+        name = f"{{{name}}}"
+    with tempfile.NamedTemporaryFile() as ledger, running_worker(library, target.url(), name) as app:
+        yield partial(app.enqueue, ledger.name), lambda: Counter(Path(ledger.name).read_text().split())
 
 
 def jobs(library, target, keys):
