@@ -1,4 +1,5 @@
-//! Tells shards which replies of pops have arrived, so that they can free them (docs/adr/0006-remembered-replies.md).
+//! Tells shards which large replies and replies of pops have arrived, so that they can free them
+//! (docs/adr/0006-remembered-replies.md).
 //!
 //! Acknowledgements are sent in batches and in the background: no caller waits for one. A lost one only keeps its
 //! replies pinned until they are overdue.
@@ -13,6 +14,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pops::is_pop;
+use raftcache_core::shard::large_reply::is_large;
 use raftcache_core::shard::session::Slots;
 use raftcache_core::types::commands::Acknowledge;
 use raftcache_core::types::limits::{
@@ -85,11 +87,17 @@ impl<G: LocalGroup> Acknowledger<G> {
         command: &Command,
         reply_bytes: impl FnOnce() -> usize,
     ) {
+        let bytes @ 1.. = reply_bytes() else { return };
         let may_pop = is_pop(command) || command.scripts().any(|one| !one.read_only);
-        if may_pop && let bytes @ 1.. = reply_bytes() {
+        if may_pop || (is_large(bytes) && self.pins_large_replies()) {
             let slot = Slots::of(command).as_slice().first().copied();
             self.add(Receipt { id: (Origin::Node, id), shard, slot }, bytes);
         }
+    }
+
+    fn pins_large_replies(&self) -> bool {
+        let service = self.service.get().and_then(Weak::upgrade);
+        service.is_some_and(|service| service.shards.router.table().level >= Level::THREE)
     }
 
     /// A caller has acknowledged a reply.

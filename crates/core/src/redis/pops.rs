@@ -8,9 +8,10 @@ use super::command_table;
 use super::row::{Row, Run};
 use crate::types::commands::{PopSource, PopStep, PutBack};
 use crate::types::database::client_key;
-use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::request::Operation;
-use crate::types::{Call, CallOrigin, Command, RequestId, RespValue, ShardOp, TransactionStep};
+use crate::types::{
+    Call, CallOrigin, Command, RequestId, RequestLimits, RespValue, ShardOp, TransactionStep,
+};
 
 /// What the node does with a call whose client has left (docs/adr/0029-blocking.md).
 #[derive(Clone, Copy, Debug)]
@@ -182,7 +183,7 @@ pub fn inverse_of(pop: PopStep, key: &Bytes, reply: RespValue) -> Option<Call> {
         keys: vec![key.clone()],
         args,
         length_max: 0,
-        value_bytes_max: VALUE_BYTES_MAX,
+        value_bytes_max: RequestLimits::CEILING.value_bytes,
         new_ttl_ms: None,
         effect: row.effect,
         // Apply refuses no call of this origin for its size.

@@ -11,6 +11,7 @@ mod export;
 mod feed_hooks;
 mod feed_reads;
 mod key_access;
+mod large_replies;
 mod late_answer;
 mod long_entries;
 mod long_requests;
@@ -74,8 +75,8 @@ use crate::types::limits::{
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
-    Batch, ClockUpdate, Command, Condition, Expiry, Level, MigrationId, Refusal, Reply, Version,
-    Write, positions, wire,
+    Batch, ClockUpdate, Command, Condition, Expiry, IdempotencyKey, Level, MigrationId, Refusal,
+    Reply, Version, Write, positions, wire,
 };
 
 /// Expired entries that one log entry reaps, besides two for each of its writes: faster than they can be added, and
@@ -381,6 +382,11 @@ impl Machine {
         if let Some(refusal) = self.check_budget(&write.command) {
             return Reply::Refused(refusal);
         }
+        if self.is_long()
+            && let Err(refusal) = self.admit_long(idempotency_key.origin, &write.command)
+        {
+            return Reply::Refused(refusal);
+        }
         let pops = is_pop(&write.command);
         if pops && let Err(refusal) = self.admit_pop(idempotency_key.origin) {
             return Reply::Refused(refusal);
@@ -399,17 +405,30 @@ impl Machine {
         // has arrived, at its new owner, or once it fits.
         let later = Refusal::is_transient;
         if !matches!(&reply, Reply::Refused(refusal) if later(refusal)) {
-            match pops {
-                true => {
-                    self.remember_pop(idempotency_key, slots, (&write.command, &reply), version)
-                }
-                false => self.retries.remember(idempotency_key, slots, &reply, version),
-            }
-            if let Command::PutBack(put_back) = &write.command {
-                self.fence_pop(put_back);
-            }
+            self.remember(idempotency_key, slots, (&write.command, &reply), pops, version);
         }
         reply
+    }
+
+    #[inline(always)]
+    fn remember(
+        &mut self,
+        id: &IdempotencyKey,
+        slots: Slots,
+        (command, reply): (&Command, &Reply),
+        pops: bool,
+        version: u64,
+    ) {
+        if self.is_long() && self.is_large_reply(reply) {
+            self.remember_large(id, slots, (command, reply), version);
+        } else if pops {
+            self.remember_pop(id, slots, (command, reply), version);
+        } else {
+            self.retries.remember(id, slots, reply, version);
+        }
+        if let Command::PutBack(put_back) = command {
+            self.fence_pop(put_back);
+        }
     }
 
     /// The group's level at the last applied entry.

@@ -12,6 +12,7 @@ pub mod expiry;
 pub mod follower;
 mod key_index;
 pub mod keyspace;
+pub mod large_reply;
 pub mod machine;
 pub mod outgoing;
 pub mod outgoing_trees;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::assembly::Assembly;
 use super::eviction::{VictimOrder, tick_of};
@@ -42,6 +42,8 @@ struct PartialMachine {
     marks: Vec<(u64, EntryId)>,
     order: VictimOrder,
     retries: RetryMemory,
+    /// The large replies of the sessions that have not come yet.
+    reply_pieces: BytesMut,
     removals: Removals,
     popped: PoppedKeys,
     assembly: Assembly,
@@ -145,6 +147,7 @@ impl PartialMachine {
         PartialMachine {
             keyspace: Keyspace::new(header.hash_seed),
             retries: RetryMemory::of_ages(header.hash_seed, header.ages),
+            reply_pieces: BytesMut::new(),
             removals: Removals::new(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
@@ -175,8 +178,14 @@ impl PartialMachine {
                 .add_page(&page)?
                 .map_or(Ok(()), |entry| self.uploads.import(entry, page.entry.mark)),
             Record::TreeRemoved(_) => Err(Error::Malformed { what: "snapshot record" }),
-            Record::Session(origin, id, session) => {
-                match self.retries.import(origin, id, session) {
+            Record::ReplyPiece(piece) => {
+                self.reply_pieces.extend_from_slice(&piece);
+                Ok(())
+            }
+            Record::Session(origin, id, mut session) => {
+                match session.fill_large(&mut self.reply_pieces)
+                    && self.retries.import(origin, id, session)
+                {
                     true => Ok(()),
                     false => Err(Error::Malformed { what: "snapshot session" }),
                 }
@@ -269,6 +278,7 @@ impl PartialMachine {
             && self.keyspace.bytes() == header.bytes
             && self.retries.len() as u64 == header.sessions
             && self.stagings.len() as u64 == header.stagings
+            && self.reply_pieces.is_empty()
             && self.unfinished.is_none();
         let version_in_range = header.version <= VERSION_IMPORTED_MAX;
         if !(distinct && in_range && counted && version_in_range) {

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use super::digest::fold;
+use super::large_reply::LargeReply;
 use super::session::{RetryStatus, Session, Slots};
 use super::session_record::{join_fragments, split_session};
 use super::sessions::{Sessions, WriteStamp};
@@ -93,6 +94,29 @@ impl RetryMemory {
         let now = WriteStamp { version, age_ms: self.age_ms };
         let reply = (reply, StoredReply::of_pop(reply, version));
         self.of_mut(idempotency_key.origin).remember_as(idempotency_key, slots, reply, now);
+    }
+
+    /// See `Sessions::remember_large`.
+    pub fn remember_large(
+        &mut self,
+        idempotency_key: &IdempotencyKey,
+        slots: Slots,
+        (large, bytes_max): (LargeReply, usize),
+        version: u64,
+    ) {
+        let now = WriteStamp { version, age_ms: self.age_ms };
+        let sessions = self.of_mut(idempotency_key.origin);
+        sessions.remember_large(idempotency_key, slots, (large, bytes_max), now);
+    }
+
+    /// Logical bytes of the large replies that are neither acknowledged nor overdue.
+    pub fn held_large_bytes(&self, origin: Origin) -> usize {
+        self.of(origin).held_large_bytes(self.age_ms)
+    }
+
+    /// Whether one of those replies belongs to one of these slots.
+    pub fn holds_large_in(&self, slots: &SlotSet) -> bool {
+        [&self.nodes, &self.callers].iter().any(|table| table.holds_large_in(slots, self.age_ms))
     }
 
     pub fn reply(&self, idempotency_key: &IdempotencyKey) -> Option<&StoredReply> {

@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::digest::fold;
 use super::stored_reply::StoredReply;
-use crate::types::limits::{MIGRATION_REPLY_BYTES_MAX, SESSION_REPLIES_MAX};
+use crate::types::limits::{
+    MIGRATION_REPLY_BYTES_MAX, SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX,
+};
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
 use crate::types::{Command, Refusal, Reply, Slot};
@@ -15,6 +17,9 @@ use crate::types::{Command, Refusal, Reply, Slot};
 /// Logical bytes of a session beside its replies: the struct, and its places in the order of use and in the table
 /// of sessions.
 pub const SESSION_BYTES: usize = 256;
+
+/// The slots of a write below level 3: a transaction names at most two keys a step, and as many watches.
+pub const LISTED_SLOTS_MAX: usize = 3 * TRANSACTION_OPERATIONS_MAX;
 
 /// The slots that a write touches.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +50,9 @@ impl Slots {
     pub fn from_slots(unsorted: impl Iterator<Item = Slot>) -> Self {
         let mut slots = SmallVec::<[Slot; 64]>::new();
         unsorted.for_each(|slot| slots.push(slot));
+        if slots.len() > LISTED_SLOTS_MAX {
+            slots = distinct(&slots).into();
+        }
         slots.sort_unstable();
         slots.dedup();
         match slots[..] {
@@ -96,13 +104,76 @@ impl Slots {
     }
 }
 
+/// Sorts and deduplicates in linear time.
+#[cold]
+fn distinct(slots: &[Slot]) -> Vec<Slot> {
+    slots.iter().copied().collect::<SlotSet>().iter().collect()
+}
+
+/// The slots of a remembered reply. As lists, those of two sessions could push all others out of their table.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum StoredSlots {
+    Listed(Slots),
+    /// Invariant: more than `LISTED_SLOTS_MAX`.
+    Bitmap(Box<SlotSet>),
+}
+
+impl From<Slots> for StoredSlots {
+    #[inline]
+    fn from(slots: Slots) -> Self {
+        match slots {
+            Slots::Many(many) if many.len() > LISTED_SLOTS_MAX => Self::bitmap(&many),
+            few => StoredSlots::Listed(few),
+        }
+    }
+}
+
+impl StoredSlots {
+    #[cold]
+    fn bitmap(slots: &[Slot]) -> Self {
+        StoredSlots::Bitmap(Box::new(slots.iter().copied().collect()))
+    }
+
+    #[cold]
+    fn to_slots(&self) -> Slots {
+        match self {
+            StoredSlots::Listed(slots) => slots.clone(),
+            StoredSlots::Bitmap(set) => Slots::Many(set.iter().collect()),
+        }
+    }
+
+    /// See `Slots::are_in`.
+    pub fn are_in(&self, other: &SlotSet) -> bool {
+        match self {
+            StoredSlots::Listed(slots) => slots.are_in(other),
+            StoredSlots::Bitmap(set) => set.intersects(other),
+        }
+    }
+
+    #[inline]
+    fn boxed_bytes(&self) -> usize {
+        match self {
+            StoredSlots::Listed(slots) => slots.boxed_bytes(),
+            StoredSlots::Bitmap(_) => SlotSet::ENCODED_BYTES,
+        }
+    }
+
+    #[inline]
+    fn digest(&self) -> u64 {
+        match self {
+            StoredSlots::Listed(slots) => slots.digest(),
+            StoredSlots::Bitmap(_) => self.to_slots().digest(),
+        }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RememberedReply {
     /// Number of the request within its session.
     pub sequence: u64,
     /// Which part of the request.
     pub part: u16,
-    pub slots: Slots,
+    pub slots: StoredSlots,
     pub reply: StoredReply,
 }
 
@@ -116,10 +187,10 @@ impl RememberedReply {
         (self.sequence, self.part)
     }
 
-    /// Digest of its name and slots, and of the version of a pop.
+    /// Digest of its name and slots, and `StoredReply::extra_digest`.
     pub fn digest(&self) -> u64 {
         fold(&[self.sequence, self.part.into(), self.slots.digest()])
-            .wrapping_add(self.reply.pop_version().unwrap_or(0))
+            .wrapping_add(self.reply.extra_digest())
     }
 }
 
@@ -193,10 +264,11 @@ impl Session {
         let mut overlaps = false;
         for remembered in self.replies.range(first..).take_while(|reply| reply.sequence == sequence)
         {
-            if remembered.part == part && remembered.slots == *slots {
+            let known = remembered.slots.to_slots();
+            if remembered.part == part && known == *slots {
                 return RetryStatus::Duplicate(remembered.reply.to_reply().into_owned());
             }
-            overlaps |= remembered.part == part || remembered.slots.intersects(slots);
+            overlaps |= remembered.part == part || known.intersects(slots);
         }
         let before = born_ms.is_some_and(|born_ms| born_ms < self.forgotten_ms);
         if overlaps || before || sequence < self.forgotten_below {
@@ -235,8 +307,9 @@ impl Session {
         pinned.filter_map(|(name, _)| self.reply(*name)).map(|one| one.reply.weight()).sum()
     }
 
-    /// The replies for these slots, for the target of a migration. A large reply that is not pinned is replaced by
-    /// the refusal that a retry then gets. Many replies are split over several sessions.
+    /// The replies for these slots, for the target of a migration. A long reply that is not pinned, and any
+    /// `LargeReply`, is replaced by the refusal that a retry then gets.
+    /// Many replies are split over several sessions.
     pub fn of_slots(&self, slots: &SlotSet) -> Vec<Session> {
         let new = || Session { forgotten_below: self.forgotten_below, ..Session::default() };
         let (mut parts, mut bytes) = (vec![new()], 0);
@@ -244,7 +317,9 @@ impl Session {
             let mut remembered = remembered.clone();
             let mut retention = self.retention(remembered.name());
             let is_pinned = retention.is_some_and(|one| one.pinned_until_ms.is_some());
-            if !is_pinned && remembered.reply.weight() > MIGRATION_REPLY_BYTES_MAX {
+            if remembered.reply.large().is_some()
+                || (!is_pinned && remembered.reply.weight() > MIGRATION_REPLY_BYTES_MAX)
+            {
                 (remembered.reply, retention) =
                     (StoredReply::Whole(Reply::Refused(Refusal::SessionExpired)), None);
             }
@@ -338,6 +413,20 @@ impl Session {
         valid && self.remember(reply, retention.unwrap_or(Retention::from(0)))
     }
 
+    /// The pieces of its large replies, which precede the sessions of a snapshot.
+    pub fn large_pieces(&self) -> impl Iterator<Item = Bytes> {
+        let pinned = self.heavy.iter().filter(|(_, one)| one.pinned_until_ms.is_some());
+        pinned.filter_map(|(name, _)| self.reply(*name)?.reply.large()).flat_map(|one| one.pieces())
+    }
+
+    /// Takes those pieces off the front of `pieces`; false if they are too few.
+    pub fn fill_large(&mut self, pieces: &mut BytesMut) -> bool {
+        self.replies.iter_mut().all(|remembered| match &mut remembered.reply {
+            StoredReply::Large(large) => large.fill(pieces),
+            _ => true,
+        })
+    }
+
     /// Digest of all but the replies.
     pub fn digest(&self, id: u128) -> u64 {
         fold(&[
@@ -364,7 +453,7 @@ mod tests {
     fn reply(sequence: u64, part: u16, of: &[u16]) -> RememberedReply {
         let version = Version(sequence * 100 + u64::from(part));
         let reply = StoredReply::of(&Reply::Set { version, created: false });
-        RememberedReply { sequence, part, slots: slots(of), reply }
+        RememberedReply { sequence, part, slots: slots(of).into(), reply }
     }
 
     #[test]

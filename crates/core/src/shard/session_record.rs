@@ -2,13 +2,14 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::session::{RememberedReply, Retention, Session, Slots};
+use super::large_reply::LargeReply;
+use super::session::{LISTED_SLOTS_MAX, RememberedReply, Retention, Session, Slots, StoredSlots};
 use super::stored_reply::StoredReply;
 use crate::types::commands::fields::{get_option, put_option};
-use crate::types::limits::{MIGRATION_PART_BYTES, SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::types::limits::{MIGRATION_PART_BYTES, SESSION_REPLIES_MAX};
 use crate::types::reply_record::{get_reply_of, put_reply};
 use crate::types::wire::{Error, get_bytes, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Origin, Refusal, Reply, RoutingEpoch, SLOTS, Slot};
+use crate::types::{Origin, Refusal, Reply, RoutingEpoch, SLOTS, Slot, SlotSet};
 
 /// Flags in the first byte of a session. Level 1 has only the first.
 const OF_CALLER: u8 = 1;
@@ -18,6 +19,10 @@ const HAS_PINS: u8 = 4;
 const IS_FRAGMENT: u8 = 8;
 /// From level 3 on, in place of the tag of a reply: the version of a pop, then its reply.
 const POP_VERSION: u8 = 200;
+/// From level 3 on, in the same place: the head of a `LargeReply`.
+const LARGE_REPLY: u8 = 201;
+/// From level 3 on, in place of the number of slots: their bitmap follows.
+const SLOT_BITMAP: u64 = SLOTS as u64;
 
 /// Cuts the record of a migrating session into fragments, if its pinned replies are too large for one part.
 pub fn split_session(origin: Origin, id: u128, session: Session) -> Vec<Session> {
@@ -71,14 +76,8 @@ pub fn put_session(out: &mut BytesMut, origin: Origin, id: u128, session: &Sessi
     for remembered in session.replies() {
         put_varint(out, remembered.sequence);
         put_varint(out, remembered.part.into());
-        let slots = remembered.slots.as_slice();
-        put_varint(out, slots.len() as u64);
-        slots.iter().for_each(|slot| out.put_u16_le(slot.0));
-        if let Some(version) = remembered.reply.pop_version() {
-            out.put_u8(POP_VERSION);
-            put_varint(out, version);
-        }
-        put_remembered(out, &remembered.reply.to_reply());
+        put_slots(out, &remembered.slots);
+        put_stored(out, &remembered.reply);
         if let Some(retention) = session.retention(remembered.name()) {
             put_varint(out, retention.version);
             if has_pins {
@@ -119,7 +118,7 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
         let sequence = get_varint(input, "session sequence")?;
         let part = u16::try_from(get_varint(input, "session part")?);
         let part = part.map_err(|_| Error::Malformed { what })?;
-        let slots = get_slots(input)?;
+        let slots = get_slots(input)?.into();
         let reply = get_stored(input)?;
         let retention = match reply.weight() {
             0 => None,
@@ -139,11 +138,26 @@ pub fn get_session(input: &mut Bytes) -> Result<(Origin, u128, Session), Error> 
     Ok((origin, id, session))
 }
 
+fn put_slots(out: &mut BytesMut, slots: &StoredSlots) {
+    match slots {
+        StoredSlots::Listed(slots) => {
+            put_varint(out, slots.as_slice().len() as u64);
+            slots.as_slice().iter().for_each(|slot| out.put_u16_le(slot.0));
+        }
+        StoredSlots::Bitmap(set) => {
+            put_varint(out, SLOT_BITMAP);
+            put_bytes(out, &set.to_bytes());
+        }
+    }
+}
+
 fn get_slots(input: &mut Bytes) -> Result<Slots, Error> {
     let what = "session slots";
     let count = get_varint(input, what)?;
-    // A transaction has at most two keys a step, and the keys that it watches.
-    if count > 3 * TRANSACTION_OPERATIONS_MAX as u64 || input.remaining() < 2 * count as usize {
+    if count == SLOT_BITMAP {
+        return Ok(Slots::from_slots(SlotSet::from_bytes(&get_bytes(input, what)?)?.iter()));
+    }
+    if count > LISTED_SLOTS_MAX as u64 || input.remaining() < 2 * count as usize {
         return Err(Error::Malformed { what });
     }
     let slots: Vec<Slot> = (0..count).map(|_| Slot(input.get_u16_le())).collect();
@@ -170,7 +184,23 @@ fn put_remembered(out: &mut BytesMut, reply: &Reply) {
     }
 }
 
+fn put_stored(out: &mut BytesMut, stored: &StoredReply) {
+    if let Some(large) = stored.large() {
+        out.put_u8(LARGE_REPLY);
+        return large.encode_head(out);
+    }
+    if let Some(version) = stored.pop_version() {
+        out.put_u8(POP_VERSION);
+        put_varint(out, version);
+    }
+    put_remembered(out, &stored.to_reply());
+}
+
 fn get_stored(input: &mut Bytes) -> Result<StoredReply, Error> {
+    if input.first() == Some(&LARGE_REPLY) {
+        input.advance(1);
+        return Ok(StoredReply::Large(Box::new(LargeReply::decode_head(input)?)));
+    }
     if input.first() != Some(&POP_VERSION) {
         return Ok(StoredReply::of(&get_remembered(input)?));
     }
@@ -202,7 +232,7 @@ mod tests {
     use crate::types::Version;
 
     fn remembered(sequence: u64, part: u16, slots: &[u16], reply: Reply) -> RememberedReply {
-        let slots = Slots::from_slots(slots.iter().map(|slot| Slot(*slot)));
+        let slots = Slots::from_slots(slots.iter().map(|slot| Slot(*slot))).into();
         RememberedReply { sequence, part, slots, reply: StoredReply::of(&reply) }
     }
 

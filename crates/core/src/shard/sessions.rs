@@ -9,11 +9,12 @@
 //!
 //! Replies that carry values are remembered up to `SESSION_REPLY_BYTES_MAX` bytes. Past that, the oldest of them in
 //! any session is replaced by `SessionExpired`. A retry then learns that the write may have been applied, and it
-//! was. The replies of pops are pinned, and have rules of their own (`pins`).
+//! was. The replies of pops are pinned, and have rules of their own (`pins`). So do `large_replies`.
 
+mod large_replies;
 mod pins;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher, Hasher};
 use std::sync::Arc;
 
@@ -23,13 +24,14 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::digest::fold;
 use super::session::{
-    REPLY_BYTES, RememberedReply, Retention, RetryStatus, SESSION_BYTES, Session, Slots,
+    LISTED_SLOTS_MAX, REPLY_BYTES, RememberedReply, Retention, RetryStatus, SESSION_BYTES, Session,
+    Slots,
 };
 use super::stored_reply::StoredReply;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{
     REMEMBERED_BYTES_MAX, SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX,
-    SESSIONS_BYTES_MAX, SESSIONS_MAX, TRANSACTION_OPERATIONS_MAX,
+    SESSIONS_BYTES_MAX, SESSIONS_MAX,
 };
 use crate::types::reply_record::put_reply;
 use crate::types::slot_set::SlotSet;
@@ -40,9 +42,9 @@ const EXPIRE_STEP: usize = 64;
 /// A larger buffer for encoding replies is freed after use.
 const ENCODED_BYTES_KEPT: usize = 4096;
 
-// Many sessions of the largest size fit: a transaction names at most two keys a step, and as many watches.
+// Many sessions of the largest size fit.
 const _: () = assert!(
-    (SESSION_BYTES + SESSION_REPLIES_MAX * (REPLY_BYTES + 2 * 3 * TRANSACTION_OPERATIONS_MAX)) * 8
+    (SESSION_BYTES + SESSION_REPLIES_MAX * (REPLY_BYTES + 2 * LISTED_SLOTS_MAX)) * 8
         < SESSIONS_BYTES_MAX
 );
 
@@ -84,6 +86,8 @@ struct Totals {
     heavy_bytes: usize,
     /// Invariant: that of the pinned ones. The rest is at most `SESSION_REPLY_BYTES_MAX`.
     pinned_bytes: usize,
+    /// Invariant: the keys of the large replies in `heavy`.
+    large: BTreeSet<Retention>,
     /// The buffer of `of_reply`, kept for its capacity.
     encoded: BytesMut,
 }
@@ -95,11 +99,12 @@ struct HeavyReply {
     name: (u64, u16),
     digest: u64,
     weight: usize,
+    is_large: bool,
 }
 
 impl Totals {
     fn add(&mut self, id: u128, remembered: &RememberedReply, retention: Option<Retention>) {
-        self.add_known(id, remembered, &remembered.reply.to_reply(), retention);
+        self.add_known(id, remembered, &remembered.reply.digested(), retention);
     }
 
     /// As `add`, for a caller that still has the reply in full.
@@ -117,7 +122,8 @@ impl Totals {
             return;
         };
         let (name, weight) = (remembered.name(), remembered.reply.weight());
-        self.insert_heavy(retention, HeavyReply { session: id, name, digest, weight });
+        let is_large = remembered.reply.large().is_some();
+        self.insert_heavy(retention, HeavyReply { session: id, name, digest, weight, is_large });
     }
 
     fn insert_heavy(&mut self, retention: Retention, mut heavy: HeavyReply) {
@@ -127,6 +133,9 @@ impl Totals {
         }
         self.digest = self.digest.wrapping_add(heavy.digest);
         self.heavy_bytes += heavy.weight;
+        if heavy.is_large {
+            self.large.insert(retention);
+        }
         let other = self.heavy.insert(retention, heavy);
         assert!(other.is_none(), "a version is of one write");
     }
@@ -136,6 +145,9 @@ impl Totals {
         self.digest = self.digest.wrapping_sub(heavy.digest);
         self.heavy_bytes -= heavy.weight;
         self.pinned_bytes -= retention.pinned_until_ms.map_or(0, |_| heavy.weight);
+        if heavy.is_large {
+            self.large.remove(&retention);
+        }
         heavy
     }
 
@@ -202,7 +214,7 @@ impl Sessions {
 
     /// Logical bytes of sessions and replies, values included.
     pub fn bytes(&self) -> usize {
-        self.totals.bytes + self.totals.heavy_bytes
+        self.totals.bytes + self.totals.heavy_bytes + self.large_bytes()
     }
 
     /// The highest age at which a dropped session was last used, plus 1; 0 while none was dropped.
@@ -327,8 +339,12 @@ impl Sessions {
         while let Some((dropped, retention)) = session.evict_for(sequence) {
             totals.subtract(id, &dropped, retention);
         }
-        let remembered =
-            RememberedReply { sequence, part: idempotency_key.part, slots, reply: stored };
+        let remembered = RememberedReply {
+            sequence,
+            part: idempotency_key.part,
+            slots: slots.into(),
+            reply: stored,
+        };
         let name = remembered.name();
         if session.remember(remembered, now.version) {
             let remembered = session.reply(name).expect("it was just remembered");
@@ -364,6 +380,9 @@ impl Sessions {
     /// Drops sessions that were not used for long, a bounded number a call, and those past the bounds.
     /// Called after all writes of an entry: a retry in it is looked up first.
     pub fn trim(&mut self, age_ms: u64) {
+        if !self.totals.large.is_empty() {
+            self.expire_large(age_ms);
+        }
         for _ in 0..EXPIRE_STEP {
             let idle = |session: &Session| {
                 session.used_age_ms.saturating_add(SESSION_IDLE_MS_MAX) <= age_ms
@@ -466,7 +485,7 @@ impl Sessions {
     /// Adds a session of a snapshot; called in the order of `export`. False if it exists already or breaks a bound.
     pub fn import(&mut self, id: u128, session: Session) -> bool {
         let versions = || session.replies().filter_map(|r| session.retention(r.name()));
-        let distinct: std::collections::BTreeSet<Retention> = versions().collect();
+        let distinct: BTreeSet<Retention> = versions().collect();
         let values: usize = session.replies().map(|remembered| remembered.reply.weight()).sum();
         let ordered = self
             .sessions

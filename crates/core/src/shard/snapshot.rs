@@ -172,6 +172,8 @@ pub struct SnapshotWalk {
     settled: Vec<u64>,
     preimages: VecDeque<(Entry, u64)>,
     sessions: VecDeque<(Origin, u128, Arc<Session>)>,
+    /// The unwritten pieces of the large replies of `sessions`.
+    reply_pieces: VecDeque<Bytes>,
     /// Taken when they are written.
     removals: Option<Removals>,
     stagings: VecDeque<StagingWalk>,
@@ -218,6 +220,7 @@ impl SnapshotWalk {
             next: 0,
             settled: vec![0; (end as usize).div_ceil(64)],
             preimages: VecDeque::new(),
+            reply_pieces: sessions.iter().flat_map(|(.., one)| one.large_pieces()).collect(),
             sessions: sessions.into(),
             removals: Some(removals),
             stagings: stagings.collect(),
@@ -285,6 +288,18 @@ impl SnapshotWalk {
             .or_else(|| self.parts.pop_front().map(|part| part.to_record()))
     }
 
+    fn write_sessions(&mut self, out: &mut ChunkWriter, bytes_max: usize) {
+        while out.records_bytes() < bytes_max {
+            if let Some(piece) = self.reply_pieces.pop_front() {
+                out.reply_piece(&piece);
+            } else if let Some((origin, id, session)) = self.sessions.pop_front() {
+                out.session(origin, id, &session);
+            } else {
+                break;
+            }
+        }
+    }
+
     /// Writes the next chunk of about `bytes_max` bytes; `None` after the last.
     pub fn chunk(&mut self, keyspace: &Keyspace, bytes_max: usize) -> Option<Unfilled<Bytes>> {
         if self.finished {
@@ -332,9 +347,8 @@ impl SnapshotWalk {
         }
         let entries_done =
             self.next == self.end && self.eviction.ghosts.is_empty() && self.preimages.is_empty();
-        while entries_done && out.records_bytes() < bytes_max {
-            let Some((origin, id, session)) = self.sessions.pop_front() else { break };
-            out.session(origin, id, &session);
+        if entries_done {
+            self.write_sessions(&mut out, bytes_max);
         }
         while entries_done && self.sessions.is_empty() && out.records_bytes() < bytes_max {
             let Some(staging) = self.stagings.front_mut() else { break };

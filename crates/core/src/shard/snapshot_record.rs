@@ -62,6 +62,7 @@ const RECORD_TREE_REMOVED: u8 = 12;
 const RECORD_UPLOAD: u8 = 13;
 /// In a snapshot, an item of `CopyState::export`. In a migration, a `MovedCursor`.
 const RECORD_FOLLOWER: u8 = 20;
+const RECORD_REPLY_PIECE: u8 = 35;
 
 /// The version of the layout at a level.
 pub const fn format_of(level: Level) -> u8 {
@@ -259,6 +260,11 @@ impl ChunkWriter {
         put_session_record(&mut self.out, origin, id, session);
     }
 
+    pub fn reply_piece(&mut self, piece: &[u8]) {
+        self.out.put_u8(RECORD_REPLY_PIECE);
+        put_bytes(&mut self.out, piece);
+    }
+
     /// Ends the chunk.
     pub fn seal(mut self, last: bool) -> Unfilled<Bytes> {
         self.out[FRAME_BYTES - 1] = u8::from(last);
@@ -406,6 +412,8 @@ impl Chunk {
 pub enum Record {
     Entry(EntryRecord),
     Session(Origin, u128, Session),
+    /// An item of `Session::large_pieces`.
+    ReplyPiece(Bytes),
     Removals(Removals),
     Eviction(EvictionRecord),
     /// The next hashes of ghost list 0 or 1.
@@ -434,7 +442,7 @@ impl Record {
             Record::Entry(entry) => entry.kind.level(),
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
-            Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
+            Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)
@@ -521,6 +529,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
         }
         RECORD_PAGE => get_page(input).map(Record::Page),
         RECORD_FOLLOWER => get_bytes(input, "follower").map(Record::Follower),
+        RECORD_REPLY_PIECE => get_bytes(input, "reply").map(Record::ReplyPiece),
         RECORD_TREE_REMOVED => get_key(input).map(Record::TreeRemoved),
         RECORD_UPLOAD => match get_u8(input, "upload")? {
             RECORD_PAGE => get_page(input).map(Record::Upload),

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::large_reply::LargeReply;
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::reply::STEP_REPLY_BYTES;
 use crate::types::{Reply, Version};
@@ -11,6 +12,8 @@ pub enum StoredReply {
     Whole(Reply),
     /// From level 3 on: the version and the reply of a pop that can be put back.
     Popped(Box<(u64, Reply)>),
+    /// From level 3 on.
+    Large(Box<LargeReply>),
     /// A transaction of sets with consecutive versions, as from a pipeline: one byte a step instead of 32.
     Sets {
         first: u64,
@@ -40,6 +43,26 @@ impl StoredReply {
         if let StoredReply::Popped(popped) = self { Some(popped.0) } else { None }
     }
 
+    #[inline]
+    pub fn large(&self) -> Option<&LargeReply> {
+        if let StoredReply::Large(large) = self { Some(large) } else { None }
+    }
+
+    /// The reply that a digest covers. For a large one, `extra_digest` stands in.
+    pub fn digested(&self) -> Cow<'_, Reply> {
+        if self.large().is_some() { Cow::Owned(Reply::Done) } else { self.to_reply() }
+    }
+
+    /// Digest of all that `digested` lacks.
+    #[inline]
+    pub fn extra_digest(&self) -> u64 {
+        match self {
+            StoredReply::Popped(popped) => popped.0,
+            StoredReply::Large(large) => large.digest(),
+            StoredReply::Whole(_) | StoredReply::Sets { .. } => 0,
+        }
+    }
+
     fn of_sets(reply: &Reply) -> Option<Self> {
         let Reply::Transaction(steps) = reply else { return None };
         let &Reply::Set { version: Version(first), .. } = steps.first()? else { return None };
@@ -56,6 +79,7 @@ impl StoredReply {
         match self {
             StoredReply::Whole(reply) => Cow::Borrowed(reply),
             StoredReply::Popped(popped) => Cow::Borrowed(&popped.1),
+            StoredReply::Large(large) => Cow::Owned(large.to_reply()),
             StoredReply::Sets { first, created } => {
                 let step = |(&created, at): (&bool, u64)| Reply::Set {
                     version: Version(first + at),
@@ -66,11 +90,17 @@ impl StoredReply {
         }
     }
 
-    /// Bytes of values that the reply counts for, 0 if it carries none.
+    /// As `weight`, with the values of a large reply.
+    pub fn bytes(&self) -> usize {
+        self.weight() + self.large().map_or(0, LargeReply::bytes)
+    }
+
+    /// Bytes of values that the reply counts for, 0 if it carries none. Those of a large reply have their own budget.
     pub fn weight(&self) -> usize {
         let bytes = match self {
             StoredReply::Whole(reply) => reply.payload_bytes(),
             StoredReply::Popped(popped) => popped.1.payload_bytes(),
+            StoredReply::Large(_) => STEP_REPLY_BYTES,
             StoredReply::Sets { created, .. } => created.len() * STEP_REPLY_BYTES,
         };
         if bytes == 0 { 0 } else { bytes + 64 }

@@ -88,7 +88,7 @@ impl Machine {
             Command::Transaction(_) => return false,
             Command::PutBack(put_back) => {
                 let popped = self.retries.reply(&put_back.pop_id());
-                return popped.is_some_and(|reply| reply.weight() > small.reply_bytes);
+                return popped.is_some_and(|reply| reply.bytes() > small.reply_bytes);
             }
             Command::SetRange(_) => {}
             Command::Call(call) if call.length_max > small.value_bytes => {}

@@ -23,9 +23,14 @@ impl Machine {
         &self,
         origin: Option<Origin>,
         writes: &[Command],
+        reply: &Reply,
     ) -> Result<(), Refusal> {
         self.check_writable(writes)?;
-        origin.filter(|_| writes.iter().any(is_pop)).map_or(Ok(()), |origin| self.admit_pop(origin))
+        let Some(origin) = origin else { return Ok(()) };
+        if self.is_large_reply(reply) {
+            self.admit_large_reply(origin)?;
+        }
+        if writes.iter().any(is_pop) { self.admit_pop(origin) } else { Ok(()) }
     }
 
     /// Remembers and pins the reply of an admitted pop.

@@ -247,8 +247,10 @@ impl Attempt<'_> {
         let mut run = ScriptRun::new(self.overlay, shell, settings, self.began_us);
         let reply = run.command(command, interpreter);
         let ScriptRun { writes, bytes, work, failed, has_attached, .. } = run;
-        let admit = || shell.with_machine(|shard| shard.admit_script(self.origin, &writes));
-        let reply = reply.and_then(|reply| admit().map(|()| reply));
+        let admit = |reply: &Reply| {
+            shell.with_machine(|shard| shard.admit_script(self.origin, &writes, reply))
+        };
+        let reply = reply.and_then(|reply| admit(&reply).map(|()| reply));
         match reply.and_then(|reply| self.check_growth(command).map(|()| reply)) {
             Ok(reply) => {
                 self.overlay.commit();

@@ -80,9 +80,13 @@ impl Machine {
         let is_remembered =
             !(result.writes.is_empty() && is_disabled(Safeguard::ScriptReplyLogged));
         if let Some(id) = id.filter(|_| status == RetryStatus::New && is_remembered) {
-            self.retries.remember(id, slots, &result.reply, version);
-            if is_pop(&write.command) {
-                self.retries.pin(id);
+            if self.is_large_reply(&result.reply) {
+                self.remember_large(id, slots, (&write.command, &result.reply), version);
+            } else {
+                self.retries.remember(id, slots, &result.reply, version);
+                if is_pop(&write.command) {
+                    self.retries.pin(id);
+                }
             }
         }
         result.reply.clone()

@@ -168,7 +168,7 @@ impl Machine {
             Command::PutBack(put_back) => {
                 // An estimate: a sorted set stores each member twice.
                 let reply = self.retries.reply(&put_back.pop_id());
-                reply.map_or(0, |reply| with(EXTRA_BYTES_MAX + 2 * reply.weight()))
+                reply.map_or(0, |reply| with(EXTRA_BYTES_MAX + 2 * reply.bytes()))
             }
             Command::Migrate(_) => 0,
             Command::RestorePiece(restore) => self.growth_of_piece(restore),

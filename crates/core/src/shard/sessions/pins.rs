@@ -11,8 +11,12 @@ use crate::types::{IdempotencyKey, RequestId};
 impl Sessions {
     /// Pins a reply that was just remembered. One without values needs no pin.
     pub fn pin(&mut self, idempotency_key: &IdempotencyKey, age_ms: u64) {
+        self.pin_for(idempotency_key, age_ms, POP_REPLY_HOLD_MS);
+    }
+
+    pub(super) fn pin_for(&mut self, idempotency_key: &IdempotencyKey, age_ms: u64, hold_ms: u64) {
         let IdempotencyKey { id, part, .. } = *idempotency_key;
-        let until_ms = age_ms.saturating_add(POP_REPLY_HOLD_MS);
+        let until_ms = age_ms.saturating_add(hold_ms);
         let session = self.sessions.peek_mut(&id.session).map(Arc::make_mut);
         let Some(before) = session.and_then(|one| one.pin((id.sequence, part), until_ms)) else {
             return;

@@ -98,6 +98,9 @@ impl Machine {
     }
 
     fn fence(&mut self, migration: MigrationId, slots: &SlotSet) -> bool {
+        if self.holds_large_reply(slots) {
+            return false;
+        }
         let fenced = self.recording_move(migration, |ownership| ownership.fence(migration, slots));
         if fenced {
             reached(Probe::SlotsFenced);

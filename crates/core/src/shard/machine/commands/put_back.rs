@@ -28,6 +28,14 @@ impl Machine {
         }
         let (version, reply) = match self.retries.reply(&put_back.pop_id()) {
             Some(StoredReply::Popped(popped)) => (popped.0, popped.1.clone()),
+            Some(StoredReply::Large(large)) => match large.pop_version {
+                None => return Reply::NotFound,
+                // A transaction has a put-back for each key, and most need not decode its reply.
+                Some(_) if self.popped.get(&put_back.key).is_none() => {
+                    return Reply::ConditionFailed { current: None };
+                }
+                Some(version) => (version, large.to_reply()),
+            },
             Some(StoredReply::Whole(Reply::Refused(Refusal::SessionExpired))) => {
                 return Reply::Refused(Refusal::SessionExpired);
             }
