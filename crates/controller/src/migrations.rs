@@ -167,6 +167,7 @@ impl Migrations {
                 MigrationRole::Target => self.run_target(&table, shard, &group).await,
             }
         };
+        let run = group.replica().between_long_entries(run);
         // A damaged entry of one shard must not end the migrations of the others.
         let panicked = || Err(Reason::Internal { detail: "it panicked".to_owned() }.into());
         let done = task::guarded("migration", run).await.unwrap_or_else(panicked);

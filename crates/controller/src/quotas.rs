@@ -122,6 +122,11 @@ impl Quotas {
 
     /// Keeps the quota of one group until the node stops.
     async fn keep(&self, shard: ShardId, group: ShardGroup) {
+        let replica = group.replica().clone();
+        replica.between_long_entries(self.follow_tables(shard, group)).await;
+    }
+
+    async fn follow_tables(&self, shard: ShardId, group: ShardGroup) {
         let (mut tables, mut leading) = (self.controller.table(), None);
         loop {
             let table = Arc::clone(&tables.borrow_and_update());

@@ -146,6 +146,7 @@ impl LedShard<'_> {
             version_epoch: version_epoch(machine.version()),
             halted_slots: machine.halted_slots().len() as u16,
         };
+        group.replica().machine_free().await;
         let applied = group.replica().with_machine(read);
         if !table.follow.role.is_newer_than(&applied.role) && !table.needs_report(&applied) {
             return Ok(());
@@ -153,6 +154,7 @@ impl LedShard<'_> {
         // Also if the group has the role: a new leader must not report the state of an entry that it is replaying.
         let set = Command::SetRole(Box::new(table.follow.role.clone()));
         let replies = log_command(group, set).await?;
+        group.replica().machine_free().await;
         let report = match replies[..] {
             [Reply::ConditionFailed { .. }] => FollowCommand::Declined(table.follow.role.epoch),
             _ => FollowCommand::Report(group.replica().with_machine(read)),
@@ -171,8 +173,7 @@ fn may_have_forgotten_level(controller: &Controller, table: &RoutingTable) -> bo
 
 /// Raises the cluster to the level of its shards, which an operator has ordered. The build may have a higher one.
 async fn restore_level(controller: &Controller, table: &RoutingTable, service: &SharedService) {
-    let reached =
-        led_shards(service).map(|(_, group)| group.replica().with_machine(Machine::level)).max();
+    let reached = led_shards(service).map(|(_, group)| group.replica().summary().level).max();
     if let Some(level) = reached.filter(|level| *level > table.level)
         && let Err(error) = controller.raise_cluster(level, now() + REPORT_TIMEOUT).await
     {

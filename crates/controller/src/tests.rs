@@ -24,6 +24,7 @@ use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId, SLOTS, ShardId};
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::heartbeat::Heartbeats;
+use raftcache_raft::long_work::LongWork;
 use raftcache_raft::lost_replicas::LostReplicas;
 use raftcache_raft::replica::ReplicaDeps;
 use raftcache_raft::send_rate::SendRate;
@@ -157,6 +158,7 @@ impl World {
             storage: Reporter::unwatched(Metrics::new()),
             lost: LostReplicas::default(),
             clock: ClusterClock::new(SimClock::new(1_800_000_000_000)),
+            long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),
             heartbeats: Heartbeats::start(beat, cancel.clone()),
             settings: raft,

@@ -3,7 +3,6 @@
 
 use raftcache_core::cluster::capacity::{memory_shortage, tier_shortage};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::shard::machine::Machine;
 use raftcache_core::text::units::size::print_rounded;
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::shard_group::ShardGroup;
@@ -17,7 +16,7 @@ pub(crate) fn warnings(table: &RoutingTable, registry: &Registry<ShardGroup>) ->
     }
     let warning = |(id, group): (GroupId, ShardGroup)| {
         let (bytes, quota) =
-            (group.replica().with_machine(Machine::bytes), table.placement(id)?.quota.bytes_max);
+            (group.replica().summary().stats.bytes, table.placement(id)?.quota.bytes_max);
         (bytes > quota + table.quota_step()).then(|| {
             let (bytes, quota) = (print_rounded(bytes), print_rounded(quota));
             format!("{id} holds {bytes} with a quota of {quota}: it evicts the rest if writes need the memory")

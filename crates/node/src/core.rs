@@ -20,6 +20,7 @@ use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use raftcache_front::front_handle::Shutdown;
 use raftcache_raft::heartbeat::Heartbeats;
 use raftcache_raft::log::spill::LogTier;
+use raftcache_raft::long_work::LongWork;
 use raftcache_raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use raftcache_raft::send_rate::SendRate;
 use raftcache_raft::shard_group::ShardGroup;
@@ -498,6 +499,7 @@ async fn make_host(
         relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
         peer_space: Default::default(),
         heartbeats,
+        long_work: LongWork::default(),
         send_rate: SendRate::new(config.raft.snapshot_rate_max),
         settings: config.raft.clone(),
         metrics: Arc::clone(&environment.metrics),

@@ -20,6 +20,7 @@ use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::heartbeat::Heartbeats;
 use raftcache_raft::log::spill::LogTier;
+use raftcache_raft::long_work::LongWork;
 use raftcache_raft::lost_replicas::LostReplicas;
 use raftcache_raft::replica::{ReplicaDeps, StartError};
 use raftcache_raft::send_rate::SendRate;
@@ -44,6 +45,7 @@ pub struct Host {
     pub(crate) peer_space: crate::peer_space::PeerSpace,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) send_rate: SendRate,
+    pub(crate) long_work: LongWork,
     pub(crate) settings: RaftSettings,
     pub(crate) metrics: Arc<Metrics>,
     /// Write-ahead logs, which may be closed and reopened.
@@ -120,6 +122,7 @@ impl Host {
             lost: self.shortened.clone(),
             clock: Arc::clone(&self.cluster_clock),
             send_rate: self.send_rate.clone(),
+            long_work: self.long_work.clone(),
             heartbeats: self.heartbeats.clone(),
             settings: self.settings.clone(),
             metrics: Arc::clone(&self.metrics),

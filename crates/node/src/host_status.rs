@@ -15,6 +15,7 @@ use raftcache_raft::lost_replicas::LostReplica;
 use raftcache_raft::quorum::{Quorum, QuorumState};
 use raftcache_raft::replica::Replica;
 use raftcache_raft::state_machine::StateMachine;
+use raftcache_raft::summary::Summary;
 use raftcache_service::{ReplicaStatus, StatusSource};
 
 use crate::clock_guard::describe;
@@ -95,7 +96,7 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         bytes_max: 0,
         evictions: 0,
         expirations: 0,
-        digest: format!("{:016x}", replica.with_machine(StateMachine::digest)),
+        digest: format!("{:016x}", replica.summary().digest),
         log_bytes: progress.log_bytes,
         snapshot_index: progress.snapshot_index,
         follower_lag: progress.follower_lag,
@@ -145,7 +146,7 @@ impl Host {
         let is_fenced = |migration: MigrationId, shard: ShardId| {
             let standing = |machine: &Machine| machine.ownership().slot_state(migration);
             let group = self.registry.get(GroupId::of_shard(shard));
-            let standing = group.and_then(|group| group.replica().with_machine(standing));
+            let standing = group.and_then(|group| group.replica().try_with_machine(standing)?);
             matches!(standing, Some(ownership::SlotState::Fenced | ownership::SlotState::Sealed))
         };
         let fenced = table.migrations.iter().filter(|(id, known)| {
@@ -185,17 +186,17 @@ impl StatusSource for Host {
         let controller = self.controller_replica();
         let mut all: Vec<_> = controller.iter().map(replica_status).collect();
         for (_, group) in self.registry.all() {
-            let (stats, values) =
-                group.replica().with_machine(|machine| (machine.stats(), machine.keys()));
+            let Summary { stats, values, databases, unspillable_bytes, .. } =
+                group.replica().summary();
             let status = replica_status(group.replica());
             all.push(ReplicaStatus {
                 keys: stats.keys,
                 locks: stats.keys.saturating_sub(values),
                 keys_with_ttl: stats.keys_with_deadline,
                 ttl_average_ms: stats.ttl_average_ms,
-                databases: group.replica().with_machine(Machine::database_stats),
+                databases,
                 bytes: stats.bytes,
-                unspillable_bytes: group.replica().with_machine(Machine::unspillable_bytes),
+                unspillable_bytes,
                 saved_bytes: stats.saved_bytes,
                 bytes_max: stats.bytes_max,
                 evictions: stats.evictions,

@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
-use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{GroupId, Level, LogKey, NodeId};
 use raftcache_storage::disk::offload;
 use raftcache_storage::health::{LowSpace, check_space};
@@ -106,7 +105,7 @@ async fn reclaim(host: &Host) {
         sleep(RECLAIM_EVERY).await;
         for (_, group) in host.registry.all() {
             let replica = group.replica();
-            let bytes = replica.with_machine(Machine::bytes);
+            let bytes = replica.summary().stats.bytes;
             let has_shrunk =
                 compacted.get(&replica.key()).is_none_or(|then| bytes < then - then / 16);
             let has_long_log = replica.progress().log_bytes > LOG_BYTES_MIN.max(bytes / 4);

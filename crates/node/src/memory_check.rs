@@ -50,7 +50,8 @@ pub(crate) async fn run(
             verify(Arc::clone(&host)).await;
         }
         // Places rather than entries, so that a pass ends however many were deleted.
-        let places = groups.iter().map(|(_, group)| group.replica().with_machine(|m| m.places()));
+        let places =
+            groups.iter().filter_map(|(_, group)| group.replica().try_with_machine(|m| m.places()));
         let places: u64 = places.map(u64::from).sum();
         let mut left = places.checked_div(every.as_secs()).map_or(0, |share| share + 1);
         while left > 0 {
@@ -83,6 +84,7 @@ pub(crate) async fn verify(host: Arc<Host>) -> Vec<Verified> {
         let replica = running.replica();
         let (mut next, mut intact) = (Some(VerifyCursor::default()), true);
         while let Some(entry) = next {
+            replica.machine_free().await;
             let verified = replica.with_machine(|machine| machine.verify(entry, BYTES_MAX));
             intact = verified.is_ok();
             next = verified.unwrap_or(None);
@@ -90,7 +92,7 @@ pub(crate) async fn verify(host: Arc<Host>) -> Vec<Verified> {
         }
         let key = replica.key();
         host.mark_damaged((!intact).then_some(key));
-        let stats = replica.with_machine(|machine| machine.stats());
+        let stats = replica.summary().stats;
         let (keys, bytes) = (stats.keys, stats.bytes);
         all.push(Verified { group, replica: key.replica, keys, bytes, intact });
     }
@@ -109,7 +111,7 @@ impl Host {
 }
 
 /// Verifies the next chunk at `cursor`. Returns how many positions it covered, and the replica if it is damaged;
-/// `None` at the end of a pass.
+/// `None` at the end of a pass, and during a long entry.
 fn verify_next(host: &Host, cursor: &mut CheckCursor) -> Option<(u64, Option<LogKey>)> {
     let groups = host.registry.all().into_iter();
     let Some((id, group)) = groups.filter(|(id, _)| *id >= cursor.group).min_by_key(|(id, _)| *id)
@@ -120,7 +122,7 @@ fn verify_next(host: &Host, cursor: &mut CheckCursor) -> Option<(u64, Option<Log
     let first = if id == cursor.group { cursor.at } else { VerifyCursor::default() };
     let replica = group.replica();
     let next_group = CheckCursor { group: GroupId(id.0 + 1), ..CheckCursor::default() };
-    let (end, verified) = replica.with_machine(|m| (m.places(), m.verify(first, BYTES_MAX)));
+    let (end, verified) = replica.try_with_machine(|m| (m.places(), m.verify(first, BYTES_MAX)))?;
     let (next, damaged) = match verified {
         Ok(Some(at)) => (CheckCursor { group: id, at }, None),
         Ok(None) => (next_group, None),

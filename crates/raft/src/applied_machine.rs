@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
+use crate::machine_lock::MachineLock;
 use crate::types::{LogId, StoredMembership};
 
 /// The machine and how far it is applied, always changed together.
@@ -19,9 +18,8 @@ pub struct AppliedMachine<M> {
     pub stopped: bool,
 }
 
-/// Shared between openraft's apply task and our readers. A parking_lot lock: held for one entry or one read, never
-/// across an await.
-pub type SharedMachine<M> = Arc<RwLock<AppliedMachine<M>>>;
+/// Shared between openraft's apply task and our readers.
+pub type SharedMachine<M> = Arc<MachineLock<M>>;
 
 /// Calls its function if a panic drops it. The machine panics when it meets damaged memory, and its lock is not poisoned.
 pub(crate) struct OnPanic<F: Fn()>(pub F);

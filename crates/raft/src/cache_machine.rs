@@ -11,6 +11,7 @@ use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::wire;
 
 use crate::state_machine::{Applied, Removed, Restorer, StateMachine};
+use crate::summary::Summary;
 
 /// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
 #[cfg(any(test, feature = "testing"))]
@@ -37,6 +38,28 @@ impl StateMachine for Machine {
         self.apply_at(index, &batch, &mut replies);
         assert_eq!(replies.len(), batch.writes.len(), "one reply for each write");
         Ok(Applied::Replies(replies))
+    }
+
+    fn is_long_entry(payload: &Bytes) -> bool {
+        raftcache_core::codec::part_record::is_long(payload)
+    }
+
+    fn summary(&self) -> Summary {
+        Summary {
+            digest: Machine::digest(self),
+            live_bytes: StateMachine::live_bytes(self),
+            log_time_ms: Machine::log_time_ms(self),
+            wall_offset_ms: Machine::wall_offset_ms(self),
+            is_recording: Machine::is_recording(self),
+            level: self.level(),
+            hash_seed: self.hash_seed(),
+            stats: self.stats(),
+            values: self.keys(),
+            databases: self.database_stats(),
+            unspillable_bytes: self.unspillable_bytes(),
+            copying_slots: self.copying_slots().len(),
+            halted_slots: self.halted_slots().len(),
+        }
     }
 
     fn pin_values(&self, payload: &Bytes) -> Vec<PinnedValue> {

@@ -53,6 +53,7 @@ use crate::log::compactor;
 use crate::log::spill::{LogSpill, LogTier};
 use crate::log::store::LogStore;
 use crate::log_clock::{AppliedTime, LogClock};
+use crate::long_work::LongWork;
 use crate::lost_replicas::LostReplicas;
 use crate::network::{NetworkContext, NetworkFactory};
 use crate::send_rate::SendRate;
@@ -90,6 +91,7 @@ pub struct ReplicaDeps {
     /// How fast the node sends snapshots.
     pub send_rate: SendRate,
     pub heartbeats: Heartbeats,
+    pub long_work: LongWork,
     pub settings: RaftSettings,
     pub metrics: Arc<Metrics>,
 }
@@ -162,6 +164,7 @@ struct Inner<M: StateMachine> {
     /// The log is shorter than what was acknowledged: it neither votes nor campaigns any more.
     shortened: AtomicBool,
     lost: LostReplicas,
+    long_work: LongWork,
     metrics: Arc<Metrics>,
     cancel: CancellationToken,
     /// See `StateStore::broken`. It is the parent of `cancel`.
@@ -194,7 +197,7 @@ impl<M: StateMachine> Replica<M> {
         let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage);
         let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
         let (machine, builds, life) = (store.shared(), store.builds(), store.life());
-        let store = store.with_tier(&tier);
+        let store = store.with_tier(&tier).with_long_work(&deps.long_work);
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,
@@ -238,6 +241,7 @@ impl<M: StateMachine> Replica<M> {
             guard_until,
             shortened: AtomicBool::new(false),
             lost: deps.lost,
+            long_work: deps.long_work,
             metrics: deps.metrics,
             cancel: tier.stopped.clone(),
             broken: tier.broken.clone(),
@@ -292,7 +296,8 @@ impl<M: StateMachine> Replica<M> {
                     (raft.clone(), context.clone(), Arc::clone(&machine));
                 compactor::run(raft, context, machine, log_bytes, Arc::clone(&builds))
             };
-            cancel.run_until_cancelled(task::restarted("compactor", compact)).await;
+            let compact = machine.between_long_entries(task::restarted("compactor", compact));
+            cancel.run_until_cancelled(compact).await;
         }));
         if inner.log.has_tier() {
             let (log, cancel) = (inner.log.clone(), inner.cancel.clone());
@@ -350,7 +355,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Builds a snapshot now and waits until it covers what was applied before the call.
     pub async fn snapshot_now(&self, deadline: Instant) -> Result<(), Error> {
-        let (raft, applied) = (&self.inner.raft, self.with_applied(|_, _, index| index));
+        let (raft, applied) = (&self.inner.raft, self.applied_index());
         loop {
             raft.trigger().snapshot().await.map_err(internal)?;
             let left = deadline.saturating_duration_since(now());
@@ -388,7 +393,7 @@ fn applied_of<M: StateMachine>(
     machine: &SharedMachine<M>,
 ) -> Arc<dyn Fn() -> Option<LogId> + Send + Sync> {
     let machine = Arc::clone(machine);
-    Arc::new(move || machine.read().applied)
+    Arc::new(move || machine.applied())
 }
 
 /// Until when a replica that ran before neither votes nor campaigns.
@@ -405,12 +410,11 @@ fn log_clock<M: StateMachine>(
 ) -> Arc<LogClock> {
     let machine = Arc::clone(machine);
     let applied = move || {
-        let state = machine.read();
-        AppliedTime {
-            term: state.applied.map_or(0, |id| term_of(&id)),
-            log_time_ms: state.machine.log_time_ms(),
-            wall_offset_ms: state.machine.wall_offset_ms(),
-        }
+        let (applied, log_time_ms, wall_offset_ms) = machine.figure(
+            |state| (state.applied, state.machine.log_time_ms(), state.machine.wall_offset_ms()),
+            |summary, applied| (applied, summary.log_time_ms, summary.wall_offset_ms),
+        );
+        AppliedTime { term: applied.map_or(0, |id| term_of(&id)), log_time_ms, wall_offset_ms }
     };
     let cluster = Arc::clone(&deps.clock);
     Arc::new(LogClock::new(own, millis(deps.settings.heartbeat), cluster, Box::new(applied)))

@@ -144,6 +144,7 @@ impl ScriptRunner {
                 self.spawn().map_err(|error| failed(format!("no thread for scripts: {error}")))?
             }
         };
+        let _working = self.shell.replica.begin_long_work();
         let (sender, result) = oneshot::channel();
         // There is one job at a time. If this future is dropped, so is `jobs`, and the thread ends.
         jobs.try_send((Arc::clone(scripts), earlier, sender)).map_err(|_| panicked())?;

@@ -147,6 +147,9 @@ impl RaftSettings {
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             max_payload_entries: 300,
+            // A follower queues one command for each commit while it applies a long entry. At a full queue openraft
+            // answers no heartbeat. The queue takes memory only when used, and the log's bound comes first.
+            state_machine_channel_size: Some(1 << 20),
             install_snapshot_timeout: 20_000,
             backoff: "20ms 40ms 80ms ...500ms".to_owned(),
             ..Config::default()

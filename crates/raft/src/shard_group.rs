@@ -16,6 +16,7 @@ use prometheus::IntCounterVec;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
+use raftcache_core::shard::keyspace::hash_key;
 use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
@@ -134,9 +135,9 @@ impl ShardGroup {
         );
         let barrier = Arc::new(Barrier::new(replica.settings(), &metrics));
         let (cancel, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let stop = cancel.clone();
+        let (stop, batched) = (cancel.clone(), replica.clone());
         tasks.spawn(task::inherited("batcher", async move {
-            stop.run_until_cancelled(batcher.run()).await;
+            stop.run_until_cancelled(batched.between_long_entries(batcher.run())).await;
         }));
         let (stop, reads, served) = (cancel.clone(), Arc::clone(&barrier), replica.clone());
         let counted = Arc::clone(&metrics);
@@ -147,7 +148,7 @@ impl ShardGroup {
         let read_reports = Arc::new(ReadReports::default());
         let (stop, reports, read) = (cancel.clone(), Arc::clone(&read_reports), replica.clone());
         tasks.spawn(task::inherited("read reports", async move {
-            let report = || reports.run(&read, &transport);
+            let report = || read.between_long_entries(reports.run(&read, &transport));
             stop.run_until_cancelled(task::restarted("read reports", report)).await;
         }));
         let fill_answers = metrics.of::<RaftMetrics>().fill_answers.clone();
@@ -207,7 +208,10 @@ impl ShardGroup {
 
     /// Adds `key` to `changed` whenever this replica applies a change of it.
     pub fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> KeyWatch {
-        let hash = self.inner.replica.with_machine(|machine| machine.hash_of(key));
+        let hash = hash_key(
+            key,
+            self.inner.replica.figure(Machine::hash_seed, |summary| summary.hash_seed),
+        );
         self.inner.key_watches.watch(hash, key, changed)
     }
 
@@ -231,6 +235,9 @@ impl ShardGroup {
             Some(tier) => Some(Box::pin(self.prepare_writes(tier, &mut writes, deadline)).await?),
             None => None,
         };
+        if self.inner.replica.is_busy() && writes.iter().any(fills::is_fill) {
+            self.machine_free(deadline).await.map_err(|_| Reason::DeadlineBeforePropose)?;
+        }
         let term = self.check_leader()?;
         self.inner.replica.check_disk_pressure(&writes)?;
         self.check_level(&writes)?;
@@ -258,7 +265,7 @@ impl ShardGroup {
             return Some(raftcache_core::types::limits::WHAT_TIER);
         }
         let may_grow = self.inner.quota.may_grow();
-        replica.with_machine(|machine| machine.exhausted_limit(may_grow))
+        replica.try_with_machine(|machine| machine.exhausted_limit(may_grow))?
     }
 
     /// Keeps commands above the group's level out of its log. The cluster has their level, so the group's is about to be
@@ -272,13 +279,19 @@ impl ShardGroup {
         if needed <= seen {
             return Ok(());
         }
-        let level = self.inner.replica.with_machine(Machine::level);
+        let level = self.inner.replica.figure(Machine::level, |summary| summary.level);
         self.inner.seen_level.store(level.0, Ordering::Relaxed);
         if needed <= level {
             return Ok(());
         }
         let detail = format!("{} has not reached {needed}", self.inner.replica.key().group);
         Err(Reason::UpgradeWaits { detail }.into())
+    }
+
+    /// Waits for the end of a long entry. Boxed: every request would carry its size.
+    fn machine_free(&self, deadline: Instant) -> BoxFuture<'_, Result<(), Error>> {
+        let free = tokio::time::timeout_at(deadline, self.inner.replica.machine_free());
+        Box::pin(async { free.await.map_err(|_| late()) })
     }
 
     /// The term in which this replica leads.
@@ -316,6 +329,12 @@ impl ShardGroup {
         late: &mut LateAnswers,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         let inner = &self.inner;
+        if inner.replica.is_busy() {
+            if !consistency.any_replica() {
+                self.check_leader()?;
+            }
+            self.machine_free(deadline).await?;
+        }
         let found = match consistency {
             Consistency::Linearizable | Consistency::Quorum => {
                 self.read_at_leader(queries, late, deadline).await?
@@ -408,6 +427,9 @@ impl ShardGroup {
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         let began_ms = self.log_time_ms(deadline).await?;
         loop {
+            if self.inner.replica.is_busy() {
+                self.machine_free(deadline).await?;
+            }
             match self.read_machine(queries, late, began_ms) {
                 Ok(found) => return Ok(found),
                 // Boxed: every read would carry its size.
@@ -457,7 +479,7 @@ impl ShardGroup {
         let inner = &self.inner;
         let ticked = tokio::time::timeout_at(deadline, inner.ticked.lock()).await;
         let mut ticked = ticked.map_err(|_| late())?;
-        if inner.replica.with_machine(Machine::log_time_ms) >= due_ms {
+        if inner.replica.figure(Machine::log_time_ms, |summary| summary.log_time_ms) >= due_ms {
             return Ok(());
         }
         if let Some(last) = *ticked {

@@ -8,6 +8,8 @@ use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Reply, wire};
 use serde::{Deserialize, Serialize};
 
+use crate::summary::Summary;
+
 /// The result of applying one entry; openraft hands it back to the proposer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub enum Applied {
@@ -35,6 +37,15 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// Applies the payload of the entry at `index`. An error means the log is damaged (a record
     /// that passed its checksum cannot be decoded): the replica stops.
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error>;
+
+    /// Whether `apply` may take seconds for this payload. Such an entry is applied outside the runtime.
+    fn is_long_entry(_payload: &Bytes) -> bool {
+        false
+    }
+
+    fn summary(&self) -> Summary {
+        Summary { digest: self.digest(), live_bytes: self.live_bytes(), ..Summary::default() }
+    }
 
     /// Pins the tiered values that `apply` may read for this payload. Load them, and ask again until all are loaded.
     fn pin_values(&self, _payload: &Bytes) -> Vec<PinnedValue> {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{EntryPayload, OptionalSend};
-use parking_lot::RwLock;
 use prometheus::Histogram;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
@@ -22,6 +21,8 @@ use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use crate::deferred_drop::drop_elsewhere;
 use crate::digests::Digests;
 use crate::entry_timer::EntryTimer;
+use crate::long_work::LongWork;
+use crate::machine_lock::MachineLock;
 use crate::metrics::RaftMetrics;
 use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
 use crate::snapshot::data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
@@ -46,6 +47,7 @@ pub struct StateStore<M: StateMachine> {
     /// Cancelled if the machine is incomplete: apply has panicked inside an entry, or a cold value cannot be read.
     broken: CancellationToken,
     tier: ReplicaTier,
+    long_work: LongWork,
     files: Arc<SnapshotFiles>,
     digests: Arc<Digests>,
     /// Held while the current snapshot file and the machine change together. A tokio lock: held
@@ -78,7 +80,7 @@ impl<M: StateMachine> StateStore<M> {
         let fresh =
             AppliedMachine { machine, applied: None, membership, installs: 0, stopped: false };
         let installing = Arc::default();
-        let shared = Arc::new(RwLock::new(fresh));
+        let shared = Arc::new(MachineLock::new(fresh));
         StateStore {
             key,
             life,
@@ -90,6 +92,7 @@ impl<M: StateMachine> StateStore<M> {
             installing,
             broken: CancellationToken::new(),
             tier: ReplicaTier::default(),
+            long_work: LongWork::default(),
             counted: None,
             timer: None,
             on_demand: false,
@@ -116,6 +119,10 @@ impl<M: StateMachine> StateStore<M> {
 
     pub(crate) fn with_tier(self, tier: &ReplicaTier) -> Self {
         StateStore { broken: tier.broken.clone(), tier: tier.clone(), ..self }
+    }
+
+    pub(crate) fn with_long_work(self, long_work: &LongWork) -> Self {
+        StateStore { long_work: long_work.clone(), ..self }
     }
 
     pub fn builds(&self) -> Arc<BuildStatus> {
@@ -228,7 +235,13 @@ impl<M: StateMachine> StateStore<M> {
     fn apply_one(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
         let timed =
             self.timer.as_ref().filter(|_| own).map(|timer| (timer, entry.log_id.index, now()));
-        let (applied, dropped) = self.apply_locked(entry, own)?;
+        let (applied, dropped) = {
+            let mut state = self.shared.write();
+            // Dropped before the lock, so that every reader of a partial entry sees it.
+            let _guard = OnPanic(|| self.broken.cancel());
+            let counted = self.counted.as_deref().filter(|_| own);
+            apply_locked(&mut *state, self.key, &self.tier, &self.digests, counted, entry)?
+        };
         if let Some((timer, index, began)) = timed {
             timer.on_applied(index, began, now());
         }
@@ -236,45 +249,64 @@ impl<M: StateMachine> StateStore<M> {
         Ok(applied)
     }
 
-    fn apply_locked(
-        &self,
-        entry: Entry,
-        own: bool,
-    ) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
-        let mut state = self.shared.write();
-        // Dropped before the lock, so that every reader of a partial entry sees it.
-        let _guard = OnPanic(|| self.broken.cancel());
-        // openraft's shutdown does not wait for its worker, which may still have entries to apply.
-        if state.stopped {
-            return Err(io::Error::other(format!("replica {} has stopped", self.key)));
-        }
-        let before = state.machine.removed();
-        let index = entry.log_id.index;
-        assert!(state.applied.is_none_or(|id| id.index < index), "entries apply once, in order");
-        if !matches!(entry.payload, EntryPayload::Normal(_)) {
-            state.machine.skip_to(index);
-        }
-        let applied = match entry.payload {
-            EntryPayload::Blank => Applied::Nothing,
-            EntryPayload::Normal(payload) => {
-                self.tier.apply(self.key, &mut state.machine, index, payload.0)?
-            }
-            EntryPayload::Membership(membership) => {
-                state.membership = StoredMembership::new(Some(entry.log_id), membership);
-                Applied::Nothing
-            }
+    /// As `apply_one`, outside the runtime. The shard serves reads until it is this entry's turn.
+    async fn apply_long(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
+        let (key, index, began) = (self.key, entry.log_id.index, now());
+        let _working = self.long_work.begin(key.group);
+        let turn = self.long_work.turn_to_apply().await;
+        let (tier, digests, broken) =
+            (self.tier.clone(), Arc::clone(&self.digests), self.broken.clone());
+        let counted = self.counted.as_ref().filter(|_| own).cloned();
+        let apply = move |state: &mut AppliedMachine<M>| {
+            let (_turn, _guard) = (turn, OnPanic(|| broken.cancel()));
+            apply_locked(state, key, &tier, &digests, counted.as_deref(), entry)
         };
-        state.applied = Some(entry.log_id);
-        if let Some(metrics) = self.counted.as_ref().filter(|_| own) {
-            let Removed { evicted, expired } = state.machine.removed();
-            metrics.leader_evictions.inc_by(evicted - before.evicted);
-            metrics.leader_expirations.inc_by(expired - before.expired);
+        let (applied, dropped) = self.shared.write_long(apply).await?;
+        if let Some(timer) = self.timer.as_ref().filter(|_| own) {
+            timer.on_applied(index, began, now());
         }
-        if Digests::is_checkpoint(index) {
-            self.digests.record(index, state.machine.digest());
-        }
-        Ok((applied, state.machine.take_garbage()))
+        drop_elsewhere(&self.files, dropped);
+        Ok(applied)
     }
+}
+
+/// Also returns the entry's garbage.
+fn apply_locked<M: StateMachine>(
+    state: &mut AppliedMachine<M>,
+    key: LogKey,
+    tier: &ReplicaTier,
+    digests: &Digests,
+    counted: Option<&RaftMetrics>,
+    entry: Entry,
+) -> Result<(Applied, Option<Box<dyn Send>>), io::Error> {
+    // openraft's shutdown does not wait for its worker, which may still have entries to apply.
+    if state.stopped {
+        return Err(io::Error::other(format!("replica {key} has stopped")));
+    }
+    let before = state.machine.removed();
+    let index = entry.log_id.index;
+    assert!(state.applied.is_none_or(|id| id.index < index), "entries apply once, in order");
+    if !matches!(entry.payload, EntryPayload::Normal(_)) {
+        state.machine.skip_to(index);
+    }
+    let applied = match entry.payload {
+        EntryPayload::Blank => Applied::Nothing,
+        EntryPayload::Normal(payload) => tier.apply(key, &mut state.machine, index, payload.0)?,
+        EntryPayload::Membership(membership) => {
+            state.membership = StoredMembership::new(Some(entry.log_id), membership);
+            Applied::Nothing
+        }
+    };
+    state.applied = Some(entry.log_id);
+    if let Some(metrics) = counted {
+        let Removed { evicted, expired } = state.machine.removed();
+        metrics.leader_evictions.inc_by(evicted - before.evicted);
+        metrics.leader_expirations.inc_by(expired - before.expired);
+    }
+    if Digests::is_checkpoint(index) {
+        digests.record(index, state.machine.digest());
+    }
+    Ok((applied, state.machine.take_garbage()))
 }
 
 impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
@@ -301,7 +333,12 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 }
                 _ => Vec::new(),
             };
-            let applied = self.apply_one(entry, own)?;
+            let applied = match &entry.payload {
+                EntryPayload::Normal(payload) if M::is_long_entry(&payload.0) => {
+                    Box::pin(self.apply_long(entry, own)).await?
+                }
+                _ => self.apply_one(entry, own)?,
+            };
             drop(pins);
             // Every responder is answered, or the proposer would wait for ever.
             if let Some(responder) = responder

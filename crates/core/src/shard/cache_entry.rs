@@ -457,7 +457,7 @@ impl<'a> EntryRef<'a> {
 
 /// The 4-byte hash of a stored key, as touches carry it.
 #[inline]
-pub(super) fn hash_key(key: &[u8], seed: u64) -> u32 {
+pub fn hash_key(key: &[u8], seed: u64) -> u32 {
     hash_data(key, key.len(), seed) as u32
 }
 

@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use super::bucket_set::BucketSet;
-use super::cache_entry::hash_key;
+pub use super::cache_entry::hash_key;
 pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
 pub use super::entry_data::ValueBytes;
 use super::entry_data::{EntryData, SplitData};

@@ -25,7 +25,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn snapshot_chunks(&self) -> Chunks {
         let replica = self.clone();
         let chunks = async move {
-            let timeout = SNAPSHOT_TIMEOUT + build_allowance(replica.with_machine(M::live_bytes));
+            let timeout = SNAPSHOT_TIMEOUT + build_allowance(replica.live_bytes());
             let file = replica.snapshot_of_now(now() + timeout).await?;
             Ok::<_, Error>(replica.chunks_of(file))
         };
@@ -48,7 +48,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     async fn snapshot_of_now(&self, deadline: Instant) -> Result<SnapshotFile, Error> {
-        let (inner, applied) = (&self.inner, self.with_applied(|_, _, index| index));
+        let (inner, applied) = (&self.inner, self.applied_index());
         loop {
             self.snapshot_now(deadline).await?;
             let snapshot = inner.raft.get_snapshot().await.map_err(internal)?;

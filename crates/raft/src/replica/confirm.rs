@@ -66,11 +66,20 @@ impl<M: StateMachine> Replica<M> {
             // A majority seems to answer, perhaps slowly.
             patience = settings.election_min;
         }
-        if self.with_applied(|machine, _, applied| applied < announced && machine.is_recording()) {
+        if self.records_before(announced) {
             let late = |_| Reason::ReadFailed { detail: "deadline passed".to_owned() };
             timeout_at(deadline, self.applied_past(announced - 1)).await.map_err(late)?;
         }
         Ok(())
+    }
+
+    /// Whether the machine records a feed, and has not applied `index`.
+    fn records_before(&self, index: u64) -> bool {
+        let (applied, is_recording) = self.inner.machine.figure(
+            |state| (state.applied, state.machine.is_recording()),
+            |summary, applied| (applied, summary.is_recording),
+        );
+        is_recording && applied.map_or(0, |id| id.index) < index
     }
 
     /// The highest commit index that was sent to a follower. That follower may apply the entry first, and report it to
@@ -132,7 +141,7 @@ impl<M: StateMachine> Replica<M> {
         let (inner, leads) = (&self.inner, Vote::new_committed);
         let term = inner.leads_term.load(std::sync::atomic::Ordering::Acquire);
         let vote = leads(term, inner.key.replica);
-        let knows = term > 0 && self.with_applied(|_, applied_term, _| applied_term == term);
+        let knows = term > 0 && self.applied_term() == term;
         (knows && inner.log.holds_vote(&vote)).then_some(vote)
     }
 

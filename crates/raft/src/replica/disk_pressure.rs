@@ -224,7 +224,7 @@ impl<M: StateMachine> Replica<M> {
     /// Replaces the log and the last snapshot by a new snapshot. False if that does not fit, or fails. For one caller.
     pub async fn compact_all(&self) -> bool {
         let builds = &self.inner.builds;
-        if !builds.has_space_for(self.with_machine(M::live_bytes)) {
+        if !builds.has_space_for(self.live_bytes()) {
             return false;
         }
         let applied = self.progress().applied_index;

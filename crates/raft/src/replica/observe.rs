@@ -11,7 +11,9 @@ use super::disk_pressure::SpaceNeed;
 use super::{Replica, StateMachine};
 use crate::applied_machine::OnPanic;
 use crate::log::compactor;
+use crate::long_work::{LongWork, LongWorkGuard};
 use crate::send_rate::SendRate;
+use crate::summary::Summary;
 use crate::types::term_of;
 
 /// Who leads a group, as this replica believes.
@@ -42,10 +44,79 @@ pub struct Progress {
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// Reads the machine as applied now. Keep it short: applies wait.
+    /// Reads the machine as applied now. Keep it short: applies wait. It blocks during a long entry: see `machine_lock`.
     pub fn with_machine<T>(&self, look: impl FnOnce(&M) -> T) -> T {
         let _guard = OnPanic(|| self.suspect());
         look(&self.inner.machine.read().machine)
+    }
+
+    /// As `with_machine`; `None` during a long entry.
+    pub fn try_with_machine<T>(&self, look: impl FnOnce(&M) -> T) -> Option<T> {
+        let _guard = OnPanic(|| self.suspect());
+        self.inner.machine.read_unless_busy().map(|state| look(&state.machine))
+    }
+
+    /// Whether a long entry is being applied.
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        self.inner.machine.is_busy()
+    }
+
+    /// Waits until no long entry is being applied. Use the machine before the next await.
+    pub async fn machine_free(&self) {
+        self.inner.machine.free().await;
+    }
+
+    /// Runs `work`, which may use the machine at any time: it is suspended during long entries.
+    pub fn between_long_entries<F: Future>(&self, work: F) -> impl Future<Output = F::Output> {
+        self.inner.machine.between_long_entries(work)
+    }
+
+    /// Until the guard is dropped, the default deadlines of this group's callers are extended.
+    pub fn begin_long_work(&self) -> LongWorkGuard {
+        self.long_work().begin(self.inner.key.group)
+    }
+
+    pub(crate) fn long_work(&self) -> &LongWork {
+        &self.inner.long_work
+    }
+
+    /// Makes each long entry keep the machine busy for this long.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn slow_long_entries(&self, ms: u64) {
+        self.inner.machine.simulated_ms.store(ms, Ordering::Relaxed);
+    }
+
+    /// See `MachineLock::blocked_callers`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn blocked_callers(&self) -> u64 {
+        self.inner.machine.blocked_callers()
+    }
+
+    /// This and the next three never wait for a long entry.
+    pub fn summary(&self) -> Summary {
+        let _guard = OnPanic(|| self.suspect());
+        self.inner.machine.summary()
+    }
+
+    pub fn live_bytes(&self) -> u64 {
+        self.inner.machine.live_bytes()
+    }
+
+    pub fn applied_index(&self) -> u64 {
+        self.inner.machine.applied().map_or(0, |id| id.index)
+    }
+
+    pub(crate) fn applied_term(&self) -> u64 {
+        self.inner.machine.applied().map_or(0, |id| term_of(&id))
+    }
+
+    pub(crate) fn figure<T>(
+        &self,
+        live: impl FnOnce(&M) -> T,
+        published: impl FnOnce(&Summary) -> T,
+    ) -> T {
+        self.inner.machine.figure(|state| live(&state.machine), |summary, _| published(summary))
     }
 
     fn suspect(&self) {
@@ -95,11 +166,11 @@ impl<M: StateMachine> Replica<M> {
         let term = self.inner.leads_term.load(Ordering::Acquire);
         if term > 0 {
             // Without an entry of its own term it may not know what its predecessor acknowledged.
-            let knows = self.with_applied(|_, applied_term, _| applied_term == term);
+            let knows = self.applied_term() == term;
             let age_ms = self.inner.context.quorum_age_ms(term).filter(|_| knows);
             return age_ms.map(|age_ms| age_bound_ms(age_ms, EVEN_PPM));
         }
-        self.inner.freshness.age_ms(self.with_applied(|_, _, index| index))
+        self.inner.freshness.age_ms(self.applied_index())
     }
 
     /// Leader as believed now; none that has no quorum, as far as this replica can tell.
@@ -146,14 +217,14 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn budgeted_bytes(&self) -> u64 {
-        self.inner.log.budgeted_bytes(self.with_machine(M::live_bytes))
+        self.inner.log.budgeted_bytes(self.live_bytes())
     }
 
     /// Waits until more than `index` entries are applied; returns the applied index.
     pub async fn applied_past(&self, index: u64) -> u64 {
         let mut data = self.inner.raft.data_metrics();
         loop {
-            let applied = self.with_applied(|_, _, applied| applied);
+            let applied = self.applied_index();
             if applied > index {
                 return applied;
             }
@@ -164,7 +235,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub fn progress(&self) -> Progress {
-        let applied_index = self.with_applied(|_, _, index| index);
+        let applied_index = self.applied_index();
         let leads = self.is_leader();
         let metrics = self.inner.raft.metrics();
         let seen = metrics.borrow_watched();

@@ -149,7 +149,7 @@ impl<M: StateMachine> Replica<M> {
                 .quorum
                 .on_leader_contact(leader.term, acked_ago.map(Duration::from_millis));
             inner.context.quorum.on_voter_contact(leader.voted_for);
-            let applied = self.with_applied(|_, _, index| index);
+            let applied = self.applied_index();
             inner.freshness.on_append(term, arrived, &extras, applied);
             if let Some((index, digest)) = extras.checkpoint
                 && let Some(mismatch) = inner.digests.check(index, digest)
@@ -170,7 +170,7 @@ impl<M: StateMachine> Replica<M> {
     /// True while much of the log up to `committed` is not applied. A new replica takes a long log far faster than it
     /// applies it, and a leader answers nobody before it has applied everything.
     fn replays(&self, committed: u64) -> bool {
-        let applied = self.with_applied(|_, _, index| index);
+        let applied = self.applied_index();
         committed.min(self.inner.log.last_index()).saturating_sub(applied) > BEHIND_MAX
     }
 

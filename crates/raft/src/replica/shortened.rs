@@ -47,7 +47,7 @@ impl<M: StateMachine> Replica<M> {
             || inner.log.holds(acknowledged)
             || inner.log.votes_above(vote)
             || inner.receiver.installs();
-        let applied = inner.machine.read().applied;
+        let applied = inner.machine.applied();
         if excused || applied.is_some_and(|applied| applied.index >= acknowledged.index) {
             return false;
         }

@@ -4,7 +4,6 @@ use std::io;
 use std::sync::Arc;
 
 use openraft::{EntryPayload, RaftLogReader as _};
-use parking_lot::RwLock;
 use raftcache_core::shard::tiered::PinnedValue;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
@@ -13,8 +12,9 @@ use raftcache_storage::wal::Wal;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Replica, StateMachine};
-use crate::applied_machine::AppliedMachine;
+use crate::applied_machine::{AppliedMachine, SharedMachine};
 use crate::log::recovery::for_each_entry;
+use crate::machine_lock::MachineLock;
 use crate::snapshot::install::FileRestore;
 use crate::snapshot::meta::{encode_meta, stored_meta};
 use crate::tier::cold_streams::fill;
@@ -44,7 +44,7 @@ pub async fn recover_machine<M: StateMachine>(
     }
     let Some(wal) = wal else { return Ok(*machine) };
     let membership = StoredMembership::default();
-    let state = Box::new(RwLock::new(AppliedMachine {
+    let state = Arc::new(MachineLock::new(AppliedMachine {
         machine: *machine,
         applied,
         membership,
@@ -70,13 +70,13 @@ pub async fn recover_machine<M: StateMachine>(
         Ok::<_, io::Error>(())
     };
     tokio::try_join!(biased; read, replay)?;
-    Ok(state.into_inner().machine)
+    Ok(Arc::into_inner(state).expect("the replay has ended").into_inner().machine)
 }
 
 /// Applies an entry without openraft, within the node's budget for values.
 async fn apply_behind<M: StateMachine>(
     key: LogKey,
-    state: &RwLock<AppliedMachine<M>>,
+    state: &SharedMachine<M>,
     (tier, residency): (&ReplicaTier, Option<&Arc<Residency>>),
     entry: Entry,
 ) -> Result<(), io::Error> {
@@ -90,12 +90,16 @@ async fn apply_behind<M: StateMachine>(
         residency.wait_for_spill().await?;
         pins = load_pinned(tier, || state.read().machine.pin_values(&payload.0)).await?;
     }
-    {
-        let mut state = state.write();
-        tier.apply(key, &mut state.machine, index, payload.0)?;
-        state.applied = applied;
-        residency.inspect(|residency| residency.admit(state.machine.take_new_values()));
+    let (is_long, tier) = (M::is_long_entry(&payload.0), tier.clone());
+    let apply = move |state: &mut AppliedMachine<M>| {
+        tier.apply(key, &mut state.machine, index, payload.0).map(|_| state.applied = applied)
+    };
+    if is_long {
+        state.write_long(apply).await?;
+    } else {
+        apply(&mut state.write())?;
     }
+    residency.inspect(|residency| residency.admit(state.write().machine.take_new_values()));
     drop(pins);
     tokio::task::yield_now().await;
     Ok(())
@@ -128,6 +132,7 @@ impl<M: StateMachine> Replica<M> {
     pub async fn leave_snapshot(&self) -> Result<(), io::Error> {
         let (inner, key, files) = (&self.inner, self.inner.key, &self.inner.context.files);
         let directory = Arc::clone(files);
+        inner.machine.free().await;
         // A broken replica holds a part of an entry or lacks a value, so it is no survivor.
         let is_broken = inner.broken.is_cancelled();
         if !is_broken {

@@ -25,7 +25,9 @@ impl ShardGroup {
         }
         let replica = &self.inner.replica;
         let batch = Batch { writes: std::mem::take(writes), ..Batch::default() };
-        let pins = replica.with_machine(|machine| machine.pin_values(&batch));
+        // Behind a long entry, apply loads them.
+        let pins =
+            replica.try_with_machine(|machine| machine.pin_values(&batch)).unwrap_or_default();
         *writes = batch.writes;
         let permit = replica.tier().prefetch(&pins, deadline).await?;
         Ok((pins, permit))

@@ -49,6 +49,10 @@ fn need(value: &Refilled, beta_milli: u32, chance: f64) -> RefillNeed {
     }
 }
 
+pub(super) fn is_fill(write: &Write) -> bool {
+    matches!(write.command, Command::Fill(_))
+}
+
 impl ShardGroup {
     /// Reads a key, or hands out the right to fill it, or waits for the token's holder. Only on the leader.
     ///
@@ -69,6 +73,10 @@ impl ShardGroup {
         let (mut fill_answer, late) = loop {
             let mut late = None;
             let now_ms = self.log_time_ms(deadline).await?;
+            if self.inner.replica.is_busy() {
+                self.machine_free(deadline).await?;
+                continue;
+            }
             let term = self.check_leader()?;
             match self.try_get_or_fill(request, term, now_ms, chance, now() < until, &mut late) {
                 Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,

@@ -81,12 +81,13 @@ impl ShardGroup {
                 && writes.iter().any(|write| bound.covers(write))
         };
         let mut bound = self.inner.throttle.bound.subscribe();
-        while bound.borrow_and_update().as_ref().is_some_and(waits) {
-            if timeout_at(deadline, bound.changed()).await.is_err() {
-                return Err(Reason::DeadlineBeforePropose.into());
+        let passed = self.inner.replica.between_long_entries(async {
+            while bound.borrow_and_update().as_ref().is_some_and(waits) {
+                // The group holds the sender.
+                let _ = bound.changed().await;
             }
-        }
-        Ok(())
+        });
+        timeout_at(deadline, passed).await.map_err(|_| Reason::DeadlineBeforePropose.into())
     }
 
     /// Whether slots of a migration are still on their way here.

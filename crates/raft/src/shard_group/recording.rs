@@ -23,6 +23,17 @@ impl ShardGroup {
         confirm: bool,
         deadline: Instant,
     ) -> Result<(), Error> {
+        let prepare = self.record_and_confirm(mode, confirm, deadline);
+        let prepare = self.inner.replica.between_long_entries(prepare);
+        timeout_at(deadline, prepare).await.map_err(|_| late())?
+    }
+
+    async fn record_and_confirm(
+        &self,
+        mode: FeedMode,
+        confirm: bool,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let (inner, now_ms) = (&self.inner, self.log_time_ms(deadline).await?);
         let left_ms = || {
             inner.replica.with_machine(|machine| machine.feed_lease_ms(mode)).saturating_sub(now_ms)

@@ -58,7 +58,7 @@ impl<M: StateMachine> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<M> {
 
 impl<M: StateMachine> SnapshotBuilder<M> {
     pub(crate) async fn build_or_report(&self) -> Option<SnapshotOf<M>> {
-        let built = self.build().await;
+        let built = self.shared.between_long_entries(self.build()).await;
         let report = |error: &io::Error| {
             // A stopped replica says nothing about the disk.
             if error.kind() != io::ErrorKind::Interrupted {

@@ -175,6 +175,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         raft: &Raft<TypeConfig, StateStore<M>>,
         transfer: Incoming<M>,
     ) -> Result<Bytes, PeerRefusal> {
+        self.machine.free().await;
         let mut machine = Box::new(transfer.restorer.finish().map_err(refuse)?);
         if is_disabled(Safeguard::TakeOverLast) {
             machine.take_over(&self.machine.read().machine);

@@ -38,6 +38,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::heartbeat::Heartbeats;
 use crate::log::spill::LogTier;
+use crate::long_work::LongWork;
 use crate::lost_replicas::LostReplicas;
 use crate::metrics::RaftMetrics;
 use crate::replica::{ReplicaDeps, StartError};
@@ -372,6 +373,7 @@ impl Cluster {
             storage: Reporter::unwatched(Arc::clone(&self.metrics)),
             lost: self.lost.clone(),
             clock,
+            long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),
             heartbeats: Heartbeats::start(interval, self.cancel.clone()),
             settings,

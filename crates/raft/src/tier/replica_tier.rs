@@ -16,7 +16,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
-use crate::applied_machine::{OnPanic, SharedMachine};
+use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use crate::lost_replicas::{LostReplica, LostReplicas};
 use crate::replica::ReplicaDeps;
 use crate::state_machine::{Applied, StateMachine};
@@ -177,18 +177,27 @@ impl ReplicaTier {
         shared: &SharedMachine<M>,
         payload: &Bytes,
     ) -> io::Result<Vec<PinnedValue>> {
-        let pin = || {
-            let _guard = OnPanic(|| self.broken.cancel());
-            shared.read().machine.pin_values(payload)
-        };
-        let mut pins = pin();
+        let mut pins = Vec::new();
         loop {
+            let next = if M::is_long_entry(payload) {
+                // Its batch must be joined and decoded.
+                let (payload, broken) = (payload.clone(), self.broken.clone());
+                let pin = move |state: &mut AppliedMachine<M>| {
+                    let _guard = OnPanic(|| broken.cancel());
+                    state.machine.pin_values(&payload)
+                };
+                Box::pin(shared.write_long(pin)).await
+            } else {
+                let _guard = OnPanic(|| self.broken.cancel());
+                shared.read().machine.pin_values(payload)
+            };
+            // The earlier pins have kept their values loaded until now.
+            drop(std::mem::replace(&mut pins, next));
             let cold = unloaded(&pins);
             if cold.is_empty() {
                 return Ok(pins);
             }
             self.load(&cold).await?;
-            pins = pin();
         }
     }
 

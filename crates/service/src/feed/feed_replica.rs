@@ -5,7 +5,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::table::ShardPlacement;
 use raftcache_core::feed::{FeedReply, FeedRequest, Point, TreeReply, TreeRequest};
 use raftcache_core::shard::unfilled::Unfilled;
-use raftcache_core::types::{Error, FeedMode};
+use raftcache_core::types::{Error, FeedMode, Reason};
 use raftcache_raft::shard_group::ShardGroup;
 
 /// The ring of a shard's replica on this node.
@@ -18,6 +18,11 @@ pub trait FeedReplica: Send + Sync {
 
     /// Waits until the entry of this point is applied.
     fn wait_applied(&self, point: Point) -> BoxFuture<'_, ()>;
+
+    /// Waits for the end of a long entry. During one, `read_feed` fails and `read_tree` blocks.
+    fn wait_free(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 
     /// See [`ShardGroup::prepare_feed`].
     fn prepare(
@@ -48,13 +53,17 @@ impl FeedReplica for ShardGroup {
     }
 
     fn end(&self) -> Point {
-        self.replica().with_applied(|_, _, index| Point::after_entry(index))
+        Point::after_entry(self.replica().applied_index())
     }
 
     fn wait_applied(&self, point: Point) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.replica().applied_past(point.index.saturating_sub(1)).await;
         })
+    }
+
+    fn wait_free(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.replica().machine_free())
     }
 
     fn prepare(
@@ -72,7 +81,8 @@ impl FeedReplica for ShardGroup {
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Unfilled<FeedReply>, Error> {
         let reply =
-            self.replica().with_machine(|machine| machine.read_feed_where(request, is_wanted));
+            self.replica().try_with_machine(|machine| machine.read_feed_where(request, is_wanted));
+        let reply = reply.ok_or(Reason::NotReady)?;
         // Checked after the read: a stopped replica may hold uncommitted entries.
         self.replica().check_running().map(|()| reply)
     }

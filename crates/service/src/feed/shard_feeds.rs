@@ -133,6 +133,7 @@ impl ShardFeeds {
             FeedCall::Read(mode, request) => (mode, request),
             FeedCall::Tree(request) => {
                 let replica = self.shards.feed_replica(group).ok_or(absent)?;
+                replica.wait_free().await;
                 return replica.read_tree(&request).map(FeedAnswer::Tree);
             }
         };
@@ -148,6 +149,7 @@ impl ShardFeeds {
             // An idle shard answers with no records.
             let _ = timeout(POLL_TIMEOUT, replica.wait_applied(point)).await;
         }
+        replica.wait_free().await;
         let reply = replica.read_feed(&request, &mut |_| true)?;
         let filled = timeout(CALL_TIMEOUT, replica.fill_listing(reply)).await;
         let late =

@@ -13,6 +13,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{LogKey, NodeId, RoutingEpoch, ShardId, Slot};
 use raftcache_raft::shard_group::ShardGroup;
+use raftcache_raft::summary::Summary;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
@@ -125,8 +126,8 @@ impl Feeders {
                 (Arc::clone(&self.control), self.metrics.clone(), stop.clone());
             let feeder = Feeder { shard, group, config: config.clone(), control, metrics, report };
             self.tasks.spawn(task::inherited("feeder", async move {
-                stop.run_until_cancelled(task::restarted("feeder", || Box::pin(feeder.run())))
-                    .await;
+                let run = || feeder.group.replica().between_long_entries(feeder.run());
+                stop.run_until_cancelled(task::restarted("feeder", run)).await;
             }));
         }
         stop.drop_guard()
@@ -150,9 +151,7 @@ impl Feeders {
         let report =
             self.led.lock().get(&shard).filter(is_current).map(|fed| fed.report.lock().clone());
         let FeederReport { state, problem, fresh } = report.unwrap_or_default();
-        let (copying_slots, halted_slots) = group
-            .replica()
-            .with_machine(|machine| (machine.copying_slots().len(), machine.halted_slots().len()));
+        let Summary { copying_slots, halted_slots, .. } = group.replica().summary();
         let state = match state {
             _ if halted_slots > 0 => FeederState::Halted,
             _ if !role.is_fed => FeederState::Stopped,

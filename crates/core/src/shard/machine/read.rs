@@ -343,6 +343,11 @@ impl Machine {
         }
     }
 
+    /// The seed of `hash_of`.
+    pub fn hash_seed(&self) -> u64 {
+        self.keyspace.seed()
+    }
+
     /// Limit of logical bytes.
     pub fn bytes_max(&self) -> u64 {
         self.bytes_max

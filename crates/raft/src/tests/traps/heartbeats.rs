@@ -23,6 +23,7 @@ use raftcache_storage::snapshot_files::SnapshotFiles;
 use tokio_util::sync::CancellationToken;
 
 use crate::heartbeat::Heartbeats;
+use crate::long_work::LongWork;
 use crate::lost_replicas::LostReplicas;
 use crate::replica::{Replica, ReplicaDeps};
 use crate::send_rate::SendRate;
@@ -82,6 +83,7 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
             storage: Reporter::unwatched(Arc::clone(&metrics)),
             lost: LostReplicas::default(),
             clock: ClusterClock::new(SimClock::new(WALL_MS)),
+            long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),
             heartbeats: Heartbeats::start(interval, cancel.clone()),
             settings: RaftSettings::default(),

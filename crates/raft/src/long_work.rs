@@ -1,0 +1,73 @@
+//! The long work of a node: long entries, scripts, and large requests and reads (docs/adr/0036-large-requests.md).
+//!
+//! The service tells every node which groups are doing some, so that their callers wait instead of failing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::types::GroupId;
+use tokio::sync::{Notify, OwnedMutexGuard};
+
+/// One for each node. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct LongWork(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Tokio locks: each is held while a thread works. Reads have their own, so that they never delay a log.
+    applying: Arc<tokio::sync::Mutex<()>>,
+    reading: Arc<tokio::sync::Mutex<()>>,
+    /// For each group, its live guards, and since when it has had any. Held for moments.
+    running: Mutex<BTreeMap<GroupId, (usize, Instant)>>,
+    begun: Notify,
+}
+
+/// Marks a group as doing long work until it is dropped.
+#[derive(Debug)]
+#[must_use]
+pub struct LongWorkGuard(LongWork, GroupId);
+
+impl LongWork {
+    pub fn begin(&self, group: GroupId) -> LongWorkGuard {
+        self.0.running.lock().entry(group).or_insert_with(|| (0, now())).0 += 1;
+        self.0.begun.notify_one();
+        LongWorkGuard(self.clone(), group)
+    }
+
+    /// Waits until some work runs, or has run since the last call. For one waiter.
+    pub async fn wait_for_any(&self) {
+        let is_idle = self.0.running.lock().is_empty();
+        if is_idle {
+            self.0.begun.notified().await;
+        }
+    }
+
+    /// The groups that have worked without a break since `at`.
+    pub fn running_since(&self, at: Instant) -> BTreeSet<GroupId> {
+        let running = self.0.running.lock();
+        running.iter().filter(|(_, (_, began))| *began <= at).map(|(group, _)| *group).collect()
+    }
+
+    /// A node applies one long entry at a time, which bounds their memory and processors.
+    pub(crate) async fn turn_to_apply(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.0.applying).lock_owned().await
+    }
+
+    /// The same for building the reply of a large read.
+    pub(crate) async fn turn_to_read(&self) -> OwnedMutexGuard<()> {
+        Arc::clone(&self.0.reading).lock_owned().await
+    }
+}
+
+impl Drop for LongWorkGuard {
+    fn drop(&mut self) {
+        let LongWorkGuard(work, group) = &*self;
+        let mut running = work.0.running.lock();
+        match running.get_mut(group) {
+            Some((guards, _)) if *guards > 1 => *guards -= 1,
+            _ => _ = running.remove(group),
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! The lock of a machine. It is held for one entry or one read, and never across an await.
+//!
+//! A long entry holds it for seconds, on a thread of its own. The machine is then *busy*, and no runtime thread may
+//! block on the lock: that thread may be the only one, and sends the heartbeats. A caller has three choices:
+//!
+//! - read figures (`applied`, `figure`, `summary`), which never waits for a long entry;
+//! - await `free`, and lock before its next await;
+//! - run as a whole inside `between_long_entries`.
+//!
+//! The machine becomes busy on a runtime thread. So on a runtime with one thread, a task that found it free can lock
+//! it. With more threads the task can lose that race, and then hands its worker's other tasks to a new thread.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use raftcache_base::runtime::heavy;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Notify;
+
+use crate::applied_machine::AppliedMachine;
+use crate::state_machine::StateMachine;
+use crate::summary::Summary;
+use crate::types::LogId;
+
+/// A thread that waits for the lock checks this often whether a long entry has taken it.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+#[derive(Debug)]
+pub struct MachineLock<M> {
+    state: RwLock<AppliedMachine<M>>,
+    /// Invariant: whether `published` is set.
+    is_busy: AtomicBool,
+    /// The state before the current long entry. Held for moments.
+    published: Mutex<Option<(Option<LogId>, Summary)>>,
+    freed: Notify,
+    /// Calls of `read` and `write` that found the machine busy.
+    blocked: AtomicU64,
+    /// How long a long entry takes under virtual time.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) simulated_ms: AtomicU64,
+}
+
+/// The machine is busy until this is dropped.
+struct BusyGuard<M>(Arc<MachineLock<M>>);
+
+impl<M> Drop for BusyGuard<M> {
+    fn drop(&mut self) {
+        self.0.publish(None);
+        self.0.freed.notify_waiters();
+    }
+}
+
+impl<M> MachineLock<M> {
+    pub(crate) fn new(state: AppliedMachine<M>) -> Self {
+        MachineLock {
+            state: RwLock::new(state),
+            is_busy: AtomicBool::new(false),
+            published: Mutex::default(),
+            freed: Notify::new(),
+            blocked: AtomicU64::new(0),
+            #[cfg(any(test, feature = "testing"))]
+            simulated_ms: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn into_inner(self) -> AppliedMachine<M> {
+        self.state.into_inner()
+    }
+
+    fn publish(&self, figures: Option<(Option<LogId>, Summary)>) {
+        let mut published = self.published.lock();
+        self.is_busy.store(figures.is_some(), Ordering::SeqCst);
+        *published = figures;
+    }
+
+    #[inline]
+    pub fn is_busy(&self) -> bool {
+        self.is_busy.load(Ordering::SeqCst)
+    }
+
+    /// `None` if the machine is busy.
+    #[inline]
+    pub fn read_unless_busy(&self) -> Option<RwLockReadGuard<'_, AppliedMachine<M>>> {
+        while !self.is_busy() {
+            if let Some(state) = self.state.try_read_for(RECHECK_INTERVAL) {
+                return Some(state);
+            }
+        }
+        None
+    }
+
+    #[inline]
+    pub fn read(&self) -> RwLockReadGuard<'_, AppliedMachine<M>> {
+        self.read_unless_busy().unwrap_or_else(|| self.block(|| self.state.read()))
+    }
+
+    #[inline]
+    pub fn write(&self) -> RwLockWriteGuard<'_, AppliedMachine<M>> {
+        while !self.is_busy() {
+            if let Some(state) = self.state.try_write() {
+                return state;
+            }
+            // Only a long entry can take the lock for long, and it is a writer. So wait for writers in steps, and for
+            // readers without a break: a writer that gives up lets new readers in.
+            if let Some(state) = self.state.try_upgradable_read_for(RECHECK_INTERVAL) {
+                return parking_lot::RwLockUpgradableReadGuard::upgrade(state);
+            }
+        }
+        self.block(|| self.state.write())
+    }
+
+    #[cold]
+    fn block<G>(&self, lock: impl FnOnce() -> G) -> G {
+        self.blocked.fetch_add(1, Ordering::Relaxed);
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(lock),
+            _ => lock(),
+        }
+    }
+
+    /// How often a thread had to block for a long entry. On a runtime with one thread, each time is a bug.
+    pub fn blocked_callers(&self) -> u64 {
+        self.blocked.load(Ordering::Relaxed)
+    }
+
+    /// Reads a figure from the machine, or from its summary and applied id while it is busy.
+    #[inline]
+    pub fn figure<T>(
+        &self,
+        live: impl FnOnce(&AppliedMachine<M>) -> T,
+        published: impl FnOnce(&Summary, Option<LogId>) -> T,
+    ) -> T {
+        loop {
+            if let Some(state) = self.read_unless_busy() {
+                return live(&state);
+            }
+            if let Some((applied, summary)) = &*self.published.lock() {
+                return published(summary, *applied);
+            }
+        }
+    }
+
+    #[inline]
+    pub fn applied(&self) -> Option<LogId> {
+        self.figure(|state| state.applied, |_, applied| applied)
+    }
+
+    /// Waits until the machine is not busy.
+    pub async fn free(&self) {
+        while self.is_busy() {
+            let freed = self.freed.notified();
+            if self.is_busy() {
+                freed.await;
+            }
+        }
+    }
+
+    /// Runs `work`, but does not poll it while the machine is busy. Its time-outs fire late then.
+    pub fn between_long_entries<F: Future>(&self, work: F) -> impl Future<Output = F::Output> {
+        let mut work = Box::pin(work);
+        async move {
+            loop {
+                self.free().await;
+                let until_busy = poll_fn(|context| match self.is_busy() {
+                    true => Poll::Ready(None),
+                    false => work.as_mut().poll(context).map(Some),
+                });
+                if let Some(output) = until_busy.await {
+                    return output;
+                }
+            }
+        }
+    }
+}
+
+impl<M: StateMachine> MachineLock<M> {
+    pub fn summary(&self) -> Summary {
+        self.figure(|state| state.machine.summary(), |summary, _| summary.clone())
+    }
+
+    pub fn live_bytes(&self) -> u64 {
+        self.figure(|state| state.machine.live_bytes(), |summary, _| summary.live_bytes)
+    }
+
+    /// Changes the machine outside the runtime. Only the task that applies entries may call it.
+    pub(crate) async fn write_long<T: Send + 'static>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut AppliedMachine<M>) -> T + Send + 'static,
+    ) -> T {
+        // The callers of earlier entries get their answers first, also between two long entries.
+        tokio::task::yield_now().await;
+        self.free().await;
+        self.publish(Some((self.applied(), self.summary())));
+        let (this, busy) = (Arc::clone(self), BusyGuard(Arc::clone(self)));
+        #[cfg(any(test, feature = "testing"))]
+        if let ms @ 1.. = self.simulated_ms.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+        }
+        let work = move || {
+            let mut state = this.state.write();
+            // Dropped before the lock: once a reader has seen the entry, none may get the figures from before it.
+            let _busy = busy;
+            change(&mut state)
+        };
+        heavy::run(work).await
+    }
+}
