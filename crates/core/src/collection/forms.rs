@@ -55,6 +55,11 @@ impl<'a> CollectionRef<'a> {
 
     /// Whether a key may hold it. As in Redis, only a stream exists without elements.
     pub fn is_storable(self) -> bool {
+        if let Self::Large(large) = self
+            && let Some(meta) = large.0.string
+        {
+            return large.0.has_full_chunks(meta);
+        }
         !self.is_empty() || self.collection_type() == CollectionType::Stream
     }
 

@@ -8,12 +8,15 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::element::{Blob, Element, clamp};
 use super::leaf::INLINE_BYTES_MAX;
+use super::paged_string::StringMeta;
 use super::stream_id::{StreamId, StreamMeta};
 use super::tree::{Tree, TreeCursor};
 use crate::types::CollectionType;
 
 /// Logical size of a large value without elements. A rule of level 2.
 pub const EMPTY_BYTES: u64 = 384;
+/// Stands for the type of a paged string. No `CollectionType` may take it.
+pub const STRING_TAG: u8 = 6;
 /// Above this size, one blob for both trees of a sorted set is smaller than two copies.
 const SCORED_INLINE_BYTES_MAX: usize = 64;
 /// A removal of this many members, and half of its sorted set, copies the others instead of searching for each.
@@ -23,7 +26,7 @@ const CURSOR_BITS: u32 = 53;
 /// What the memory check charges for an element beside its bytes.
 const VERIFY_ELEMENT_BYTES: usize = 64;
 
-/// A collection in the large form. A clone takes constant time and never sees later writes.
+/// A collection in the large form, or a paged string. A clone takes constant time and never sees later writes.
 #[derive(Clone)]
 pub struct Large(pub(super) Arc<Trees>);
 
@@ -36,6 +39,8 @@ pub struct Trees {
     /// Invariant: a sorted set has this index, with the members of `elements`.
     pub scores: Option<Tree>,
     pub meta: StreamMeta,
+    /// Set if the value is a list of the chunks of a string.
+    pub string: Option<StringMeta>,
     /// The `order` of a list's next new element. Not replicated.
     pub next_serial: u64,
 }
@@ -52,6 +57,7 @@ impl Large {
             elements: Tree::default(),
             scores: (collection_type == CollectionType::SortedSet).then(Tree::default),
             meta: StreamMeta::default(),
+            string: None,
             next_serial: 0,
         }))
     }
@@ -68,14 +74,22 @@ impl Large {
         self.len() == 0
     }
 
+    /// A string counts its length, as a flat one does.
     pub fn logical_bytes(&self) -> u64 {
-        EMPTY_BYTES + self.0.elements.summary.bytes
+        match self.0.string {
+            Some(meta) => self.0.string_len(meta) as u64,
+            None => EMPTY_BYTES + self.0.elements.summary.bytes,
+        }
+    }
+
+    pub(super) fn tag(&self) -> u8 {
+        if self.is_string() { STRING_TAG } else { self.collection_type().tag() }
     }
 
     /// A hash of type and contents, in constant time. It does not depend on the seed.
     pub fn digest(&self) -> u64 {
-        let [a, b, c, d, e] = self.0.meta.numbers();
-        let tag = self.collection_type().tag().into();
+        let [a, b, c, d, e] = self.0.string.map_or(self.0.meta.numbers(), StringMeta::numbers);
+        let tag = self.tag().into();
         let numbers = [tag, self.len() as u64, self.0.elements.summary.digest, a, b, c, d, e];
         xxh3_64(numbers.map(u64::to_le_bytes).as_flattened())
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes
+//! paged_string, string_value            a long string as a list of chunks; a string in either form
 //! forms, patch                          a value in either form; a large value in bounded pages
 //! small, large                          packed bytes; one or two trees
 //! tree, leaf                            a counted B+ tree whose clones share pages
@@ -17,12 +18,14 @@ mod hash;
 mod large;
 mod leaf;
 mod list;
+mod paged_string;
 mod patch;
 mod set;
 mod small;
 mod sorted_set;
 mod stream;
 mod stream_id;
+mod string_value;
 mod summary;
 mod tree;
 
@@ -30,12 +33,14 @@ pub use forms::{Collection, CollectionRef, ElementIter, Form};
 pub use hash::{HashMut, HashRef};
 pub use large::{DamagedPage, Large};
 pub use list::{ListMut, ListRef};
-pub use patch::{PageInfo, Pages, validate_page};
+pub use paged_string::{PagedString, STRING_CHUNK_BYTES};
+pub use patch::{PageInfo, Pages, page_level, validate_page};
 pub use set::{SetMut, SetRef};
 pub use small::{SMALL_BYTES_MAX, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};
 pub use stream::{StreamFields, StreamMut, StreamRef};
 pub use stream_id::{StreamId, StreamMeta};
+pub use string_value::StringValue;
 
 #[cfg(test)]
 mod tests;

@@ -8,20 +8,21 @@
 //! | 0 | type |
 //! | 1 | flags: `FIRST`, `LAST` |
 //! | 2..10 | digest of the complete value |
-//! | 10.. | for a stream its metadata as five varints; then the edits, each a tag and its fields |
+//! | 10.. | for a stream its metadata as five varints, for a string (level 3) its `StringMeta`; then the edits, each a tag and its fields |
 
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
 use super::element::{Element, has_values, is_score, take_bytes, take_usize, take_varint};
-use super::large::{EMPTY_BYTES, Large, Trees};
+use super::large::{EMPTY_BYTES, Large, STRING_TAG, Trees};
+use super::paged_string::StringMeta;
 use super::stream::is_entry;
 use super::stream_id::StreamMeta;
 use super::summary::logical_bytes;
 use super::tree::TreeCursor;
-use crate::types::CollectionType;
 use crate::types::wire::{self, put_bytes, put_varint};
+use crate::types::{CollectionType, Level};
 
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
@@ -30,6 +31,7 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const INSERT: u8 = 3;
 const REMOVE: u8 = 4;
+const OVERWRITE: u8 = 5;
 
 /// Bounds the time that a page takes in apply.
 const EDITS_MAX: usize = 4096;
@@ -51,6 +53,17 @@ enum Edit<'a> {
     Insert { rank: usize, key: &'a [u8] },
     /// For lists and streams.
     Remove { rank: usize, count: usize },
+    /// For strings: a part of one chunk, which may grow.
+    Overwrite { rank: usize, offset: usize, bytes: &'a [u8] },
+}
+
+fn type_of_tag(tag: u8) -> Option<CollectionType> {
+    if tag == STRING_TAG { Some(CollectionType::List) } else { CollectionType::from_tag(tag) }
+}
+
+/// The lowest level that has the type of this page.
+pub fn page_level(page: &[u8]) -> Level {
+    if page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO }
 }
 
 fn is_seeded(collection_type: CollectionType) -> bool {
@@ -63,6 +76,21 @@ impl<'a> Edit<'a> {
             Edit::Put { key, value } => key.len() + value.len(),
             Edit::Delete { key } | Edit::Insert { key, .. } => key.len(),
             Edit::Remove { .. } => 0,
+            Edit::Overwrite { bytes, .. } => bytes.len(),
+        }
+    }
+
+    /// An upper bound of the logical bytes that it adds; `None` if it is invalid for a value with these chunks, or without.
+    fn growth(self, of: CollectionType, chunk_bytes: Option<usize>) -> Option<u64> {
+        let len = self.payload_bytes();
+        let within = |offset: usize, max| {
+            (len > 0 && offset.saturating_add(len) <= max).then_some(max as u64)
+        };
+        match (self, chunk_bytes) {
+            (Edit::Insert { .. }, Some(max)) => within(0, max),
+            (Edit::Overwrite { offset, .. }, _) => within(offset, chunk_bytes?).map(|_| len as u64),
+            (Edit::Put { .. } | Edit::Insert { .. }, _) => Some(logical_bytes(of, 1, len as u64)),
+            (Edit::Delete { .. } | Edit::Remove { .. }, _) => Some(0),
         }
     }
 
@@ -89,6 +117,12 @@ impl<'a> Edit<'a> {
                 put_varint(out, rank as u64);
                 put_varint(out, count as u64);
             }
+            Edit::Overwrite { rank, offset, bytes } => {
+                out.push(OVERWRITE);
+                put_varint(out, rank as u64);
+                put_varint(out, offset as u64);
+                put_bytes(out, bytes);
+            }
         }
     }
 
@@ -109,6 +143,11 @@ impl<'a> Edit<'a> {
             INSERT if of == CollectionType::List => {
                 Some(Edit::Insert { rank: take_usize(input)?, key: take_bytes(input)? })
             }
+            OVERWRITE => Some(Edit::Overwrite {
+                rank: take_usize(input)?,
+                offset: take_usize(input)?,
+                bytes: take_bytes(input)?,
+            }),
             REMOVE if !is_seeded(of) => {
                 Some(Edit::Remove { rank: take_usize(input)?, count: take_usize(input)? })
             }
@@ -127,6 +166,12 @@ impl<'a> Edit<'a> {
             }
             Edit::Insert { rank, key } => trees.put_at(rank, key, false),
             Edit::Remove { rank, count } => trees.remove_range(rank..rank.saturating_add(count)),
+            Edit::Overwrite { rank, offset, bytes } => {
+                if rank < trees.elements.len() && offset <= trees.chunk(rank).len() {
+                    let end = offset + bytes.len();
+                    trees.edit_chunk(rank, end, |chunk| chunk[offset..end].copy_from_slice(bytes));
+                }
+            }
         }
     }
 }
@@ -145,13 +190,15 @@ struct DecodedPage<'a> {
     info: PageInfo,
     digest: u64,
     meta: StreamMeta,
+    string: Option<StringMeta>,
     edits: Vec<Edit<'a>>,
 }
 
 fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
     let (&[tag, flags], rest) = page.split_first_chunk()?;
     let (digest, mut rest) = rest.split_first_chunk()?;
-    let collection_type = CollectionType::from_tag(tag)?;
+    let collection_type = type_of_tag(tag)?;
+    let string = if tag == STRING_TAG { Some(StringMeta::decode(&mut rest)?) } else { None };
     let (is_first, is_last) = (flags & FIRST != 0, flags & LAST != 0);
     let mut numbers = [0; 5];
     if collection_type == CollectionType::Stream {
@@ -162,15 +209,14 @@ fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
     let (mut edits, mut growth_bytes_max) = (Vec::new(), if is_first { EMPTY_BYTES } else { 0 });
     while !rest.is_empty() && edits.len() < EDITS_MAX {
         let edit = Edit::decode(collection_type, &mut rest)?;
-        if matches!(edit, Edit::Put { .. } | Edit::Insert { .. }) {
-            growth_bytes_max += logical_bytes(collection_type, 1, edit.payload_bytes() as u64);
-        }
+        growth_bytes_max += edit.growth(collection_type, string.map(StringMeta::chunk_bytes))?;
         edits.push(edit);
     }
     (rest.is_empty() && flags <= FIRST | LAST).then_some(DecodedPage {
         info: PageInfo { collection_type, is_first, is_last, growth_bytes_max },
         digest: u64::from_le_bytes(*digest),
         meta: StreamMeta::from_numbers(numbers),
+        string,
         edits,
     })
 }
@@ -181,6 +227,10 @@ pub fn validate_page(page: &[u8]) -> Result<PageInfo, wire::Error> {
 }
 
 impl Large {
+    fn chunk_bytes(&self) -> Option<usize> {
+        self.0.string.map(StringMeta::chunk_bytes)
+    }
+
     /// The whole value. The pages depend only on contents and seed.
     pub fn pages(&self, bytes_max: usize) -> Pages {
         let old = Large::empty(self.collection_type(), self.0.seed);
@@ -192,7 +242,8 @@ impl Large {
     pub fn diff(old: &Large, new: &Large, bytes_max: usize) -> Pages {
         let of = new.collection_type();
         let whole_is_shorter = is_seeded(of) && old.len() > 2 * new.len();
-        if whole_is_shorter || old.collection_type() != of || old.0.seed != new.0.seed {
+        let is_same_type = old.collection_type() == of && old.chunk_bytes() == new.chunk_bytes();
+        if whole_is_shorter || !is_same_type || old.0.seed != new.0.seed {
             return new.pages(bytes_max);
         }
         Pages { old: old.clone(), new: new.clone(), ranks: (0, 0), bytes_max, flags: 0 }
@@ -200,7 +251,7 @@ impl Large {
 
     /// An empty value of the page's type, to absorb that page. The seed need not be the sender's.
     pub fn for_page(page: &[u8], seed: u64) -> Result<Large, wire::Error> {
-        let collection_type = page.first().copied().and_then(CollectionType::from_tag);
+        let collection_type = page.first().copied().and_then(type_of_tag);
         Ok(Large::empty(collection_type.ok_or(MALFORMED)?, seed))
     }
 
@@ -210,17 +261,19 @@ impl Large {
     /// # Errors
     /// A malformed page changes nothing. If the digest differs after the last page, the value must be discarded.
     pub fn absorb(&mut self, page: &[u8]) -> Result<bool, wire::Error> {
-        let DecodedPage { info, digest, meta, edits } = decode(page).ok_or(MALFORMED)?;
+        let DecodedPage { info, digest, meta, string, edits } = decode(page).ok_or(MALFORMED)?;
         if info.is_first {
             *self = Large::empty(info.collection_type, self.0.seed);
-        } else if info.collection_type != self.collection_type() {
+        } else if info.collection_type != self.collection_type()
+            || string.map(StringMeta::chunk_bytes) != self.chunk_bytes()
+        {
             return Err(MALFORMED);
         }
         let trees = self.edit();
         for edit in edits {
             edit.apply(trees);
         }
-        trees.meta = meta;
+        (trees.meta, trees.string) = (meta, string);
         // A half-patched stream may still hold old entries above the new last id.
         if let Some((id, _)) = self.view().stream().and_then(|stream| stream.iter().next_back()) {
             self.edit().meta.last_id = meta.last_id.max(id);
@@ -267,6 +320,9 @@ fn compare<'a>(
         (None, _) => Ordering::Greater,
         (_, None) => Ordering::Less,
         (Some(old), Some(new)) if old.shares_blob(&new) => return (None, (1, 1)),
+        (Some(old), Some(new)) if base.string.is_some() && old.key.len() <= new.key.len() => {
+            return (overwrite(rank, old.key, new.key), (1, 1));
+        }
         (Some(old), Some(new)) if !is_list => (old.order, old.key).cmp(&(new.order, new.key)),
         // Elements of a list never pass each other. So one that is not new lies further on in the old list.
         (_, Some(new)) if new.order >= base.next_serial => Ordering::Greater,
@@ -279,6 +335,22 @@ fn compare<'a>(
         Ordering::Equal if old.map(|e| e.value) == new.map(|e| e.value) => (None, (1, 1)),
         Ordering::Equal => (new.map(add), (1, 1)),
     }
+}
+
+/// The edit that turns a chunk into one that is no shorter; `None` if they are equal.
+fn overwrite<'a>(rank: usize, old: &[u8], new: &'a [u8]) -> Option<Edit<'a>> {
+    // Whole blocks compare faster than bytes.
+    const BLOCK_BYTES: usize = 32;
+    let (old_blocks, _) = old.as_chunks::<BLOCK_BYTES>();
+    let (new_blocks, _) = new.as_chunks::<BLOCK_BYTES>();
+    let pairs = || old_blocks.iter().zip(new_blocks);
+    let tail = old_blocks.len() * BLOCK_BYTES;
+    let offset = pairs().position(|(old, new)| old != new).map_or(tail, |at| at * BLOCK_BYTES);
+    let end = match old[tail..] == new[tail..] {
+        true => (pairs().rposition(|(old, new)| old != new)? + 1) * BLOCK_BYTES,
+        false => new.len(),
+    };
+    Some(Edit::Overwrite { rank, offset, bytes: &new[offset..end] })
 }
 
 impl Pages {
@@ -297,7 +369,7 @@ impl Pages {
             let mut shared = 0;
             steps += 1;
             match old.zip(new) {
-                Some((old, new)) if old.order != new.order => {}
+                Some((old, new)) if old.order != new.order && !self.new.is_string() => {}
                 Some(_) if olds.shares_leaf(&news) => {
                     shared = old_tree.shared_run(old_rank, new_tree, new_rank);
                 }
@@ -340,12 +412,15 @@ impl Iterator for Pages {
         if self.is_done() {
             return None;
         }
-        let mut out = vec![self.new.collection_type().tag(), self.flags];
+        let mut out = vec![self.new.tag(), self.flags];
         out.extend_from_slice(&self.new.digest().to_le_bytes());
         if let Some(stream) = self.new.view().stream() {
             for number in stream.meta().numbers() {
                 put_varint(&mut out, number);
             }
+        }
+        if let Some(meta) = self.new.0.string {
+            meta.encode(&mut out);
         }
         self.write_edits(&mut out);
         self.flags = if self.ranks == (self.old.len(), self.new.len()) { LAST } else { 0 };

@@ -2,6 +2,7 @@
 //!
 //! These are call rows: they run at apply, and check their arguments there, in the order of Redis 7.0.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -11,6 +12,7 @@ use super::cause::{Cause, causes};
 use super::parse::{c_string, is, parse_i64, syntax_error};
 use super::row::access::{READ, READ_UPDATE};
 use super::row::{KeyAccess, Row};
+use crate::collection::StringValue;
 use crate::types::CallEffect::Strings;
 use crate::types::{Level, RespValue};
 
@@ -24,9 +26,8 @@ pub(super) const ROWS: &[Row] = &[
         .makes_length(length_of_set_bit).about("bitmap", "Set or clear one bit of a string")
         .effect(Strings).cause(Cause::SETBIT)
         .note("A write beyond the value size limit returns `ERR string exceeds maximum allowed size \
-            (proto-max-bulk-len)`. With 1 MiB, the highest offset is 8,388,607. Each change copies the whole \
-            value, so split a large bitmap that changes often. A `SETBIT` that changes nothing does not abort a \
-            `WATCH`."),
+            (proto-max-bulk-len)`. With 64 MiB, the highest offset is 536,870,911. A change copies a value of up to \
+            1 MiB, and 16 KiB of a longer one. A `SETBIT` that changes nothing does not abort a `WATCH`."),
     Row::read("getbit", 3, 2, Level::TWO, get_bit).flags(&["readonly", "fast"]).key(&[READ])
         .about("bitmap", "Get one bit of a string")
         .effect(Strings),
@@ -40,7 +41,7 @@ pub(super) const ROWS: &[Row] = &[
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result")
         .effect(Strings).cause(Cause::SET)
-        .note("One shard. At most 1,024 keys, and 64 MiB of values above 16 KiB."),
+        .note("One shard."),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")
@@ -60,14 +61,12 @@ fn set_bit(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
         _ => return Err(RespValue::error("ERR bit is not an integer or out of range")),
     };
     let old = db.string(&keys[0])?.unwrap_or_default();
-    let (old_bit, length) = (bit_at(&old, offset), offset / 8 + 1);
+    let (old_bit, at) = (bit_at(&old, offset), (offset / 8) as usize);
     // Without a change there is no new version, so `WATCH` does not abort.
-    if old_bit != bit || length > old.len() as u64 {
-        let mut value = padded(db, &keys[0], &old, length)?;
-        if old_bit != bit {
-            value[(offset / 8) as usize] ^= 0x80 >> (offset % 8);
-        }
-        db.set_string(&keys[0], &value, Ttl::Keep)?;
+    if old_bit != bit || at >= old.len() {
+        let flipped = if old_bit == bit { 0 } else { 0x80 >> (offset % 8) };
+        let (length, byte) = (old.len().max(at + 1), old.byte(at) ^ flipped);
+        db.edit_string(&keys[0], old, length, &[(at, byte)])?;
     }
     Ok(RespValue::Integer(old_bit.into()))
 }
@@ -90,18 +89,13 @@ fn parse_offset(arg: &[u8], unit_bits: u32) -> Result<u64, RespValue> {
     offset.ok_or_else(|| RespValue::error("ERR bit offset is not an integer or out of range"))
 }
 
-fn bit_at(value: &[u8], offset: u64) -> bool {
-    value.get((offset / 8) as usize).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
+fn bit_at(value: &StringValue, offset: u64) -> bool {
+    value.byte((offset / 8) as usize) & (0x80 >> (offset % 8)) != 0
 }
 
-/// A copy of `old`, padded with zeros to at least `length` bytes, if `key` can hold it.
-fn padded(db: &dyn Db, key: &[u8], old: &[u8], length: u64) -> Result<Vec<u8>, RespValue> {
-    let length = length.max(old.len() as u64);
-    db.check_length(key, length)?;
-    let mut value = Vec::with_capacity(length as usize);
-    value.extend_from_slice(old);
-    value.resize(length as usize, 0);
-    Ok(value)
+/// Charges a scan of a paged string. A flat one is counted before the call runs.
+fn charge(view: &dyn View, value: &StringValue, bytes: usize) -> Result<(), RespValue> {
+    if matches!(value, StringValue::Paged(_)) { view.charge_scan(0, bytes) } else { Ok(()) }
 }
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`. An absent key gives 0 before the arguments are checked.
@@ -117,11 +111,16 @@ fn bit_count(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
         return Ok(RespValue::Integer(0));
     }
     let (head, bytes, tail) = split(bit_range(&value, start, end, parse_unit(args.get(2))?));
-    let (words, rest) = value[bytes].as_chunks::<8>();
+    charge(view, &value, bytes.len())?;
     let count = head.chain(tail).filter(|offset| bit_at(&value, *offset)).count() as i64
-        + words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>()
-        + rest.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
+        + value.slices(bytes).map(count_ones).sum::<i64>();
     Ok(RespValue::Integer(count))
+}
+
+fn count_ones(bytes: &[u8]) -> i64 {
+    let (words, rest) = bytes.as_chunks::<8>();
+    words.iter().map(|word| i64::from(u64::from_ne_bytes(*word).count_ones())).sum::<i64>()
+        + rest.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>()
 }
 
 /// `BITPOS key 0|1 [start [end [BYTE | BIT]]]`. An absent key is answered before the range is checked.
@@ -141,17 +140,31 @@ fn bit_pos(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
     let range = bit_range(&value, start.unwrap_or(0), end.unwrap_or(-1), unit_bits);
     // Without an end, the zeros behind the value count.
     let padding = (!bit && end.is_none() && !range.is_empty()).then_some(range.end);
-    Ok(RespValue::Integer(find_bit(&value, range, bit).or(padding).map_or(-1, |at| at as i64)))
+    let found = find_bit(view, &value, range, bit)?;
+    Ok(RespValue::Integer(found.or(padding).map_or(-1, |at| at as i64)))
 }
 
-fn find_bit(value: &[u8], range: Range<u64>, bit: bool) -> Option<u64> {
+fn find_bit(
+    view: &dyn View,
+    value: &StringValue,
+    range: Range<u64>,
+    bit: bool,
+) -> Result<Option<u64>, RespValue> {
     let (head, bytes, _) = split(range.clone());
-    let other = [if bit { 0 } else { 0xff }; 8];
-    let (words, _) = value[bytes].as_chunks::<8>();
-    let skipped = words.iter().take_while(|word| **word == other).count() as u64;
-    // The bit is in the next word, or fewer than two words are left.
-    let rest = head.end + 64 * skipped..range.end;
-    head.chain(rest).find(|offset| bit_at(value, *offset) == bit)
+    let (other, mut skipped) = (if bit { 0 } else { 0xff_u8 }, 0);
+    for slice in value.slices(bytes) {
+        charge(view, value, slice.len())?;
+        let (words, _) = slice.as_chunks::<8>();
+        let mut equal = 8 * words.iter().take_while(|word| **word == [other; 8]).count();
+        equal += slice[equal..].iter().take_while(|byte| **byte == other).count();
+        skipped += equal as u64;
+        if equal < slice.len() {
+            break;
+        }
+    }
+    // The bit is in the next byte, or less than a byte is left.
+    let rest = head.end + 8 * skipped..range.end;
+    Ok(head.chain(rest).find(|offset| bit_at(value, *offset) == bit))
 }
 
 /// The bits in one unit of a range.
@@ -165,7 +178,7 @@ fn parse_unit(arg: Option<&Bytes>) -> Result<i64, RespValue> {
 }
 
 /// The bits of `value` from unit `start` to unit `end`, both included. A negative bound counts from the end.
-fn bit_range(value: &[u8], start: i64, end: i64, unit_bits: i64) -> Range<u64> {
+fn bit_range(value: &StringValue, start: i64, end: i64, unit_bits: i64) -> Range<u64> {
     let units = value.len() as i64 * 8 / unit_bits;
     let from_start = |at: i64| if at < 0 { (at + units).max(0) } else { at };
     let (start, end) = (from_start(start), from_start(end).min(units - 1));
@@ -180,7 +193,7 @@ fn split(bits: Range<u64>) -> (Range<u64>, Range<usize>, Range<u64>) {
 }
 
 /// Changes the result of `BITOP` by a source that is no longer than it.
-type AddSource = fn(&mut [u8], &[u8]);
+type AddSource = fn(&mut [u8], &StringValue);
 
 /// `BITOP AND|OR|XOR|NOT destination key [key ...]`. Shorter values are padded with zeros.
 fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
@@ -200,8 +213,8 @@ fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
         }
     };
     let value_of = |key: &Bytes| db.string(key).map(Option::unwrap_or_default);
-    let values = sources.iter().map(value_of).collect::<Result<Vec<Bytes>, RespValue>>()?;
-    let length = values.iter().map(Bytes::len).max().unwrap_or(0);
+    let values = sources.iter().map(value_of).collect::<Result<Vec<_>, RespValue>>()?;
+    let length = values.iter().map(StringValue::len).max().unwrap_or(0);
     if length > 0 {
         db.check_length(destination, length as u64)?;
         let mut result = vec![initial; length];
@@ -215,8 +228,13 @@ fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
 
 /// Inlined with its `operation`, so that the compiler vectorizes the loop.
 #[inline]
-fn combine(result: &mut [u8], source: &[u8], operation: impl Fn(u8, u8) -> u8) {
-    result.iter_mut().zip(source).for_each(|(byte, other)| *byte = operation(*byte, *other));
+fn combine(result: &mut [u8], source: &StringValue, operation: impl Fn(u8, u8) -> u8) {
+    let mut at = 0;
+    for slice in source.slices(0..source.len()) {
+        let pairs = result[at..].iter_mut().zip(slice);
+        pairs.for_each(|(byte, other)| *byte = operation(*byte, *other));
+        at += slice.len();
+    }
 }
 
 /// `BITFIELD key [GET type offset | SET type offset value | INCRBY type offset increment | OVERFLOW mode] ...`.
@@ -228,11 +246,12 @@ fn bit_field(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
         return Ok(get_fields(&old, &operations));
     }
     // The value grows even for a write that fails with an overflow.
-    let mut value = padded(db, &keys[0], &old, length)?;
-    let mut changed = value.len() > old.len();
+    let length = old.len().max(length as usize);
+    db.check_length(&keys[0], length as u64)?;
+    let mut changes = ChangedBytes::new();
     let mut replies = Vec::with_capacity(operations.len());
     for &(field, action) in &operations {
-        let before = field.get(&value);
+        let before = field.get(&old, &changes);
         let (after, reply) = match action {
             Action::Get => (None, Some(before)),
             Action::Set(number, overflow) => {
@@ -245,13 +264,12 @@ fn bit_field(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
             }
         };
         if let Some(after) = after.filter(|after| *after != before) {
-            field.set(&mut value, after);
-            changed = true;
+            field.set(&old, &mut changes, after);
         }
         replies.push(reply.map_or(RespValue::Null, RespValue::Integer));
     }
-    if changed {
-        db.set_string(&keys[0], &value, Ttl::Keep)?;
+    if length > old.len() || !changes.is_empty() {
+        db.edit_string(&keys[0], old, length, &Vec::from_iter(changes))?;
     }
     Ok(RespValue::Array(replies))
 }
@@ -265,8 +283,9 @@ fn bit_field_ro(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespV
     Ok(get_fields(&view.string(&keys[0])?.unwrap_or_default(), &operations))
 }
 
-fn get_fields(value: &[u8], operations: &[(BitField, Action)]) -> RespValue {
-    let get = |(field, _): &(BitField, Action)| RespValue::Integer(field.get(value));
+fn get_fields(value: &StringValue, operations: &[(BitField, Action)]) -> RespValue {
+    let changes = ChangedBytes::new();
+    let get = |(field, _): &(BitField, Action)| RespValue::Integer(field.get(value, &changes));
     RespValue::Array(operations.iter().map(get).collect())
 }
 
@@ -345,6 +364,9 @@ impl Overflow {
     }
 }
 
+/// The bytes that a `BITFIELD` has written so far, by offset.
+type ChangedBytes = BTreeMap<usize, u8>;
+
 /// A big-endian integer at any bit offset. It spans at most 9 bytes.
 #[derive(Clone, Copy)]
 struct BitField {
@@ -380,24 +402,24 @@ impl BitField {
     }
 
     /// The field's bytes as the high bytes of a word, and the number of bits below the field in that word.
-    fn window(self, value: &[u8]) -> (u128, u32) {
+    fn window(self, value: &StringValue, changes: &ChangedBytes) -> (u128, u32) {
         let mut word = [0; 16];
-        let present = self.bytes().map_while(|at| value.get(at));
-        word.iter_mut().zip(present).for_each(|(to, from)| *to = *from);
+        for (byte, at) in word.iter_mut().zip(self.bytes()) {
+            *byte = changes.get(&at).copied().unwrap_or_else(|| value.byte(at));
+        }
         (u128::from_be_bytes(word), 128 - (self.offset % 8) as u32 - self.bits)
     }
 
-    fn get(self, value: &[u8]) -> i64 {
-        let (word, shift) = self.window(value);
+    fn get(self, value: &StringValue, changes: &ChangedBytes) -> i64 {
+        let (word, shift) = self.window(value, changes);
         self.wrap((word >> shift) as u64)
     }
 
-    /// `value` must cover the field.
-    fn set(self, value: &mut [u8], number: i64) {
-        let (word, shift) = self.window(value);
+    fn set(self, value: &StringValue, changes: &mut ChangedBytes, number: i64) {
+        let (word, shift) = self.window(value, changes);
         let mask = ((1 << self.bits) - 1) << shift;
         let word = (word & !mask) | (((number as u128) << shift) & mask);
-        value[self.bytes()].copy_from_slice(&word.to_be_bytes()[..self.bytes().len()]);
+        changes.extend(self.bytes().zip(word.to_be_bytes()));
     }
 
     /// The number that the lowest bits of `word` stand for.

@@ -12,7 +12,7 @@ use super::plan::{Context, Plan};
 use super::pops::IfAbandoned;
 use super::render;
 use super::row::Row;
-use crate::collection::{Collection, CollectionRef};
+use crate::collection::{Collection, CollectionRef, StringValue};
 use crate::types::limits::CALL_KEYS_MAX;
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Command, Level, Query, Reason, RespValue,
@@ -29,7 +29,7 @@ pub trait View {
     ///
     /// # Errors
     /// `WRONGTYPE`.
-    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue>;
+    fn string(&self, key: &[u8]) -> Result<Option<StringValue>, RespValue>;
 
     /// A collection of this type; `None` if the key is absent.
     ///
@@ -113,6 +113,19 @@ pub trait Db: View {
     /// # Errors
     /// `WRONGTYPE`, or as `check_length`. Nothing has changed.
     fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue>;
+
+    /// Pads the key's string, which is `old`, with zeros to `length`, and replaces `bytes` by their sorted offsets within
+    /// that length. Keeps the deadline.
+    ///
+    /// # Errors
+    /// As `set_string`.
+    fn edit_string(
+        &mut self,
+        key: &[u8],
+        old: StringValue,
+        length: usize,
+        bytes: &[(usize, u8)],
+    ) -> Result<(), RespValue>;
 
     /// Deletes a key, if it exists.
     ///

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::entry_data::{EntryData, SplitData, ValueBytes};
 use super::shape::{Refill, Shape};
 use super::tiered::{SPILLED_BYTES_MIN, StoredValue, TierLink, TieredValue, ValueSource};
-use crate::collection::{CollectionRef, Large};
+use crate::collection::{CollectionRef, Large, PagedString, StringValue};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::logical_bytes;
 use crate::types::{Database, ValueKind, compression};
@@ -60,7 +60,7 @@ impl Entry {
         Entry { data, deadline_ms, version, hashes, key_len, kind, shape }
     }
 
-    /// An entry that holds a large collection.
+    /// An entry that holds a large collection or a paged string.
     pub fn of_tree(seed: u64, key: &[u8], tree: Large, deadline_ms: u64, version: u64) -> Self {
         Self::of_shared_key(seed, key.into(), tree, deadline_ms, version)
     }
@@ -78,7 +78,7 @@ impl Entry {
             version,
             hashes: Hashes::Known { key: of_key as u32, data: of_key ^ tree.digest() },
             key_len: u16::try_from(key.len()).expect("key length was checked at the front end"),
-            kind: ValueKind::Bytes,
+            kind: tree.value_kind(),
             shape: Shape::Tree,
             data: EntryData::Split(SplitData::Tree { key, tree }),
         }
@@ -189,12 +189,28 @@ impl<'a> EntryRef<'a> {
 
     #[inline]
     pub fn is_string(&self) -> bool {
-        matches!(self.shape, Shape::Plain | Shape::Filled)
+        matches!(self.shape, Shape::Plain | Shape::Filled) || self.is_paged()
+    }
+
+    /// Whether it holds a string as a tree.
+    #[inline]
+    pub fn is_paged(&self) -> bool {
+        self.tree().is_some_and(Large::is_string)
+    }
+
+    #[inline]
+    pub fn paged(&self) -> Option<PagedString> {
+        self.tree()?.clone().into_string()
+    }
+
+    /// As `value`, without joining the chunks of a paged string.
+    pub fn string_value(&self) -> StringValue {
+        self.paged().map_or_else(|| StringValue::Flat(self.value()), StringValue::Paged)
     }
 
     #[inline]
     pub fn is_collection(&self) -> bool {
-        matches!(self.shape, Shape::Collection | Shape::Tree)
+        matches!(self.shape, Shape::Collection | Shape::Tree) && !self.is_paged()
     }
 
     /// Its collection, in either form.
@@ -202,7 +218,7 @@ impl<'a> EntryRef<'a> {
     pub fn collection(&self) -> Option<CollectionRef<'a>> {
         match self.shape {
             Shape::Collection => Some(CollectionRef::Small(self.inline_value())),
-            Shape::Tree => self.tree().map(CollectionRef::Large),
+            Shape::Tree => self.tree().filter(|tree| !tree.is_string()).map(CollectionRef::Large),
             Shape::Plain | Shape::Lock | Shape::Filled => None,
         }
     }
@@ -265,7 +281,7 @@ impl<'a> EntryRef<'a> {
         hash_data(&self.joined(&self.stored_bytes(), Some(soft_ms)), self.key_len.into(), seed)
     }
 
-    /// Logical bytes of its large collection; 0 for any other entry.
+    /// Logical bytes of its large collection or paged string; 0 for any other entry.
     #[inline]
     pub(super) fn tree_bytes(&self) -> usize {
         self.tree().map_or(0, |tree| tree.logical_bytes() as usize)
@@ -329,6 +345,9 @@ impl<'a> EntryRef<'a> {
 
     /// The fill metadata, if the entry was written by a fill.
     pub fn refill(&self) -> Option<Refill> {
+        if let Some(tree) = self.tree() {
+            return Refill::from_bytes(&tree.refill()?);
+        }
         let refill = Refill::from_bytes(&self.data[self.value_end()..])?;
         Some(match self.shared {
             Some(&EntryData::Split(SplitData::Tiered { soft_ms, .. })) => {
@@ -373,7 +392,10 @@ impl<'a> EntryRef<'a> {
             Some(EntryData::Split(SplitData::Tiered { value, .. })) => value
                 .resident()
                 .map_or_else(|| ValueSource::Cold(value.clone()), ValueSource::Memory),
-            _ => ValueSource::Memory(Bytes::copy_from_slice(self.inline_value())),
+            Some(EntryData::Split(SplitData::Tree { .. })) => {
+                self.paged().map_or(ValueSource::Memory(Bytes::new()), ValueSource::Paged)
+            }
+            None => ValueSource::Memory(Bytes::copy_from_slice(self.inline_value())),
         };
         StoredValue { source, kind: self.kind }
     }
@@ -405,7 +427,7 @@ impl<'a> EntryRef<'a> {
         self.tiered().map_or(0, TieredValue::stored_len)
     }
 
-    /// The plain bytes: a copy of a small value, or a handle on a large one.
+    /// The plain bytes: a copy of a small or paged value, or a handle on a large one.
     #[inline]
     pub fn value(&self) -> Bytes {
         self.stored_value().into_plain()
@@ -425,6 +447,7 @@ impl<'a> EntryRef<'a> {
     pub fn value_len(&self) -> usize {
         match self.tiered() {
             Some(value) => value.plain_len(),
+            None if self.is_paged() => self.tree_bytes(),
             None => compression::plain_len(self.kind, self.inline_value()),
         }
     }

@@ -126,7 +126,7 @@ impl KeyspaceTotals {
             let change = (saved_bytes as u64).cast_signed() * i64::from(sign);
             self.saved_bytes = self.saved_bytes.strict_add_signed(change);
         }
-        if client_bytes + saved_bytes > LARGE_BYTES {
+        if client_bytes + saved_bytes > LARGE_BYTES || entry.is_paged() {
             add(&mut self.large);
         }
         if client_bytes >= SPILLED_BYTES_MIN {

@@ -18,6 +18,7 @@ mod long_requests;
 mod outgoing;
 mod overdraft;
 mod overlay;
+mod paged_strings;
 mod pop_replies;
 mod prefetch;
 mod protected_keys;

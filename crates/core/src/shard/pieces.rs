@@ -7,10 +7,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::collection::{Large, Pages, validate_page, validate_small};
-use crate::types::Error;
+use crate::collection::{Large, Pages, page_level, validate_page, validate_small};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
+use crate::types::{Error, Level};
 
 const WHAT: &str = "piece of a collection";
 /// How often a sender goes back, because the shard lost its upload or the slot moved.
@@ -77,6 +77,14 @@ impl CollectionPiece {
         match self {
             CollectionPiece::Small(packed) => validate_small(packed).map(drop),
             CollectionPiece::Page(numbered) => validate_page(&numbered.page).map(drop),
+        }
+    }
+
+    /// The lowest level that can store it.
+    pub fn level(&self) -> Level {
+        match self {
+            CollectionPiece::Small(_) => Level::TWO,
+            CollectionPiece::Page(numbered) => page_level(&numbered.page),
         }
     }
 

@@ -10,7 +10,7 @@ pub enum Shape {
     Filled,
     /// A small collection: the value is its packed form.
     Collection,
-    /// A large collection. The entry holds it beside the key, and has no value bytes.
+    /// A large collection or a paged string. The entry holds it beside the key, and has no value bytes.
     Tree,
 }
 

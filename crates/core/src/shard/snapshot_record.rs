@@ -23,7 +23,7 @@ use super::session::Session;
 use super::session_record::{get_session, put_session};
 use super::staging::Staging;
 use super::unfilled::{Unfilled, ValueHoles};
-use crate::collection::{Large, Pages, validate_small};
+use crate::collection::{Large, Pages, page_level, validate_small};
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
@@ -446,10 +446,9 @@ impl Record {
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)
-            | Record::Page(_)
             | Record::Follower(_)
-            | Record::TreeRemoved(_)
-            | Record::Upload(_) => Level::TWO,
+            | Record::TreeRemoved(_) => Level::TWO,
+            Record::Page(page) | Record::Upload(page) => page_level(&page.entry.value),
         }
     }
 }

@@ -7,6 +7,7 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64};
@@ -15,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::collection::PagedString;
 use crate::types::{ValueKind, compression};
 
 /// Stored bytes of the shortest string that may spill.
@@ -328,13 +330,14 @@ pub struct StoredValue {
 pub enum ValueSource {
     Memory(Bytes),
     Cold(TieredValue),
+    Paged(PagedString),
 }
 
 impl StoredValue {
     /// The value to load and to pass to `fill`, if any.
     pub fn cold(&self) -> Option<&TieredValue> {
         match &self.source {
-            ValueSource::Memory(_) => None,
+            ValueSource::Memory(_) | ValueSource::Paged(_) => None,
             ValueSource::Cold(value) => Some(value),
         }
     }
@@ -344,16 +347,17 @@ impl StoredValue {
         self.source = ValueSource::Memory(stored);
     }
 
-    /// Whether `into_plain` neither loads nor decompresses.
+    /// Whether `into_plain` neither loads, decompresses nor joins.
     #[inline]
     pub(super) fn is_ready(&self) -> bool {
-        self.cold().is_none() && !self.kind.is_compressed()
+        matches!(self.source, ValueSource::Memory(_)) && !self.kind.is_compressed()
     }
 
     pub fn stored_len(&self) -> usize {
         match &self.source {
             ValueSource::Memory(stored) => stored.len(),
             ValueSource::Cold(value) => value.stored_len(),
+            ValueSource::Paged(string) => string.len(),
         }
     }
 
@@ -361,6 +365,7 @@ impl StoredValue {
         match &self.source {
             ValueSource::Memory(stored) => compression::plain_len(self.kind, stored),
             ValueSource::Cold(value) => value.plain_len(),
+            ValueSource::Paged(string) => string.len(),
         }
     }
 
@@ -370,7 +375,22 @@ impl StoredValue {
         match self.source {
             ValueSource::Memory(stored) => stored,
             ValueSource::Cold(value) => value.stored(),
+            ValueSource::Paged(string) => string.copy(0..string.len()),
         }
+    }
+
+    /// The plain bytes that `into_range` reads.
+    pub fn work_bytes(&self, range: &Range<usize>) -> usize {
+        if matches!(self.source, ValueSource::Paged(_)) { range.len() } else { self.plain_len() }
+    }
+
+    /// A range of the plain bytes. A part is a copy: a slice would keep the whole value in memory.
+    pub fn into_range(self, range: Range<usize>) -> Bytes {
+        if let ValueSource::Paged(string) = &self.source {
+            return string.copy(range);
+        }
+        let plain = self.into_plain();
+        if range.len() < plain.len() { Bytes::copy_from_slice(&plain[range]) } else { plain }
     }
 
     /// As `into_stored`, decompressed.

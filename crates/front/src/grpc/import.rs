@@ -81,9 +81,10 @@ pub(super) fn check_pieces(
             entry.value.kind = entry.value.kind.compressed();
             continue;
         }
-        CollectionPiece::decode(entry.value.data.clone())
-            .and_then(|piece| piece.validate())
+        let piece = CollectionPiece::decode(entry.value.data.clone())
+            .and_then(|piece| piece.validate().map(|()| piece))
             .map_err(|error| invalid("entries", format!("value {at} is no piece: {error}")))?;
+        level.allows(piece.level())?;
         entry.form = ExportedForm::Piece;
     }
     Ok(import)

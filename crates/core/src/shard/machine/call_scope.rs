@@ -3,11 +3,11 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Deref;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 use super::Machine;
 use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
-use crate::collection::{Collection, CollectionRef, Form};
+use crate::collection::{Collection, CollectionRef, Form, StringValue};
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::redis::cause::Cause;
@@ -41,10 +41,10 @@ impl<'a, M> CallScope<'a, M> {
 }
 
 impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
-    fn string(&self, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
+    fn string(&self, key: &[u8]) -> Result<Option<StringValue>, RespValue> {
         match self.machine.live_entry(key) {
             Some(entry) if !entry.is_string() => Err(wrong_type()),
-            found => Ok(found.map(|entry| entry.value())),
+            found => Ok(found.map(|entry| entry.string_value())),
         }
     }
 
@@ -243,7 +243,40 @@ impl Db for CallScope<'_, &mut Machine> {
         }
         let (kind, deadline_ms, version) =
             (ValueKind::Bytes, self.deadline_ms(kept), self.take_version());
-        self.machine.put_parts(found, EntryParts { key, value, kind, deadline_ms, version });
+        let parts = EntryParts { key, value, kind, deadline_ms, version };
+        if self.machine.needs_pages(value.len()) {
+            self.machine.put_paged(found, parts, None);
+        } else {
+            self.machine.put_parts(found, parts);
+        }
+        Ok(())
+    }
+
+    fn edit_string(
+        &mut self,
+        key: &[u8],
+        old: StringValue,
+        length: usize,
+        bytes: &[(usize, u8)],
+    ) -> Result<(), RespValue> {
+        self.check_length(key, length as u64)?;
+        if !self.machine.needs_pages(length) {
+            let mut value = Vec::with_capacity(length);
+            old.slices(0..length).for_each(|slice| value.extend_from_slice(slice));
+            value.resize(length, 0);
+            bytes.iter().for_each(|(at, byte)| value[*at] = *byte);
+            return self.set_string(key, &value, Ttl::Keep);
+        }
+        // While a clone exists, a write copies its path through the tree.
+        drop(old);
+        let found = self.find(key)?;
+        let (kind, deadline_ms, version) =
+            (ValueKind::Bytes, self.deadline_ms(found), self.take_version());
+        let parts = EntryParts { key, value: &[], kind, deadline_ms, version };
+        self.machine.edit_paged(found, parts, |string| {
+            string.grow(length);
+            string.set_bytes(bytes);
+        });
         Ok(())
     }
 

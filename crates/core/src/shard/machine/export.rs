@@ -50,9 +50,9 @@ impl ExportedEntry {
     }
 }
 
-/// Leaves out a string's bytes, which may be cold.
+/// Leaves out a flat string's bytes, which may be cold.
 fn exported_value(entry: &EntryRef<'_>) -> (Bytes, ExportedForm) {
-    match entry.collection() {
+    match entry.tree().map(Large::view).or(entry.collection()) {
         None => (Bytes::new(), ExportedForm::String),
         Some(CollectionRef::Small(_)) => {
             (CollectionPiece::Small(entry.value()).encode(), ExportedForm::Piece)
@@ -125,8 +125,8 @@ impl Machine {
             };
             let mut exported = self.exported(entry, taken_ms);
             let is_alone = matches!(exported.form, ExportedForm::Tree(_));
-            let value_len =
-                if entry.is_string() { entry.stored_len() } else { exported.value.data.len() };
+            let is_flat = exported.form == ExportedForm::String;
+            let value_len = if is_flat { entry.stored_len() } else { exported.value.data.len() };
             let len = exported.key.len() + value_len;
             let is_full =
                 is_alone || writes.len() >= portion.writes_max || bytes + len > portion.bytes_max;
@@ -135,9 +135,7 @@ impl Machine {
             }
             places.next();
             bytes += len;
-            if entry.is_string()
-                && let Some(stored) = holes.stored_or_hole(&entry, writes.len())
-            {
+            if is_flat && let Some(stored) = holes.stored_or_hole(&entry, writes.len()) {
                 exported.value.data = stored;
             }
             writes.push(exported);

@@ -230,7 +230,7 @@ impl Machine {
         old_version: u64,
         base: Option<Large>,
     ) {
-        if entry.collection().is_some_and(|value| value.is_storable()) {
+        if entry.tree().is_some_and(|tree| tree.view().is_storable()) {
             let patch = base.zip(entry.tree()).and_then(|(old, new)| tree_patch(&old, new));
             self.record_set(entry, false, patch);
         } else {

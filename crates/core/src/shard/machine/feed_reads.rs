@@ -238,7 +238,7 @@ impl Machine {
     ) -> KeyEffect {
         let header = &EffectHeader::of(entry, self.wall_offset_ms);
         let bare = EffectRef { header, key: entry.key(), value: &[], attachment: None };
-        if !entry.is_string() {
+        if !entry.is_string() || entry.is_paged() {
             let (value, attachment) = Attachment::of(entry);
             let effect = EffectRef { value, attachment: attachment.as_ref(), ..bare };
             return self.deliver(effect, detail, size);

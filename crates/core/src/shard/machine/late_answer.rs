@@ -59,7 +59,7 @@ impl LateAnswer {
     /// Plain bytes of all values that `finish` reads.
     pub fn work_bytes(&self) -> usize {
         match &self.read {
-            LateRead::Value(value, _) => value.plain_len(),
+            LateRead::Value(value, range) => value.work_bytes(range),
             LateRead::Call { keys, .. } => {
                 keys.entries().map(|entry| entry.value_len().max(entry.tree_bytes())).sum()
             }
@@ -78,11 +78,7 @@ impl LateAnswer {
     pub fn finish(self, answers: &mut [Answer]) {
         match (self.read, &mut answers[self.index]) {
             (LateRead::Value(value, range), Answer::Value(Some(found))) => {
-                let plain = value.into_plain();
-                // A slice would keep the whole value in memory, beyond the reply's budget.
-                let is_part = range.len() < plain.len();
-                found.value.data =
-                    if is_part { Bytes::copy_from_slice(&plain[range]) } else { plain };
+                found.value.data = value.into_range(range);
             }
             (LateRead::Call { call, keys, seed }, Answer::Resp(reply, _)) => {
                 *reply = keys.read_reply(&call, seed, &mut 0);

@@ -117,7 +117,10 @@ impl Machine {
     /// `Due` if a deadline that decides the answer lies between log time and the leader's clock.
     pub fn read(&self, query: &Query, leader_now_ms: u64) -> Result<Answer, Due> {
         let id = query.key().and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
-        self.answer_query(query, id, leader_now_ms, |entry, range| part_of(entry.value(), range))
+        self.answer_query(query, id, leader_now_ms, |entry, range| match (entry.paged(), range) {
+            (Some(string), Some(range)) => string.copy(range),
+            (_, range) => part_of(entry.value(), range),
+        })
     }
 
     /// Answers each query as `read` does. The small values of up to 16 neighbours share one buffer. `touch` gets the
@@ -240,7 +243,7 @@ impl Machine {
                 }
                 Ok(Answer::Meta(entry.map(|entry| Meta {
                     version: Version(entry.version),
-                    value_bytes: (entry.value_len() + entry.tree_bytes()) as u64,
+                    value_bytes: entry.value_len().max(entry.tree_bytes()) as u64,
                     collection: entry.collection().map(|value| {
                         CollectionMeta::new(value.collection_type(), value.encoding())
                     }),

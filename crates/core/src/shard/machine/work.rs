@@ -7,6 +7,7 @@
 //! How much writes add to the shard is predicted here as well.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -45,12 +46,23 @@ impl<'a> ApplyWork<'a> {
         }
     }
 
+    /// Counts a value that is copied or freed. A paged string is shared instead, and freed outside apply.
+    pub(super) fn touch_flat(&mut self, value_bytes: usize) {
+        if value_bytes <= VALUE_BYTES_MAX {
+            self.touch(value_bytes);
+        }
+    }
+
+    /// Counts a value only if it is long enough to be paged.
+    #[inline]
+    pub(super) fn touch_paged(&mut self, value_bytes: usize) {
+        if value_bytes > VALUE_BYTES_MAX {
+            self.touch(value_bytes);
+        }
+    }
+
     /// Records that a key's value length changes from `before` to `value_bytes`.
     fn make(&mut self, key: &'a Bytes, before: usize, value_bytes: usize) {
-        // A value too long for any key is refused.
-        if value_bytes > VALUE_BYTES_MAX {
-            return;
-        }
         // A value that was small and stays small need not be tracked; `grow` tracks those that grow.
         if before.max(value_bytes) > LARGE_BYTES || self.made.contains_key(key) {
             self.made.insert(key, value_bytes);
@@ -59,9 +71,7 @@ impl<'a> ApplyWork<'a> {
 
     /// Records the new length of a value that grew.
     pub(super) fn grow(&mut self, key: &'a Bytes, value_bytes: usize) {
-        if value_bytes <= VALUE_BYTES_MAX {
-            self.made.insert(key, value_bytes);
-        }
+        self.made.insert(key, value_bytes);
     }
 }
 
@@ -83,13 +93,52 @@ impl Machine {
         }
     }
 
-    /// Adds a read of a whole value that the size of its reply does not bound. Apply counts it if it decompresses.
+    /// Adds a read of a whole flat value that the size of its reply does not bound. Apply counts it if it decompresses.
     fn add_whole_read(&self, key: &Bytes, work: &mut ApplyWork<'_>) {
         let has_compressed = work.has_compressed || self.keyspace.saved_bytes() > 0;
         if work.counts_all_reads
             || (has_compressed && (work.made.contains_key(key) || self.saved_bytes(key) > 0))
         {
-            work.touch(self.length(key, work));
+            work.touch_flat(self.length(key, work));
+        }
+    }
+
+    /// False if a write of this length is surely refused.
+    #[inline]
+    pub(super) fn may_have_length(&self, key: &[u8], value_bytes: usize) -> bool {
+        value_bytes <= VALUE_BYTES_MAX || self.too_large(key, value_bytes).is_none()
+    }
+
+    /// Adds a write of `written` bytes that takes a string from one of the `lengths` to the other. It copies a flat string,
+    /// and of a paged one the written and the added bytes.
+    pub(super) fn add_edit<'a>(
+        &self,
+        key: &'a Bytes,
+        lengths: Range<usize>,
+        written: usize,
+        work: &mut ApplyWork<'a>,
+    ) {
+        let is_paged = lengths.start > VALUE_BYTES_MAX;
+        work.touch(if is_paged { lengths.len().max(written) } else { lengths.end });
+        if self.may_have_length(key, lengths.end) {
+            work.grow(key, lengths.end);
+        }
+    }
+
+    /// 0 unless the key holds a paged string.
+    fn paged_len(&self, key: &[u8]) -> usize {
+        self.live_entry(key).filter(|entry| entry.is_paged()).map_or(0, |entry| entry.value_len())
+    }
+
+    /// Upper bound of the zeros and other bytes that a write adds to reach `length`. A paged string is subtracted, or each
+    /// edit would ask for its size again.
+    fn growth_to(&self, key: Option<&Bytes>, length: u64) -> usize {
+        match key {
+            Some(key) if length > VALUE_BYTES_MAX as u64 => {
+                let length = length.min(self.request_limits().value_bytes as u64) as usize;
+                length.saturating_sub(self.paged_len(key))
+            }
+            _ => length as usize,
         }
     }
 
@@ -119,7 +168,7 @@ impl Machine {
             return Self::replicated_growth(writes);
         }
         // A copy may be of a value that an earlier one of these writes makes.
-        let (mut largest, mut saved) = (0, 0);
+        let (mut largest, mut saved, mut moved) = (0, 0, 0);
         let mut add = |command: &Command| {
             let mut bytes = self.growth_of(command, largest);
             // Likewise, a write may store an earlier one's compressed value plain.
@@ -131,8 +180,10 @@ impl Machine {
                 }
                 Command::Copy(copy) | Command::Rename(copy) => {
                     saved = saved.max(self.saved_bytes(&copy.key));
+                    // An edit may build a renamed string again, which `growth_to` takes for present.
+                    moved += self.paged_len(&copy.key) as u64;
                 }
-                _ if stores_plain(command) => bytes += saved,
+                _ if stores_plain(command) => bytes += saved + std::mem::take(&mut moved),
                 _ => {}
             }
             largest = largest.max(bytes);
@@ -163,7 +214,7 @@ impl Machine {
                 with(0) + found.map_or(0, |id| self.keyspace.get(id).bytes()).max(largest)
             }
             Command::Rename(_) => with(0),
-            Command::SetRange(range) => with(range.offset.min(VALUE_BYTES_MAX as u64) as usize),
+            Command::SetRange(range) => with(self.growth_to(Some(&range.key), range.offset)),
             Command::IncrementFloat(_) => with(FLOAT_BYTES_MAX),
             Command::PutBack(put_back) => {
                 // An estimate: a sorted set stores each member twice.
@@ -172,7 +223,10 @@ impl Machine {
             }
             Command::Migrate(_) => 0,
             Command::RestorePiece(restore) => self.growth_of_piece(restore),
-            Command::Call(call) => self.growth_of_call(call, with(call.length_max), largest),
+            Command::Call(call) => {
+                let added = self.growth_to(call.keys.first(), call.length_max as u64);
+                self.growth_of_call(call, with(added), largest)
+            }
             Command::Script(script) => expected_growth(script),
             _ if command.may_increase_size() => with(EXTRA_BYTES_MAX),
             _ => 0,
@@ -188,7 +242,8 @@ impl Machine {
             CallEffect::Strings if call.keys.len() < 2 => entry_bytes,
             // One key may get the value of another.
             CallEffect::Strings => {
-                let copied = entries().map(|entry| entry.bytes()).max();
+                let grown = |is_paged| if is_paged { largest } else { 0 };
+                let copied = entries().map(|entry| entry.bytes() + grown(entry.is_paged())).max();
                 entry_bytes + copied.map_or(0, |copied| copied.max(largest))
             }
             CallEffect::Adds | CallEffect::Moves => {
@@ -224,6 +279,7 @@ impl Machine {
         for watch in &transaction.watches {
             if watch.condition.reads_value() {
                 self.add_whole_read(&watch.key, work);
+                work.touch_paged(self.length(&watch.key, work));
             }
         }
         for step in &transaction.steps {
@@ -250,9 +306,15 @@ impl Machine {
         work: &mut ApplyWork<'a>,
     ) {
         let before = self.length(key, work);
-        work.touch(before);
+        if condition.reads_value() {
+            work.touch(before)
+        } else {
+            work.touch_flat(before)
+        }
         let surely = *condition == Condition::Always;
-        work.make(key, before, if surely { value_bytes } else { value_bytes.max(before) });
+        if self.may_have_length(key, value_bytes) {
+            work.make(key, before, if surely { value_bytes } else { value_bytes.max(before) });
+        }
     }
 
     /// The length of a key's value after the writes in `work`.

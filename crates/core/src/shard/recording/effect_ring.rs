@@ -39,6 +39,8 @@ pub struct EffectHeader {
     pub is_new: bool,
     value_type: ValueType,
     value_kind: ValueKind,
+    /// A string that only follower clusters get, in pages.
+    is_paged: bool,
     /// The ring has dropped the attachment.
     is_stripped: bool,
 }
@@ -59,6 +61,7 @@ impl EffectHeader {
                 None => ValueType::String,
             },
             value_kind: entry.kind,
+            is_paged: entry.is_paged() && entry.value_len() as u64 > FEED_INLINE_TREE_BYTES_MAX,
             is_stripped: false,
         }
     }
@@ -67,6 +70,7 @@ impl EffectHeader {
     pub fn has_content(&self, detail: Detail) -> bool {
         self.kind == EffectKind::Set
             && match self.value_type {
+                ValueType::String if self.is_paged => detail.replicates(),
                 ValueType::String => detail >= Detail::Values,
                 ValueType::Lock => false,
                 ValueType::Collection(_) => detail.replicates(),
@@ -164,9 +168,10 @@ impl EffectRef<'_> {
             _ if !self.header.has_content(detail) => Content::None,
             None => flat(Bytes::copy_from_slice(self.value)),
             Some(Attachment::Shared(value)) => flat(value.clone()),
-            Some(Attachment::InlineTree(tree)) => {
-                Content::Patch(tree.pages(TRANSFER_PAGE_BYTES).collect())
-            }
+            Some(Attachment::InlineTree(tree)) => match tree.clone().into_string() {
+                Some(string) if detail < Detail::Deltas => flat(string.copy(0..string.len())),
+                _ => Content::Patch(tree.pages(TRANSFER_PAGE_BYTES).collect()),
+            },
             Some(Attachment::Content(content)) => content.clone(),
             Some(Attachment::Edited { whole: Some(value), .. }) if detail < Detail::Deltas => {
                 flat(value.clone())

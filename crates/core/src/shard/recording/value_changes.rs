@@ -7,7 +7,7 @@ use crate::collection::Large;
 use crate::feed::{Content, ValueDelta};
 use crate::shard::keyspace::{EntryRef, ValueBytes};
 use crate::types::Version;
-use crate::types::limits::{FEED_PATCH_BYTES_MAX, TRANSFER_PAGE_BYTES};
+use crate::types::limits::{FEED_INLINE_TREE_BYTES_MAX, FEED_PATCH_BYTES_MAX, TRANSFER_PAGE_BYTES};
 
 /// Bounds the time that apply spends on one patch.
 const PATCH_PAGES_MAX: usize = 32;
@@ -16,6 +16,10 @@ const EDITED_BYTES_MIN: usize = 192;
 
 /// The change of a large collection since its earlier clone; `None` if that is too long for an effect.
 pub fn tree_patch(old: &Large, new: &Large) -> Option<Attachment> {
+    // Watchers get the value of such a string.
+    if new.is_string() && new.logical_bytes() <= FEED_INLINE_TREE_BYTES_MAX {
+        return None;
+    }
     let (mut pages, mut bytes) = (Vec::with_capacity(1), 0);
     if !old.is_same(new) {
         for page in Large::diff(old, new, TRANSFER_PAGE_BYTES) {
@@ -33,7 +37,7 @@ pub fn tree_patch(old: &Large, new: &Large) -> Option<Attachment> {
 /// `old`, so replicas may differ in the result.
 pub fn value_edit(old: Option<EntryRef<'_>>, new: &EntryRef<'_>) -> Option<Attachment> {
     let has_base = old.map_or(new.is_string(), |old| {
-        old.shape() == new.shape() || (old.is_string() && new.is_string())
+        old.shape() == new.shape() || (old.is_string() && !old.is_paged() && new.is_string())
     });
     if !has_base || new.is_lock() || new.stored_len() < EDITED_BYTES_MIN {
         return None;

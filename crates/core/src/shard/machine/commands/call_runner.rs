@@ -11,7 +11,7 @@ use crate::shard::machine::late_answer::LateSink;
 use crate::shard::machine::long_requests::UNLIMITED;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
-use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX};
+use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
     Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RequestLimits, RespValue,
 };
@@ -210,7 +210,7 @@ impl Machine {
         Ok(Answer::Resp(reply, is_hit))
     }
 
-    /// Any key of a call on strings may get the greatest length.
+    /// Any key of a call on strings may get the greatest length. Only the first is written, and so can become paged.
     pub(in crate::shard::machine) fn work_of_call<'a>(
         &self,
         call: &'a Call,
@@ -218,7 +218,11 @@ impl Machine {
     ) {
         if call.effect == CallEffect::Strings {
             let longest = self.work_of_reading(call, work);
-            call.keys.iter().for_each(|key| work.grow(key, longest));
+            let grown = if longest > VALUE_BYTES_MAX { 1 } else { call.keys.len() };
+            let keys = call.keys.iter().take(grown);
+            for key in keys.filter(|key| self.may_have_length(key, longest)) {
+                work.grow(key, longest);
+            }
         }
     }
 
@@ -235,11 +239,12 @@ impl Machine {
         for key in &call.keys {
             // `length` skips the look-up while no value is large, but many small ones add up.
             let held = self.live_entry(key);
-            let length = self
-                .length(key, work)
-                .max(held.map_or(0, |entry| entry.value_len()))
-                .max(call.length_max);
-            (longest, total) = (longest.max(length), total + length);
+            let before = self.length(key, work).max(held.map_or(0, |entry| entry.value_len()));
+            let length = before.max(call.length_max);
+            // A call on one paged string charges what it scans while it runs.
+            let untouched =
+                if before > VALUE_BYTES_MAX && call.keys.len() == 1 { before } else { 0 };
+            (longest, total) = (longest.max(length), total + length - untouched);
         }
         work.touch(total);
         longest

@@ -1,6 +1,6 @@
 //! Counters: 64-bit integers in Redis's format, and decimal numbers (see `decimal`).
 
-use crate::shard::keyspace::EntryParts;
+use crate::shard::keyspace::{EntryParts, EntryRef, ValueBytes};
 use crate::shard::machine::Machine;
 use crate::text::decimal::ParsedFloat;
 use crate::types::limits::FLOAT_BYTES_MAX;
@@ -18,7 +18,7 @@ impl Machine {
         }
         let (old, kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
             None => (Some(0), ValueKind::Text, self.deadline_after(increment.new_ttl_ms)),
-            Some(entry) => (parse_i64(&entry.value_bytes()), entry.kind.plain(), entry.deadline_ms),
+            Some(entry) => (parse_i64(&number_text(&entry)), entry.kind.plain(), entry.deadline_ms),
         };
         let Some(old) = old else { return Reply::Refused(Refusal::NotInteger) };
         let Some(value) = old.checked_add(increment.delta) else {
@@ -33,6 +33,11 @@ impl Machine {
         self.put_parts(found, parts);
         Reply::Integer { version: Version(version), value }
     }
+}
+
+/// The value to parse. A long one is not read: like an empty one, it is no number.
+fn number_text<'a>(entry: &EntryRef<'a>) -> ValueBytes<'a> {
+    if entry.tree_bytes() > FLOAT_BYTES_MAX { ValueBytes::EMPTY } else { entry.value_bytes() }
 }
 
 /// Accepts only the form that Redis's `string2ll` accepts: no space, no `+`, no leading zero, no `-0`.
@@ -65,7 +70,7 @@ impl Machine {
                 (sum(b"0", &increment.delta), ValueKind::Text, deadline_ms)
             }
             Some(entry) => {
-                (sum(&entry.value_bytes(), &increment.delta), entry.kind.plain(), entry.deadline_ms)
+                (sum(&number_text(&entry), &increment.delta), entry.kind.plain(), entry.deadline_ms)
             }
         };
         let text = match sum {

@@ -38,7 +38,7 @@ impl Machine {
         }
         let soft_ms = fill.soft_ms.map_or(deadline_ms, |ms| self.log_time_ms.saturating_add(ms));
         let cost_ms = u32::try_from(fill.cost_ms).unwrap_or(u32::MAX);
-        let refill = Refill { soft_ms: soft_ms.min(deadline_ms), cost_ms }.to_bytes();
+        let refill = Refill { soft_ms: soft_ms.min(deadline_ms), cost_ms };
         let parts = EntryParts {
             key: &fill.key,
             value: &fill.value.data,
@@ -46,13 +46,18 @@ impl Machine {
             deadline_ms,
             version,
         };
-        let entry = self.keyspace.make_joined(parts, &[&refill]).with_shape(Shape::Filled);
-        self.put(found, &entry.view());
+        if self.needs_pages(parts.value.len()) && !parts.kind.is_compressed() {
+            self.put_paged(found, parts, Some(refill));
+        } else {
+            let entry = self.keyspace.make_joined(parts, &[&refill.to_bytes()]);
+            self.put(found, &entry.with_shape(Shape::Filled).view());
+        }
         Reply::Set { version: Version(version), created: found.is_none() }
     }
 
     pub(super) fn work_of_fill<'a>(&self, fill: &'a Fill, work: &mut ApplyWork<'a>) {
         work.has_compressed |= fill.value.kind.is_compressed();
+        work.touch_paged(fill.value.data.len());
         // An outdated token is refused.
         self.add_put(&fill.key, fill.value.plain_len(), &Condition::IfPresent, work);
     }

@@ -64,7 +64,7 @@ impl Machine {
     }
 
     /// Copies the value, because key and value are one allocation: it takes time in proportion to it,
-    /// which `VALUE_BYTES_MAX` bounds. A large collection shares its pages with the copy.
+    /// which `VALUE_BYTES_MAX` bounds. A tree shares its pages with the copy.
     fn put_copy(&mut self, copy: &CopyKey, version: u64, rename: bool) -> Reply {
         let refusal = self.not_owned(&copy.key).or_else(|| self.not_owned(&copy.to));
         if let Some(refusal) = refusal {
@@ -96,7 +96,8 @@ impl Machine {
         let parts = EntryParts { key: &copy.to, value: &stored, kind, deadline_ms, version };
         let entry = match entry.tree() {
             Some(tree) => {
-                Entry::of_tree(self.keyspace.seed(), &copy.to, tree.clone(), deadline_ms, version)
+                let tree = tree.clone().with_refill(None);
+                Entry::of_tree(self.keyspace.seed(), &copy.to, tree, deadline_ms, version)
             }
             None if entry.is_collection() => {
                 self.keyspace.make(parts).with_shape(Shape::Collection)
@@ -121,7 +122,7 @@ impl Machine {
 
     pub(super) fn work_of_copy<'a>(&self, copy: &'a CopyKey, work: &mut ApplyWork<'a>) {
         let length = self.length(&copy.key, work);
-        work.touch(length);
+        work.touch_flat(length);
         self.add_put(&copy.to, length, &copy.condition, work);
     }
 }

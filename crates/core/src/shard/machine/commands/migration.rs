@@ -198,6 +198,12 @@ impl Machine {
     /// Changes when a filled entry becomes stale. For a tiered value, `pin_values` has computed the new hash.
     fn with_soft_ms(&self, entry: Entry, soft_ms: u64) -> Entry {
         let view = entry.view();
+        if let (Some(tree), Some(mut refill)) = (view.tree(), view.refill()) {
+            refill.soft_ms = soft_ms;
+            let tree = tree.clone().with_refill(Some(refill.to_bytes()));
+            let seed = self.keyspace.seed();
+            return Entry::of_tree(seed, view.key(), tree, view.deadline_ms, view.version);
+        }
         let arriving = (view.version, view.data_hash(), soft_ms);
         let known = self.keyspace.tier().and_then(|tier| tier.arrival_hashes().remove(&arriving));
         let data_hash =

@@ -83,7 +83,7 @@ impl Machine {
             | Command::Expire(_)
             | Command::GetExpire(_) => {
                 let length = command.key().map_or(0, |key| self.length(key, work));
-                work.touch(length);
+                work.touch_flat(length);
             }
             Command::Delete(delete) | Command::GetDelete(delete) => {
                 self.add_put(&delete.key, 0, &delete.condition, work);

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::collection::Large;
+use crate::collection::{Large, page_level};
 use crate::shard::keyspace::{Entry, EntryParts, NEVER, Shape, logical_bytes};
 use crate::shard::machine::Machine;
 use crate::shard::machine::evict::Footprint;
@@ -75,9 +75,11 @@ impl Machine {
             Some(upload) => upload.tree,
             None => Large::for_page(page, self.keyspace.seed()).ok()?,
         };
-        match tree.absorb(page).ok().filter(|_| tree.logical_bytes() <= logical_bytes) {
+        let absorbed = if page_level(page) > self.level { None } else { tree.absorb(page).ok() };
+        match absorbed.filter(|_| tree.logical_bytes() <= logical_bytes) {
             Some(true) if tree.digest() == digest && tree.view().is_storable() => {
-                return Some(tree);
+                // A `Refill` is in the log time of the group that was exported.
+                return Some(tree.with_refill(None));
             }
             Some(false) => {
                 let (key, next) = (Bytes::copy_from_slice(key), number.saturating_add(1));

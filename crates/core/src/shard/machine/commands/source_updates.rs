@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::collection::{Large, validate_small};
+use crate::collection::{Large, page_level, validate_small};
 use crate::feed::{
     Cause, Content, Effect, EffectKind, FeedEvent, KeyEffect, ValueDelta, ValueType,
 };
@@ -79,7 +79,10 @@ impl Machine {
                 Large::for_page(page, self.keyspace.seed()).map_err(|_| UpdateError::Malformed)?
             }
         };
-        if tree.absorb(page).is_err() || tree.logical_bytes() > logical_bytes {
+        if page_level(page) > self.level
+            || tree.absorb(page).is_err()
+            || tree.logical_bytes() > logical_bytes
+        {
             self.garbage.add_tree(tree);
             return Err(UpdateError::Malformed);
         }
@@ -329,6 +332,7 @@ impl Machine {
                 (tree.digest() == *digest && tree.logical_bytes() <= *logical_bytes)
                     .then(|| tree.clone())
             }
+            Content::Patch(pages) if pages.iter().any(|page| page_level(page) > self.level) => None,
             Content::Patch(pages) => {
                 let new = || Large::for_page(pages.first()?, self.keyspace.seed()).ok();
                 let mut tree = old.cloned().or_else(new)?;
@@ -337,6 +341,7 @@ impl Machine {
             }
             Content::None | Content::String(_) | Content::Small(_) | Content::Delta(_) => None,
         };
-        tree.filter(|tree| tree.view().is_storable())
+        // A `Refill` is in the source's log time.
+        tree.filter(|tree| tree.view().is_storable()).map(|tree| tree.with_refill(None))
     }
 }

@@ -4,7 +4,6 @@ use crate::redis::cause::Cause;
 use crate::shard::keyspace::{EntryId, EntryParts, NEVER, ValueBytes};
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds, is_wrong_kind_for};
-use crate::types::limits::VALUE_BYTES_MAX;
 use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
 
 impl Machine {
@@ -93,16 +92,21 @@ impl Machine {
             deadline_ms,
             version,
         };
-        self.put_hashed(found, hash, parts);
+        if self.needs_pages(parts.value.len()) && !parts.kind.is_compressed() {
+            self.put_paged(found, parts, None);
+        } else {
+            self.put_hashed(found, hash, parts);
+        }
         Ok(())
     }
 
     pub(super) fn work_of_set<'a>(&self, set: &'a Set, work: &mut ApplyWork<'a>) {
         work.has_compressed |= set.value.kind.is_compressed();
+        work.touch_paged(set.value.data.len());
         self.add_put(&set.key, set.value.plain_len(), &set.condition, work);
     }
 
-    /// Copies the old value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds.
+    /// Copies a flat value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds.
     pub(super) fn append(&mut self, append: &Append, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&append.key) {
             return Reply::Refused(refusal);
@@ -111,14 +115,20 @@ impl Machine {
         if self.wrong_kind(found) {
             return Reply::Refused(Refusal::WrongKind);
         }
+        let old_len = found.map_or(0, |id| self.keyspace.get(id).value_len());
+        let value_len = old_len + append.value.data.len();
+        if let Some(refusal) = self.too_large(&append.key, value_len) {
+            return Reply::Refused(refusal);
+        }
+        if self.needs_pages(value_len) {
+            let Append { key, value, new_ttl_ms } = append.clone();
+            let range = SetRange { key, offset: old_len as u64, value, new_ttl_ms };
+            return self.set_paged_range(found, &range, value_len, version);
+        }
         let (old, old_kind, deadline_ms) = match found.map(|id| self.keyspace.get(id)) {
             None => (ValueBytes::EMPTY, append.value.kind, self.deadline_after(append.new_ttl_ms)),
             Some(entry) => (entry.value_bytes(), entry.kind.plain(), entry.deadline_ms),
         };
-        let value_len = old.len() + append.value.data.len();
-        if let Some(refusal) = self.too_large(&append.key, value_len) {
-            return Reply::Refused(refusal);
-        }
         let both_text = (old_kind, append.value.kind) == (ValueKind::Text, ValueKind::Text);
         let kind = if both_text { ValueKind::Text } else { ValueKind::Bytes };
         let parts = EntryParts { key: &append.key, value: &old, kind, deadline_ms, version };
@@ -128,12 +138,11 @@ impl Machine {
     }
 
     pub(super) fn work_of_append<'a>(&self, append: &'a Append, work: &mut ApplyWork<'a>) {
-        let length = self.length(&append.key, work) + append.value.data.len();
-        work.touch(length);
-        work.grow(&append.key, length);
+        let (before, added) = (self.length(&append.key, work), append.value.data.len());
+        self.add_edit(&append.key, before..before + added, added, work);
     }
 
-    /// Copies the value, in linear time bounded by `VALUE_BYTES_MAX`. Empty data changes nothing and creates no
+    /// Copies a flat value, in linear time bounded by `VALUE_BYTES_MAX`. Empty data changes nothing and creates no
     /// key, as in Redis.
     pub(super) fn set_range(&mut self, range: &SetRange, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&range.key) {
@@ -151,15 +160,19 @@ impl Machine {
                 value_bytes: entry.value_len() as u64,
             });
         }
+        let offset = usize::try_from(range.offset).unwrap_or(usize::MAX);
+        let old_len = entry.map_or(0, |entry| entry.value_len());
+        let value_len = offset.saturating_add(data.len()).max(old_len);
+        if let Some(refusal) = self.too_large(&range.key, value_len) {
+            return Reply::Refused(refusal);
+        }
+        if self.needs_pages(value_len) {
+            return self.set_paged_range(found, range, value_len, version);
+        }
         let (old, old_kind, deadline_ms) = match entry {
             None => (ValueBytes::EMPTY, range.value.kind, self.deadline_after(range.new_ttl_ms)),
             Some(entry) => (entry.value_bytes(), entry.kind.plain(), entry.deadline_ms),
         };
-        let offset = usize::try_from(range.offset).unwrap_or(usize::MAX);
-        let value_len = offset.saturating_add(data.len()).max(old.len());
-        if let Some(refusal) = self.too_large(&range.key, value_len) {
-            return Reply::Refused(refusal);
-        }
         let before = &old[..offset.min(old.len())];
         let zeros = vec![0; offset - before.len()];
         let behind = old.get(offset + data.len()..).unwrap_or_default();
@@ -185,9 +198,8 @@ impl Machine {
         let end = end.saturating_add(range.value.data.len());
         let before = self.length(&range.key, work);
         // A value that is too long is refused, and only the existing value is touched.
-        let length = if end > VALUE_BYTES_MAX { before } else { before.max(end) };
-        work.touch(length);
-        work.grow(&range.key, length);
+        let length = if self.may_have_length(&range.key, end) { before.max(end) } else { before };
+        self.add_edit(&range.key, before..length, range.value.data.len(), work);
     }
 }
 
