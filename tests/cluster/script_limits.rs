@@ -99,7 +99,7 @@ async fn large_transactions_at_every_node_apply_whole_or_not_at_all() {
     for at in 0..3 {
         let mut client = connect(&cluster, at).await;
         a_long_script_counts_once(&mut client).await;
-        a_value_that_is_not_returned_is_not_deleted(&mut client).await;
+        a_value_is_returned_before_it_is_deleted(&mut client).await;
     }
 }
 
@@ -115,7 +115,7 @@ async fn a_long_script_counts_once(client: &mut MultiplexedConnection) {
     assert_eq!(call(client, &["DEL", "{q}9"]).await, Ok(1));
 }
 
-async fn a_value_that_is_not_returned_is_not_deleted(client: &mut MultiplexedConnection) {
+async fn a_value_is_returned_before_it_is_deleted(client: &mut MultiplexedConnection) {
     for key in ["{t}a", "{t}b", "{t}c"] {
         assert_eq!(call(client, &["SETRANGE", key, "999999", "v"]).await, Ok(1_000_000));
     }
@@ -128,13 +128,9 @@ async fn a_value_that_is_not_returned_is_not_deleted(client: &mut MultiplexedCon
         .get("{t}x")
         .del("{t}x")
         .ignore();
-    // The client's own transactions hide the text of an error of `EXEC`.
-    call::<()>(client, &["MULTI"]).await.unwrap();
-    pipeline.exec_async(client).await.unwrap();
-    let error = call::<()>(client, &["EXEC"]).await.unwrap_err();
-    assert!(error.contains("at most 2097152"), "{error}");
-    assert_eq!(call(client, &["STRLEN", "{t}c"]).await, Ok(1_000_000));
-    // Without `MULTI`, the node splits the commands.
+    let values: Vec<String> = pipeline.clone().atomic().query_async(client).await.unwrap();
+    assert_eq!(Vec::from_iter(values.iter().map(String::len)), [1_000_000; 3]);
+    assert_eq!(call(client, &["COPY", "{t}a", "{t}c"]).await, Ok(1));
     let values: Vec<String> = pipeline.query_async(client).await.unwrap();
     assert_eq!(Vec::from_iter(values.iter().map(String::len)), [1_000_000; 3]);
 }

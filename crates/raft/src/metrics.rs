@@ -37,7 +37,7 @@ metric_set! {
                 .with_zeros(["hit", "stale", "fill", "busy"]);
         /// Runs of [scripts](scripts.md), counted on the shard's leader: `replied`, `error` (its writes stay),
         /// `refused` (a key of another shard, or a wait for quota), or stopped by `time`, `memory`, `writes`,
-        /// `write_size`, `work` (large values), `reply_size`, `killed` or `fault` (the interpreter failed).
+        /// `write_size`, `work` (large values), `reply_size`, `value_size`, `killed` or `fault` (the interpreter failed).
         #[metric(Section::Requests, "runs")]
         pub scripts: IntCounterVec =
             r.counters("scripts_total", "Runs of scripts, counted at the leader", &["outcome"])

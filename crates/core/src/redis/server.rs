@@ -85,10 +85,8 @@ pub(super) const ROWS: &[Row] = &[
         .about("connection", "Echo the given string"),
     Row::server("exec", 1, Exec).flags(&["noscript", "loading", "stale", "skip_slowlog"])
         .about("transactions", "Execute all commands issued after MULTI")
-        .note("One shard and one log entry, with at most 1,024 keys and 1.5 MiB. Refused without any change if its \
-            replies would have more than 2 MiB of values; a `GET` behind the last write may fail alone instead. \
-            Also refused if it would touch more than 64 MiB of values above 16 KiB; `COPY`, `APPEND`, `EXPIRE` and \
-            similar commands count the whole value."),
+        .note("One shard. Refused without any change if it exceeds the [limits](../guide/collections.md#limits) on size, \
+            replies or work; a `GET` behind the last write may fail alone instead."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")
         .not_in_multi()

@@ -39,12 +39,12 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys to multiple values")
         .proof(ChangeProof::Status)
-        .note("Atomic for keys of one shard, up to 1,024 keys, 1.5 MiB, and 64 MiB of replaced values. If one of \
+        .note("Atomic for keys of one shard, within the limits of `EXEC`. If one of \
             several shards fails, the error says how many keys changed."),
     Row::typed("msetex", -4, mset_ex).flags(&["write", "denyoom", "movablekeys"])
         .counted_keys(1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys with one expiration, optionally only if none or all of them exist")
-        .note("As in Redis 8.4. One shard. At most 1,024 keys and 1.5 MiB, with each key counted twice. Not allowed \
+        .note("As in Redis 8.4. One shard. Has the limits of `EXEC`, with each key counted twice. Not allowed \
             in `MULTI`."),
     Row::typed("msetnx", -3, mset_nx).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "insert"]])
         .about("string", "Set multiple keys to multiple values, only if none of the keys exist")
@@ -58,7 +58,7 @@ pub(super) const ROWS: &[Row] = &[
         .proof(ChangeProof::Status).no_proof_if(has_absolute_deadline)
         .note("Supports `NX XX GET EX PX EXAT PXAT KEEPTTL`. It adds `IFEQ` (Valkey 8.1, Redis 8.4) and `IFNE` (Redis \
             8.4), which compare bytes. The comparison value has the size limit of a value. Key, value and \
-            comparison value together can have 1.5 MiB. `IFDEQ` and `IFDNE` (Redis 8.4) compare the value's \
+            comparison value together must fit `limits.request_max`. `IFDEQ` and `IFDNE` (Redis 8.4) compare the value's \
             `DIGEST`, and need level 2. A digest must have exactly 16 hexadecimal digits, even if the key is \
             absent."),
     Row::typed("setex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])

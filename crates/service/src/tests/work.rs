@@ -128,8 +128,8 @@ async fn a_pipeline_with_long_replies_returns_every_element_in_order() {
             group
                 .state
                 .lock()
-                .apply(vec![Command::SetLevel(SetLevel { level: Level::MAX }).into()]);
-            table.send_modify(|table| Arc::make_mut(table).level = Level::MAX);
+                .apply(vec![Command::SetLevel(SetLevel { level: Level::TWO }).into()]);
+            table.send_modify(|table| Arc::make_mut(table).level = Level::TWO);
         }
         let elements = ["a", "b", "c"].map(|letter| letter.repeat(800_000));
         for element in &elements {

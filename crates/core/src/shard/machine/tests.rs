@@ -12,6 +12,7 @@ mod followed_feed;
 mod hash_pops;
 mod layout;
 mod level_change;
+mod long_budgets;
 pub(crate) mod model;
 mod pinned_replies;
 pub(crate) mod policies;

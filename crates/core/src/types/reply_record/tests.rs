@@ -149,8 +149,9 @@ fn replies_round_trip_and_no_prefix_decodes() {
 fn a_transaction_within_a_transaction_is_refused() {
     let nested = Reply::Transaction(vec![Reply::Transaction(Vec::new())]);
     assert!(get_reply(&mut encoded(&nested)).is_err());
-    let many = vec![Reply::Done; TRANSACTION_OPERATIONS_MAX + 1];
-    assert!(get_reply(&mut encoded(&Reply::Transaction(many))).is_err());
+    let mut many = BytesMut::from(&[23][..]);
+    wire::put_varint(&mut many, RequestLimits::CEILING.steps as u64 + 1);
+    assert_eq!(get_reply(&mut many.freeze()), Err(Error::Malformed { what: WHAT }));
 }
 
 #[test]

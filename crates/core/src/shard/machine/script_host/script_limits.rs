@@ -7,17 +7,14 @@ use super::{ScriptRun, stopped};
 use crate::shard::machine::step_runner::AtLimit;
 use crate::shard::machine::{Machine, ScriptShell};
 use crate::types::commands::{ScriptSettings, StopCause};
-use crate::types::limits::{KEY_BYTES_MAX, SCRIPT_WRITES_MAX};
-use crate::types::{Level, Refusal, Reply, TransactionStep};
+use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::{Level, Refusal, Reply, RequestLimits, TransactionStep};
 
 /// Fits the settings of the node that took the request to the shard, whose level may still be lower.
 pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> ScriptSettings {
-    let (limits, shard) = (&mut settings.limits, overlay.budget_limits());
-    limits.value_max = limits.value_max.min(shard.value_bytes);
-    limits.script_writes_max = limits.script_writes_max.min(shard.steps.max(SCRIPT_WRITES_MAX));
-    // These do not travel with a script.
-    limits.transaction_size_max = shard.request_bytes;
-    limits.transaction_operations_max = shard.steps;
+    // This setting does not travel with a script.
+    settings.limits.request_max = RequestLimits::CEILING.request_bytes;
+    settings.limits = settings.limits.within(overlay.budget_limits());
     settings
 }
 

@@ -1,13 +1,13 @@
 //! No write runs behind a step whose reply was refused.
 
 use super::call_rows::{level_two, redis};
-use super::collection_limits::{step, together};
+use super::collection_limits::step;
 use super::policies::change;
 use super::script_rules::{eval, script};
 use super::*;
 use crate::types::RespValue::Integer;
 use crate::types::commands::StopCause;
-use crate::types::{CallOrigin, EvictionPolicy};
+use crate::types::{CallOrigin, EvictionPolicy, RequestLimits};
 
 const READ_THEN_DELETE: [&str; 4] = ["get a", "get b", "get x", "del x"];
 
@@ -19,6 +19,13 @@ fn with_large_values(level: Level, policy: EvictionPolicy) -> Machine {
         redis(&mut machine, &format!("setrange {key} 999999 v"));
     }
     Machine { level, ..machine }
+}
+
+/// In a long entry of a shard with the lowest request limits, where a refusal is final.
+fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin) -> Reply {
+    machine.with_limits(RequestLimits::SMALL, |machine| {
+        collection_limits::together(machine, lines, origin)
+    })
 }
 
 fn is_too_large(reply: &Reply) -> bool {
@@ -89,7 +96,7 @@ fn released_levels_continue_behind_the_refused_step() {
 
 #[test]
 fn a_transaction_with_a_script_stops_at_a_refused_get() {
-    let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
+    let mut machine = with_large_values(Level::TWO, EvictionPolicy::default());
     let mut steps = vec![TransactionStep::Write(script(1, "RENAME c x").command)];
     steps.extend(READ_THEN_DELETE.map(step));
     let transaction = Command::Transaction(Transaction { watches: Vec::new(), steps });
