@@ -19,7 +19,6 @@ use raftcache_core::cluster::table::NodeInfo;
 use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use raftcache_front::front_handle::Shutdown;
 use raftcache_raft::heartbeat::Heartbeats;
-use raftcache_raft::log::spill::LogTier;
 use raftcache_raft::long_work::LongWork;
 use raftcache_raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use raftcache_raft::send_rate::SendRate;
@@ -35,7 +34,6 @@ use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
 use raftcache_storage::snapshot_files::SnapshotFiles;
-use raftcache_storage::tier::ValueLog;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -45,12 +43,13 @@ use crate::environment::Environment;
 use crate::handler::PeerHandler;
 use crate::host::Host;
 use crate::host_roles::ControlHost;
+use crate::memory_guard::MemoryGuard;
 use crate::memory_shares::MemoryShares;
 use crate::node_control::NodeControl;
 use crate::shard_tasks::balance_shards;
 use crate::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, low_disk,
-    memory_check, memory_guard, page_cache, quorum_guard, storage_guard,
+    memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard,
 };
 
 /// Heartbeats after which every leader has received the status of this node's replicas.
@@ -233,9 +232,8 @@ impl Node {
         let driver = Driver::new(controller.clone(), host.clone() as Arc<dyn ReplicaHost>);
         let driver = task::spawn("driver", driver.run(driver_cancel.clone()));
         let mut guards = spawn_guards(&host, &controller, config, &driver_cancel);
-        let limit = memory_guard::limit(config.memory.process_max);
-        let (counted, memory) = (Arc::clone(&metrics), (environment.memory, limit));
-        let guard = memory_guard::run(service.clone(), counted, memory, driver_cancel.clone());
+        let guard = MemoryGuard::new(config, &host, &service, &controller);
+        let guard = guard.run(environment.memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
@@ -345,9 +343,7 @@ impl Node {
             self.cancel.cancel();
             let _ = self.controller_task.await;
             let _ = self.clocks.await;
-            if let Some(tier) = &self.host.tier {
-                tier.close().await;
-            }
+            self.host.log_tier.close().await;
         })
     }
 }
@@ -403,7 +399,7 @@ fn spawn_guards(
         task::spawn("memory check", check),
     ];
     let storage = Arc::clone(&host().storage);
-    if config.tier.is_on() && !storage.disk.simulated() {
+    if !storage.disk.simulated() && page_cache::is_scarce(config) {
         guards.push(task::spawn("page cache", page_cache::run(storage, cancel())));
     }
     guards
@@ -451,21 +447,6 @@ fn service_options(config: &Config) -> Options {
     }
 }
 
-async fn open_tier(
-    config: &Config,
-    environment: &Environment,
-    cancel: &CancellationToken,
-) -> anyhow::Result<Option<ValueLog>> {
-    if !config.tier.is_on() {
-        return Ok(None);
-    }
-    let (disk, metrics) = (
-        Arc::clone(&environment.storage.disk),
-        environment.metrics.of::<StorageMetrics>().tier.clone(),
-    );
-    Ok(Some(ValueLog::open(disk, &config.tier, metrics, cancel.clone()).await?))
-}
-
 async fn make_host(
     config: &Config,
     environment: &Environment,
@@ -488,7 +469,7 @@ async fn make_host(
         anyhow::Ok((shards, control, started, shortened_on_disk))
     });
     let (shard_files, control_files, started, shortened_on_disk) = opened.await?;
-    let tier = open_tier(config, environment, cancel).await?;
+    let (tier, log_tier) = spill_storage::open(config, environment, cancel).await?;
     let shortened = LostReplicas::default();
     for key in shortened_on_disk.keys() {
         shortened.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
@@ -524,9 +505,7 @@ async fn make_host(
         table: std::sync::OnceLock::new(),
         join_state: std::sync::OnceLock::new(),
         broker: std::sync::OnceLock::new(),
-        log_tier: tier.clone().map(|values| {
-            LogTier::new(values, MemoryShares::of(config).logs, config.tier.size_max)
-        }),
+        log_tier,
         residency: tier.clone().map(|log| {
             let metrics = environment.metrics.of::<StorageMetrics>().tier.clone();
             Residency::start(log, MemoryShares::of(config).values, metrics, cancel.clone())

@@ -52,7 +52,7 @@ pub struct Host {
     pub(crate) storage: Arc<NodeStorage>,
     /// `None` without `tier.dir`.
     pub(crate) tier: Option<ValueLog>,
-    pub(crate) log_tier: Option<LogTier>,
+    pub(crate) log_tier: LogTier,
     /// Snapshots of the shards' replicas.
     pub(crate) shard_files: Arc<SnapshotFiles>,
     /// Snapshots of the controller's replica.
@@ -194,7 +194,7 @@ impl Host {
         let deps = self.deps(self.storage.shard_wal.as_deref(), &self.shard_files)?;
         let deps = ReplicaDeps {
             residency: self.residency.clone(),
-            log_tier: self.log_tier.clone(),
+            log_tier: Some(self.log_tier.clone()),
             ..deps
         };
         let storage = deps.storage.clone();

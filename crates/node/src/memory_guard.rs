@@ -1,12 +1,14 @@
-//! Watches the process's memory use. Above the limit the node refuses writes that need more, before the kernel kills
-//! it.
+//! Watches the process's memory use, and acts as `memory_pressure` decides before the kernel kills the process.
 //!
-//! The guard evicts nothing: a shard's contents are replicated, and its limit changes only through the log.
+//! The guard evicts nothing itself: a shard's contents are replicated, and its limit changes only through the log.
 
 use std::fs::read_to_string;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use raftcache_base::metrics::Metrics;
+use raftcache_base::runtime::clock::now;
+use raftcache_controller::Controller;
 use raftcache_core::text::units::size;
 use raftcache_service::SharedService;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
@@ -14,6 +16,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::host::Host;
+use crate::memory_pressure::MemoryPressure;
+use crate::memory_shares::MemoryShares;
 
 /// A node under full write load grows by a few MiB in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -67,7 +72,7 @@ pub(crate) fn fitted(config: &Config) -> Config {
         }
     };
     // With a tier, the values always fill their share.
-    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 8) };
+    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 16) };
     fit("clients.replies_size_max", &mut config.clients.replies_size_max, replies_share);
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
@@ -92,25 +97,58 @@ fn parse_resident_bytes(status: &str) -> Option<u64> {
     Some((field("RssAnon:")? + field("RssShmem:")?) * 1024)
 }
 
-/// Compares the memory use with the limit until cancelled.
-pub(crate) async fn run(
+pub(crate) struct MemoryGuard {
+    host: Arc<Host>,
     service: SharedService,
-    metrics: std::sync::Arc<Metrics>,
-    (taken, limit): (fn() -> Option<u64>, u64),
-    cancel: CancellationToken,
-) {
-    let used = metrics.budgets.used("process", usize::try_from(limit).unwrap_or(usize::MAX));
-    let mut full = false;
-    while let Some(bytes) = taken().filter(|_| limit > 0) {
-        used.store(
-            usize::try_from(bytes).unwrap_or(usize::MAX),
-            std::sync::atomic::Ordering::Relaxed,
-        );
-        if (bytes > limit) != full {
-            full = !full;
-            service.admission().set_memory_exceeded(full.then_some(limit));
-            let (taken, limit) = (size::print(bytes >> 20 << 20), size::print(limit >> 20 << 20));
-            match full {
+    controller: Controller,
+    limit: u64,
+}
+
+impl MemoryGuard {
+    /// Also limits the node's spare memory.
+    pub(crate) fn new(
+        config: &Config,
+        host: &Arc<Host>,
+        service: &SharedService,
+        controller: &Controller,
+    ) -> Self {
+        host.metrics.budgets.limit_spare(saturated(MemoryShares::of(config).spare));
+        let (host, service, controller) = (Arc::clone(host), service.clone(), controller.clone());
+        MemoryGuard { host, service, controller, limit: limit(config.memory.process_max) }
+    }
+
+    /// Compares the memory use with the limit until cancelled.
+    pub(crate) async fn run(self, taken: fn() -> Option<u64>, cancel: CancellationToken) {
+        let budgets = &self.host.metrics.budgets;
+        let used = budgets.used("process", saturated(self.limit));
+        let mut pressure = MemoryPressure::new(self.limit, now());
+        while let Some(bytes) = taken().filter(|_| self.limit > 0) {
+            used.store(saturated(bytes), Ordering::Relaxed);
+            let before = pressure;
+            pressure.observe(bytes, budgets.spare.used_bytes() as u64, now());
+            self.act(&before, &pressure, bytes);
+            if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
+                return;
+            }
+        }
+        cancel.cancelled().await;
+    }
+
+    fn act(&self, before: &MemoryPressure, pressure: &MemoryPressure, bytes: u64) {
+        let sizes = || [bytes, self.limit].map(|bytes| size::print(bytes >> 20 << 20));
+        self.host.log_tier.set_under_pressure(pressure.shrinks_logs);
+        // With a tier, a quota stands for disk space.
+        if pressure.cut_sixteenths != before.cut_sixteenths && self.host.tier.is_none() {
+            self.controller.set_memory_pressure(pressure.cut_sixteenths);
+            if before.cut_sixteenths == 0 {
+                let [taken, limit] = sizes();
+                tracing::warn!(taken, limit, "memory is short: shards that may evict will shrink");
+            }
+        }
+        if pressure.refuses != before.refuses {
+            self.service.admission().set_memory_exceeded(pressure.refuses.then_some(self.limit));
+            let [taken, limit] = sizes();
+            match pressure.refuses {
                 true => tracing::warn!(
                     taken,
                     limit,
@@ -119,11 +157,11 @@ pub(crate) async fn run(
                 false => tracing::info!(taken, limit, "writes are accepted again"),
             }
         }
-        if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
-            return;
-        }
     }
-    cancel.cancelled().await;
+}
+
+fn saturated(bytes: u64) -> usize {
+    usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Keeps logs and snapshots out of the page cache, on a node with a tier.
+//! Keeps logs and snapshots out of the page cache, on a node with a tier or little memory.
 //!
-//! They are larger than memory there, and a container's limit counts their pages. Dropping pages also starts the
+//! They are larger than the free memory there, and a container's limit counts their pages. Dropping pages also starts the
 //! writeback of dirty ones, which the kernel cannot reclaim.
 
 use std::sync::Arc;
@@ -11,9 +11,17 @@ use raftcache_storage::health::NodeStorage;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::config::Config;
 use crate::environment::SHARD_LOGS;
+use crate::memory_guard;
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Up to this limit, dirty pages can fill a container before the kernel writes them back.
+const SMALL_LIMIT_BYTES: u64 = 2 << 30;
+
+pub(crate) fn is_scarce(config: &Config) -> bool {
+    config.tier.is_on() || memory_guard::limit(config.memory.process_max) <= SMALL_LIMIT_BYTES
+}
 
 /// Runs until cancelled.
 pub(crate) async fn run(storage: Arc<NodeStorage>, cancel: CancellationToken) {
