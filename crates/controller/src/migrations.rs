@@ -4,6 +4,7 @@
 //! again. After the decision, the leaders of both groups finish it, each in its own log. So concurrent or stale drivers
 //! do no harm.
 
+mod settle;
 mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +50,9 @@ const BYTES_MAX: u64 = 8 * 1024 * 1024;
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout of one part.
 const PART_TIMEOUT: Duration = Duration::from_secs(5);
-/// Migrations that fail in a row before the writers of very large slots are paused.
+/// Timeout of a step on the source that may queue behind long entries and scripts.
+const LONG_ENTRY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Migrations that fail in a row before writers are paused ahead of the fence; in very large slots, from the start.
 const FAILED_BEFORE_PAUSE: u32 = 2;
 /// Times that a migration finds too large patches before it keeps the slots' writers paused.
 const SETTLE_ATTEMPTS: u32 = 3;
@@ -302,25 +305,25 @@ impl Migrations {
             self.propose_step(start.to, step(MigrationStep::Begin), now() + PART_TIMEOUT).await?;
             let repeated_start = ClusterCommand::StartMigration(start.clone());
             self.controller.propose_for_epoch(repeated_start, now() + REPORT_TIMEOUT).await?;
-            if self.settle(group, &leaving).await? {
+            if self.settle(group, &leaving, failed).await? {
                 break;
             }
             attempts += 1;
             if attempts < SETTLE_ATTEMPTS {
                 leaving.resume_writes();
             } else if attempts > 2 * SETTLE_ATTEMPTS {
-                return Err(internal(
-                    "large collections change although writes are paused".to_owned(),
-                ));
+                return Err(internal("the slots change although writes are paused".to_owned()));
             } else if attempts > SETTLE_ATTEMPTS {
                 leaving.pause_writes_and_scripts();
             }
             self.send_round(start, &mut leaving, step).await?;
         }
+        // The slots are served until the fence applies, which may wait for a long entry.
+        self.propose_step_here(group, step(MigrationStep::Fence), now() + LONG_ENTRY_TIMEOUT)
+            .await?;
         let fenced = now();
         let at_least = FENCE_MIN.saturating_mul(1 << failed.min(8)).min(FENCE_MAX);
         let until = fenced + (FENCE_ROUNDS * slowest).clamp(at_least, FENCE_MAX);
-        self.propose_step_here(group, step(MigrationStep::Fence), until).await?;
         let mut steps = final_steps(&leaving, until).await?;
         let last = steps.split_off(steps.len().saturating_sub(2));
         for earlier in steps {
@@ -335,18 +338,6 @@ impl Migrations {
             }
         }
         Ok(fenced)
-    }
-
-    /// Whether the slots may be fenced. The lag of large collections is an estimate, and one write in flight can replace
-    /// a whole collection. So their writers are paused, and the patches are measured.
-    async fn settle(&self, group: &ShardGroup, leaving: &Leaving) -> Result<bool, Error> {
-        if !leaving.behind().ok_or_else(tracking_lost)?.has_trees {
-            return Ok(true);
-        }
-        leaving.pause_writes();
-        // The writes that were already queued are applied before the tick.
-        self.propose_step_here(group, Command::Tick, now() + PART_TIMEOUT).await?;
-        leaving.has_small_patches().ok_or_else(tracking_lost)
     }
 
     /// Sends as much as has changed by now, however small the estimate of it is.
@@ -519,7 +510,7 @@ impl Migrations {
 /// The steps behind the fence: the unsent data, and the seal. A slow disk tier does not prolong the fence.
 async fn final_steps(leaving: &Leaving, until: Instant) -> Result<Vec<MigrationStep>, Error> {
     let (rest, next) = leaving.take_final_delta().ok_or_else(|| {
-        internal("the slots are not followed, or a large collection changed too much".to_owned())
+        internal("the slots are not followed, or have changed too much".to_owned())
     })?;
     let (parts, manifest) = rest.into_parts_lazily(next);
     let late = |_| internal("the disk tier did not answer in time".to_owned());

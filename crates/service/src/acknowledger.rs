@@ -89,7 +89,9 @@ impl<G: LocalGroup> Acknowledger<G> {
     ) {
         let bytes @ 1.. = reply_bytes() else { return };
         let may_pop = is_pop(command) || command.scripts().any(|one| !one.read_only);
-        if may_pop || (is_large(bytes) && self.pins_large_replies()) {
+        let is_urgent = is_large(Origin::Node, bytes) && self.pins_large_replies();
+        if may_pop || is_urgent {
+            let bytes = if is_urgent { BATCH_BYTES } else { bytes };
             let slot = Slots::of(command).as_slice().first().copied();
             self.add(Receipt { id: (Origin::Node, id), shard, slot }, bytes);
         }

@@ -38,6 +38,11 @@ impl SourceType {
         }))
     }
 
+    /// Bytes of a string, or elements of a collection.
+    fn page_length(self) -> usize {
+        if self == SourceType::String { VALUE_BYTES_MAX } else { PAGE_ELEMENTS }
+    }
+
     pub fn length_command(self) -> &'static str {
         match self {
             SourceType::String => "STRLEN",
@@ -108,11 +113,11 @@ impl SourceConnection {
             return Ok(None);
         }
         let mut page = SourcePage { ttl_ms, length: integer(length)?, ..SourcePage::default() };
-        let rank = start.rank + PAGE_ELEMENTS;
+        let rank = start.rank + kind.page_length();
         let by_rank = ((rank as i64) < page.length).then_some(PageStart { rank, cursor: None });
         let by_cursor = |cursor| PageStart { rank, cursor: Some(cursor) };
         (page.writes, page.next) = match kind {
-            SourceType::String => (vec![set_string(bulk(elements)?, page.length)?], None),
+            SourceType::String => (vec![write_string(bulk(elements)?, start.rank)?], by_rank),
             SourceType::List => (add_all("RPUSH", &bulks(elements)?, 1), by_rank),
             SourceType::SortedSet => {
                 let mut pairs = bulks(elements)?;
@@ -158,10 +163,10 @@ fn fields_persist(reply: &BytesFrame) -> anyhow::Result<bool> {
 }
 
 fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
-    let (first, last) = (start.rank.to_string(), (start.rank + PAGE_ELEMENTS - 1).to_string());
+    let (first, last) = (start.rank.to_string(), (start.rank + kind.page_length() - 1).to_string());
     let (cursor, count) = (start.cursor.as_deref().unwrap_or(b"0"), PAGE_ELEMENTS.to_string());
     let elements = match kind {
-        SourceType::String => command!["GETRANGE", key, "0", VALUE_BYTES_MAX.to_string()],
+        SourceType::String => command!["GETRANGE", key, first, last],
         SourceType::Hash => command!["HSCAN", key, cursor, "COUNT", count],
         SourceType::List => command!["LRANGE", key, first, last],
         SourceType::Set => command!["SSCAN", key, cursor, "COUNT", count],
@@ -174,11 +179,11 @@ fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
     reads
 }
 
-fn set_string(value: Bytes, length: i64) -> anyhow::Result<Vec<Bytes>> {
-    ensure!(
-        value.len() <= VALUE_BYTES_MAX,
-        "the value has {length} bytes, at most {VALUE_BYTES_MAX}"
-    );
+/// The write for the bytes of a string from `offset` on.
+fn write_string(value: Bytes, offset: usize) -> anyhow::Result<Vec<Bytes>> {
+    if offset > 0 {
+        return Ok(vec!["APPEND".into(), value]);
+    }
     let is_hyperloglog = matches!(*value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
     ensure!(!is_hyperloglog, "HyperLogLog is not supported");
     Ok(vec!["SET".into(), value])

@@ -13,6 +13,8 @@ const CHANGED_MAX: usize = 256;
 pub const FINAL_DELTA_BYTES_MAX: u64 = 1024 * 1024;
 /// Most that is sent of large collections behind the fence, as `TreeDelta::encode_within` counts it.
 pub const FENCED_TREE_BYTES_MAX: u64 = 2 * FINAL_DELTA_BYTES_MAX;
+/// Most logical bytes of other entries behind the fence. One long transaction just before it can change more.
+pub const FENCED_ENTRY_BYTES_MAX: u64 = 32 * FINAL_DELTA_BYTES_MAX;
 
 /// The leader's next action.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

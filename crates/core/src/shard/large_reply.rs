@@ -5,6 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::digest::fold;
+use crate::testing::tiny;
 use crate::types::commands::fields::{get_bool, get_count, get_option, put_option};
 use crate::types::limits::{
     POP_REPLY_HOLD_MS, PUT_BACK_MS_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSFER_PAGE_BYTES,
@@ -19,8 +20,10 @@ const DELIVERED_BYTES_PER_MS: u64 = 8 * 1024;
 
 /// Whether a reply with these bytes of values is large.
 #[inline]
-pub fn is_large(payload_bytes: usize) -> bool {
-    payload_bytes > TRANSACTION_REPLY_BYTES_MAX
+pub fn is_large(origin: Origin, payload_bytes: usize) -> bool {
+    // Simulated callers send no receipts.
+    let tiny_bytes = if origin == Origin::Node { 128 } else { TRANSACTION_REPLY_BYTES_MAX };
+    payload_bytes > tiny::or(TRANSACTION_REPLY_BYTES_MAX, tiny_bytes)
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

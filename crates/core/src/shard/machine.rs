@@ -420,7 +420,7 @@ impl Machine {
         pops: bool,
         version: u64,
     ) {
-        if self.is_long() && self.is_large_reply(reply) {
+        if self.is_long() && self.is_large_reply(id.origin, reply) {
             self.remember_large(id, slots, (command, reply), version);
         } else if pops {
             self.remember_pop(id, slots, (command, reply), version);

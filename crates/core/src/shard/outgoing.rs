@@ -104,6 +104,11 @@ impl OutgoingMigration {
         }
     }
 
+    /// Logical bytes of the changed positions, without large collections.
+    pub fn changed_bytes(&self) -> u64 {
+        self.changed_bytes
+    }
+
     /// Takes the first changed position, to send it again.
     pub fn pop_changed(&mut self) -> Option<u32> {
         let (position, bytes) = self.changed.pop_first()?;

@@ -46,6 +46,14 @@ impl Slots {
         }
     }
 
+    /// As `of` and `are_in`, but it stops at the first such key of a transaction.
+    pub fn any_in(command: &Command, set: &SlotSet) -> bool {
+        match command {
+            Command::Transaction(steps) => steps.keys().any(|key| set.contains(slot_of(key))),
+            other => Self::of(other).are_in(set),
+        }
+    }
+
     /// An empty iterator gives `All`.
     pub fn from_slots(unsorted: impl Iterator<Item = Slot>) -> Self {
         let mut slots = SmallVec::<[Slot; 64]>::new();
@@ -115,7 +123,7 @@ fn distinct(slots: &[Slot]) -> Vec<Slot> {
 pub enum StoredSlots {
     Listed(Slots),
     /// Invariant: more than `LISTED_SLOTS_MAX`.
-    Bitmap(Box<SlotSet>),
+    Bitmap(SlotSet),
 }
 
 impl From<Slots> for StoredSlots {
@@ -131,7 +139,7 @@ impl From<Slots> for StoredSlots {
 impl StoredSlots {
     #[cold]
     fn bitmap(slots: &[Slot]) -> Self {
-        StoredSlots::Bitmap(Box::new(slots.iter().copied().collect()))
+        StoredSlots::Bitmap(slots.iter().copied().collect())
     }
 
     #[cold]

@@ -34,7 +34,7 @@ struct ChangedBound {
 
 impl ChangedBound {
     fn covers(&self, write: &Write) -> bool {
-        Slots::of(&write.command).are_in(&self.slots)
+        Slots::any_in(&write.command, &self.slots)
             || (self.holds_scripts && write.command.scripts().any(|script| !script.read_only))
     }
 }
@@ -155,6 +155,11 @@ impl Leaving {
         let delta =
             self.group.inner.replica.with_machine(|machine| machine.tree_delta(self.migration))?;
         Some(delta.encode_within(FINAL_DELTA_BYTES_MAX).is_some())
+    }
+
+    /// Whether an unacknowledged large reply keeps the slots from being fenced.
+    pub fn holds_large_reply(&self) -> bool {
+        self.group.inner.replica.with_machine(|machine| machine.holds_large_reply(&self.slots))
     }
 
     fn bound(&self, bytes: Option<u64>) {

@@ -29,8 +29,8 @@ impl Machine {
         self.request_limits().reply_bytes / BUDGET_SHARE
     }
 
-    pub(super) fn is_large_reply(&self, reply: &Reply) -> bool {
-        self.level >= Level::THREE && is_large(reply.payload_bytes())
+    pub(super) fn is_large_reply(&self, origin: Origin, reply: &Reply) -> bool {
+        self.level >= Level::THREE && is_large(origin, reply.payload_bytes())
     }
 
     /// Admits a write of a long entry, whose reply nobody has to predict.

@@ -2,7 +2,7 @@
 //! state.
 
 use super::Machine;
-use crate::shard::catch_up::FENCED_TREE_BYTES_MAX;
+use crate::shard::catch_up::{FENCED_ENTRY_BYTES_MAX, FENCED_TREE_BYTES_MAX};
 use crate::shard::eviction::Links;
 use crate::shard::keyspace::{
     EntryId, EntryRef, slot_of_position, slot_position, slot_position_last,
@@ -137,7 +137,8 @@ impl Machine {
         let Some(mut outgoing) = self.outgoing.take_if(|out| out.migration == migration) else {
             return;
         };
-        if outgoing.next.is_none() && outgoing.final_delta.is_none() {
+        let is_small = outgoing.changed_bytes() <= FENCED_ENTRY_BYTES_MAX;
+        if is_small && outgoing.next.is_none() && outgoing.final_delta.is_none() {
             let owned = |(entry, mark): (EntryRef<'_>, u64)| (entry.to_entry(), mark);
             let changed = std::iter::from_fn(|| outgoing.pop_changed());
             let changed = changed.map(|at| (at, self.at(at).map(owned).collect())).collect();
@@ -159,7 +160,8 @@ impl Machine {
     }
 
     /// Takes the unsent data of slots that were fenced while they were tracked. `None` also if large collections have
-    /// changed by more than `FENCED_TREE_BYTES_MAX`: the migration must be aborted.
+    /// changed by more than `FENCED_TREE_BYTES_MAX`, or other entries by more than `FENCED_ENTRY_BYTES_MAX`: the
+    /// migration must be aborted.
     pub fn take_final_delta(&mut self, migration: MigrationId) -> Option<FinalDelta> {
         let outgoing = self.outgoing.as_mut().filter(|out| out.migration == migration)?;
         let (delta, trees) = outgoing.final_delta.take()?;

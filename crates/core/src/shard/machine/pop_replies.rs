@@ -27,7 +27,7 @@ impl Machine {
     ) -> Result<(), Refusal> {
         self.check_writable(writes)?;
         let Some(origin) = origin else { return Ok(()) };
-        if self.is_large_reply(reply) {
+        if self.is_large_reply(origin, reply) {
             self.admit_large_reply(origin)?;
         }
         if writes.iter().any(is_pop) { self.admit_pop(origin) } else { Ok(()) }

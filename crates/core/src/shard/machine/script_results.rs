@@ -80,7 +80,7 @@ impl Machine {
         let is_remembered =
             !(result.writes.is_empty() && is_disabled(Safeguard::ScriptReplyLogged));
         if let Some(id) = id.filter(|_| status == RetryStatus::New && is_remembered) {
-            if self.is_large_reply(&result.reply) {
+            if self.is_large_reply(id.origin, &result.reply) {
                 self.remember_large(id, slots, (&write.command, &result.reply), version);
             } else {
                 self.retries.remember(id, slots, &result.reply, version);
