@@ -54,6 +54,11 @@ class Node:
         with HTTP.open(urllib.request.Request(url, data, {"Content-Type": "application/json"}), timeout=PATIENCE_S) as reply:
             return bytes(reply.read())
 
+    def metrics(self, name: str) -> dict[str, float]:
+        """The series of a metric with labels."""
+        lines = (line.rsplit(" ", 1) for line in self.request("/metrics").decode().splitlines() if line.startswith(f"raftcache_{name}{{"))
+        return {series: float(value) for series, value in lines}
+
     def kill(self) -> None:
         if self.process:
             process, self.process = self.process, None
@@ -91,8 +96,11 @@ class LocalCluster:
     def addresses(self, listener: str) -> str:
         return ",".join(node.address[listener] for node in self.nodes)
 
+    def program(self, node: Node) -> list[str | Path]:
+        return [self.binary]
+
     def launch(self, node: Node) -> None:
-        command = [self.binary, "serve", f"--node-id={node.number}", f"--data-dir={node.data}", f"--seeds={self.addresses('peer')}"]
+        command = [*self.program(node), "serve", f"--node-id={node.number}", f"--data-dir={node.data}", f"--seeds={self.addresses('peer')}"]
         listen = {f"listen.{name}": address for name, address in node.address.items()}
         command += [*self.flags, *(f"--set={key}={value}" for key, value in (listen | self.defaults | self.settings).items())]
         with self.lock, ExitStack() as files:
