@@ -6,7 +6,10 @@
 //!
 //! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
 
+mod callers;
 pub(crate) mod limit;
+mod long_units;
+mod part_writer;
 mod retry_horizon;
 mod script_entry;
 mod take;
@@ -24,9 +27,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::runtime::task;
-use raftcache_base::trace::{self, EntryTimes, Stage, WaitKind};
-use raftcache_core::codec::log_record::{encode_batch, write_bytes};
+use raftcache_base::runtime::{heavy, task};
+use raftcache_base::trace::{self, Stage, WaitKind};
+use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::queue_delay::DelayLimits;
@@ -34,8 +37,10 @@ use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{Batch, Command, Error, Reason, Reply, SetLimit, Write, positions};
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use self::callers::{Callers, UnitReplies, UnitSender};
 use self::limit::{Decision, LimitGate, QuotaLink};
-use self::script_entry::ScriptOrder;
+pub(crate) use self::long_units::EntryForm;
+use self::part_writer::PartWriter;
 use self::take::Taken;
 use crate::delay::{DelayWatch, refusal};
 use crate::log_clock::Stamp;
@@ -44,17 +49,19 @@ use crate::replica::{Replica, WriteResult};
 use crate::script_runner::ScriptRunner;
 use crate::state_machine::Applied;
 use crate::touches::Touches;
+use crate::types::term_of;
 
 /// Turns of the scheduler an entry waits at most for operations that are about to be queued.
 const GATHER_TURNS_MAX: usize = 4;
 /// Name of this queue's delay limit in refusals.
 const DELAY: &str = "milliseconds of queueing at the shard";
+/// Name of its length limit.
+const QUEUED_WRITES: &str = "writes queued at the shard";
 
 /// Most touches in an entry that carries nothing else.
 const TOUCHES_ALONE_MAX: usize = 256;
 
 type UnitResult = Result<Vec<Reply>, Error>;
-type UnitSender = oneshot::Sender<Result<(Vec<Reply>, Option<EntryTimes>), Error>>;
 
 struct QueuedUnit {
     writes: Vec<Write>,
@@ -64,6 +71,7 @@ struct QueuedUnit {
     /// Logical bytes that the writes add to the shard at most, once `LimitGate` has looked at them.
     growth: u64,
     has_scripts: bool,
+    form: EntryForm,
     queued_at: Instant,
     /// Marked as sent when the unit is proposed.
     claim: Claim,
@@ -85,6 +93,7 @@ pub struct BatchQueue {
     limit: usize,
     bytes_limit: usize,
     delay: DelayLimits,
+    parts: Arc<PartWriter>,
     #[cfg(test)]
     panics: Arc<AtomicU8>,
 }
@@ -92,7 +101,7 @@ pub struct BatchQueue {
 impl BatchQueue {
     /// Queues writes as one unit and waits for their replies.
     pub fn write(&self, writes: Vec<Write>, deadline: Instant) -> impl Future<Output = UnitResult> {
-        self.enqueue(writes, false, deadline)
+        self.enqueue(writes, false, EntryForm::Shared, deadline)
     }
 
     /// As `write`; the caller says whether any of the writes has a script.
@@ -100,20 +109,26 @@ impl BatchQueue {
         &self,
         writes: Vec<Write>,
         has_scripts: bool,
+        form: EntryForm,
         deadline: Instant,
     ) -> UnitResult {
         let queued_at = now();
         if queued_at >= deadline {
             return Err(Reason::DeadlineBeforePropose.into());
         }
-        let count = positions(&writes);
+        let mut count = positions(&writes);
         if count == 0 {
             // Nothing to propose: the batcher would make no entry that could answer it.
             return Ok(Vec::new());
         }
-        let bytes: usize = writes.iter().map(write_bytes).sum();
-        // Ticks skip the limits: reads depend on them, and at most one is queued at a time.
-        if !is_tick(&writes) {
+        let mut bytes: usize = writes.iter().map(write_bytes).sum();
+        if form == EntryForm::Shared && self.needs_assembly(&writes, bytes, count) {
+            return self.write_reserved(writes, has_scripts, deadline).await;
+        }
+        if form.has_assembly() {
+            (count, bytes) = (1, 0);
+        } else if !is_tick(&writes) {
+            // Ticks skip the limits: reads depend on them, and at most one is queued at a time.
             self.check_capacity(count)?;
         }
         let claim = Claim::default();
@@ -124,26 +139,22 @@ impl BatchQueue {
             bytes,
             growth: 0,
             has_scripts,
+            form,
             queued_at,
             claim: claim.clone(),
             reply,
         };
-        self.queued.fetch_add(count, Ordering::Relaxed);
-        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if let Err(error) = self.tx.try_send(unit) {
-            self.queued.fetch_sub(count, Ordering::Relaxed);
-            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(match error {
-                mpsc::error::TrySendError::Full(_) => self.full(),
-                mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
-            });
-        }
+        self.push(unit)?;
         let untimed = match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(Ok((replies, Some(times))))) => {
+            Ok(Ok(Ok(UnitReplies::Final(replies, Some(times))))) => {
                 trace::report(queued_at, WaitKind::Entry(times));
                 return Ok(replies);
             }
-            Ok(Ok(result)) => result.map(|(replies, _)| replies),
+            Ok(Ok(Ok(UnitReplies::Final(replies, None)))) => Ok(replies),
+            Ok(Ok(Ok(UnitReplies::Unfinished(unit)))) => {
+                return self.write_long(unit.0, unit.1, deadline).await;
+            }
+            Ok(Ok(Err(error))) => Err(error),
             // The batcher was dropped, or panicked, with the write in hand.
             Ok(Err(_)) if claim.is_sent() => {
                 Err(Reason::Lost { detail: "the batcher stopped".to_owned() }.into())
@@ -158,9 +169,23 @@ impl BatchQueue {
         trace::report_stage(queued_at, stage);
         untimed
     }
-}
 
-impl BatchQueue {
+    #[inline]
+    fn push(&self, unit: QueuedUnit) -> Result<(), Error> {
+        let (count, bytes) = (unit.positions, unit.bytes);
+        self.queued.fetch_add(count, Ordering::Relaxed);
+        self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        if let Err(error) = self.tx.try_send(unit) {
+            self.queued.fetch_sub(count, Ordering::Relaxed);
+            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+            return Err(match error {
+                mpsc::error::TrySendError::Full(_) => self.full(),
+                mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
+            });
+        }
+        Ok(())
+    }
+
     /// Refuses a unit that would exceed a limit or wait too long.
     fn check_capacity(&self, count: usize) -> Result<(), Error> {
         let queued = self.queued.load(Ordering::Relaxed);
@@ -183,7 +208,7 @@ impl BatchQueue {
     }
 
     fn full(&self) -> Error {
-        Error::exhausted("writes queued at the shard", self.limit)
+        Error::exhausted(QUEUED_WRITES, self.limit)
     }
 
     /// The batcher panics when it next proposes (1) or answers (2).
@@ -196,16 +221,6 @@ impl BatchQueue {
 /// Ticks are never refused for the length of the queue: that would block every read that meets a deadline.
 fn is_tick(writes: &[Write]) -> bool {
     matches!(writes, [Write { command: Command::Tick, .. }])
-}
-
-/// The callers of one entry.
-#[derive(Default)]
-struct Callers {
-    /// How many replies each gets.
-    waiting: Vec<(usize, UnitSender)>,
-    /// Set if the entry has scripts.
-    order: Option<ScriptOrder>,
-    scripts_began: Option<Instant>,
 }
 
 /// The task behind a `BatchQueue`.
@@ -230,6 +245,7 @@ pub struct Batcher {
     delay: DelayWatch,
     gate: LimitGate,
     scripts: ScriptRunner,
+    parts: Arc<PartWriter>,
     backlog: VecDeque<QueuedUnit>,
     in_flight: FuturesOrdered<BoxFuture<'static, (Option<WriteResult>, Callers, Instant)>>,
     #[cfg(test)]
@@ -254,6 +270,7 @@ impl Batcher {
         let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
         let delay = DelayWatch::new(settings.delay(), DELAY, seconds);
         let gate = LimitGate::new(quota, metrics.queue_delay.with_label_values(&["shard_quota"]));
+        let parts = Arc::new(PartWriter::new(replica.clone(), metrics.batch_bytes.clone()));
         let queue = BatchQueue {
             tx,
             queued: Arc::clone(&queued),
@@ -264,6 +281,7 @@ impl Batcher {
             limit: settings.queue_operations_max,
             bytes_limit: settings.queue_size_max,
             delay: settings.delay(),
+            parts: Arc::clone(&parts),
             #[cfg(test)]
             panics: Arc::default(),
         };
@@ -287,6 +305,7 @@ impl Batcher {
             delay,
             gate,
             scripts,
+            parts,
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
             #[cfg(test)]
@@ -345,6 +364,7 @@ impl Batcher {
                     self.refuse_without_quorum();
                     self.propose_touches().await;
                     self.tick_if_due().await;
+                    self.parts.cancel_abandoned().await;
                 }
                 () = self.tick.notified() => self.propose_tick().await,
                 () = self.gate.changed(decision, &self.replica), if can_propose => {}
@@ -419,7 +439,7 @@ impl Batcher {
             Decision::Resize(bytes_max) => {
                 self.gate.on_resize(bytes_max);
                 let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
-                self.propose(stamp, vec![limit], Vec::new(), Callers::default()).await;
+                self.propose_own(stamp, vec![limit], Vec::new()).await;
             }
             Decision::Propose(units) => self.propose_units(stamp, units).await,
             Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
@@ -428,26 +448,23 @@ impl Batcher {
     }
 
     async fn propose_units(&mut self, stamp: Stamp, units: usize) {
-        let Taken { mut writes, bytes, mut callers, has_scripts } = self.take_batch(units);
+        let Taken { mut writes, bytes, callers, has_scripts, form } = self.take_batch(units);
         if writes.is_empty() {
             return;
         }
         self.limit_retry_ages(stamp.term, &mut writes);
         if has_scripts {
-            callers.scripts_began = Some(now());
-            match Box::pin(self.run_scripts(&stamp, writes)).await {
-                Ok((results, order)) => (writes, callers.order) = (results, Some(order)),
-                Err(error) => {
-                    self.gate.on_dropped();
-                    return fail(callers, &error);
-                }
-            }
+            return Box::pin(self.propose_scripts(stamp, writes, (bytes, form), callers)).await;
         }
+        let touches = self.take_touches(&writes, bytes);
+        self.propose(stamp, (writes, form), touches, callers).await;
+    }
+
+    fn take_touches(&self, writes: &[Write], bytes: usize) -> Vec<u32> {
         // Where hints decide evictions, each step of a pipeline carries its share.
-        let steps = positions(&writes);
+        let steps = positions(writes);
         let by_steps = steps > writes.len() && !self.touches.is_empty() && self.needs_touches();
-        let touches = self.touches.take_for(if by_steps { steps } else { writes.len() }, bytes);
-        self.propose(stamp, writes, touches, callers).await;
+        self.touches.take_for(if by_steps { steps } else { writes.len() }, bytes)
     }
 
     /// Once a term, proposes the opening entry if one is needed. Until it is applied followers get no log time, and the
@@ -477,16 +494,21 @@ impl Batcher {
         if self.needs_touches() {
             let Ok(Some(stamp)) = self.stamp() else { return };
             let touches = self.touches.take(TOUCHES_ALONE_MAX);
-            self.propose(stamp, Vec::new(), touches, Callers::default()).await;
+            self.propose_own(stamp, Vec::new(), touches).await;
         }
+    }
+
+    /// Proposes an entry that no caller waits for.
+    async fn propose_own(&mut self, stamp: Stamp, writes: Vec<Write>, touches: Vec<u32>) {
+        self.propose(stamp, (writes, EntryForm::Shared), touches, Callers::default()).await;
     }
 
     async fn propose(
         &mut self,
         stamp: Stamp,
-        writes: Vec<Write>,
+        (writes, form): (Vec<Write>, EntryForm),
         touches: Vec<u32>,
-        callers: Callers,
+        mut callers: Callers,
     ) {
         #[cfg(test)]
         self.panic_if_asked(1);
@@ -500,7 +522,7 @@ impl Batcher {
         self.proposed_at = now();
         self.opening = stamp.opens.then_some(stamp.term);
         let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.clock_update, touches, writes };
-        let payload = encode_batch(&batch);
+        let payload = form.encode(&batch);
         self.metrics.batch_writes.observe(batch.writes.len() as f64);
         self.metrics.touches.inc_by(batch.touches.len() as u64);
         self.metrics.touch_bytes.inc_by(4 * batch.touches.len() as u64);
@@ -508,12 +530,16 @@ impl Batcher {
         match self.replica.submit(payload).await {
             Ok(answer) => {
                 self.gate.on_proposed(&batch.writes);
+                match form.is_long() {
+                    true => Box::pin(heavy::run(move || drop(batch))).await,
+                    false => callers.writes = Some(batch.writes),
+                }
                 let at = self.proposed_at;
                 self.in_flight.push_back(Box::pin(async move { (answer.await, callers, at) }));
             }
             Err(error) => {
                 self.opening = None;
-                fail(callers, &error);
+                callers.fail(&error);
             }
         }
     }
@@ -523,6 +549,10 @@ impl Batcher {
         #[cfg(test)]
         self.panic_if_asked(2);
         self.continue_expiring();
+        if callers.writes.is_none() {
+            self.gate.excuse_delay();
+        }
+        let term = result.iter().flatten().next().map_or(0, |response| term_of(&response.log_id));
         let concluded = self.replica.conclude(result);
         if let Some(term) = self.opening.take()
             && concluded.is_ok()
@@ -534,27 +564,13 @@ impl Batcher {
             Ok((index, Applied::Replies(mut replies))) => {
                 let timer = self.replica.timer();
                 let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
-                if let Some(order) = callers.order {
-                    replies = order.restore(index, replies);
-                }
-                let mut replies = replies.into_iter();
-                for (count, caller) in callers.waiting {
-                    // A caller whose deadline passed is gone.
-                    let _ = caller.send(Ok((replies.by_ref().take(count).collect(), times)));
-                }
+                callers.reply(term, replies, times);
             }
             Ok((index, other)) => {
                 let detail = format!("entry {index} of a shard answered {other:?}");
-                fail(callers, &Reason::Internal { detail }.into());
+                callers.fail(&Reason::Internal { detail }.into());
             }
-            Err(error) => fail(callers, &error),
+            Err(error) => callers.fail(&error),
         }
-    }
-}
-
-fn fail(callers: Callers, error: &Error) {
-    for (_, caller) in callers.waiting {
-        // A caller whose deadline passed is gone.
-        let _ = caller.send(Err(error.clone()));
     }
 }

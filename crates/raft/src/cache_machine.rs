@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftcache_core::codec::log_record::{check_batch_format, decode_batch};
+use raftcache_core::codec::part_record::{ShardEntry, check_entry_format};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
@@ -15,28 +15,31 @@ use crate::summary::Summary;
 
 /// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
 #[cfg(any(test, feature = "testing"))]
-fn stamped_by_own_clock(mut batch: raftcache_core::types::Batch) -> raftcache_core::types::Batch {
+fn stamped_by_own_clock(mut entry: ShardEntry) -> ShardEntry {
     use raftcache_base::runtime::clock::{Instant, now};
     use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
     thread_local!(static BEGAN: Instant = now());
-    if is_disabled(Safeguard::LoggedTime) {
+    if is_disabled(Safeguard::LoggedTime)
+        && let ShardEntry::Batch(batch) = &mut entry
+    {
         let elapsed = BEGAN.with(|began| now().saturating_duration_since(*began));
         batch.stamp_ms += u64::from(elapsed.subsec_millis());
     }
-    batch
+    entry
 }
 
 impl StateMachine for Machine {
     type Restorer = MachineRestorer;
 
     fn apply(&mut self, index: u64, payload: Bytes) -> Result<Applied, wire::Error> {
-        let batch = decode_batch(payload)?;
+        let entry = ShardEntry::decode(payload)?;
         #[cfg(any(test, feature = "testing"))]
-        let batch = stamped_by_own_clock(batch);
-        let mut replies = Vec::with_capacity(batch.writes.len());
-        self.apply_at(index, &batch, &mut replies);
-        assert_eq!(replies.len(), batch.writes.len(), "one reply for each write");
+        let entry = stamped_by_own_clock(entry);
+        let writes = entry.batch().map_or(0, |batch| batch.writes.len());
+        let mut replies = Vec::with_capacity(writes);
+        self.apply_entry(index, entry, &mut replies)?;
+        assert_eq!(replies.len(), writes, "one reply for each write");
         Ok(Applied::Replies(replies))
     }
 
@@ -64,7 +67,9 @@ impl StateMachine for Machine {
 
     fn pin_values(&self, payload: &Bytes) -> Vec<PinnedValue> {
         // `apply` reports a payload that cannot be decoded.
-        decode_batch(payload.clone()).map_or(Vec::new(), |batch| Machine::pin_values(self, &batch))
+        ShardEntry::decode(payload.clone())
+            .and_then(|entry| self.pin_entry(entry))
+            .unwrap_or_default()
     }
 
     fn take_new_values(&mut self) -> Vec<WeakValue> {
@@ -75,12 +80,16 @@ impl StateMachine for Machine {
         self.feed_applied(index);
     }
 
+    fn begin_term(&mut self) {
+        self.drop_parts();
+    }
+
     fn is_recording(&self) -> bool {
         Machine::is_recording(self)
     }
 
     fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
-        wire::only_newer(check_batch_format(payload))
+        wire::only_newer(check_entry_format(payload))
     }
 
     fn snapshot_begin(&mut self) {

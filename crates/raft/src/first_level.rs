@@ -4,7 +4,7 @@
 use std::io;
 
 use openraft::EntryPayload;
-use raftcache_core::codec::log_record::decode_batch;
+use raftcache_core::codec::part_record::ShardEntry;
 use raftcache_core::types::{Command, Level, LogKey};
 use raftcache_storage::wal::Wal;
 
@@ -42,8 +42,13 @@ pub fn first_level(key: LogKey, wal: &dyn Wal, newest_genesis: Level) -> io::Res
     let mut bounds = LevelBounds::default();
     for_each_entry(key, wal, 0, |entry| {
         if let EntryPayload::Normal(payload) = entry.payload {
-            let batch = decode_batch(payload.0).map_err(io::Error::other)?;
-            batch.writes.iter().for_each(|write| bounds.add(&write.command));
+            match ShardEntry::decode(payload.0).map_err(io::Error::other)? {
+                ShardEntry::Batch(batch) => {
+                    batch.writes.iter().for_each(|write| bounds.add(&write.command))
+                }
+                _ if bounds.raised_to.is_none() => bounds.needed = bounds.needed.max(Level::THREE),
+                _ => {}
+            }
         }
         Ok(())
     })?;

@@ -8,7 +8,12 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::GroupId;
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
+
+/// 1 MiB, so that heartbeats and small entries never queue behind much more.
+pub(crate) const PARTS_IN_FLIGHT_MAX: usize = 4;
+/// A batch at the request limit takes all of these.
+pub(crate) const ASSEMBLY_SHARES: usize = 1024;
 
 /// One for each node. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +27,25 @@ struct Shared {
     /// For each group, its live guards, and since when it has had any. Held for moments.
     running: Mutex<BTreeMap<GroupId, (usize, Instant)>>,
     begun: Notify,
+    parts: PartBudget,
+}
+
+/// The bounds on parts, over all shards that the node leads.
+#[derive(Debug)]
+pub(crate) struct PartBudget {
+    /// A permit for each part that is proposed and not applied.
+    pub(crate) in_flight: Semaphore,
+    /// Shares of the request limit, for the batches that are being assembled.
+    pub(crate) assembled: Semaphore,
+}
+
+impl Default for PartBudget {
+    fn default() -> Self {
+        PartBudget {
+            in_flight: Semaphore::new(PARTS_IN_FLIGHT_MAX),
+            assembled: Semaphore::new(ASSEMBLY_SHARES),
+        }
+    }
 }
 
 /// Marks a group as doing long work until it is dropped.
@@ -48,6 +72,10 @@ impl LongWork {
     pub fn running_since(&self, at: Instant) -> BTreeSet<GroupId> {
         let running = self.0.running.lock();
         running.iter().filter(|(_, (_, began))| *began <= at).map(|(group, _)| *group).collect()
+    }
+
+    pub(crate) fn parts(&self) -> &PartBudget {
+        &self.0.parts
     }
 
     /// A node applies one long entry at a time, which bounds their memory and processors.

@@ -60,6 +60,9 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// The log has reached `index` without `apply`: by an entry without a payload, or by a snapshot.
     fn skip_to(&mut self, _index: u64) {}
 
+    /// Applies the blank entry with which a leader begins its term.
+    fn begin_term(&mut self) {}
+
     /// Whether replicas record a change feed, from which a client can learn of an entry before the leader applies it.
     fn is_recording(&self) -> bool {
         false

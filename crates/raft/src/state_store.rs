@@ -290,7 +290,10 @@ fn apply_locked<M: StateMachine>(
         state.machine.skip_to(index);
     }
     let applied = match entry.payload {
-        EntryPayload::Blank => Applied::Nothing,
+        EntryPayload::Blank => {
+            state.machine.begin_term();
+            Applied::Nothing
+        }
         EntryPayload::Normal(payload) => tier.apply(key, &mut state.machine, index, payload.0)?,
         EntryPayload::Membership(membership) => {
             state.membership = StoredMembership::new(Some(entry.log_id), membership);

@@ -72,6 +72,17 @@ impl ShardEntry {
         }
     }
 
+    /// Its batch, or the head of that.
+    #[inline]
+    pub fn batch(&self) -> Option<&Batch> {
+        match self {
+            ShardEntry::Batch(batch)
+            | ShardEntry::Long(batch)
+            | ShardEntry::Run { head: batch, .. } => Some(batch),
+            ShardEntry::Part { .. } | ShardEntry::Cancel => None,
+        }
+    }
+
     /// # Panics
     /// As `encode_batch`.
     pub fn encode(&self) -> Bytes {

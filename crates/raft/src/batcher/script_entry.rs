@@ -1,17 +1,21 @@
 //! The batcher's part in scripts (docs/adr/0019-scripts.md). They run when all earlier entries are applied, and nothing
-//! else is proposed until their entry is.
+//! but parts is proposed until their entry is.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
+use raftcache_core::codec::log_record::write_bytes;
+use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::{Batch, Error, Reason, Reply, Write};
+use raftcache_core::types::{Batch, Command, Error, Reason, Refusal, Reply, Write, positions};
 
 use super::limit::Decision;
-use super::{Batcher, QueuedUnit};
+use super::part_writer::limits_with_parts;
+use super::{Batcher, Callers, EntryForm, QueuedUnit};
 use crate::log_clock::Stamp;
 
 /// Holds back scripts until every entry before them is applied. `replays` is the applied index while entries of earlier
@@ -39,31 +43,113 @@ pub(super) struct ScriptOrder {
     /// For each write in the order of its callers, whether it has a script. The entry has the scripts first.
     is_script: Vec<bool>,
     published: ScriptMessages,
+    /// The term and the applied index that the scripts ran on.
+    ran_on: (u64, u64),
 }
 
 impl ScriptOrder {
-    /// Puts the replies of the entry at `index` into the order of the callers, with the scripts' messages.
-    pub(super) fn restore(self, index: u64, mut replies: Vec<Reply>) -> Vec<Reply> {
-        self.published.attach(index, &mut replies);
-        let scripts = self.is_script.iter().filter(|is_script| **is_script).count();
-        let mut others = replies.split_off(scripts.min(replies.len())).into_iter();
-        let mut scripts = replies.into_iter();
-        let next = |is_script: &bool| if *is_script { scripts.next() } else { others.next() };
-        self.is_script.iter().filter_map(next).collect()
+    /// Puts the replies of an entry of `term` into the order of the callers, with the scripts' messages.
+    pub(super) fn restore(self, term: u64, mut replies: Vec<Reply>) -> Vec<Reply> {
+        // Within the term no other batch came between, so no reply is the remembered one of another run.
+        if term == self.ran_on.0 {
+            self.published.attach(self.ran_on.1 + 1, &mut replies);
+        }
+        interleave(&self.is_script, replies)
+    }
+
+    /// Puts the writes of the entry into the order of the callers.
+    pub(super) fn by_caller(&self, writes: Vec<Write>) -> Vec<Write> {
+        interleave(&self.is_script, writes)
+    }
+}
+
+fn interleave<T>(is_script: &[bool], mut scripts_first: Vec<T>) -> Vec<T> {
+    let scripts = is_script.iter().filter(|is_script| **is_script).count();
+    let mut others = scripts_first.split_off(scripts.min(scripts_first.len())).into_iter();
+    let mut scripts = scripts_first.into_iter();
+    let next = |is_script: &bool| if *is_script { scripts.next() } else { others.next() };
+    is_script.iter().filter_map(next).collect()
+}
+
+fn is_large_result(write: &Write) -> bool {
+    matches!(write.command, Command::ScriptResult(_)) && needs_parts(write_bytes(write), 1)
+}
+
+/// Takes back the first large result, whose caller reserves the assembly and runs it again, and the results after it,
+/// which may have read its writes.
+fn postpone_large_result(writes: &mut [Write]) {
+    let mut refusal = Refusal::NeedsLong;
+    for write in writes.iter_mut().skip_while(|write| !is_large_result(write)) {
+        if let Command::ScriptResult(result) = &mut write.command {
+            result.writes = Vec::new();
+            result.reply = Reply::Refused(refusal);
+            refusal = Refusal::RunAgain { growth: 0 };
+        }
     }
 }
 
 impl Batcher {
+    /// Proposes an entry with scripts. Large results go in parts first, while the shard's other writes wait.
+    pub(super) async fn propose_scripts(
+        &mut self,
+        stamp: Stamp,
+        writes: Vec<Write>,
+        (bytes, form): (usize, EntryForm),
+        mut callers: Callers,
+    ) {
+        callers.scripts_began = Some(now());
+        let (mut writes, order, mut is_long) = match self.run_scripts(&stamp, writes).await {
+            Ok(run) => run,
+            Err(error) => return self.drop_entry(callers, &error),
+        };
+        callers.order = Some(order);
+        let touches = self.take_touches(&writes, bytes);
+        let logged_bytes: usize = writes.iter().map(write_bytes).sum();
+        let is_large = needs_parts(logged_bytes, positions(&writes))
+            && (form.has_assembly() || writes.iter().any(is_large_result));
+        if is_large && let Some(limits) = self.replica.with_machine(limits_with_parts) {
+            let parts = Arc::clone(&self.parts);
+            let reserved = parts.try_reserve();
+            if reserved.is_some() || form.has_assembly() {
+                let written = tokio::select! {
+                    biased;
+                    () = callers.all_left() => Err(Error::from(Reason::DeadlineBeforePropose)),
+                    written = parts.write(writes, logged_bytes, limits) => written,
+                };
+                self.gate.excuse_delay();
+                match written {
+                    Ok((writes, written)) => {
+                        let form = EntryForm::Run(written.checksum);
+                        self.propose(stamp, (writes, form), touches, callers).await;
+                    }
+                    Err(error) => self.drop_entry(callers, &error),
+                }
+                return;
+            }
+            postpone_large_result(&mut writes);
+            // The results before it had not filled their entry.
+            is_long = false;
+        }
+        let form = if is_long { EntryForm::Long } else { form };
+        self.propose(stamp, (writes, form), touches, callers).await;
+    }
+
+    fn drop_entry(&mut self, callers: Callers, error: &Error) {
+        self.gate.on_dropped();
+        callers.fail(error);
+    }
+
     /// Runs the scripts among `writes`. Returns their results, followed by the other writes. Callers whose writes share
-    /// an entry have all called before any is answered, so any order of them is linearizable.
+    /// an entry have all called before any is answered, so any order of them is linearizable. The flag says that the entry
+    /// is long.
     ///
     /// # Errors
     /// Nothing may be proposed.
-    pub(super) async fn run_scripts(
+    async fn run_scripts(
         &mut self,
         stamp: &Stamp,
         writes: Vec<Write>,
-    ) -> Result<(Vec<Write>, ScriptOrder), Error> {
+    ) -> Result<(Vec<Write>, ScriptOrder, bool), Error> {
         let is_script = writes.iter().map(|write| write.command.has_script()).collect();
         let (scripts, others): (Vec<Write>, Vec<Write>) =
             writes.into_iter().partition(|write| write.command.has_script());
@@ -90,6 +176,7 @@ impl Batcher {
         }
         run.touches.into_iter().for_each(|hash| self.touches.push(hash));
         run.writes.extend(others);
-        Ok((run.writes, ScriptOrder { is_script, published: run.published }))
+        let ran_on = (stamp.term, after_index);
+        Ok((run.writes, ScriptOrder { is_script, published: run.published, ran_on }, run.is_long))
     }
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use raftcache_core::types::limits::BATCH_WORK_BYTES_MAX;
 use raftcache_core::types::{Error, Write};
 
-use super::{Batcher, Callers, QueuedUnit, is_tick};
+use super::{Batcher, Callers, EntryForm, QueuedUnit, is_tick};
 
 /// The units of one entry.
 pub(super) struct Taken {
@@ -13,6 +13,7 @@ pub(super) struct Taken {
     pub(super) bytes: usize,
     pub(super) callers: Callers,
     pub(super) has_scripts: bool,
+    pub(super) form: EntryForm,
 }
 
 impl Batcher {
@@ -21,7 +22,7 @@ impl Batcher {
     pub(super) fn take_batch(&mut self, mut allowed: usize) -> Taken {
         let (mut writes, mut taken, mut bytes, mut callers) =
             (Vec::new(), 0, 0, Callers::default());
-        let mut has_scripts = false;
+        let (mut has_scripts, mut form) = (false, EntryForm::Shared);
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
         while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {
@@ -34,7 +35,7 @@ impl Batcher {
             (units_left, allowed) = (units_left.saturating_sub(1), allowed - 1);
             self.queued.fetch_sub(next.positions, Ordering::Relaxed);
             self.queued_bytes.fetch_sub(next.bytes, Ordering::Relaxed);
-            let verdict = match is_tick(&next.writes) {
+            let verdict = match is_tick(&next.writes) || next.form.has_assembly() {
                 true => Ok(()),
                 false => self.delay.take(self.gate.delayed_since(next.queued_at), next.positions),
             };
@@ -42,6 +43,7 @@ impl Batcher {
                 Ok(()) if next.claim.send() => {
                     callers.waiting.push((next.writes.len(), next.reply));
                     has_scripts |= next.has_scripts;
+                    form = next.form;
                     taken += next.positions;
                     writes.extend(next.writes);
                     bytes += next.bytes;
@@ -59,7 +61,7 @@ impl Batcher {
             self.delay.emptied();
         }
         self.capacity.store(self.delay.capacity(), Ordering::Relaxed);
-        Taken { writes, bytes, callers, has_scripts }
+        Taken { writes, bytes, callers, has_scripts, form }
     }
 
     /// Refuses all queued units while there is no quorum. Entries in flight may never complete, and the units behind
@@ -86,9 +88,10 @@ impl Batcher {
         self.capacity.store(self.delay.capacity(), Ordering::Relaxed);
     }
 
-    /// How many units of the backlog may share an entry, by the work of applying it.
+    /// How many units of the backlog may share an entry, by their forms and the work of applying it.
     fn units_within_work(&self) -> usize {
-        let units = self.backlog.iter().map(|unit| &unit.writes[..]);
+        let shared = self.backlog.iter().take_while(|unit| unit.form == EntryForm::Shared);
+        let units = shared.map(|unit| &unit.writes[..]);
         self.replica.with_machine(|machine| machine.units_within(units, BATCH_WORK_BYTES_MAX))
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{ClockUpdate, Command, Write};
 
-use super::{Batcher, Callers};
+use super::Batcher;
 
 /// Interval of ticks while a deadline exists and nothing is written. Bounds the log time that is lost when all replicas
 /// restart.
@@ -21,7 +21,7 @@ impl Batcher {
         {
             self.expired_before_tick = Some(self.replica.with_machine(Machine::removed).1);
             let tick = Write { request_id: None, command: Command::Tick };
-            self.propose(stamp, vec![tick], Vec::new(), Callers::default()).await;
+            self.propose_own(stamp, vec![tick], Vec::new()).await;
         }
     }
 

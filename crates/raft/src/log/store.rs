@@ -270,6 +270,8 @@ impl LogStore {
     /// Waits until entries were dropped after this call, or since the last such wait. For one waiter.
     pub async fn shrunk(&self) {
         self.shared.shrank.notified().await;
+        // The batcher and a writer of parts may both wait.
+        self.shared.shrank.notify_waiters();
     }
 
     /// Highest index to purge so that at most `bytes_max` bytes of entries remain. Searches from the nearer end,

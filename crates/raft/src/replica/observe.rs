@@ -211,7 +211,7 @@ impl<M: StateMachine> Replica<M> {
             && !self.inner.log.exceeds_memory(compactor::LEADER_BUDGETS)
     }
 
-    /// Waits until entries were dropped from the log since the last such wait. For one waiter.
+    /// Waits until entries were dropped from the log since the last such wait.
     pub(crate) async fn log_shrunk(&self) {
         self.inner.log.shrunk().await;
     }

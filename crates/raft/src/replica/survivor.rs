@@ -81,6 +81,9 @@ async fn apply_behind<M: StateMachine>(
     entry: Entry,
 ) -> Result<(), io::Error> {
     let (index, applied) = (entry.log_id.index, Some(entry.log_id));
+    if matches!(entry.payload, EntryPayload::Blank) {
+        state.write().machine.begin_term();
+    }
     let EntryPayload::Normal(payload) = entry.payload else {
         state.write().applied = applied;
         return Ok(());

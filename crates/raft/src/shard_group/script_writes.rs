@@ -7,6 +7,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
 
 use super::ShardGroup;
+use crate::batcher::EntryForm;
 
 /// Whether the write needs `write_with_scripts`.
 pub(super) fn is_for_leader(write: &Write) -> bool {
@@ -52,7 +53,11 @@ impl ShardGroup {
         let is_script = |(_, write): &(usize, &Write)| write.command.has_script();
         let scripts = writes.iter().enumerate().filter(is_script);
         let scripts: Vec<(usize, Write)> = scripts.map(|(at, write)| (at, write.clone())).collect();
-        let mut replies = self.inner.queue.enqueue(writes, !scripts.is_empty(), deadline).await?;
+        let mut replies = self
+            .inner
+            .queue
+            .enqueue(writes, !scripts.is_empty(), EntryForm::Shared, deadline)
+            .await?;
         self.run_again(scripts, &mut replies, deadline).await?;
         for (at, was_busy) in kills {
             replies.insert(at, if was_busy { Reply::Done } else { Reply::NotFound });
@@ -60,31 +65,45 @@ impl ShardGroup {
         Ok(replies)
     }
 
-    /// Queues the scripts once more that need quota first. Their senders retry those that did not run for another
-    /// reason: that checks the reply budget again, and keeps no finished write waiting.
+    /// Queues the scripts again that need quota first, or the shard's assembly for a large result. Their senders retry
+    /// those that did not run for another reason: that checks the reply budget again, and keeps no finished write waiting.
     async fn run_again(
         &self,
         mut scripts: Vec<(usize, Write)>,
         replies: &mut [Reply],
         deadline: Instant,
     ) -> Result<(), Error> {
-        scripts.retain_mut(|(at, write)| match replies[*at] {
-            Reply::Refused(Refusal::RunAgain { growth: growth @ 1.. }) => {
-                expect_growth(&mut write.command, growth);
-                true
+        let (queue, mut needs_assembly) = (&self.inner.queue, false);
+        // A script may need both, one after the other.
+        for _ in 0..2 {
+            scripts.retain_mut(|(at, write)| match replies[*at] {
+                Reply::Refused(Refusal::RunAgain { growth: growth @ 1.. }) => {
+                    expect_growth(&mut write.command, growth);
+                    true
+                }
+                Reply::Refused(Refusal::NeedsLong) => {
+                    needs_assembly = true;
+                    true
+                }
+                _ => false,
+            });
+            if scripts.is_empty() {
+                break;
             }
-            _ => false,
-        });
-        if scripts.is_empty() {
-            return Ok(());
-        }
-        let (places, writes): (Vec<usize>, Vec<Write>) = scripts.into_iter().unzip();
-        match self.inner.queue.enqueue(writes, true, deadline).await {
-            Ok(again) => places.into_iter().zip(again).for_each(|(at, reply)| replies[at] = reply),
-            // The other writes were applied, so the call must not be rejected as a whole (INV-5). These scripts keep
-            // their refusal.
-            Err(error) if error.outcome() == Outcome::Rejected => {}
-            Err(error) => return Err(error),
+            let writes = scripts.iter().map(|(_, write)| write.clone()).collect();
+            let again = match needs_assembly {
+                true => queue.write_reserved(writes, true, deadline).await,
+                false => queue.enqueue(writes, true, EntryForm::Shared, deadline).await,
+            };
+            match again {
+                Ok(again) => {
+                    scripts.iter().zip(again).for_each(|((at, _), reply)| replies[*at] = reply)
+                }
+                // The other writes were applied, so the call must not be rejected as a whole (INV-5). These scripts keep
+                // their refusal.
+                Err(error) if error.outcome() == Outcome::Rejected => break,
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
     }

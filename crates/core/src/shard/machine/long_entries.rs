@@ -52,13 +52,13 @@ impl Machine {
             let batch = with_commands(head, commands)?;
             reached(Probe::PartsRun);
             self.as_long(|machine| machine.apply_at(index, &batch, replies));
+            self.assembly = Assembly::default();
         } else {
             let refused = Reply::Refused(Refusal::RunAgain { growth: 0 });
             replies.extend(head.writes.drain(..).map(|_| refused.clone()));
             // The leader takes the entry's clock for applied.
             self.apply_at(index, &head, replies);
         }
-        self.assembly = Assembly::default();
         Ok(())
     }
 

@@ -1,0 +1,66 @@
+//! Hands the replies of an entry to its callers.
+
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::trace::EntryTimes;
+use raftcache_core::types::{Error, Reply, Write};
+use tokio::sync::oneshot;
+
+use super::long_units::needs_long;
+use super::script_entry::ScriptOrder;
+
+pub(super) type UnitSender = oneshot::Sender<Result<UnitReplies, Error>>;
+
+pub(super) enum UnitReplies {
+    Final(Vec<Reply>, Option<EntryTimes>),
+    /// Some replies are `NeedsLong`, so the unit gets its writes back.
+    Unfinished(Box<(Vec<Write>, Vec<Reply>)>),
+}
+
+/// The callers of one entry.
+#[derive(Default)]
+pub(super) struct Callers {
+    /// How many replies each gets.
+    pub(super) waiting: Vec<(usize, UnitSender)>,
+    /// Set if the entry has scripts.
+    pub(super) order: Option<ScriptOrder>,
+    pub(super) scripts_began: Option<Instant>,
+    /// The writes of a proposed entry, in its order; `None` if it is long.
+    pub(super) writes: Option<Vec<Write>>,
+}
+
+impl Callers {
+    /// `replies` are those of an entry of `term`.
+    pub(super) fn reply(self, term: u64, mut replies: Vec<Reply>, times: Option<EntryTimes>) {
+        let mut writes = self.writes.filter(|_| replies.iter().any(needs_long));
+        if let Some(order) = self.order {
+            writes = writes.map(|writes| order.by_caller(writes));
+            replies = order.restore(term, replies);
+        }
+        let (mut replies, mut writes) = (replies.into_iter(), writes.map(Vec::into_iter));
+        for (count, caller) in self.waiting {
+            let own: Vec<Reply> = replies.by_ref().take(count).collect();
+            let unit = match writes.as_mut().map(|writes| Vec::from_iter(writes.take(count))) {
+                Some(writes) if own.iter().any(needs_long) => {
+                    UnitReplies::Unfinished(Box::new((writes, own)))
+                }
+                _ => UnitReplies::Final(own, times),
+            };
+            // A caller whose deadline passed is gone.
+            let _ = caller.send(Ok(unit));
+        }
+    }
+
+    pub(super) fn fail(self, error: &Error) {
+        for (_, caller) in self.waiting {
+            // A caller whose deadline passed is gone.
+            let _ = caller.send(Err(error.clone()));
+        }
+    }
+
+    /// Waits until none of them waits any more.
+    pub(super) async fn all_left(&mut self) {
+        for (_, caller) in &mut self.waiting {
+            caller.closed().await;
+        }
+    }
+}

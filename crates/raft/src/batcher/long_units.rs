@@ -1,0 +1,123 @@
+//! The caller's side of units that are too large for one entry, or exceed the budgets of an ordinary one
+//! (docs/adr/0036-large-requests.md).
+//!
+//! Later units pass such a unit. That keeps the order of a pipeline: its steps for a shard are one write, and the next
+//! is sent after the reply. Only the updates of a follower cluster are ordered and queued together.
+
+use futures_util::future::BoxFuture;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::codec::log_record::{encode_batch, write_bytes};
+use raftcache_core::codec::part_record::{ShardEntry, needs_parts};
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, FRAME_BYTES_MAX};
+use raftcache_core::types::{
+    Batch, Command, Error, Level, Outcome, Reason, Refusal, Reply, Write, positions,
+};
+use tokio::time::timeout_at;
+
+use super::{BatchQueue, QUEUED_WRITES, UnitResult};
+
+/// Above every unit that levels 1 and 2 allow.
+const UNPARTED_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
+
+/// How a unit is logged. Only `Shared` units share an entry.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EntryForm {
+    Shared,
+    /// An ordinary entry. The caller has reserved the assembly, which the results of its scripts may use.
+    Reserved,
+    Long,
+    /// The caller has logged the commands as parts with this checksum.
+    Run(u64),
+}
+
+impl EntryForm {
+    /// A shard has one such unit at a time, so the bounds of the queue do not apply to it.
+    pub(super) fn has_assembly(self) -> bool {
+        matches!(self, EntryForm::Reserved | EntryForm::Run(_))
+    }
+
+    pub(super) fn is_long(self) -> bool {
+        matches!(self, EntryForm::Long | EntryForm::Run(_))
+    }
+
+    pub(super) fn encode(self, batch: &Batch) -> bytes::Bytes {
+        match self {
+            EntryForm::Shared | EntryForm::Reserved => encode_batch(batch),
+            EntryForm::Long => ShardEntry::Long(batch.clone()).encode(),
+            EntryForm::Run(checksum) => ShardEntry::run_of(batch, checksum).encode(),
+        }
+    }
+}
+
+pub(super) fn needs_long(reply: &Reply) -> bool {
+    matches!(reply, Reply::Refused(Refusal::NeedsLong))
+}
+
+impl BatchQueue {
+    /// Whether a unit of this size must go through `write_reserved`.
+    #[inline]
+    pub(super) fn needs_assembly(&self, writes: &[Write], bytes: usize, positions: usize) -> bool {
+        needs_parts(bytes, positions)
+            || matches!(writes, [Write { command: Command::Replicate(_), .. }, ..])
+                && self.parts.is_reserved()
+    }
+
+    /// As `enqueue`, with the shard's assembly reserved. Logs a large unit in parts, unless its scripts must run first.
+    pub(crate) fn write_reserved(
+        &self,
+        writes: Vec<Write>,
+        has_scripts: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'_, UnitResult> {
+        Box::pin(async move {
+            if writes.len() > BATCH_WRITES_MAX {
+                return Err(Error::exhausted(QUEUED_WRITES, BATCH_WRITES_MAX));
+            }
+            let late = |_| Error::from(Reason::DeadlineBeforePropose);
+            let _reserved = timeout_at(deadline, self.parts.reserve()).await.map_err(late)??;
+            let limits = timeout_at(deadline, self.parts.limits()).await.map_err(late)?;
+            let bytes: usize = writes.iter().map(write_bytes).sum();
+            let count = positions(&writes);
+            match limits {
+                None if bytes > UNPARTED_BYTES_MAX || count > BATCH_WRITES_MAX => {
+                    let detail = format!("a request of this size needs {}", Level::THREE);
+                    Err(Reason::UpgradeWaits { detail }.into())
+                }
+                Some(limits) if !has_scripts && needs_parts(bytes, count) => {
+                    let written = timeout_at(deadline, self.parts.write(writes, bytes, limits));
+                    let (writes, parts) = written.await.map_err(late)??;
+                    self.enqueue(writes, false, EntryForm::Run(parts.checksum), deadline).await
+                }
+                _ => self.enqueue(writes, has_scripts, EntryForm::Reserved, deadline).await,
+            }
+        })
+    }
+
+    /// Proposes the writes that got `NeedsLong` again, one after the other, and replaces their replies. `writes` are
+    /// those of the log, so scripts are left to `ShardGroup::write_with_scripts`.
+    pub(super) fn write_long(
+        &self,
+        writes: Vec<Write>,
+        mut replies: Vec<Reply>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, UnitResult> {
+        Box::pin(async move {
+            let has_others = writes.len() > 1;
+            for (at, write) in writes.into_iter().enumerate() {
+                if !needs_long(&replies[at]) || matches!(write.command, Command::ScriptResult(_)) {
+                    continue;
+                }
+                replies[at] =
+                    match self.enqueue(vec![write], false, EntryForm::Long, deadline).await {
+                        Ok(mut again) => again.pop().expect("one reply for each write"),
+                        // The others were applied, so the unit must not be rejected as a whole (INV-5).
+                        Err(error) if has_others && error.outcome() == Outcome::Rejected => {
+                            Reply::Refused(Refusal::RunAgain { growth: 0 })
+                        }
+                        Err(error) => return Err(error),
+                    };
+            }
+            Ok(replies)
+        })
+    }
+}

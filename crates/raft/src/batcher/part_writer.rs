@@ -1,0 +1,162 @@
+//! Logs the commands of a large unit as parts (`codec::part_record`).
+//!
+//! A part changes nothing that a request can see. So parts bypass the batcher, whose entries pass between them, and
+//! every failure here is `Rejected` (INV-5).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
+use prometheus::IntCounter;
+use raftcache_base::runtime::heavy;
+use raftcache_core::codec::part_record::{ShardEntry, encode_commands, part_bytes};
+use raftcache_core::shard::assembly::checksum_with;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::{Error, Level, RequestLimits, Write};
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::long_work::{ASSEMBLY_SHARES, LongWorkGuard, PartBudget};
+use crate::replica::Replica;
+
+/// Large units that wait for their shard's assembly.
+const WAITING_UNITS_MAX: usize = 1024;
+/// The log also gains capacity when its bound grows, which nothing signals.
+const CAPACITY_RECHECK: Duration = Duration::from_millis(100);
+
+const NEVER_CLOSED: &str = "the semaphore is never closed";
+
+/// A leader's access to its shard's assembly.
+#[derive(Debug)]
+pub(super) struct PartWriter {
+    replica: Replica<Machine>,
+    /// One permit, held from the first part until the run entry is proposed. Waiters get it in order.
+    assembly: Semaphore,
+    waiting: Semaphore,
+    batch_bytes: IntCounter,
+}
+
+/// Writes whose commands are applied as parts. Keep it until their run entry is proposed.
+pub(super) struct WrittenParts<'a> {
+    pub(super) checksum: u64,
+    _share: SemaphorePermit<'a>,
+    _work: LongWorkGuard,
+}
+
+impl PartWriter {
+    pub(super) fn new(replica: Replica<Machine>, batch_bytes: IntCounter) -> Self {
+        let (assembly, waiting) = (Semaphore::new(1), Semaphore::new(WAITING_UNITS_MAX));
+        PartWriter { replica, assembly, waiting, batch_bytes }
+    }
+
+    fn budget(&self) -> &PartBudget {
+        self.replica.long_work().parts()
+    }
+
+    pub(super) fn is_reserved(&self) -> bool {
+        self.assembly.available_permits() == 0
+    }
+
+    pub(super) fn try_reserve(&self) -> Option<SemaphorePermit<'_>> {
+        self.assembly.try_acquire().ok()
+    }
+
+    /// Reserves the assembly. Callers get it in the order of their first polls.
+    pub(super) async fn reserve(&self) -> Result<SemaphorePermit<'_>, Error> {
+        let full = |_| Error::exhausted(super::QUEUED_WRITES, WAITING_UNITS_MAX);
+        let _waiting = self.waiting.try_acquire().map_err(full)?;
+        // A task that has spent tokio's budget would yield before it has a place.
+        Ok(tokio::task::unconstrained(self.assembly.acquire()).await.expect(NEVER_CLOSED))
+    }
+
+    /// The shard's request limits; `None` if its level has no parts.
+    pub(super) async fn limits(&self) -> Option<RequestLimits> {
+        self.replica.machine_free().await;
+        self.replica.with_machine(limits_with_parts)
+    }
+
+    /// Logs the commands of `writes`, which take about `bytes`, and waits until the parts are applied. The assembly must
+    /// be reserved. If the future is dropped, the batcher cancels the parts.
+    ///
+    /// # Errors
+    /// This replica does not lead, or not in the same term throughout.
+    pub(super) async fn write(
+        &self,
+        writes: Vec<Write>,
+        bytes: usize,
+        limits: RequestLimits,
+    ) -> Result<(Vec<Write>, WrittenParts<'_>), Error> {
+        let own = self.replica.key().replica;
+        let Some(leader) = self.replica.leader().filter(|leader| leader.replica == own) else {
+            return Err(self.replica.not_leader());
+        };
+        let shares = bytes.div_ceil(limits.request_bytes / ASSEMBLY_SHARES).min(ASSEMBLY_SHARES);
+        let write = async {
+            let work = self.replica.begin_long_work();
+            let share =
+                self.budget().assembled.acquire_many(shares as u32).await.expect(NEVER_CLOSED);
+            let (commands, writes) = heavy::run(move || (encode_commands(&writes), writes)).await;
+            let checksum = self.propose_parts(commands.clone()).await?;
+            heavy::run(move || drop(commands)).await;
+            Ok((writes, WrittenParts { checksum, _share: share, _work: work }))
+        };
+        tokio::select! {
+            biased;
+            _ = self.replica.leader_changed(Some(leader)) => Err(self.replica.not_leader()),
+            written = write => written,
+        }
+    }
+
+    /// Returns the checksum of the parts.
+    async fn propose_parts(&self, mut commands: Bytes) -> Result<u64, Error> {
+        let (mut in_flight, mut checksum, mut is_first) = (FuturesOrdered::new(), 0, true);
+        loop {
+            let permit = tokio::select! {
+                biased;
+                Some(result) = in_flight.next(), if !in_flight.is_empty() => {
+                    // Whatever became of the part, no run entry follows it.
+                    self.replica.conclude(result).map_err(|_| self.replica.not_leader())?;
+                    continue;
+                }
+                permit = self.admit_part(), if !commands.is_empty() => permit,
+                else => return Ok(checksum),
+            };
+            let bytes = commands.split_to(part_bytes().min(commands.len()));
+            checksum = checksum_with(checksum, &bytes);
+            let payload = ShardEntry::Part { is_first, bytes }.encode();
+            is_first = false;
+            self.batch_bytes.inc_by(payload.len() as u64);
+            let answer = self.replica.submit(payload).await?;
+            in_flight.push_back(async move {
+                let _permit = permit;
+                answer.await
+            });
+        }
+    }
+
+    async fn admit_part(&self) -> SemaphorePermit<'_> {
+        loop {
+            self.replica.machine_free().await;
+            if self.replica.log_has_capacity() {
+                return self.budget().in_flight.acquire().await.expect(NEVER_CLOSED);
+            }
+            let _elapsed = tokio::time::timeout(CAPACITY_RECHECK, self.replica.log_shrunk()).await;
+        }
+    }
+
+    /// Proposes to drop parts whose writer has left. Only for the batcher, which calls it again a second later.
+    pub(super) async fn cancel_abandoned(&self) {
+        if self.replica.is_leader()
+            && self.replica.with_machine(Machine::assembled_bytes) > 0
+            && let Some(_reserved) = self.try_reserve()
+            && let Err(error) = self.replica.submit(ShardEntry::Cancel.encode()).await
+        {
+            tracing::debug!(replica = %self.replica.key(), %error, "parts were not cancelled");
+        }
+    }
+}
+
+/// As `PartWriter::limits`.
+pub(super) fn limits_with_parts(machine: &Machine) -> Option<RequestLimits> {
+    (machine.level() >= Level::THREE).then(|| machine.request_limits())
+}
