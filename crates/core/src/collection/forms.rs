@@ -55,6 +55,9 @@ impl<'a> CollectionRef<'a> {
 
     /// Whether a key may hold it. As in Redis, only a stream exists without elements.
     pub fn is_storable(self) -> bool {
+        if matches!(self, Self::Large(large) if large.0.fragments.is_some()) {
+            return false;
+        }
         if let Self::Large(large) = self
             && let Some(meta) = large.0.string
         {

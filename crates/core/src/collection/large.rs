@@ -7,6 +7,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::element::{Blob, Element, clamp};
+use super::fragments::Fragments;
 use super::leaf::INLINE_BYTES_MAX;
 use super::paged_string::StringMeta;
 use super::stream_id::{StreamId, StreamMeta};
@@ -41,6 +42,8 @@ pub struct Trees {
     pub meta: StreamMeta,
     /// Set if the value is a list of the chunks of a string.
     pub string: Option<StringMeta>,
+    /// Only in a value that is being received.
+    pub fragments: Option<Arc<Fragments>>,
     /// The `order` of a list's next new element. Not replicated.
     pub next_serial: u64,
 }
@@ -58,6 +61,7 @@ impl Large {
             scores: (collection_type == CollectionType::SortedSet).then(Tree::default),
             meta: StreamMeta::default(),
             string: None,
+            fragments: None,
             next_serial: 0,
         }))
     }
@@ -78,7 +82,10 @@ impl Large {
     pub fn logical_bytes(&self) -> u64 {
         match self.0.string {
             Some(meta) => self.0.string_len(meta) as u64,
-            None => EMPTY_BYTES + self.0.elements.summary.bytes,
+            None => {
+                let fragment_bytes = self.0.fragments.as_ref().map_or(0, |held| held.bytes as u64);
+                EMPTY_BYTES + self.0.elements.summary.bytes + fragment_bytes
+            }
         }
     }
 
@@ -91,7 +98,8 @@ impl Large {
         let [a, b, c, d, e] = self.0.string.map_or(self.0.meta.numbers(), StringMeta::numbers);
         let tag = self.tag().into();
         let numbers = [tag, self.len() as u64, self.0.elements.summary.digest, a, b, c, d, e];
-        xxh3_64(numbers.map(u64::to_le_bytes).as_flattened())
+        let of_fragments = self.0.fragments.as_ref().map_or(0, |held| held.digest);
+        xxh3_64(numbers.map(u64::to_le_bytes).as_flattened()) ^ of_fragments
     }
 
     /// Whether one is a clone of the other, and neither was written since.

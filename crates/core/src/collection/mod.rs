@@ -3,7 +3,7 @@
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes
 //! paged_string, string_value            a long string as a list of chunks; a string in either form
-//! forms, patch                          a value in either form; a large value in bounded pages
+//! forms, patch, fragments               a value in either form; a large value in bounded pages
 //! small, large                          packed bytes; one or two trees
 //! tree, leaf                            a counted B+ tree whose clones share pages
 //! element, summary                      a key and a value; count, size and digest of a run of elements
@@ -14,6 +14,7 @@
 
 mod element;
 mod forms;
+mod fragments;
 mod hash;
 mod large;
 mod leaf;
@@ -34,7 +35,7 @@ pub use hash::{HashMut, HashRef};
 pub use large::{DamagedPage, Large};
 pub use list::{ListMut, ListRef};
 pub use paged_string::{PagedString, STRING_CHUNK_BYTES};
-pub use patch::{PageInfo, Pages, page_level, validate_page};
+pub use patch::{PageInfo, Pages, joins_fragments, page_level, validate_page};
 pub use set::{SetMut, SetRef};
 pub use small::{SMALL_BYTES_MAX, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};

@@ -6,15 +6,17 @@
 //! | bytes | contents |
 //! | --- | --- |
 //! | 0 | type |
-//! | 1 | flags: `FIRST`, `LAST` |
+//! | 1 | flags: `FIRST`, `LAST`; from level 3 on `FRAGMENT`, `JOIN` |
 //! | 2..10 | digest of the complete value |
 //! | 10.. | for a stream its metadata as five varints, for a string (level 3) its `StringMeta`; then the edits, each a tag and its fields |
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::element::{Element, has_values, is_score, take_bytes, take_usize, take_varint};
+use super::fragments::{FRAGMENT_BYTES, UNSPLIT_BYTES_MAX, put_fragment};
 use super::large::{EMPTY_BYTES, Large, STRING_TAG, Trees};
 use super::paged_string::StringMeta;
 use super::stream::is_entry;
@@ -26,6 +28,10 @@ use crate::types::{CollectionType, Level};
 
 const FIRST: u8 = 1;
 const LAST: u8 = 2;
+/// In place of edits, the page has a fragment of one encoded edit.
+const FRAGMENT: u8 = 4;
+/// The page is empty, and applies the edit in the fragments before it.
+const JOIN: u8 = 8;
 
 const PUT: u8 = 1;
 const DELETE: u8 = 2;
@@ -61,9 +67,15 @@ fn type_of_tag(tag: u8) -> Option<CollectionType> {
     if tag == STRING_TAG { Some(CollectionType::List) } else { CollectionType::from_tag(tag) }
 }
 
-/// The lowest level that has the type of this page.
+/// The lowest level that has this page.
 pub fn page_level(page: &[u8]) -> Level {
-    if page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO }
+    let is_split = page.get(1).is_some_and(|flags| flags & (FRAGMENT | JOIN) != 0);
+    if is_split || page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO }
+}
+
+/// Whether the page takes as long to absorb as a large element takes to copy.
+pub fn joins_fragments(page: &[u8]) -> bool {
+    page.get(1).is_some_and(|flags| flags & JOIN != 0)
 }
 
 fn is_seeded(collection_type: CollectionType) -> bool {
@@ -124,6 +136,32 @@ impl<'a> Edit<'a> {
                 put_bytes(out, bytes);
             }
         }
+    }
+
+    /// Appends the fragment at `offset` of the encoded edit, and returns its length.
+    fn encode_fragment(self, of: CollectionType, offset: usize, out: &mut Vec<u8>) -> usize {
+        let (mut head, mut value_head) = (Vec::new(), Vec::new());
+        let (key, value) = match self {
+            Edit::Put { key, value } => {
+                head.push(PUT);
+                if has_values(of) {
+                    put_varint(&mut value_head, value.len() as u64);
+                }
+                (key, value)
+            }
+            Edit::Delete { key } => {
+                head.push(DELETE);
+                (key, &[][..])
+            }
+            Edit::Insert { rank, key } => {
+                head.push(INSERT);
+                put_varint(&mut head, rank as u64);
+                (key, &[][..])
+            }
+            Edit::Remove { .. } | Edit::Overwrite { .. } => unreachable!("these fit a page"),
+        };
+        put_varint(&mut head, key.len() as u64);
+        put_fragment(out, &[&head[..], key, &value_head[..], value], offset)
     }
 
     fn decode(of: CollectionType, input: &mut &'a [u8]) -> Option<Self> {
@@ -192,6 +230,7 @@ struct DecodedPage<'a> {
     meta: StreamMeta,
     string: Option<StringMeta>,
     edits: Vec<Edit<'a>>,
+    fragment: Option<&'a [u8]>,
 }
 
 fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
@@ -207,17 +246,28 @@ fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
         }
     }
     let (mut edits, mut growth_bytes_max) = (Vec::new(), if is_first { EMPTY_BYTES } else { 0 });
+    let mut fragment = None;
+    match flags & !LAST {
+        0 | FIRST => {}
+        JOIN if rest.is_empty() => {}
+        FRAGMENT if string.is_none() && (1..=FRAGMENT_BYTES).contains(&rest.len()) => {
+            growth_bytes_max += logical_bytes(collection_type, 1, rest.len() as u64);
+            fragment = Some(std::mem::take(&mut rest));
+        }
+        _ => return None,
+    }
     while !rest.is_empty() && edits.len() < EDITS_MAX {
         let edit = Edit::decode(collection_type, &mut rest)?;
         growth_bytes_max += edit.growth(collection_type, string.map(StringMeta::chunk_bytes))?;
         edits.push(edit);
     }
-    (rest.is_empty() && flags <= FIRST | LAST).then_some(DecodedPage {
+    rest.is_empty().then_some(DecodedPage {
         info: PageInfo { collection_type, is_first, is_last, growth_bytes_max },
         digest: u64::from_le_bytes(*digest),
         meta: StreamMeta::from_numbers(numbers),
         string,
         edits,
+        fragment,
     })
 }
 
@@ -234,7 +284,7 @@ impl Large {
     /// The whole value. The pages depend only on contents and seed.
     pub fn pages(&self, bytes_max: usize) -> Pages {
         let old = Large::empty(self.collection_type(), self.0.seed);
-        Pages { old, new: self.clone(), ranks: (0, 0), bytes_max, flags: FIRST }
+        Pages::between(old, self.clone(), bytes_max, FIRST)
     }
 
     /// The pages that turn `old` into `new`. They are correct for any two values. If `old` is an earlier clone of
@@ -246,7 +296,7 @@ impl Large {
         if whole_is_shorter || !is_same_type || old.0.seed != new.0.seed {
             return new.pages(bytes_max);
         }
-        Pages { old: old.clone(), new: new.clone(), ranks: (0, 0), bytes_max, flags: 0 }
+        Pages::between(old.clone(), new.clone(), bytes_max, 0)
     }
 
     /// An empty value of the page's type, to absorb that page. The seed need not be the sender's.
@@ -261,7 +311,8 @@ impl Large {
     /// # Errors
     /// A malformed page changes nothing. If the digest differs after the last page, the value must be discarded.
     pub fn absorb(&mut self, page: &[u8]) -> Result<bool, wire::Error> {
-        let DecodedPage { info, digest, meta, string, edits } = decode(page).ok_or(MALFORMED)?;
+        let DecodedPage { info, digest, meta, string, edits, fragment } =
+            decode(page).ok_or(MALFORMED)?;
         if info.is_first {
             *self = Large::empty(info.collection_type, self.0.seed);
         } else if info.collection_type != self.collection_type()
@@ -270,6 +321,7 @@ impl Large {
             return Err(MALFORMED);
         }
         let trees = self.edit();
+        absorb_fragment(trees, fragment, joins_fragments(page)).ok_or(MALFORMED)?;
         for edit in edits {
             edit.apply(trees);
         }
@@ -285,8 +337,34 @@ impl Large {
     }
 }
 
+/// Keeps the fragment of a page, or joins the kept ones. `None` if the page is out of place, or the edit is malformed.
+fn absorb_fragment(trees: &mut Trees, fragment: Option<&[u8]>, joins: bool) -> Option<()> {
+    if let Some(fragment) = fragment {
+        let held = trees.fragments.get_or_insert_default();
+        return held.is_open().then(|| Arc::make_mut(held).push(fragment));
+    }
+    if !joins {
+        return trees.fragments.is_none().then_some(());
+    }
+    let (of, joined) = (trees.collection_type, trees.fragments.as_ref()?.all.concat());
+    let mut rest = &joined[..];
+    let edit = Edit::decode(of, &mut rest)?;
+    (rest.is_empty() && edit.growth(of, None).is_some()).then(|| {
+        trees.fragments = None;
+        edit.apply(trees);
+    })
+}
+
+/// The progress of an edit that is sent in fragments.
+#[derive(Clone, Copy, Debug)]
+struct SplitEdit {
+    /// As `compare` returns it.
+    consumed: (usize, usize),
+    offset: usize,
+}
+
 /// Makes pages on demand, at least one. A page exceeds `bytes_max` only if it holds one element, and then it has at
-/// most 128 bytes more than that element.
+/// most 128 bytes more than that element. An element above `UNSPLIT_BYTES_MAX` takes a page for each fragment.
 #[derive(Clone, Debug)]
 pub struct Pages {
     old: Large,
@@ -296,6 +374,9 @@ pub struct Pages {
     bytes_max: usize,
     /// `FIRST` before the first page of a whole value, `LAST` after the last page.
     flags: u8,
+    split: Option<SplitEdit>,
+    /// How many of the fragments that an incomplete `new` holds were sent.
+    fragments_sent: usize,
 }
 
 /// The edit for the next elements of both values, if they differ, and how many elements of each it consumes.
@@ -354,8 +435,51 @@ fn overwrite<'a>(rank: usize, old: &[u8], new: &'a [u8]) -> Option<Edit<'a>> {
 }
 
 impl Pages {
+    fn between(old: Large, new: Large, bytes_max: usize, flags: u8) -> Self {
+        Pages { old, new, ranks: (0, 0), bytes_max, flags, split: None, fragments_sent: 0 }
+    }
+
     pub fn is_done(&self) -> bool {
         self.flags == LAST
+    }
+
+    fn is_walked(&self) -> bool {
+        self.ranks == (self.old.len(), self.new.len())
+    }
+
+    fn held_fragment(&self) -> Option<&Bytes> {
+        self.new.0.fragments.as_ref()?.all.get(self.fragments_sent)
+    }
+
+    /// Returns the page's flag for what it has written.
+    fn write_body(&mut self, out: &mut Vec<u8>) -> u8 {
+        if let Some(split) = self.split.take() {
+            return self.write_split(split, out);
+        }
+        if let Some(held) = self.held_fragment().filter(|_| self.flags == 0 && self.is_walked()) {
+            out.extend_from_slice(held);
+            self.fragments_sent += 1;
+            return FRAGMENT;
+        }
+        self.write_edits(out);
+        0
+    }
+
+    fn write_split(&mut self, SplitEdit { consumed, offset }: SplitEdit, out: &mut Vec<u8>) -> u8 {
+        let (old_rank, new_rank) = self.ranks;
+        // One side suffices, so two large elements are compared only once.
+        let (old, new) = match consumed {
+            (_, 0) => (TreeCursor::new(&self.old.0.elements).get(old_rank), None),
+            _ => (None, TreeCursor::new(&self.new.0.elements).get(new_rank)),
+        };
+        let edit = compare(&self.old.0, old, new, new_rank).0.expect("one side has an element");
+        let written = edit.encode_fragment(self.new.collection_type(), offset, out);
+        if written == 0 {
+            self.ranks = (old_rank + consumed.0, new_rank + consumed.1);
+            return JOIN;
+        }
+        self.split = Some(SplitEdit { consumed, offset: offset + written });
+        FRAGMENT
     }
 
     /// Walks both values side by side, and skips the subtrees that they share.
@@ -388,6 +512,10 @@ impl Pages {
                     if *rank == new_rank =>
                 {
                     *count += 1;
+                }
+                (Some(edit), _) if edit.payload_bytes() > UNSPLIT_BYTES_MAX => {
+                    self.split = Some(SplitEdit { consumed, offset: 0 });
+                    break;
                 }
                 (Some(edit), _) => {
                     bytes += edit.payload_bytes() + EDIT_OVERHEAD_BYTES_MAX;
@@ -422,9 +550,9 @@ impl Iterator for Pages {
         if let Some(meta) = self.new.0.string {
             meta.encode(&mut out);
         }
-        self.write_edits(&mut out);
-        self.flags = if self.ranks == (self.old.len(), self.new.len()) { LAST } else { 0 };
-        out[1] |= self.flags;
+        let body = self.write_body(&mut out);
+        self.flags = if self.is_walked() && self.held_fragment().is_none() { LAST } else { 0 };
+        out[1] |= self.flags | body;
         Some(out.into())
     }
 }

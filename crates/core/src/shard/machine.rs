@@ -15,6 +15,7 @@ mod large_replies;
 mod late_answer;
 mod long_entries;
 mod long_requests;
+mod long_transfers;
 mod outgoing;
 mod overdraft;
 mod overlay;

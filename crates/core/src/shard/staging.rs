@@ -189,6 +189,10 @@ impl Staging {
         self.parts
     }
 
+    pub fn keys(&self) -> u64 {
+        self.keys
+    }
+
     /// Logical bytes of the entries.
     pub fn bytes(&self) -> u64 {
         self.bytes

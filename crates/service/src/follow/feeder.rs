@@ -14,7 +14,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::log_limit::LogLimit;
 use raftcache_core::cluster::follow_config::FollowConfig;
 use raftcache_core::feed::Cursor;
-use raftcache_core::shard::follower::{FollowPoint, UpdateError, UpdatePacker};
+use raftcache_core::shard::follower::{FollowPoint, UpdateError, UpdatePacker, is_long_update};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{self, Command, Level, SLOTS, ShardId, SlotSet, Write};
 use raftcache_raft::shard_group::ShardGroup;
@@ -183,14 +183,16 @@ impl Feeder {
         Ok(())
     }
 
-    /// Proposes all commands at once, and returns the first failure in their order: it causes the later ones.
+    /// Proposes the commands at once, up to each long one. Returns the first failure in their order: it causes the later ones.
     async fn log(&self, commands: Vec<Command>) -> Result<(), Error> {
-        let (mut writes, deadline) = (FuturesOrdered::new(), now() + CALL_TIMEOUT);
-        for command in commands {
-            writes.push_back(self.group.write(vec![Write::from(command)], deadline));
-        }
-        while let Some(replies) = writes.try_next().await? {
-            replies.iter().try_for_each(UpdateError::check)?;
+        for run in commands.split_inclusive(is_long_update) {
+            let (mut writes, deadline) = (FuturesOrdered::new(), now() + CALL_TIMEOUT);
+            for command in run {
+                writes.push_back(self.group.write(vec![Write::from(command.clone())], deadline));
+            }
+            while let Some(replies) = writes.try_next().await? {
+                replies.iter().try_for_each(UpdateError::check)?;
+            }
         }
         Ok(())
     }

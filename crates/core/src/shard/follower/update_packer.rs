@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::update_record::{SourceStep, SourceUpdate, chain_after, stored_bytes};
-use crate::collection::validate_page;
+use crate::collection::{page_level, validate_page};
 use crate::feed::{Content, Cursor, Effect, FeedEvent, ResyncReason};
 use crate::shard::pieces::CollectionPiece;
 use crate::types::limits::{BATCH_BYTES_MAX, UPDATE_BYTES_MAX};
@@ -43,6 +43,11 @@ pub enum UpdateError {
     NoWallTime,
     #[error("the source sent a malformed or oversized update")]
     Malformed,
+    /// Only the packer finds this.
+    #[error(
+        "the source has a value that is too large for this cluster's level; run raftcache upgrade finish here"
+    )]
+    LevelTooLow,
 }
 
 impl UpdateError {
@@ -65,7 +70,7 @@ impl UpdateError {
             UpdateError::Diverged => Reply::NotFound,
             UpdateError::Full => Reply::Refused(Refusal::OutOfMemory),
             UpdateError::NoWallTime => Reply::Refused(Refusal::NoWallTime),
-            UpdateError::Malformed => Reply::Refused(Refusal::WrongKind),
+            UpdateError::Malformed | UpdateError::LevelTooLow => Reply::Refused(Refusal::WrongKind),
         }
     }
 }
@@ -74,6 +79,7 @@ impl UpdateError {
 #[derive(Debug)]
 pub struct UpdatePacker {
     cluster_id: u128,
+    level: Level,
     slots: SlotSet,
     chain: u64,
     /// The next step's collections that have one page, by digest.
@@ -85,6 +91,7 @@ impl UpdatePacker {
     pub fn new(point: &FollowPoint) -> Self {
         UpdatePacker {
             cluster_id: point.cursor.cluster_id(),
+            level: point.level,
             slots: point.slots.clone(),
             chain: point.chain,
             inline: BTreeMap::new(),
@@ -95,11 +102,14 @@ impl UpdatePacker {
     /// Takes the next piece of a `Content::Tree` of the next step.
     ///
     /// # Errors
-    /// `Malformed`.
+    /// `Malformed` or `LevelTooLow`.
     pub fn piece(&mut self, piece: Bytes) -> Result<Vec<Command>, UpdateError> {
         let Ok(CollectionPiece::Page(numbered)) = CollectionPiece::decode(piece) else {
             return Err(UpdateError::Malformed);
         };
+        if page_level(&numbered.page) > self.level {
+            return Err(UpdateError::LevelTooLow);
+        }
         let info = validate_page(&numbered.page).map_err(|_| UpdateError::Malformed)?;
         let inline_bytes = self.inline_bytes + numbered.page.len();
         if info.is_first && info.is_last && inline_bytes <= INLINE_BYTES_MAX {

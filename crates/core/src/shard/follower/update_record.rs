@@ -9,7 +9,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::collection::{validate_page, validate_small};
+use crate::collection::{joins_fragments, validate_page, validate_small};
 use crate::feed::{Content, Cursor, Effect, EffectKind, FeedEvent, KeyEffect, ValueType};
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
 use crate::types::database::client_key;
@@ -17,7 +17,7 @@ use crate::types::limits::{
     SOURCE_VERSION_EPOCH_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS, logical_bytes,
 };
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
-use crate::types::{Level, Replicate};
+use crate::types::{Command, Level, Replicate};
 
 const WHAT: &str = "update from the source";
 const MALFORMED: Error = Error::Malformed { what: WHAT };
@@ -139,6 +139,19 @@ pub fn stored_bytes(effect: &KeyEffect, before: u64) -> u64 {
             })
         }
     }
+}
+
+/// Whether the command needs a long entry. It is proposed twice, so a feeder must not send the next one meanwhile.
+pub fn is_long_update(command: &Command) -> bool {
+    let Command::Replicate(Replicate { is_first: true, is_last: true, part, .. }) = command else {
+        return false;
+    };
+    // The tag first: a step takes long to decode.
+    part.first() == Some(&0)
+        && matches!(
+            SourceUpdate::decode_unchecked(part.clone()),
+            Ok(SourceUpdate::Page(numbered)) if joins_fragments(&numbered.page)
+        )
 }
 
 /// The `after` of the command that follows this one.

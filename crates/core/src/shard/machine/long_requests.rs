@@ -86,6 +86,9 @@ impl Machine {
         match command {
             // It checks itself, after its watches.
             Command::Transaction(_) => return false,
+            Command::Migrate(_) | Command::RestorePiece(_) | Command::Replicate(_) => {
+                return self.is_long_transfer(command);
+            }
             Command::PutBack(put_back) => {
                 let popped = self.retries.reply(&put_back.pop_id());
                 return popped.is_some_and(|reply| reply.bytes() > small.reply_bytes);
