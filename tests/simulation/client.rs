@@ -260,6 +260,7 @@ impl Client {
             request_id,
             arrived: now(),
             deadline,
+            extension_s: 0,
             trace: 0,
             budget: ReplyBudget::default(),
         };

@@ -329,6 +329,7 @@ fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
                     request_id: None,
                     arrived: now(),
                     deadline: now() + secs(10),
+                    extension_s: 0,
                     trace: 0,
                     budget: Default::default(),
                 };

@@ -60,6 +60,7 @@ pub async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Res
         request_id: None,
         arrived,
         deadline,
+        extension_s: 0,
         trace: 0,
         budget: ReplyBudget::default(),
     };

@@ -53,7 +53,15 @@ async fn pop(client: &mut Client) -> Option<Vec<i64>> {
     let (delivery, budget) = Delivery::new(&ReplyBudget::default());
     let (operation, arrived) = (step.write()?.clone().into(), now());
     let deadline = arrived + Duration::from_secs([2, 60][client.below(2) as usize]);
-    let request = Request { operation, request_id: None, arrived, deadline, trace: 0, budget };
+    let request = Request {
+        operation,
+        request_id: None,
+        arrived,
+        deadline,
+        extension_s: 0,
+        trace: 0,
+        budget,
+    };
     let mut running = pin!(life.serve(life.service.execute(request)));
     let patience_ms = [client.below(10), 5_000][client.below(2) as usize];
     let Ok(result) = timeout(Duration::from_millis(patience_ms), &mut running).await else {

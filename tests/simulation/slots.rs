@@ -128,6 +128,7 @@ async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Resu
         request_id: Some(CallerRequestId { id: RequestId { session, sequence: 0 }, sent }),
         arrived: now(),
         deadline: now() + Duration::from_secs(10),
+        extension_s: 0,
         trace: 0,
         budget: ReplyBudget::default(),
     };

@@ -56,6 +56,8 @@ pub struct FrontEnd {
 pub struct RequestContext<'a> {
     pub arrived: Instant,
     pub deadline: Instant,
+    /// The caller has set no deadline, so this one may grow with the request's size and with long work.
+    pub is_default_deadline: bool,
     /// The caller's W3C `traceparent`, if it sent one.
     pub trace: Option<&'a str>,
     /// The connection it came on, if that is known.
@@ -292,8 +294,19 @@ impl FrontEnd {
         let waiting = matches!(operation, Operation::Shard(ShardOp::GetOrFill(_)))
             .then(|| Box::new(operation.clone()));
         budget.admit()?;
+        let clients = &self.limits.clients;
+        let extension_s = match call.is_default_deadline {
+            // Both are at most ten minutes.
+            true => {
+                clients.deadline_max.as_secs().saturating_sub(clients.deadline_default.as_secs())
+                    as u16
+            }
+            false => 0,
+        };
+        // An earlier part of the command may have waited for long work.
+        let may_extend = || extension_s > 0 && self.service.busy_shards().explains(None, deadline);
         // The service checks again, so the time of a login need not count here.
-        if deadline <= started {
+        if deadline <= started && !may_extend() {
             return Err(Reason::DeadlineBeforePropose.into());
         }
         if let Some(shedder) = &self.shedder {
@@ -303,7 +316,8 @@ impl FrontEnd {
         }
         let (span, trace) = span(kind, sampled, trace);
         let budget = budget.clone();
-        let request = Request { operation, request_id, arrived, deadline, trace, budget };
+        let request =
+            Request { operation, request_id, arrived, deadline, extension_s, trace, budget };
         let execute = self.service.execute(request);
         let mut response = if span.is_disabled() {
             execute.await?

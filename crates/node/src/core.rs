@@ -46,7 +46,7 @@ use crate::host_roles::ControlHost;
 use crate::memory_guard::MemoryGuard;
 use crate::memory_shares::MemoryShares;
 use crate::node_control::NodeControl;
-use crate::shard_tasks::balance_shards;
+use crate::shard_tasks::{announce_long_work, balance_shards};
 use crate::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, low_disk,
     memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard,
@@ -236,6 +236,7 @@ impl Node {
         let guard = guard.run(environment.memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
+        guards.push(announce_long_work(&host, &controller, &service, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));
         let clocks = spawn_clock_poller(&host, &controller, environment.transport, &cancel);

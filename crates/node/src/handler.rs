@@ -54,6 +54,10 @@ impl Handler for PeerHandler {
             FrameKind::LowSpace => {
                 Box::pin(std::future::ready(self.host.peer_space.receive(from, payload)))
             }
+            FrameKind::LongWork => {
+                self.service.busy_shards().on_announced(group);
+                Box::pin(std::future::ready(Ok(Bytes::new())))
+            }
             FrameKind::Clock => {
                 let answer = self.host.cluster_clock.answer();
                 Box::pin(async move { Ok(answer) })

@@ -3,10 +3,28 @@
 use std::sync::Arc;
 
 use raftcache_base::runtime::task;
+use raftcache_base::transport::SharedTransport;
 use raftcache_controller::{Controller, Migrations, MoveAlarm, Quotas, ShardSetting, leader_load};
 use raftcache_service::SharedService;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+
+use crate::host::Host;
+
+/// Tells all nodes which local shards are doing long work.
+pub(crate) fn announce_long_work(
+    host: &Host,
+    controller: &Controller,
+    service: &SharedService,
+    cancel: &CancellationToken,
+) -> JoinHandle<Option<()>> {
+    let (node, work, busy) = (host.node, host.long_work.clone(), service.busy_shards());
+    let (table, cancel) = (controller.table(), cancel.clone());
+    let transport: SharedTransport = host.relay.clone();
+    task::spawn("long work", async move {
+        cancel.run_until_cancelled(busy.announce((node, &work), &transport, &table)).await;
+    })
+}
 
 /// Moves slots and memory from shard to shard, raises their levels, finds their hot keys, and spreads their leaders.
 pub(crate) fn balance_shards(

@@ -1,25 +1,32 @@
-//! Answers whose values are cold or compressed. They were decided under the machine's lock, and hold handles on values
-//! that never change. So they are linearizable however late their bytes come (INV-1).
+//! Answers whose values are cold, compressed or large. They were decided under the machine's lock, and hold handles on
+//! values that never change. So they are linearizable however late their bytes come (INV-1).
 
 use std::collections::BTreeMap;
 
 use raftcache_base::runtime::clock::Instant;
-use raftcache_core::shard::machine::LateAnswer;
+use raftcache_core::shard::machine::{LateAnswer, Machine};
 use raftcache_core::shard::tiered::PinnedValue;
+use raftcache_core::types::limits::VALUE_BYTES_MAX;
 use raftcache_core::types::{Answer, Error};
 
-use crate::tier::replica_tier::{ReplicaTier, unloaded};
+use crate::replica::Replica;
+use crate::tier::replica_tier::unloaded;
 
 /// Plain bytes that one read loads or decompresses, not counting the value that crosses the limit.
 const WORK_BYTES_MAX: usize = 8 << 20;
+
+/// The reply of a long call counts as this at most until it is built. A forwarded call then leaves the lane of short reads.
+const LONG_CALL_BYTES: usize = 512 << 10;
+/// A call's reply is a tree of values before it is packed.
+const CALL_MEMORY_FACTOR: usize = 3;
 
 /// The unfinished answers of one read. Their places hold placeholders until `finish`.
 #[derive(Default)]
 pub struct LateAnswers {
     /// In the order of the queries.
     pub(crate) list: Vec<LateAnswer>,
-    /// Set if the node has a tier and there are late answers.
-    pub(crate) tier: Option<ReplicaTier>,
+    /// Set if there are late answers.
+    pub(crate) replica: Option<Replica<Machine>>,
 }
 
 impl LateAnswers {
@@ -44,7 +51,7 @@ impl LateAnswers {
     pub fn refuse(&mut self, check: impl Fn(usize) -> Result<(), Error>) -> BTreeMap<usize, Error> {
         let mut refused = BTreeMap::new();
         self.list.retain(|late| {
-            let Err(error) = check(late.reply_bytes()) else { return true };
+            let Err(error) = check(expected_bytes(late)) else { return true };
             refused.insert(late.index(), error);
             false
         });
@@ -53,7 +60,7 @@ impl LateAnswers {
 
     /// The place of each answer, and the bytes that `finish` will add to it.
     pub fn reply_bytes(&self) -> impl Iterator<Item = (usize, usize)> {
-        self.list.iter().map(|late| (late.index(), late.reply_bytes()))
+        self.list.iter().map(|late| (late.index(), expected_bytes(late)))
     }
 
     /// The place of the first answer beyond the work limit. Never 0.
@@ -75,11 +82,41 @@ impl LateAnswers {
         let end = self.first_over_limit().map_or(answers.len(), |at| at.min(answers.len()));
         answers[end..].fill(Answer::Deferred);
         self.list.retain(|late| late.index() < end);
-        if let Some(tier) = &self.tier {
+        if let Some(replica) = &self.replica {
             let cold = unloaded(self.list.iter().flat_map(LateAnswer::pins));
-            tier.load_for_read(&cold, deadline).await?;
+            replica.tier().load_for_read(&cold, deadline).await?;
+            if self.list.iter().any(|late| late.is_long() || late.work_bytes() > VALUE_BYTES_MAX) {
+                return Box::pin(finish_large(replica, self.list, answers, deadline)).await;
+            }
         }
         self.list.into_iter().for_each(|late| late.finish(answers));
         Ok(())
     }
+}
+
+/// A long call knows only the size of its collections, of which it may return a small part.
+fn expected_bytes(late: &LateAnswer) -> usize {
+    if late.is_long() { late.reply_bytes().min(LONG_CALL_BYTES) } else { late.reply_bytes() }
+}
+
+/// Completes `answers` outside the runtime.
+async fn finish_large(
+    replica: &Replica<Machine>,
+    list: Vec<LateAnswer>,
+    answers: &mut [Answer],
+    deadline: Instant,
+) -> Result<(), Error> {
+    let (mut bytes, mut has_call) = (0, false);
+    for late in &list {
+        bytes += late.reply_bytes() * if late.is_long() { CALL_MEMORY_FACTOR } else { 1 };
+        has_call |= late.is_long();
+    }
+    let mut copy = answers.to_vec();
+    let build = move || {
+        list.into_iter().for_each(|late| late.finish(&mut copy));
+        copy
+    };
+    let mut built = replica.build_reply(bytes, has_call, deadline, build).await?;
+    answers.swap_with_slice(&mut built);
+    Ok(())
 }

@@ -5,6 +5,7 @@ mod confirm;
 mod disk_pressure;
 mod election_timer;
 mod first_vote;
+mod large_reply;
 mod lead;
 mod leader_view;
 mod lease;

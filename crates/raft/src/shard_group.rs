@@ -365,8 +365,8 @@ impl ShardGroup {
         };
         // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
         inner.replica.check_running()?;
-        if !late.is_empty() && inner.replica.tier().residency().is_some() {
-            late.tier = Some(inner.replica.tier().clone());
+        if !late.is_empty() {
+            late.replica = Some(inner.replica.clone());
         }
         Ok(found)
     }

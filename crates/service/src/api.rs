@@ -19,6 +19,7 @@ use raftcache_core::types::{CallerRequestId, Error, Level, NodeId, RequestId, Sh
 
 use crate::admission::Permit;
 use crate::blocking::Waiters;
+use crate::busy_shards::BusyShards;
 use crate::eviction_forecast::EvictionChanged;
 use crate::feed::{FeedWatch, WatchOptions};
 use crate::shedder::Shedder;
@@ -33,6 +34,8 @@ pub struct Request {
     pub arrived: Instant,
     /// When the caller stops waiting.
     pub deadline: Instant,
+    /// Seconds that the service may add to `deadline`, for a large request or long work; 0 if the caller has set it.
+    pub extension_s: u16,
     /// The trace id that logs carry on every node; 0 if the request is not traced.
     pub trace: u128,
     /// The budget that the response is charged to.
@@ -57,6 +60,11 @@ pub trait Execute:
 
     /// The limits by rate and CPU that all front ends of the node share; `None` if they are off.
     fn shedder(&self) -> Option<Arc<Shedder>>;
+
+    /// The shards that are doing long work.
+    fn busy_shards(&self) -> Arc<BusyShards> {
+        Arc::default()
+    }
 
     /// The blocking commands of this node; `None` if it serves none.
     fn waiters(&self) -> Option<Arc<Waiters>>;

@@ -49,8 +49,10 @@ use crate::api::{
     Scripting,
 };
 use crate::blocking::Waiters;
+use crate::busy_shards::BusyShards;
 use crate::check::{check, choose_read_mode, compress, stamp};
 use crate::cluster_control::ClusterControl;
+use crate::deadlines::split_request;
 use crate::feed::{FeedHub, FeedWatch, WatchOptions};
 use crate::forward::{Forwarder, Links};
 use crate::forwarded::serve_frame;
@@ -134,7 +136,7 @@ impl<G: LocalGroup> Service<G> {
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
         let waiters = Waiters::new(node, router.clone(), &transport, parts.session_seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
-        let learner = Arc::clone(&router);
+        let (learner, busy) = (Arc::clone(&router), Arc::<BusyShards>::default());
         let forwarder = Forwarder::new(Links {
             node,
             transport,
@@ -142,6 +144,7 @@ impl<G: LocalGroup> Service<G> {
             forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
             breakers: Arc::clone(&router.breakers),
+            busy: Arc::clone(&busy),
             batches: AtomicU64::new(1),
             limits: options.forward,
             raft: options.raft.clone(),
@@ -161,6 +164,7 @@ impl<G: LocalGroup> Service<G> {
                 node,
                 router,
                 forwarder,
+                busy,
                 ids: RequestIds::new(parts.session_seed),
                 acknowledger: Acknowledger::new(),
                 abandoned: AbandonedPops::new(&metrics),
@@ -272,6 +276,10 @@ impl<G: LocalGroup> Execute for Service<G> {
 
     fn shedder(&self) -> Option<Arc<Shedder>> {
         self.inner.shedder.clone()
+    }
+
+    fn busy_shards(&self) -> Arc<BusyShards> {
+        Arc::clone(&self.inner.shards.busy)
     }
 
     fn waiters(&self) -> Option<Arc<Waiters>> {
@@ -484,8 +492,7 @@ impl<G: LocalGroup> Inner<G> {
         } else {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
-        let Request { mut operation, request_id, deadline, trace, budget, .. } = request;
-        let caller = Caller { request_id, part: 0, deadline, trace, budget };
+        let (mut operation, caller) = split_request(request, bytes, level, &shards.options.limits);
         let sampled = self.hot_keys.sampler.sample(&operation);
         compress(cache, || shards.router.table().level, &mut operation);
         let result = match operation {

@@ -333,7 +333,15 @@ impl<G: LocalGroup> Inner<G> {
         let limits = Limits { ttl_max: Duration::MAX, ..Limits::default() };
         let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.shards.options.cache };
         let (arrived, budget) = (now(), ReplyBudget::default());
-        let request = Request { operation, request_id: None, arrived, deadline, trace: 0, budget };
+        let request = Request {
+            operation,
+            request_id: None,
+            arrived,
+            deadline,
+            extension_s: 0,
+            trace: 0,
+            budget,
+        };
         self.execute_with(request, (&limits, &cache), None).await
     }
 }

@@ -117,7 +117,7 @@ impl<G: LocalGroup> Shards<G> {
         let mut results = match (server.filter(|_| now() < caller.deadline), &local) {
             (Some(node), Some(local)) if node == self.node => {
                 source.target = Target::Local;
-                self.read_here(local, &queries, consistency, caller).await
+                self.read_here((shard, local), &queries, consistency, caller).await
             }
             (Some(node), _) if node != self.node && self.router.is_connected(node) => {
                 source.target = Target::Remote(node);
@@ -134,6 +134,12 @@ impl<G: LocalGroup> Shards<G> {
             results.extend(Box::pin(self.read_rest(source, rest, consistency, caller)).await);
         }
         results
+    }
+
+    /// Whether the deadline has passed, and no long work extends it.
+    fn has_expired(&self, shard: ShardId, caller: &Caller) -> bool {
+        now() >= caller.deadline
+            && caller.extended(&self.busy, Some(GroupId::of_shard(shard))).is_none()
     }
 
     fn any_remote_replica(&self, shard: ShardId) -> Option<NodeId> {
@@ -159,7 +165,11 @@ impl<G: LocalGroup> Shards<G> {
         let mut results = Placed::with_capacity(queries.len());
         let mut left =
             vec![ReadQueue { source, reads: Placed::whole(queries), answered: 0, split_at: None }];
+        let mut extended = None;
         while let Some(mut queue) = left.pop() {
+            let group = GroupId::of_shard(queue.source.shard);
+            extended = extended.or_else(|| caller.extended(&self.busy, Some(group)));
+            let caller = extended.as_deref().unwrap_or(caller);
             let queries = &queue.reads.items[queue.answered..];
             let Some(first) = queries.first() else { continue };
             let found = self.next_round(&mut queue.source, queries, consistency, caller).await;
@@ -219,7 +229,7 @@ impl<G: LocalGroup> Shards<G> {
     /// The results of the first queries, usually of all.
     async fn read_here(
         &self,
-        local: &G,
+        (shard, local): (ShardId, &G),
         queries: &[Query],
         consistency: Consistency,
         caller: &Caller,
@@ -227,7 +237,9 @@ impl<G: LocalGroup> Shards<G> {
         let (mut answers, freshness) = match local.read(queries, consistency, caller.deadline).await
         {
             Ok(found) => found,
-            Err(error) if now() >= caller.deadline => return vec![Err(error); queries.len()],
+            Err(error) if self.has_expired(shard, caller) => {
+                return vec![Err(error); queries.len()];
+            }
             Err(_) => return Vec::new(),
         };
         if answers.iter().any(|answer| matches!(answer, Answer::NotOwner(_))) {
@@ -311,7 +323,7 @@ impl<G: LocalGroup> Shards<G> {
         let mut attempts = Attempts::of_read();
         let error = match attempts.failed(error) {
             RetryDecision::Fail(error) => error,
-            _ if now() >= caller.deadline => attempts.expired(Some(shard)),
+            _ if self.has_expired(shard, caller) => attempts.expired(Some(shard)),
             RetryDecision::Follow(_) | RetryDecision::Pause => {
                 self.router.forget_leader(GroupId::of_shard(shard), node);
                 self.measures.retried.inc_by(queries.len() as u64);

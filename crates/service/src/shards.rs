@@ -1,27 +1,27 @@
 //! Runs one unit on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
 //! passes.
 
-use std::collections::BTreeSet;
+mod one_shard;
+
 use std::sync::Arc;
 
-use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::SpareMemory;
 use raftcache_base::trace::{self, Stage, Tracer};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
-use raftcache_core::shard::session::Slots;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallerRequestId, Command, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId,
-    Origin, Query, Reason, RequestId, Sent, ShardAnswer, ShardOp, Slot, Write,
+    CallerRequestId, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId, Origin, Query,
+    Reason, RequestId, Sent, ShardAnswer, ShardOp, Slot, Write,
 };
 
 use crate::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use crate::acknowledger::Acknowledger;
 use crate::attempts::{Attempts, RetryDecision, waits_at_leader};
+use crate::busy_shards::BusyShards;
 use crate::forward::Forwarder;
 use crate::hot_keys::mitigator::Mitigator;
 use crate::local_group::LocalGroup;
@@ -43,6 +43,7 @@ pub(crate) struct Shards<G> {
     pub(crate) node: NodeId,
     pub(crate) router: Arc<Router<G>>,
     pub(crate) forwarder: Forwarder,
+    pub(crate) busy: Arc<BusyShards>,
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,
     pub(crate) abandoned: AbandonedPops,
@@ -65,6 +66,8 @@ pub(crate) struct Caller {
     /// separately.
     pub(crate) part: u16,
     pub(crate) deadline: Instant,
+    /// See `Request::extension_s`.
+    pub(crate) extension_s: u16,
     pub(crate) trace: u128,
     /// The budget that the answer is charged to.
     pub(crate) budget: ReplyBudget,
@@ -73,7 +76,8 @@ pub(crate) struct Caller {
 impl Caller {
     /// The context of the node's own operations.
     pub(crate) fn internal(deadline: Instant) -> Self {
-        Caller { request_id: None, part: 0, deadline, trace: 0, budget: ReplyBudget::default() }
+        let budget = ReplyBudget::default();
+        Caller { request_id: None, part: 0, deadline, extension_s: 0, trace: 0, budget }
     }
 }
 
@@ -119,6 +123,8 @@ fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
 /// The state of a unit across its attempts.
 struct Run<'a> {
     unit: &'a Unit,
+    /// The unit's caller, once long work has extended its deadline.
+    extended: Option<Box<Caller>>,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
     /// In its place, the id of an `OpenPop`.
@@ -153,12 +159,12 @@ impl<G: LocalGroup> Shards<G> {
         mut last: Option<&mut Target>,
     ) -> StepResult {
         let mut pop = OpenPop::of(self, unit)?;
-        let (mut run, deadline) =
-            (Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id)), unit.caller.deadline);
+        let mut run = Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id));
         let mut first_time = Some(run.began);
         loop {
             let at = self.router.locate(unit.route);
-            if is_unwanted(unit) || first_time.take().unwrap_or_else(now) >= deadline {
+            let is_late = first_time.take().unwrap_or_else(now) >= run.caller().deadline;
+            if is_unwanted(unit) || is_late && !run.extend(&self.busy, at.as_ref().ok()) {
                 let error = run.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }
@@ -173,7 +179,7 @@ impl<G: LocalGroup> Shards<G> {
                     }
                 }
                 Err(seen) => {
-                    self.router.changed(None, None, seen, deadline).await;
+                    self.router.changed(None, None, seen, run.caller().deadline).await;
                     trace::report_stage(run.began, Stage::Route);
                     continue;
                 }
@@ -239,7 +245,7 @@ impl<G: LocalGroup> Shards<G> {
             Ok(operation) => operation,
             Err(error) => return Some(Err(error)),
         };
-        let caller = &run.unit.caller;
+        let caller = run.caller();
         let answer = match (target, &at.local) {
             (Target::Remote(node), _) => {
                 let to = (at.group, at.shard);
@@ -415,7 +421,7 @@ impl<G: LocalGroup> Shards<G> {
             true => self.router.leaderless_until(),
             false => began + run.attempts.pause(),
         };
-        let until = until.min(run.unit.caller.deadline);
+        let until = until.min(run.caller().deadline);
         let changed = self.router.changed(Some(at), believed, at.seen, until).await;
         trace::report_stage(began, Stage::Route);
         run.doubt_local = !changed && (leaderless || run.doubt_local);
@@ -436,69 +442,6 @@ impl<G: LocalGroup> Shards<G> {
             None => Reason::NoLeader { group },
         }
         .into()
-    }
-
-    /// How many shards own the keys of an operation now.
-    fn shards_of(&self, operation: &ShardOp) -> u64 {
-        let slots = match operation {
-            ShardOp::Write(write) => Slots::of(&write.command).as_slice().to_vec(),
-            ShardOp::Read { query, .. } => query.keys().map(|key| slot_of(key)).collect(),
-            ShardOp::GetOrFill(_) => return 1,
-        };
-        let table = self.router.table();
-        let owners = slots.iter().map(|slot| table.owner(*slot));
-        owners.collect::<BTreeSet<_>>().len() as u64
-    }
-
-    /// Looks up the remembered reply of a retried cross-shard command, which may have been applied while its keys
-    /// belonged to one shard. Any current owner of its slots may have the reply.
-    ///
-    /// # Errors
-    /// The command may have been applied, and its reply is forgotten.
-    pub(crate) async fn first_reply(
-        &self,
-        command: &Command,
-        caller: &Caller,
-    ) -> Result<Option<ShardAnswer>, Error> {
-        if caller.request_id.is_none_or(|caller_id| caller_id.sent == Sent::First) {
-            return Ok(None);
-        }
-        let (slots, table) = (Slots::of(command), self.router.table());
-        let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
-        for shard in owners.collect::<BTreeSet<_>>() {
-            let operation = command.clone().into();
-            let unit = Unit { operation, route: Route::Shard(shard), caller: caller.clone() };
-            match self.run(&unit).await {
-                Err(Error { reason: Reason::NotOwner { .. }, .. }) => {}
-                answer => return answer.map(Some),
-            }
-        }
-        Ok(None)
-    }
-
-    /// `one_shard` for the keys of an operation.
-    #[inline]
-    pub(crate) fn check_one_shard(&self, operation: &ShardOp) -> Result<(), Error> {
-        match operation {
-            ShardOp::Write(write) => {
-                self.one_shard(write.command.key(), write.command.other_keys())
-            }
-            ShardOp::Read { query, .. } => self.one_shard(query.key(), query.other_keys()),
-            ShardOp::GetOrFill(_) => Ok(()),
-        }
-    }
-
-    /// Refuses keys of different shards. If a slot migrates later, the state machine refuses.
-    pub(crate) fn one_shard(&self, key: Option<&Bytes>, others: &[Bytes]) -> Result<(), Error> {
-        if others.is_empty() {
-            return Ok(());
-        }
-        let table = self.router.table();
-        let owners = key.into_iter().chain(others).map(|key| table.owner(slot_of(key)));
-        match owners.collect::<BTreeSet<_>>().len() as u64 {
-            1 => Ok(()),
-            shards => Err(Reason::CrossShard { shards }.into()),
-        }
     }
 
     /// The routing table, once shards are placed.
@@ -526,6 +469,7 @@ impl<'a> Run<'a> {
         };
         Run {
             unit,
+            extended: None,
             issued: None,
             pop_id,
             began: now(),
@@ -536,6 +480,21 @@ impl<'a> Run<'a> {
             leader_only: false,
             without_quorum: Vec::new(),
         }
+    }
+
+    fn caller(&self) -> &Caller {
+        self.extended.as_deref().unwrap_or(&self.unit.caller)
+    }
+
+    /// Extends a deadline that has passed during long work. False if the run must end.
+    #[cold]
+    fn extend<G>(&mut self, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
+        // A unit that began late has waited for an earlier one of its request, on any shard.
+        let group = at.map(|at| at.group).filter(|_| self.began < self.unit.caller.deadline);
+        let Some(caller) = self.caller().extended(busy, group) else { return false };
+        // The last node was slow, and has not failed.
+        (self.extended, self.avoid) = (Some(caller), None);
+        now() < self.caller().deadline
     }
 
     /// Whether any replica may serve it.

@@ -87,6 +87,8 @@ pub enum FrameKind {
     Relay = 30,
     /// The sender's disk is nearly full. Sent from level 3 on.
     LowSpace = 31,
+    /// The sender's replica of the group is doing long work. Sent from level 3 on.
+    LongWork = 32,
 }
 
 impl FrameKind {
@@ -118,6 +120,7 @@ impl FrameKind {
             23 => FrameKind::Feed,
             30 => FrameKind::Relay,
             31 => FrameKind::LowSpace,
+            32 => FrameKind::LongWork,
             _ => return None,
         })
     }

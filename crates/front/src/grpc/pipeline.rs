@@ -276,6 +276,7 @@ async fn answer(
         command: None,
         client: None,
         continues: false,
+        is_default_deadline: timeout.is_none() && stream_deadline.is_none(),
     };
     let operation = request.operation.ok_or_else(|| {
         validate::invalid("operation", "is missing, or of a kind that this node does not know")

@@ -131,6 +131,7 @@ impl CacheGrpc {
             command: None,
             client: None,
             continues: false,
+            is_default_deadline: info.timeout.is_none(),
             authorization: Authorization::Header(authorization(metadata.as_ref())),
             activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

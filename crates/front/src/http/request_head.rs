@@ -84,6 +84,7 @@ impl RequestHead {
             command: None,
             client: None,
             continues: false,
+            is_default_deadline: timeout.is_none(),
             authorization: Authorization::Header(authorization(self.headers())),
             activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

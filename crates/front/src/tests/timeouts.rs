@@ -180,6 +180,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             command: None,
             client: None,
             continues: false,
+            is_default_deadline: false,
             activity: Some(&activity),
             authorization: Default::default(),
         };

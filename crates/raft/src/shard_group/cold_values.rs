@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::tiered::{PinnedValue, StoredValue, TieredValue};
+use raftcache_core::types::limits::VALUE_BYTES_MAX;
 use raftcache_core::types::{Batch, Error, Write};
 use tokio::sync::SemaphorePermit;
 
@@ -41,6 +42,11 @@ impl ShardGroup {
         if let Some(pin) = value.cold().map(TieredValue::pin) {
             self.inner.replica.tier().load_for_read(&unloaded([&pin]), deadline).await?;
             value.fill(pin.value().resident().expect("it is pinned and loaded"));
+        }
+        let bytes = value.plain_len();
+        if bytes > VALUE_BYTES_MAX {
+            let join = move || value.into_plain();
+            return Box::pin(self.inner.replica.build_reply(bytes, false, deadline, join)).await;
         }
         Ok(value.into_plain())
     }

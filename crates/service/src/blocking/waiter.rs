@@ -414,7 +414,15 @@ pub async fn run_blocking(
         };
         let (arrived, budget) = (now(), Default::default());
         let deadline = options.deadline.unwrap_or(arrived + Duration::from_millis(DEADLINE_MS_MAX));
-        let request = crate::Request { operation, request_id, arrived, deadline, trace: 0, budget };
+        let request = crate::Request {
+            operation,
+            request_id,
+            arrived,
+            deadline,
+            extension_s: 0,
+            trace: 0,
+            budget,
+        };
         if let Some(reply) = waiter.finish(Box::pin(service.execute(request)).await)? {
             return Ok(reply);
         }

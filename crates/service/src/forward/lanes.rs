@@ -35,6 +35,7 @@ use tracing::Instrument;
 use super::payload::{LARGE_BYTES, Outgoing, Payload, is_cold, keep_unknown, lost};
 use crate::attempts::lacks_space;
 use crate::breakers::PeerBreakers;
+use crate::busy_shards::BusyShards;
 use crate::reply_sizes::Reservation;
 use crate::service_options::ForwardLimits;
 
@@ -47,6 +48,7 @@ pub(crate) struct Links {
     /// Called with the epoch of every answer.
     pub(crate) learn_epoch: Box<dyn Fn(RoutingEpoch) + Send + Sync>,
     pub(crate) breakers: Arc<PeerBreakers>,
+    pub(crate) busy: Arc<BusyShards>,
     /// Number of the last frame.
     pub(crate) batches: AtomicU64,
     pub(crate) limits: ForwardLimits,
@@ -214,7 +216,7 @@ impl Lanes {
                 self.held_back.insert(id);
                 break;
             }
-            let sent = take_frame(lane, &self.links.raft);
+            let sent = take_frame(lane, &self.links.raft, self.links.busy.busy_until(id.0));
             if sent.is_empty() {
                 break;
             }
@@ -240,7 +242,9 @@ impl Lanes {
         // A slow disk or a large request must not open the breaker for the others.
         if id.2 < LaneKind::Cold && !matches!(answer, Err(transport::Error::Unreachable { .. })) {
             let is_answered = !matches!(answer, Err(transport::Error::NoAnswer { .. }));
-            self.links.breakers.record(self.to, is_answered);
+            if is_answered || self.links.busy.busy_until(id.0) < Some(sent_at) {
+                self.links.breakers.record(self.to, is_answered);
+            }
         }
         let mut times = FrameTimes { sent: sent_at, served: ServedTimes::default() };
         let answers = self.answers(id, shard, operation_count(&sent), answer, &mut times.served);
@@ -352,8 +356,13 @@ fn deliver(
     again
 }
 
-/// Dequeues the operations of one frame. Drops abandoned ones, and refuses those that waited too long.
-fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
+/// Dequeues the operations of one frame. Drops abandoned ones, and refuses those that waited too long. The wait
+/// before `busy_until` was for long work, and is no overload.
+fn take_frame(
+    lane: &mut Lane,
+    limits: &RaftSettings,
+    busy_until: Option<Instant>,
+) -> Vec<Outgoing> {
     let (mut taken, mut positions, mut bytes) = (Vec::new(), 0, 0);
     let (mut known, mut guessed) = (0_usize, 0_usize);
     while let Some(next) = lane.queued.front() {
@@ -375,11 +384,12 @@ fn take_frame(lane: &mut Lane, limits: &RaftSettings) -> Vec<Outgoing> {
         if outgoing.reply.is_closed() {
             continue;
         }
+        let waits_since = busy_until.map_or(outgoing.queued_at, |at| at.max(outgoing.queued_at));
         // A resent operation waited for a response, not in the queue.
         if !outgoing.claim.is_sent()
             && outgoing.reservation.is_none()
             && !outgoing.is_large
-            && let Err(error) = lane.delay.take(outgoing.queued_at, 1)
+            && let Err(error) = lane.delay.take(waits_since, 1)
         {
             refuse(outgoing, error);
             continue;

@@ -383,6 +383,7 @@ pub(crate) fn set(key: &str, ms: u64) -> Request {
         request_id: None,
         arrived: now(),
         deadline: now() + Duration::from_millis(ms),
+        extension_s: 0,
         trace: 0,
         budget: ReplyBudget::default(),
     }
@@ -398,6 +399,7 @@ pub(crate) fn get(key: &str, consistency: Consistency, ms: u64) -> Request {
         request_id: None,
         arrived: now(),
         deadline: now() + Duration::from_millis(ms),
+        extension_s: 0,
         trace: 0,
         budget: ReplyBudget::default(),
     }

@@ -19,6 +19,7 @@ fn request(operation: Operation, ms: u64) -> Request {
         request_id: None,
         arrived: now(),
         deadline,
+        extension_s: 0,
         trace: 0,
         budget: ReplyBudget::default(),
     }

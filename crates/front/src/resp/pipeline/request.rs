@@ -119,6 +119,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             command: Some(self.command_name()),
             client: None,
             continues: false,
+            is_default_deadline: true,
             activity: self.activity,
             authorization: Authorization::default(),
         }
