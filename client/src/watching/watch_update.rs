@@ -71,7 +71,7 @@ pub struct WatchEvent {
     pub key_type: String,
     /// The key's version, for conditional writes.
     pub version: u64,
-    /// The new value of a string, if the watch has values.
+    /// The new value of a string of up to 1 MiB, if the watch has values.
     pub value: Option<Value>,
     /// When the key expires, in milliseconds since 1970.
     pub expire_at_ms: Option<u64>,

@@ -7,9 +7,11 @@
 use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::shard::machine::byte_range;
 use raftcache_core::types::limits::TRANSACTION_REPLY_BYTES_MAX;
+use raftcache_core::types::limits::VALUE_BYTES_MAX;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, FillAnswer, Inspect, Origin, Query, Reason,
+    Answer, Command, Consistency, Error, FillAnswer, GetRange, Inspect, Origin, Query, Reason,
     TransactionStep, Write,
 };
 
@@ -27,7 +29,7 @@ pub(crate) async fn lengths<G: LocalGroup>(
     writes: &[Write],
     deadline: Instant,
 ) -> Vec<usize> {
-    let inspect = |key: &Bytes| Query::Inspect(Inspect { key: key.clone() });
+    let inspect = |(key, _): (&Bytes, _)| Query::Inspect(Inspect { key: key.clone() });
     let queries: Vec<Query> = writes.iter().flat_map(returned_keys).map(inspect).collect();
     if queries.is_empty() {
         return writes.iter().map(unknown_reply_bytes).collect();
@@ -41,8 +43,15 @@ pub(crate) async fn lengths<G: LocalGroup>(
         }
         _ => 0,
     });
-    let mut of_write =
-        |write: &Write| -> usize { lengths.by_ref().take(returned_keys(write).count()).sum() };
+    let returned = |range: Option<&GetRange>, length: usize| match range {
+        Some(range) if length > VALUE_BYTES_MAX => byte_range(length, range.start, range.end).len(),
+        // Below level 3, apply counts the whole value.
+        _ => length,
+    };
+    let mut of_write = |write: &Write| -> usize {
+        let keys = returned_keys(write).zip(&mut lengths);
+        keys.map(|((_, range), length)| returned(range, length)).sum()
+    };
     writes.iter().map(|write| of_write(write) + unknown_reply_bytes(write)).collect()
 }
 
@@ -56,16 +65,17 @@ pub(crate) fn returns_value(write: &Write) -> bool {
     returned_keys(write).next().is_some() || unknown_reply_bytes(write) > 0
 }
 
-fn returned_keys(write: &Write) -> impl Iterator<Item = &Bytes> {
+/// Each with its query, if only a range is returned.
+fn returned_keys(write: &Write) -> impl Iterator<Item = (&Bytes, Option<&GetRange>)> {
     let steps = match &write.command {
         Command::Transaction(transaction) => &transaction.steps[..],
         _ => &[],
     };
-    write
-        .command
-        .returned_key()
-        .into_iter()
-        .chain(steps.iter().filter_map(TransactionStep::returned_key))
+    let of_steps = steps.iter().filter_map(|step| match step {
+        TransactionStep::Read(Query::GetRange(range)) => Some((&range.key, Some(range))),
+        _ => Some((step.returned_key()?, None)),
+    });
+    write.command.returned_key().map(|key| (key, None)).into_iter().chain(of_steps)
 }
 
 /// Whether a write may have been applied before. It then gets its remembered reply, whatever the size.

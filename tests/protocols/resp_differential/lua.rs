@@ -161,8 +161,10 @@ async fn a_bit_beyond_our_value_limit_is_refused() {
     let Some(redis) = Redis::start().await else { return };
     let (_node, port) = node().await;
     let mut pair = Pair::connect(port, redis.port).await;
-    pair.run(&words("SETBIT k 8388607 1")).await.unwrap();
-    let beyond = words("SETBIT k 8388608 1");
+    for line in ["SETBIT k 10000000 1", "APPEND k x", "BITCOUNT k", "BITPOS k 1", "GET k"] {
+        pair.run(&words(line)).await.unwrap();
+    }
+    let beyond = words("SETBIT k 536870912 1");
     assert_eq!(pair.theirs.ask(&beyond).await.integer(), Some(0));
     let expected = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     assert_eq!(pair.ours.ask(&beyond).await.error(), Some(expected));

@@ -31,10 +31,12 @@ pub struct Inventory {
     pub database_max: Database,
     /// The collections that a restore would write.
     pub collections: u64,
-    /// Logical bytes of the largest of them.
+    /// Logical bytes of the largest of them, or of a larger paged string.
     pub largest_collection_bytes: u64,
     /// The compressed values that a restore would write.
     pub compressed: u64,
+    /// The same for paged strings.
+    pub paged: u64,
 }
 
 impl Inventory {
@@ -47,6 +49,7 @@ impl Inventory {
             collections: 0,
             largest_collection_bytes: 0,
             compressed: 0,
+            paged: 0,
         }
     }
 
@@ -72,10 +75,12 @@ impl Inventory {
 
     /// Refuses a cluster whose level lacks a type or a database of the backup.
     pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
-        for (count, what) in
-            [(self.collections, "collections"), (self.compressed, "compressed values")]
-        {
-            if let (1.., Err(error)) = (count, level.allows(Level::TWO)) {
+        for (count, what, needed) in [
+            (self.collections, "collections", Level::TWO),
+            (self.compressed, "compressed values", Level::TWO),
+            (self.paged, "strings above 1 MiB", Level::THREE),
+        ] {
+            if let (1.., Err(error)) = (count, level.allows(needed)) {
                 return Err(Error::Usage(format!(
                     "the backup has {count} {what}: {error} (not restored)"
                 )));
@@ -96,7 +101,7 @@ impl Inventory {
             return Ok(());
         }
         Err(Error::Usage(format!(
-            "the backup has a collection of {bytes} bytes, and the limit is {bytes_max}. Raise the shard size \
+            "the backup has a value of {bytes} bytes, and the limit is {bytes_max}. Raise the shard size \
              (cluster.shard_size_max) and any cluster.shard_memory_max, \
              or pass --allow-eviction to restore the other keys (not restored)"
         )))
@@ -121,8 +126,9 @@ impl Inventory {
             if !entry.is_lock() && entry.is_alive(now_ms) {
                 self.database_max = self.database_max.max(entry.database());
                 self.compressed += u64::from(entry.kind.is_compressed());
-                if entry.is_collection() {
-                    self.collections += 1;
+                self.paged += u64::from(entry.is_paged());
+                self.collections += u64::from(entry.is_collection());
+                if entry.is_collection() || entry.is_paged() {
                     self.largest_collection_bytes =
                         self.largest_collection_bytes.max(entry.bytes());
                 }

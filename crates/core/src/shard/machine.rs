@@ -44,7 +44,7 @@ pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry, ExportedForm};
 pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;
-pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX};
+pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
 pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, ScriptsRun};
 

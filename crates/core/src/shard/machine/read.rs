@@ -38,7 +38,7 @@ pub struct Due(pub u64);
 pub const TTL_LAG_MS_MAX: u64 = 500;
 
 /// Bytes from `start` to `end`, both included, of a value: `Query::GetRange`.
-pub(super) fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
+pub fn byte_range(len: usize, start: i64, end: i64) -> Range<usize> {
     let len = i64::try_from(len).expect("values are bounded");
     let from_end = |at: i64| if at < 0 { at.saturating_add(len).max(0) } else { at };
     // Two negative bounds in the wrong order give an empty range, even if both lie before the value.

@@ -13,6 +13,7 @@ mod hash_pops;
 mod layout;
 mod level_change;
 mod long_budgets;
+mod long_strings;
 pub(crate) mod model;
 mod pinned_replies;
 pub(crate) mod policies;

@@ -17,7 +17,8 @@ use super::script_batch::expected_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
-    Call, CallEffect, Command, Condition, Fill, Query, Set, Transaction, TransactionStep, Write,
+    Call, CallEffect, Command, Condition, Fill, Level, Query, Set, Transaction, TransactionStep,
+    Write,
 };
 
 /// Most bytes that an entry holds beside the key and the value of its command: a counter's digits, the times of a
@@ -125,6 +126,23 @@ impl Machine {
         }
     }
 
+    /// The part of a write's `growth_to` that earlier writes have counted in `padded`. Without it, a pipeline that builds
+    /// a bitmap would ask for the bitmap's size once for each bit.
+    #[inline(never)]
+    fn repeated_padding(&self, command: &Command, padded: &mut BTreeMap<Bytes, usize>) -> u64 {
+        let (key, length) = match command {
+            _ if self.level < Level::THREE => return 0,
+            Command::SetRange(range) => (&range.key, range.offset),
+            Command::Call(call) if call.keys.len() == 1 => (&call.keys[0], call.length_max as u64),
+            _ => return 0,
+        };
+        let added = self.growth_to(Some(key), length);
+        let counted = padded.entry(key.clone()).or_default();
+        let repeated = added.min(*counted);
+        *counted = added.max(*counted);
+        repeated as u64
+    }
+
     /// 0 unless the key holds a paged string.
     fn paged_len(&self, key: &[u8]) -> usize {
         self.live_entry(key).filter(|entry| entry.is_paged()).map_or(0, |entry| entry.value_len())
@@ -169,6 +187,7 @@ impl Machine {
         }
         // A copy may be of a value that an earlier one of these writes makes.
         let (mut largest, mut saved, mut moved) = (0, 0, 0);
+        let mut padded = BTreeMap::new();
         let mut add = |command: &Command| {
             let mut bytes = self.growth_of(command, largest);
             // Likewise, a write may store an earlier one's compressed value plain.
@@ -182,8 +201,13 @@ impl Machine {
                     saved = saved.max(self.saved_bytes(&copy.key));
                     // An edit may build a renamed string again, which `growth_to` takes for present.
                     moved += self.paged_len(&copy.key) as u64;
+                    padded.remove(&copy.key);
                 }
-                _ if stores_plain(command) => bytes += saved + std::mem::take(&mut moved),
+                _ if stores_plain(command) => {
+                    bytes += saved + std::mem::take(&mut moved);
+                    largest = largest.max(bytes);
+                    return bytes - self.repeated_padding(command, &mut padded);
+                }
                 _ => {}
             }
             largest = largest.max(bytes);

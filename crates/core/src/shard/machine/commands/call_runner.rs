@@ -13,7 +13,8 @@ use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
 use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
-    Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RequestLimits, RespValue,
+    Answer, Call, CallEffect, CallOrigin, Level, PackedResp, Refusal, Reply, RequestLimits,
+    RespValue,
 };
 
 type FunctionResult = Result<RespValue, RespValue>;
@@ -91,7 +92,9 @@ impl Machine {
     ) -> (FunctionResult, bool) {
         self.note_pop(call, version);
         self.feed_call(call);
-        self.evicting_others_after(call.target().map(|key| &key[..]), |machine| {
+        let is_string = call.effect == CallEffect::Strings && self.level >= Level::THREE;
+        let written = if is_string { call.keys.first() } else { call.target() };
+        self.evicting_others_after(written.map(|key| &key[..]), |machine| {
             let mut scope = CallScope::new(machine, call, meter, version);
             (run(&mut scope, &call.keys, &call.args), scope.has_written)
         })
@@ -289,7 +292,6 @@ mod tests {
     use crate::redis::call::{Db, Ttl};
     use crate::shard::machine::commands::tests::{get, version};
     use crate::shard::machine::tests::config;
-    use crate::types::Level;
 
     /// Writes all its keys, and counts those that exist afterwards.
     fn write_all(db: &mut dyn Db, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {

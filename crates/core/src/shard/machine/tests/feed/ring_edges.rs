@@ -215,3 +215,18 @@ fn long_values_push_out_only_the_readers_that_need_them() {
         assert_eq!((value.data.len(), &value.data[22..25]), (1_000_001, &[0xff, 0xc0, 0][..]));
     }
 }
+
+#[test]
+fn a_watcher_gets_a_paged_string_without_its_value() {
+    for mode in [FeedMode::Changes, FeedMode::Replication] {
+        let mut machine = recording(long_strings::level_three(), mode);
+        let from = end(&machine);
+        must(&mut machine, "setbit k 10000000 1");
+        must(&mut machine, "append k x");
+        let list = Some(ListRequest { slots: SlotSet::all(), first: 0 });
+        let mut reply = read(&machine, &FeedRequest { list, ..request(from, Detail::Values) });
+        let listed = reply.head.take().unwrap().page.unwrap().keys;
+        let seen = key_effects(reply).chain(listed).map(|of| (of.value_type, of.content));
+        assert_eq!(Vec::from_iter(seen), vec![(ValueType::String, Content::None); 3]);
+    }
+}

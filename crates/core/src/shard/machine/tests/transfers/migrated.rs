@@ -3,6 +3,7 @@ use bytes::BytesMut;
 use super::*;
 use crate::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use crate::shard::machine::MigrationLag;
+use crate::shard::machine::tests::long_strings::fill_long;
 use crate::types::slot::slot_of;
 use crate::types::{
     Command, Flush, Migrate, MigrationId, MigrationStep, Part, Reply, RoutingEpoch, SlotSet,
@@ -223,4 +224,19 @@ fn a_target_of_level_1_stages_no_collection() {
             assert!(!log(&mut target, MigrationStep::Stage(part)));
         }
     }
+}
+
+#[test]
+fn a_paged_string_moves_under_edits() {
+    let mut source = started(MachineConfig { level: Level::THREE, ..level_2() });
+    fill_long(&mut source, "{t}filled");
+    must(&mut source, "setbit {t}k 10000000 1");
+    let (mut moving, mut edits) = (SlotMove::begin(source), 0);
+    moving.target.level = Level::THREE;
+    moving.catch_up(&mut |source| {
+        edits += 1;
+        must(source, &format!("setrange {{t}}k {edits}000 x"));
+    });
+    must(&mut moving.source, "append {t}k last");
+    assert!(moving.finish() < 100_000);
 }

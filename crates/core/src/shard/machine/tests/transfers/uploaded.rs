@@ -1,6 +1,7 @@
 use bytes::BytesMut;
 
 use super::*;
+use crate::shard::machine::tests::long_strings::{fill_long, level_three};
 use crate::shard::machine::tests::{apply, at};
 use crate::shard::machine::{ExportLimits, ExportedForm};
 use crate::shard::pieces::PieceSource;
@@ -131,4 +132,22 @@ fn a_collection_that_cannot_be_stored_is_refused_at_its_first_piece() {
     let mut full = of_bytes(1 << 20).with_eviction(protect);
     (0..95).for_each(|n| must(&mut full, &format!("set {n} {n:010000}")));
     assert_eq!(refusal(full), Refusal::OutOfMemory);
+}
+
+#[test]
+fn a_paged_string_is_restored_in_pieces_from_level_3_on() {
+    let mut source = level_three();
+    fill_long(&mut source, "k");
+    let mut places = source.ids_in_eviction_order().into_iter().peekable();
+    let limits = ExportLimits { writes_max: 9, bytes_max: 1 << 20 };
+    let batch = source.export(&mut places, 0, 0, limits).fill_blocking();
+    let ExportedForm::Tree(tree) = &batch[0].form else { panic!("one piece") };
+    let (mut old, mut new) = (started(level_2()), level_three());
+    for piece in all_pieces(PieceSource::new(tree.clone())) {
+        assert_eq!(needed(&send(&mut old, b"k", &piece)), Some(0));
+        send(&mut new, b"k", &piece);
+    }
+    let [exported, restored] = [&source, &new].map(|machine| machine.entry(b"k").unwrap());
+    assert!(restored.value() == exported.value());
+    assert_eq!((restored.kind, restored.refill()), (exported.kind, None));
 }

@@ -1,6 +1,7 @@
 //! An edit costs a follower about what it changes.
 
 use super::*;
+use crate::shard::machine::tests::long_strings::fill_long;
 
 /// Runs the lines, syncs the follower without a listing, and returns the bytes that it logs.
 fn logged_bytes(source: &mut SourceShard, follower: &mut Machine, lines: &[String]) -> usize {
@@ -118,4 +119,22 @@ fn the_cold_base_of_a_delta_is_pinned_before_apply() {
         assert_eq!(follower.pin_values(&at(0, writes)).len(), pinned, "{line}");
     }
     source.sync(&mut follower);
+}
+
+#[test]
+fn a_paged_string_is_copied_once_and_then_patched() {
+    let mut source = SourceShard::with_keys(0);
+    source.must("setbit k 10000000 1");
+    let mut follower = source.synced();
+    for template in ["expire k N00", "setbit k N00000 1", "setrange k N0000 text", "append k N"] {
+        let bytes = logged_bytes(&mut source, &mut follower, &numbered(template, 20));
+        assert!(bytes < 20 * 300, "{template}: {bytes}");
+    }
+    for line in ["setbit k 20000000 1", "rename k other", "set other short"] {
+        logged_bytes(&mut source, &mut follower, &[line.to_owned()]);
+    }
+    fill_long(&mut source.machine, "k");
+    source.send(&mut follower).unwrap();
+    assert_eq!(follower.entry(b"k").unwrap().refill(), None, "it is in the source's log time");
+    assert!(logged_bytes(&mut source, &mut follower, &numbered("append k N", 1)) < 1_000);
 }
