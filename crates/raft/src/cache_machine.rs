@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raftcache_core::codec::part_record::{ShardEntry, check_entry_format};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::snapshot_record::Chunk;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
 use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::wire;
@@ -108,6 +109,10 @@ impl StateMachine for Machine {
         Machine::take_over(self, old);
     }
 
+    fn vacant(&self) -> Option<Self> {
+        Some(Machine::vacant(self))
+    }
+
     fn digest(&self) -> u64 {
         Machine::digest(self)
     }
@@ -140,6 +145,10 @@ impl Restorer for MachineRestorer {
 
     fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error> {
         MachineRestorer::push(self, chunk)
+    }
+
+    fn check(chunk: Bytes) -> Result<(), wire::Error> {
+        Chunk::open(chunk).map(drop)
     }
 
     fn set_tier(&mut self, usage: Arc<TierUsage>) {

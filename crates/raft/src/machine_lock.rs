@@ -39,7 +39,11 @@ pub struct MachineLock<M> {
     freed: Notify,
     /// Calls of `read` and `write` that found the machine busy.
     blocked: AtomicU64,
-    /// How long a long entry takes under virtual time.
+    /// One more than the applied index at the last `vacate`. Invariant: only grows.
+    vacated_below: AtomicU64,
+    /// The digest at that index.
+    vacated_digest: AtomicU64,
+    /// How long a long entry, or the load of a large snapshot, takes under virtual time.
     #[cfg(any(test, feature = "testing"))]
     pub(crate) simulated_ms: AtomicU64,
 }
@@ -62,6 +66,8 @@ impl<M> MachineLock<M> {
             published: Mutex::default(),
             freed: Notify::new(),
             blocked: AtomicU64::new(0),
+            vacated_below: AtomicU64::new(0),
+            vacated_digest: AtomicU64::new(0),
             #[cfg(any(test, feature = "testing"))]
             simulated_ms: AtomicU64::new(0),
         }
@@ -149,6 +155,23 @@ impl<M> MachineLock<M> {
         self.figure(|state| state.applied, |_, applied| applied)
     }
 
+    /// Whether a read at this applied index may have seen a vacant machine (`snapshot::replace`). Ask after the read.
+    #[inline]
+    pub(crate) fn was_vacated(&self, index: u64) -> bool {
+        index < self.vacated_below.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_vacant(&self) -> bool {
+        self.was_vacated(self.applied().map_or(0, |id| id.index))
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) async fn simulate_long_work(&self) {
+        if let ms @ 1.. = self.simulated_ms.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+        }
+    }
+
     /// Waits until the machine is not busy.
     pub async fn free(&self) {
         while self.is_busy() {
@@ -179,7 +202,29 @@ impl<M> MachineLock<M> {
 
 impl<M: StateMachine> MachineLock<M> {
     pub fn summary(&self) -> Summary {
-        self.figure(|state| state.machine.summary(), |summary, _| summary.clone())
+        let live = |state: &AppliedMachine<M>| {
+            let mut summary = state.machine.summary();
+            if state.applied.is_some_and(|id| self.was_vacated(id.index)) {
+                // Replicas are compared by applied index and digest (INV-3).
+                summary.digest = self.vacated_digest.load(Ordering::Relaxed);
+            }
+            summary
+        };
+        self.figure(live, |summary, _| summary.clone())
+    }
+
+    /// Replaces the machine by a vacant one, and returns it. A snapshot of a higher index must follow. A stopped replica
+    /// keeps its machine, which `Replica::leave_snapshot` saves.
+    pub(crate) fn vacate(&self) -> Option<Box<M>> {
+        let mut state = self.write();
+        let index = state.applied.filter(|_| !state.stopped)?.index;
+        let mut vacant = state.machine.vacant()?;
+        self.vacated_digest.store(state.machine.digest(), Ordering::Relaxed);
+        self.vacated_below.store(index + 1, Ordering::Release);
+        vacant.take_over(&state.machine);
+        vacant.skip_to(index);
+        state.installs += 1;
+        Some(Box::new(std::mem::replace(&mut state.machine, vacant)))
     }
 
     pub fn live_bytes(&self) -> u64 {
@@ -197,9 +242,7 @@ impl<M: StateMachine> MachineLock<M> {
         self.publish(Some((self.applied(), self.summary())));
         let (this, busy) = (Arc::clone(self), BusyGuard(Arc::clone(self)));
         #[cfg(any(test, feature = "testing"))]
-        if let ms @ 1.. = self.simulated_ms.load(Ordering::Relaxed) {
-            tokio::time::sleep(Duration::from_millis(ms)).await;
-        }
+        self.simulate_long_work().await;
         let work = move || {
             let mut state = this.state.write();
             // Dropped before the lock: once a reader has seen the entry, none may get the figures from before it.

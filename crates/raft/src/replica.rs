@@ -198,7 +198,7 @@ impl<M: StateMachine> Replica<M> {
         let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage);
         let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
         let (machine, builds, life) = (store.shared(), store.builds(), store.life());
-        let store = store.with_tier(&tier).with_long_work(&deps.long_work);
+        let store = store.with_tier(&tier).with_long_work(&deps.long_work).paced_by(&log);
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,

@@ -365,6 +365,10 @@ impl ShardGroup {
         };
         // Checked after the read: a stopped replica may hold uncommitted entries (`Replica::leave_snapshot`).
         inner.replica.check_running()?;
+        inner
+            .replica
+            .check_not_vacated(found.1.index)
+            .map_err(|error| elsewhere(error, consistency))?;
         if !late.is_empty() {
             late.replica = Some(inner.replica.clone());
         }
@@ -559,4 +563,15 @@ impl ShardGroup {
 
 fn late() -> Error {
     Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()
+}
+
+/// Sends a read that any replica may answer to another one.
+#[cold]
+fn elsewhere(error: Error, consistency: Consistency) -> Error {
+    let staleness_ms_max = match consistency {
+        Consistency::Stale => u64::MAX,
+        Consistency::Bounded { staleness_ms_max } => staleness_ms_max,
+        Consistency::Linearizable | Consistency::Quorum | Consistency::Lease => return error,
+    };
+    Reason::TooStale { age_ms: u64::MAX, staleness_ms_max }.into()
 }

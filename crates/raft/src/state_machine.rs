@@ -87,6 +87,11 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// effect on the replica.
     fn take_over(&mut self, _old: &Self) {}
 
+    /// An empty stand-in for the time in which a snapshot is loaded; `None` if the machine is always small.
+    fn vacant(&self) -> Option<Self> {
+        None
+    }
+
     /// Order-independent hash of the replicated state (INV-3).
     fn digest(&self) -> u64;
 
@@ -122,6 +127,11 @@ pub trait Restorer: Default + Send + 'static {
     type Machine;
 
     fn push(&mut self, chunk: Bytes) -> Result<(), wire::Error>;
+
+    /// Checks a chunk's checksum and format, and keeps nothing.
+    fn check(_chunk: Bytes) -> Result<(), wire::Error> {
+        Ok(())
+    }
 
     /// Lets the machine's values spill. Call it before the first chunk.
     fn set_tier(&mut self, _usage: Arc<TierUsage>) {}

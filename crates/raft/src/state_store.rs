@@ -21,6 +21,8 @@ use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use crate::deferred_drop::drop_elsewhere;
 use crate::digests::Digests;
 use crate::entry_timer::EntryTimer;
+use crate::log::entry_codec::entry_bytes;
+use crate::log::store::LogStore;
 use crate::long_work::LongWork;
 use crate::machine_lock::MachineLock;
 use crate::metrics::RaftMetrics;
@@ -28,6 +30,8 @@ use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
 use crate::snapshot::data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use crate::snapshot::install::{check_install, restore_file};
 use crate::snapshot::meta::encode_meta;
+use crate::snapshot::pace::{WalkPace, WalkState};
+use crate::snapshot::replace::vacate_and_load;
 use crate::state_machine::{Applied, Removed, StateMachine};
 use crate::tier::replica_tier::ReplicaTier;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
@@ -63,6 +67,10 @@ pub struct StateStore<M: StateMachine> {
     promised: Option<LogId>,
     /// The last build that was started for a follower.
     on_demand_build: Option<OnDemandBuild>,
+    /// Has the budget of a walk.
+    log: Option<LogStore>,
+    /// Of the last walk, until apply finds that it has ended.
+    pace: Option<Arc<WalkPace>>,
 }
 
 impl<M: StateMachine> StateStore<M> {
@@ -98,6 +106,8 @@ impl<M: StateMachine> StateStore<M> {
             on_demand: false,
             promised: None,
             on_demand_build: None,
+            log: None,
+            pace: None,
         }
     }
 
@@ -125,6 +135,10 @@ impl<M: StateMachine> StateStore<M> {
         StateStore { long_work: long_work.clone(), ..self }
     }
 
+    pub(crate) fn paced_by(self, log: &LogStore) -> Self {
+        StateStore { log: Some(log.clone()), ..self }
+    }
+
     pub fn builds(&self) -> Arc<BuildStatus> {
         Arc::clone(&self.builds)
     }
@@ -150,6 +164,14 @@ impl<M: StateMachine> StateStore<M> {
                 self.files.offload(move || writer.publish()).await?;
                 Ok(*machine)
             }
+            SnapshotData::Verified { writer, file } => {
+                // Published last, so that a restart never finds a snapshot that cannot be loaded.
+                let loaded =
+                    Box::pin(vacate_and_load(self.key, &self.shared, &self.files, file)).await;
+                let machine = loaded.map_err(|error| self.tier.stop_unreadable(&error))?;
+                self.files.offload(move || writer.publish()).await?;
+                Ok(*machine)
+            }
             SnapshotData::Nothing | SnapshotData::Building(_) => {
                 Err(io::Error::other("no snapshot was built"))
             }
@@ -170,12 +192,15 @@ impl<M: StateMachine> StateStore<M> {
     }
 
     /// Call between applies: the builder walks the state exactly at `applied`.
-    fn builder(&self, walks: bool) -> SnapshotBuilder<M> {
+    fn builder(&mut self, walks: bool) -> SnapshotBuilder<M> {
+        let budget = self.log.as_ref().and_then(LogStore::snapshot_memory_bytes);
+        let pace = Arc::new(WalkPace::new(budget.unwrap_or(u64::MAX)));
         let mut state = self.shared.write();
         let steps = self.counted.as_ref().map(|metrics| metrics.snapshot_step_seconds.clone());
         if walks {
             let _timed = steps.as_ref().map(Histogram::start_timer);
             state.machine.snapshot_begin();
+            self.pace = Some(Arc::clone(&pace));
         }
         let meta =
             SnapshotMeta { last_log_id: state.applied, last_membership: state.membership.clone() };
@@ -191,8 +216,26 @@ impl<M: StateMachine> StateStore<M> {
             installs: state.installs,
             installing: Arc::clone(&self.installing),
             walks,
+            pace,
             steps,
         }
+    }
+
+    /// Waits until the walk lets an entry of `bytes` apply. Abandons a stuck walk, which frees its memory.
+    async fn keep_pace(&mut self, bytes: u64) {
+        let Some(pace) = &self.pace else { return };
+        match pace.admit(bytes).await {
+            WalkState::Running => return,
+            WalkState::Ended => {}
+            WalkState::Abandoned => {
+                let mut state = self.shared.write();
+                // Otherwise the walk is that of `Replica::leave_snapshot`.
+                if !state.stopped {
+                    state.machine.snapshot_end();
+                }
+            }
+        }
+        self.pace = None;
     }
 
     /// Starts to write a snapshot for a follower. Requests during the build share it.
@@ -328,6 +371,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let mut count = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            if self.pace.is_some() {
+                self.keep_pace(entry_bytes(&entry)).await;
+            }
             // Only an entry that this node proposed has a responder.
             let (own, has_tier) = (responder.is_some(), self.tier.residency().is_some());
             let pins = match &entry.payload {
@@ -375,7 +421,10 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let _installing = self.installing.lock().await;
         let next = match &snapshot {
             SnapshotData::Received { machine, .. } => Some(machine.as_ref()),
-            SnapshotData::File(_) | SnapshotData::Nothing | SnapshotData::Building(_) => None,
+            SnapshotData::File(_)
+            | SnapshotData::Verified { .. }
+            | SnapshotData::Nothing
+            | SnapshotData::Building(_) => None,
         };
         // Invariant: log id and log time of the machine only grow. A snapshot that would take them back stops this
         // replica, not the node.
@@ -401,6 +450,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
             drop_elsewhere(&self.files, Some(Box::new(replaced)));
         }
         self.on_demand_build = None;
+        self.pace = None;
         if let Some(metrics) = &self.counted {
             metrics.snapshots_installed.inc();
         }
@@ -462,6 +512,20 @@ mod tests {
         replayed.unwrap();
         assert_eq!(seen, Some(log_id(1, APPLIED_IN_A_ROW_MAX as u64)));
         assert_eq!(shared.read().applied, Some(log_id(1, 64)));
+    }
+
+    /// INV-8. The rest of an abandoned walk would look like its end.
+    #[tokio::test(start_paused = true)]
+    async fn apply_abandons_a_stuck_walk_which_then_commits_nothing() {
+        let mut store = store();
+        let mut builder = store.get_snapshot_builder().await;
+        builder.pace = Arc::new(WalkPace::new(100));
+        store.pace = Some(Arc::clone(&builder.pace));
+        let began = now();
+        apply_64(&mut store).await.unwrap();
+        assert!(now() > began, "apply has waited");
+        assert!(builder.build_or_report().await.is_none());
+        assert_eq!(store.files.keys().unwrap(), []);
     }
 
     /// A follower that cannot be reached asks without end, and many may ask.

@@ -259,7 +259,11 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    fn open(key: LogKey, path: PathBuf, mut file: Box<dyn FileReader>) -> Result<Self, Error> {
+    pub(crate) fn open(
+        key: LogKey,
+        path: PathBuf,
+        mut file: Box<dyn FileReader>,
+    ) -> Result<Self, Error> {
         let damaged = |detail: String| Error::Damaged { path: path.clone(), detail };
         let wire = |error: wire::Error| match error {
             wire::Error::Newer(newer) => Error::Newer { path: path.clone(), newer },

@@ -10,7 +10,7 @@ use raftcache_core::types::LogKey;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{Disk, FileWriter};
-use crate::snapshot_files::{Error, SnapshotEpoch, SnapshotEpochs};
+use crate::snapshot_files::{Error, SnapshotEpoch, SnapshotEpochs, SnapshotFile};
 use crate::snapshot_format::{self as format, End, Kind};
 
 /// Bytes after which a snapshot is synced. A flush of the write-ahead log queues at the device
@@ -134,6 +134,19 @@ impl SnapshotWriter {
         self.sync_written()?;
         self.sealed = true;
         Ok(())
+    }
+
+    /// Reads the sealed file to its end, and opens it again.
+    ///
+    /// # Errors
+    /// As `SnapshotFiles::verify`.
+    pub fn open_verified(&self) -> Result<SnapshotFile, Error> {
+        assert!(self.sealed, "only a whole snapshot is read");
+        let path = &self.temporary;
+        let open = || SnapshotFile::open(self.key, path.clone(), self.disk.open(path)?);
+        let mut file = open()?;
+        while file.next_chunk()?.is_some() {}
+        open()
     }
 
     /// Makes the sealed file the current snapshot of its key.

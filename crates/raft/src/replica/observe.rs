@@ -137,6 +137,13 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
+    /// `NotReady` if a read at this applied index, or a later one, may have seen the empty machine that stands in while
+    /// a snapshot is loaded. Ask after the read.
+    #[inline]
+    pub fn check_not_vacated(&self, index: u64) -> Result<(), Error> {
+        if self.inner.machine.was_vacated(index) { Err(Reason::NotReady.into()) } else { Ok(()) }
+    }
+
     /// The node's rate limit for snapshots and migrating slots.
     pub(crate) fn send_rate(&self) -> &SendRate {
         &self.inner.context.send_rate

@@ -136,8 +136,9 @@ impl<M: StateMachine> Replica<M> {
         let (inner, key, files) = (&self.inner, self.inner.key, &self.inner.context.files);
         let directory = Arc::clone(files);
         inner.machine.free().await;
-        // A broken replica holds a part of an entry or lacks a value, so it is no survivor.
-        let is_broken = inner.broken.is_cancelled();
+        inner.machine.write().stopped = true;
+        // A broken replica holds a part of an entry or lacks values, so it is no survivor.
+        let is_broken = inner.broken.is_cancelled() || inner.machine.is_vacant();
         if !is_broken {
             self.apply_remaining_log().await?;
         }
@@ -166,7 +167,6 @@ impl<M: StateMachine> Replica<M> {
     /// Reads the log in pages, because most of it may be in the tier.
     async fn apply_remaining_log(&self) -> Result<(), io::Error> {
         let (inner, mut log) = (&self.inner, self.inner.log.clone());
-        inner.machine.write().stopped = true;
         loop {
             let next = inner.machine.read().applied.map_or(0, |id| id.index + 1);
             let entries = log.limited_get_log_entries(next, u64::MAX).await?;

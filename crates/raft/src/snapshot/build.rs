@@ -15,6 +15,7 @@ use crate::applied_machine::SharedMachine;
 use crate::deferred_drop::drop_elsewhere;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, current_snapshot};
 use crate::snapshot::meta::encode_meta;
+use crate::snapshot::pace::WalkPace;
 use crate::state_machine::StateMachine;
 use crate::tier::cold_streams::fill;
 use crate::tier::replica_tier::ReplicaTier;
@@ -35,6 +36,7 @@ pub struct SnapshotBuilder<M: StateMachine> {
     pub(crate) installing: Arc<tokio::sync::Mutex<()>>,
     /// False for an on-demand store: the build writes no file and only lets openraft purge the log.
     pub(crate) walks: bool,
+    pub(crate) pace: Arc<WalkPace>,
     /// Seconds for which each step holds the machine's lock.
     pub(crate) steps: Option<Histogram>,
 }
@@ -71,6 +73,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
 
     async fn build(&self) -> Result<SnapshotOf<M>, io::Error> {
         let result = self.walk().await;
+        self.pace.on_end();
         let dropped = {
             let mut state = self.shared.write();
             if state.installs == self.installs {
@@ -100,7 +103,10 @@ impl<M: StateMachine> SnapshotBuilder<M> {
             let chunk = {
                 let mut state = self.shared.write();
                 if state.installs != self.installs {
-                    return Ok(());
+                    break;
+                }
+                if self.pace.is_abandoned() {
+                    return Err(io::Error::new(io::ErrorKind::TimedOut, "the disk is too slow"));
                 }
                 let _timed = self.steps.as_ref().map(Histogram::start_timer);
                 state.machine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES)
@@ -111,12 +117,14 @@ impl<M: StateMachine> SnapshotBuilder<M> {
                 return Err(io::Error::new(io::ErrorKind::Interrupted, "the replica has stopped"));
             }
             let chunk = fill(&self.tier, chunk).await?;
+            self.pace.on_chunk(chunk.len() as u64);
             left_bytes = left_bytes.saturating_sub(chunk.len() as u64);
             writer =
                 self.files.offload(move || writer.append_chunk(chunk).map(|()| writer)).await?;
             // The group goes on between two chunks.
             tokio::task::yield_now().await;
         }
+        self.pace.on_end();
         let _not_installing = self.installing.lock().await;
         if self.shared.read().installs == self.installs {
             let meta = encode_meta(&self.meta);

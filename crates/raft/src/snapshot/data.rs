@@ -31,6 +31,8 @@ pub enum SnapshotData<M: StateMachine> {
         /// The machine restored from the file.
         machine: Box<M>,
     },
+    /// As `Received`, but loaded only after the old machine is dropped.
+    Verified { writer: Box<SnapshotWriter>, file: Box<SnapshotFile> },
 }
 
 /// A snapshot build that was started for a follower. Clones wait for the same build.
@@ -85,7 +87,7 @@ pub(crate) async fn stored_file<M: StateMachine>(
     let build = match snapshot.snapshot {
         SnapshotData::File(file) => return Ok((snapshot.meta, *file)),
         SnapshotData::Building(build) => build,
-        SnapshotData::Received { .. } | SnapshotData::Nothing => {
+        SnapshotData::Received { .. } | SnapshotData::Verified { .. } | SnapshotData::Nothing => {
             return Err(io::Error::other("only stored snapshots are sent"));
         }
     };

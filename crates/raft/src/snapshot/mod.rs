@@ -4,5 +4,7 @@ pub(crate) mod build;
 pub(crate) mod data;
 pub(crate) mod install;
 pub(crate) mod meta;
+pub(crate) mod pace;
 pub(crate) mod receive;
+pub(crate) mod replace;
 pub(crate) mod send;

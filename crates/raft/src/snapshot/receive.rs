@@ -1,5 +1,7 @@
 //! Receives a snapshot in chunks: each is checked, restored and written as it arrives, so that
 //! nothing is held twice. One transfer at a time; a newer one replaces it.
+//!
+//! If the present machine is large, the chunks are only checked and written, and `replace` loads the file.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -34,7 +36,8 @@ struct Incoming<M: StateMachine> {
     next: u64,
     vote: Vote,
     meta: SnapshotMeta,
-    restorer: M::Restorer,
+    /// `None` if two machines would exceed the budget.
+    restorer: Option<M::Restorer>,
     writer: SnapshotWriter,
 }
 
@@ -124,7 +127,9 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let begun = self.files.offload(move || files.begin(key, life, "received")).await;
         let writer = begun.map_err(|error| self.not_written(&error))?;
-        let restorer = new_restorer(self.residency.as_ref());
+        let budget = self.log.snapshot_memory_bytes();
+        let fits = budget.is_none_or(|budget| self.machine.live_bytes() <= budget);
+        let restorer = fits.then(|| new_restorer(self.residency.as_ref()));
         Ok(Incoming { id, next: 1, vote, meta, restorer, writer })
     }
 
@@ -135,16 +140,18 @@ impl<M: StateMachine> SnapshotReceiver<M> {
     ) -> Result<Incoming<M>, PeerRefusal> {
         let kept = self.files.offload(move || {
             let written = transfer.writer.append_chunk(chunk.clone());
-            let restored = transfer.restorer.push(chunk);
+            let restored = match &mut transfer.restorer {
+                Some(restorer) => restorer.push(chunk),
+                None => <M::Restorer as Restorer>::check(chunk),
+            };
             transfer.next += 1;
             (written, restored, transfer)
         });
         let (written, restored, mut transfer) = kept.await;
         written.map_err(|error| self.not_written(&error))?;
         restored.map_err(refuse)?;
-        spill(self.residency.as_ref(), transfer.restorer.take_new_values())
-            .await
-            .map_err(refuse)?;
+        let values = transfer.restorer.as_mut().map(Restorer::take_new_values);
+        spill(self.residency.as_ref(), values.unwrap_or_default()).await.map_err(refuse)?;
         Ok(transfer)
     }
 
@@ -154,7 +161,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         &self,
         meta: &SnapshotMeta,
         vote: &Vote,
-        machine: &M,
+        machine: Option<&M>,
     ) -> Result<(), PeerRefusal> {
         let last = meta.last_log_id.ok_or_else(|| refuse("it holds nothing"))?;
         let term = vote.leader_id.term;
@@ -164,7 +171,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         let committed = self.log.committed();
         let state = self.machine.read();
         follows(committed.max(state.applied), last).map_err(refuse)?;
-        if Some(last) > state.applied {
+        if let Some(machine) = machine.filter(|_| Some(last) > state.applied) {
             log_time_grows(&state.machine, machine).map_err(refuse)?;
         }
         Ok(())
@@ -176,20 +183,24 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         transfer: Incoming<M>,
     ) -> Result<Bytes, PeerRefusal> {
         self.machine.free().await;
-        let mut machine = Box::new(transfer.restorer.finish().map_err(refuse)?);
-        if is_disabled(Safeguard::TakeOverLast) {
+        let machine = transfer.restorer.map(|restorer| restorer.finish().map(Box::new));
+        let mut machine = machine.transpose().map_err(refuse)?;
+        if let Some(machine) = machine.as_mut().filter(|_| is_disabled(Safeguard::TakeOverLast)) {
             machine.take_over(&self.machine.read().machine);
         }
-        self.check_grows(&transfer.meta, &transfer.vote, machine.as_ref())?;
+        self.check_grows(&transfer.meta, &transfer.vote, machine.as_deref())?;
         // All writes that need disk space come before the call to openraft, which stops the replica for good if an
         // install fails.
-        let (mut writer, meta) = (transfer.writer, encode_meta(&transfer.meta));
-        let sealed = self.files.offload(move || writer.seal(meta).map(|()| writer)).await;
-        let writer = sealed.map_err(|error| self.not_written(&error))?;
-        let snapshot = SnapshotOf::<M> {
-            meta: transfer.meta,
-            snapshot: SnapshotData::Received { writer: Box::new(writer), machine },
+        let (mut writer, meta) = (Box::new(transfer.writer), encode_meta(&transfer.meta));
+        let seal = move || -> Result<SnapshotData<M>, snapshot_files::Error> {
+            writer.seal(meta)?;
+            Ok(match machine {
+                Some(machine) => SnapshotData::Received { writer, machine },
+                None => SnapshotData::Verified { file: Box::new(writer.open_verified()?), writer },
+            })
         };
+        let snapshot = self.files.offload(seal).await.map_err(|error| self.not_written(&error))?;
+        let snapshot = SnapshotOf::<M> { meta: transfer.meta, snapshot };
         // Behind an unfinished install, openraft would apply entries that this snapshot has purged, and panic.
         if !is_disabled(Safeguard::FlushBeforeInstall) {
             wait_for_flush(raft, transfer.vote).await?;

@@ -23,6 +23,8 @@ use crate::types::{SnapshotMeta, TypeConfig, Vote};
 /// Longest wait for the answer to a chunk: a lost one is noticed long before the transfer's end,
 /// whose answer comes after the snapshot is installed.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(5);
+/// The slowest load that is waited for. A peer may load the file only after the last chunk.
+const LOAD_BYTES_PER_SECOND_MIN: u64 = 4 << 20;
 
 const BEGIN: u8 = 0;
 const CHUNK: u8 = 1;
@@ -102,6 +104,7 @@ pub async fn send_snapshot(
     file: SnapshotFile,
     timeout: Duration,
 ) -> Streaming<SnapshotResponse<TypeConfig>> {
+    let timeout = timeout + Duration::from_secs(file.len / LOAD_BYTES_PER_SECOND_MIN);
     let mut transfer = Transfer { context, to, id: random_u64(), sequence: 0, timeout };
     let mut in_flight: VecDeque<BoxFuture<'static, Result<Bytes, transport::Error>>> =
         VecDeque::new();

@@ -32,7 +32,7 @@ use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::SimFiles;
 use raftcache_storage::sim_wal::{SimDisk, SimWal};
 use raftcache_storage::snapshot_files::SnapshotFiles;
-use raftcache_storage::tier::{TierSettings, ValueLog};
+use raftcache_storage::tier::{ScratchLog, TierSettings, ValueLog};
 use raftcache_storage::wal::Wal;
 use tokio_util::sync::CancellationToken;
 
@@ -247,6 +247,8 @@ pub struct Options {
     pub tier_memory: Option<u64>,
     /// Whether log entries use that tier too.
     pub spills_log: bool,
+    /// Without a tier: the memory for log entries, beyond which they spill to a scratch log.
+    pub log_memory: Option<u64>,
     /// Only the replicas run: nodes do not compare clocks, frames pass no [`Wire`], and only a node with a write-ahead
     /// log syncs its snapshots.
     pub bare: bool,
@@ -272,6 +274,7 @@ impl Default for Options {
             flush_delay: Duration::from_micros(500),
             tier_memory: None,
             spills_log: true,
+            log_memory: None,
             bare: false,
             dir: None,
             wals: Vec::new(),
@@ -364,8 +367,9 @@ impl Cluster {
         let residency = self.open_tier(node).await;
         let tier = residency.as_ref().zip(self.options.tier_memory);
         let tier = tier.filter(|_| self.options.spills_log);
+        let log_tier = tier.map(|(of, bytes)| LogTier::new(of.log().clone(), bytes / 8, 1 << 30));
         let deps = ReplicaDeps {
-            log_tier: tier.map(|(of, bytes)| LogTier::new(of.log().clone(), bytes / 8, 1 << 30)),
+            log_tier: log_tier.or(self.open_scratch(node).await),
             residency,
             transport,
             wal,
@@ -409,6 +413,12 @@ impl Cluster {
         let run = Arc::clone(clock).run(node, peers, all, metrics, self.cancel.clone());
         drop(task::spawn("clocks", run));
         Arc::new(transport)
+    }
+
+    async fn open_scratch(&self, node: NodeId) -> Option<LogTier> {
+        let (bytes, disk) = (self.options.log_memory?, self.nodes[&node].files.clone());
+        let scratch = ScratchLog::new(disk, "/scratch".into(), self.cancel.clone()).await;
+        Some(LogTier::on_scratch(scratch, bytes))
     }
 
     async fn open_tier(&mut self, node: NodeId) -> Option<Arc<Residency>> {

@@ -80,9 +80,11 @@ impl FeedReplica for ShardGroup {
         request: &FeedRequest,
         is_wanted: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Unfilled<FeedReply>, Error> {
+        let index = self.replica().applied_index();
         let reply =
             self.replica().try_with_machine(|machine| machine.read_feed_where(request, is_wanted));
         let reply = reply.ok_or(Reason::NotReady)?;
+        self.replica().check_not_vacated(index)?;
         // Checked after the read: a stopped replica may hold uncommitted entries.
         self.replica().check_running().map(|()| reply)
     }
@@ -92,7 +94,9 @@ impl FeedReplica for ShardGroup {
     }
 
     fn read_tree(&self, request: &TreeRequest) -> Result<TreeReply, Error> {
+        let index = self.replica().applied_index();
         let reply = self.replica().with_machine(|machine| machine.read_tree(request));
+        self.replica().check_not_vacated(index)?;
         self.replica().check_running().map(|()| reply)
     }
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Machine;
+use super::{Machine, MachineConfig};
 use crate::shard::snapshot::SnapshotWalk;
 use crate::shard::snapshot_record::Header;
 use crate::shard::unfilled::Unfilled;
+use crate::types::slot_set::SlotSet;
 
 impl Machine {
     /// Begins a walk of the present state; a walk under way is abandoned.
@@ -58,6 +59,20 @@ impl Machine {
     /// As `snapshot_chunk_lazily`, but blocks on cold values.
     pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         self.snapshot_chunk_lazily(bytes_max).map(Unfilled::fill_blocking)
+    }
+
+    /// An empty machine to stand in for this one while a snapshot is loaded. It owns no slot, so it refuses every key.
+    pub fn vacant(&self) -> Machine {
+        let mut vacant = Machine::new(MachineConfig {
+            bytes_max: self.bytes_max,
+            hash_seed: self.keyspace.seed(),
+            owned: SlotSet::empty(),
+            versions_from: self.version,
+            migrations_after: Default::default(),
+            level: self.level,
+        });
+        (vacant.log_time_ms, vacant.wall_offset_ms) = (self.log_time_ms, self.wall_offset_ms);
+        vacant
     }
 
     /// Pre-images waiting to be written; 0 if no walk is under way.
