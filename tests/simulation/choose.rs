@@ -12,7 +12,10 @@ const STALENESS_MS_MAX: u64 = 1_000;
 
 impl Client {
     pub(crate) fn value(&self) -> u64 {
-        let is_large = self.cluster.plan.tier && !self.writes.is_multiple_of(5);
+        let is_large = match self.writes.is_multiple_of(5) {
+            true => raftcache_core::testing::tiny::is_enabled(),
+            false => self.cluster.plan.tier,
+        };
         u64::from(self.id) << 32
             | self.writes
             | if is_large { crate::value_bytes::LARGE } else { 0 }

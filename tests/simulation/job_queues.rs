@@ -22,7 +22,9 @@ use crate::book::Book;
 use crate::client::{Client, Tried};
 use crate::intent::atomic;
 use crate::plan::{Bug, Plan};
-use crate::run::{beside_faults, equal, first_seeds, in_virtual_time, started, try_all};
+use crate::run::{
+    beside_faults, equal, first_seeds, in_virtual_time, started, try_all, with_seeded_sizes,
+};
 use crate::scripts::{count_moves, eval, numbers, redis_step, reply};
 
 /// Or `QUEUE_SEEDS`.
@@ -233,7 +235,7 @@ fn queues_lose_and_double_no_element() {
     let (seeds, met) = (first_seeds("QUEUE_SEEDS", SEEDS), Mutex::new([false; 2]));
     try_all(&seeds, |seed| {
         let run = Box::pin(under_faults(Plan::of_collections(seed)));
-        let ((violations, moves), panics) = in_virtual_time(seed, run);
+        let ((violations, moves), panics) = with_seeded_sizes(seed, run);
         let [moved, installed] = &mut *met.lock();
         *moved |= moves > 0;
         *installed |= probe::take().contains_key(&Probe::SnapshotInstalled);

@@ -21,7 +21,7 @@ use crate::client::{Client, Tried};
 use crate::cluster::Cluster;
 use crate::intent::atomic;
 use crate::plan::Plan;
-use crate::run::{equal, first_seeds, in_virtual_time, started, try_all};
+use crate::run::{equal, first_seeds, in_virtual_time, started, try_all, with_seeded_sizes};
 use crate::scripts::{numbers, redis_step, reply};
 
 /// Or `WORKER_SEEDS`.
@@ -140,7 +140,7 @@ async fn violations(seed: u64) -> Vec<String> {
 #[test]
 fn workers_that_leave_lose_no_job() {
     try_all(&first_seeds("WORKER_SEEDS", SEEDS), |seed| {
-        in_virtual_time(seed, Box::pin(violations(seed)))
+        with_seeded_sizes(seed, Box::pin(violations(seed)))
     });
 }
 

@@ -20,7 +20,9 @@ use crate::client::{Client, Tried};
 use crate::intent::atomic;
 use crate::plan::{Bug, Plan};
 use crate::record::found;
-use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
+use crate::run::{
+    beside_faults, first_seeds, in_virtual_time, started, try_all, with_seeded_sizes,
+};
 use crate::scripts::{numbers, redis_step, reply};
 
 /// Or `LIST_SEEDS`.
@@ -152,14 +154,17 @@ async fn under_faults(plan: Plan, stored: ListForm) -> Vec<String> {
 fn lists_are_strictly_serializable() {
     try_all(&first_seeds("LIST_SEEDS", SEEDS), |seed| {
         let plan = Plan { durable: true, reshards: true, ..Plan::new(seed, Bug::None) };
-        in_virtual_time(seed, Box::pin(under_faults(plan, ListForm::InString)))
+        with_seeded_sizes(seed, Box::pin(under_faults(plan, ListForm::InString)))
     });
 }
 
 #[test]
 fn redis_lists_are_strictly_serializable() {
     try_all(&first_seeds("LIST_SEEDS", 4), |seed| {
-        in_virtual_time(seed, Box::pin(under_faults(Plan::of_collections(seed), ListForm::InList)))
+        with_seeded_sizes(
+            seed,
+            Box::pin(under_faults(Plan::of_collections(seed), ListForm::InList)),
+        )
     });
 }
 

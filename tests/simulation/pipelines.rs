@@ -16,7 +16,9 @@ use crate::cluster::Cluster;
 use crate::disks::{ask, put};
 use crate::mitigation::started_with;
 use crate::plan::Plan;
-use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
+use crate::run::{
+    beside_faults, first_seeds, in_virtual_time, started, try_all, with_seeded_sizes,
+};
 
 const SHORT: &str = "{p}short";
 const LONG: &str = "{p}long";
@@ -105,7 +107,7 @@ async fn under_faults(seed: u64) -> Vec<String> {
 #[test]
 fn reads_keep_their_order_under_faults() {
     try_all(&first_seeds("PIPELINE_SEEDS", 3), |seed| {
-        in_virtual_time(seed, Box::pin(under_faults(seed)))
+        with_seeded_sizes(seed, Box::pin(under_faults(seed)))
     });
 }
 

@@ -13,8 +13,8 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
 use raftcache_base::runtime::task;
 use raftcache_core::testing::mutant::disable;
-use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
+use raftcache_core::testing::{probe, tiny};
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::runtime::seed_thread;
 use raftcache_service::ReplicaStatus;
@@ -97,6 +97,17 @@ pub fn in_virtual_time<F: Future>(seed: u64, work: F) -> (F::Output, Vec<String>
     (outcome, panics.into_iter().map(|text| format!("panic: {text}")).collect())
 }
 
+/// Three seeds in seven have tiny parts, pages and budgets. No other choice of a plan has that period.
+fn has_tiny_sizes(seed: u64) -> bool {
+    matches!(seed % 7, 2 | 4 | 6)
+}
+
+/// As `in_virtual_time`. With some seeds, ordinary requests take the paths of large ones.
+pub fn with_seeded_sizes<F: Future>(seed: u64, work: F) -> (F::Output, Vec<String>) {
+    let _tiny = has_tiny_sizes(seed).then(tiny::enable);
+    in_virtual_time(seed, work)
+}
+
 /// Runs `test` on a started cluster under virtual time. No task may panic.
 pub fn simulate<T>(plan: Plan, test: impl AsyncFnOnce(Arc<Cluster>) -> T) -> T {
     let seed = plan.seed;
@@ -140,6 +151,8 @@ pub fn try_all<C: Copy + Debug + Sync>(
 pub fn run(plan: Plan, keep_lines: bool) -> Outcome {
     let _out: Vec<_> = plan.bug.takes_out().iter().map(|which| disable(*which)).collect();
     let seed = plan.seed;
+    // A mutant must be found within its seeds, and none of them needs a large request.
+    let _tiny = (plan.bug == Bug::None && has_tiny_sizes(seed)).then(tiny::enable);
     // A panic of the run itself is a violation of this seed, and the next seed goes on.
     let drive = AssertUnwindSafe(Box::pin(drive(plan, keep_lines))).catch_unwind();
     let (outcome, panics) = in_virtual_time(seed, drive);

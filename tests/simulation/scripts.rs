@@ -25,7 +25,7 @@ use crate::intent::{Intent, atomic, operation, pair_of};
 use crate::model::{If, Step, Wrote};
 use crate::plan::{Bug, Plan};
 use crate::record::{found, sum_of};
-use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
+use crate::run::{beside_faults, first_seeds, started, try_all, with_seeded_sizes};
 use crate::value_bytes::{decode, encode};
 
 /// Or `SCRIPT_SEEDS`.
@@ -336,7 +336,7 @@ fn scripts_are_linearizable_while_slots_move() {
     try_all(&seeds, |seed| {
         let plan = Plan::new(seed, Bug::None);
         let plan = Plan { durable: true, reshards: true, scripts_percent: 70, ..plan };
-        let ((violations, moved), panics) = in_virtual_time(seed, Box::pin(under_faults(plan)));
+        let ((violations, moved), panics) = with_seeded_sizes(seed, Box::pin(under_faults(plan)));
         *moves.lock() += moved;
         (violations, panics)
     });

@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
-use crate::run::{Clients, heals, in_virtual_time, settled, started, try_all};
+use crate::run::{Clients, heals, in_virtual_time, settled, started, try_all, with_seeded_sizes};
 
 /// `SlotsGone` is the last one: then the source has forgotten them.
 const STEPS: [Probe; 5] = [
@@ -116,7 +116,7 @@ fn slots_move_whoever_is_killed_at_whichever_step() {
     try_all(&cases, |(seed, step, who)| {
         let plan = Plan::new(seed, Bug::None);
         let plan = Plan { nodes: 3, shards: 1, durable: true, reshards: true, ..plan };
-        in_virtual_time(seed, kill_at(step, who, plan))
+        with_seeded_sizes(seed, kill_at(step, who, plan))
     });
 }
 

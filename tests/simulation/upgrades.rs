@@ -22,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
 use crate::run::{
     beside_faults, equal, first_seeds, formed, in_virtual_time, simulate, started, tables_arrive,
-    try_all,
+    try_all, with_seeded_sizes,
 };
 use crate::scripts::{Scripted, reply};
 
@@ -126,7 +126,7 @@ fn the_level_rises_under_faults() {
     let (seeds, early) = (first_seeds("UPGRADE_SEEDS", 8), parking_lot::Mutex::new(0));
     try_all(&seeds, |seed| {
         let ((violations, is_early), panics) =
-            in_virtual_time(seed, Box::pin(upgrade_under_faults(seed)));
+            with_seeded_sizes(seed, Box::pin(upgrade_under_faults(seed)));
         *early.lock() += usize::from(is_early);
         (violations, panics)
     });

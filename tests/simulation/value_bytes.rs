@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raftcache_jepsen::spilling::{large_number, large_value};
 
-/// A number with this bit has a value that is compressed and spilled.
+/// A number with this bit has a value that is compressed and spilled, or with tiny sizes paged and logged in parts.
 pub const LARGE: u64 = 1 << 62;
 
 pub fn encode(number: u64) -> Bytes {

@@ -145,7 +145,8 @@ impl BatchQueue {
             reply,
         };
         self.push(unit)?;
-        let untimed = match tokio::time::timeout_at(deadline, answer).await {
+        let answered = tokio::time::timeout_at(deadline, answer).await;
+        let untimed = match answered {
             Ok(Ok(Ok(UnitReplies::Final(replies, Some(times))))) => {
                 trace::report(queued_at, WaitKind::Entry(times));
                 return Ok(replies);

@@ -136,7 +136,7 @@ impl StateMachine for Machine {
     }
 
     fn live_bytes(&self) -> u64 {
-        self.stats().bytes
+        self.stats().bytes + self.assembled_bytes() as u64
     }
 }
 

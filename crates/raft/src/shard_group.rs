@@ -221,7 +221,8 @@ impl ShardGroup {
     }
 
     /// Proposes writes, in order, in one entry with whatever else is queued. Only on the leader,
-    /// otherwise `NotLeader` with a hint. One reply for each write.
+    /// otherwise `NotLeader` with a hint. One reply for each write. Scripts run before the others, and a write that needs
+    /// a long entry after them: steps that depend on their order belong in one transaction.
     pub async fn write(
         &self,
         mut writes: Vec<Write>,

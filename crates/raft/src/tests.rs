@@ -4,6 +4,7 @@ pub(crate) mod cold_snapshots;
 pub(crate) mod commands;
 pub(crate) mod fills;
 pub(crate) mod groups;
+pub(crate) mod large_units;
 pub(crate) mod log_time;
 pub(crate) mod lost_quorum;
 pub(crate) mod lua_scripts;

@@ -29,6 +29,7 @@ use crate::nemesis::Nemesis;
 use crate::plan::Plan;
 use crate::run::{
     beside_faults, equal, first_seeds, formed, in_virtual_time, settled, started, try_all,
+    with_seeded_sizes,
 };
 use crate::source_link::address;
 
@@ -193,7 +194,7 @@ async fn under_faults(seed: u64) -> Vec<String> {
 #[test]
 fn a_follower_equals_its_source_after_faults_on_both_sides() {
     try_all(&first_seeds("FOLLOW_SEEDS", SEEDS), |seed| {
-        in_virtual_time(seed, Box::pin(under_faults(seed)))
+        with_seeded_sizes(seed, Box::pin(under_faults(seed)))
     });
 }
 

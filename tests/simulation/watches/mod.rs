@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::recorded::{SimWatcher, WatchRun};
 use crate::plan::Plan;
-use crate::run::{beside_faults, first_seeds, in_virtual_time, started, try_all};
+use crate::run::{beside_faults, first_seeds, started, try_all, with_seeded_sizes};
 use crate::scripts::count_moves;
 
 /// Or `WATCH_SEEDS`.
@@ -84,7 +84,7 @@ fn watches_keep_their_promises() {
     let (seeds, met) = (first_seeds("WATCH_SEEDS", SEEDS), Mutex::new([false; 2]));
     try_all(&seeds, |seed| {
         let ((violations, moves), panics) =
-            in_virtual_time(seed, Box::pin(under_faults(Plan::of_collections(seed))));
+            with_seeded_sizes(seed, Box::pin(under_faults(Plan::of_collections(seed))));
         let reached = [moves > 0, probe::take().contains_key(&Probe::SnapshotInstalled)];
         met.lock().iter_mut().zip(reached).for_each(|(met, reached)| *met |= reached);
         (violations, panics)

@@ -135,13 +135,10 @@ impl PartWriter {
     }
 
     async fn admit_part(&self) -> SemaphorePermit<'_> {
-        loop {
-            self.replica.machine_free().await;
-            if self.replica.log_has_capacity() {
-                return self.budget().in_flight.acquire().await.expect(NEVER_CLOSED);
-            }
+        while !self.replica.log_has_capacity() {
             let _elapsed = tokio::time::timeout(CAPACITY_RECHECK, self.replica.log_shrunk()).await;
         }
+        self.budget().in_flight.acquire().await.expect(NEVER_CLOSED)
     }
 
     /// Proposes to drop parts whose writer has left. Only for the batcher, which calls it again a second later.
