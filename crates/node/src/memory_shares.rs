@@ -1,5 +1,7 @@
 //! Divides the memory limit of a node. `docs/internals/architecture.md` lists all shares.
 
+use raftcache_core::testing::tiny;
+
 use crate::config::Config;
 use crate::memory_guard;
 
@@ -9,6 +11,8 @@ const LIMIT_ASSUMED: u64 = 1 << 30;
 const FIXED_BYTES: u64 = 128 << 20;
 /// The logs' part of that.
 const FIXED_LOG_BYTES: u64 = 8 << 20;
+/// Makes simulated logs spill, and their replicas drop the machine before they load a snapshot.
+const TINY_LOG_BYTES: u64 = 4 << 10;
 const SPARE_BYTES_MIN: u64 = 16 << 20;
 
 /// In bytes, for all replicas together.
@@ -34,6 +38,7 @@ impl MemoryShares {
         };
         let logs = match config.tier.is_on() {
             true => (limit / 32).min(values / 8),
+            false if tiny::is_enabled() => TINY_LOG_BYTES,
             false => limit / 32 + FIXED_LOG_BYTES.min(limit / 16),
         };
         let spare = (limit.saturating_sub(FIXED_BYTES) / 5).max(SPARE_BYTES_MIN);
