@@ -30,6 +30,7 @@ mod life_files;
 mod lifetimes;
 mod lists;
 mod locks;
+mod long_work;
 mod mitigation;
 mod model;
 mod mutants;

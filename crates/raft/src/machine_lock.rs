@@ -252,3 +252,44 @@ impl<M: StateMachine> MachineLock<M> {
         heavy::run(work).await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::cluster_machine::ClusterStateMachine;
+    use crate::types::{StoredMembership, log_id};
+
+    /// The runtime has one thread, so any call that blocked would hang this test.
+    #[tokio::test]
+    async fn the_runtime_goes_on_during_a_long_entry() {
+        heavy::use_threads();
+        let (before, after) = (Some(log_id(1, 1)), Some(log_id(1, 2)));
+        let lock = Arc::new(MachineLock::new(AppliedMachine {
+            machine: ClusterStateMachine::default(),
+            applied: before,
+            membership: StoredMembership::default(),
+            installs: 0,
+            stopped: false,
+        }));
+        let (begin, begun) = tokio::sync::oneshot::channel();
+        let (end, ended) = tokio::sync::oneshot::channel();
+        let long = lock.write_long(move |state| {
+            state.applied = after;
+            begin.send(()).unwrap();
+            ended.blocking_recv().unwrap()
+        });
+        let beside = async {
+            begun.await.unwrap();
+            assert_eq!(lock.applied(), before);
+            assert!(lock.read_unless_busy().is_none());
+            let mut read = Box::pin(lock.between_long_entries(async { lock.read().applied }));
+            assert_eq!(read.as_mut().now_or_never(), None);
+            end.send(()).unwrap();
+            assert_eq!(read.await, after);
+        };
+        tokio::join!(biased; long, beside);
+        assert_eq!((lock.applied(), lock.blocked_callers()), (after, 0));
+    }
+}

@@ -77,3 +77,23 @@ impl Caller {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fake::set;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_default_deadline_grows_with_size() {
+        let seconds = |extension_s, bytes, level| {
+            let request = Request { extension_s, ..set("a", 5_000) };
+            let (_, caller) = split_request(request, bytes, level, &Limits::default());
+            (caller.deadline - now()).as_secs()
+        };
+        assert_eq!(seconds(55, 1 << 20, Level::THREE), 5);
+        assert_eq!(seconds(55, 64 << 20, Level::THREE), 37);
+        assert_eq!(seconds(55, 128 << 20, Level::THREE), 60);
+        assert_eq!(seconds(0, 128 << 20, Level::THREE), 5);
+        assert_eq!(seconds(55, 2 << 20, Level::TWO), 5);
+    }
+}

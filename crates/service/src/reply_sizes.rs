@@ -22,6 +22,8 @@ use crate::local_group::LocalGroup;
 const SCRIPT_REPLY_BYTES: usize = 256;
 /// The same for a call that returns elements. Apply bounds the replies of a request and of a log entry.
 const CALL_REPLY_BYTES: usize = 32;
+/// Keys that are looked up under one hold of the machine's lock.
+const LENGTHS_AT_ONCE: usize = 4_096;
 
 /// Estimates the bytes that each write will return, from the current values.
 pub(crate) async fn lengths<G: LocalGroup>(
@@ -34,9 +36,17 @@ pub(crate) async fn lengths<G: LocalGroup>(
     if queries.is_empty() {
         return writes.iter().map(unknown_reply_bytes).collect();
     }
-    // If this read fails, the write fails too and reports why.
-    let found = local.read(&queries, Consistency::Stale, deadline).await;
-    let found = found.map_or_else(|_| Vec::new(), |(answers, _)| answers);
+    let mut found = Vec::new();
+    for round in queries.chunks(LENGTHS_AT_ONCE) {
+        // If this read fails, the write fails too and reports why.
+        let Ok((answers, _)) = local.read(round, Consistency::Stale, deadline).await else { break };
+        if found.is_empty() {
+            found = answers;
+        } else {
+            found.extend(answers);
+            tokio::task::yield_now().await;
+        }
+    }
     let mut lengths = found.into_iter().map(|answer| match answer {
         Answer::Meta(Some(meta)) if meta.collection.is_none() => {
             usize::try_from(meta.value_bytes).unwrap_or(usize::MAX)
