@@ -20,6 +20,7 @@ mod formation;
 mod full_cluster;
 mod health;
 mod kill;
+mod large_transfers;
 mod load;
 mod locks;
 mod logs;

@@ -117,7 +117,8 @@ const ALL_TYPES: &str = r"
     r('ZADD', 'zset1', '-inf', 'low')
     r('XADD', 'emptied', 'MAXLEN', 0, '7-7', 'a', 'b')
     r('SET', 'empty', '')
-    r('SET', 'largest', string.rep('\255\0', 512 * 1024), 'EX', 9000)
+    r('SET', 'largest', string.rep('\255\0', 1100 * 1024), 'EX', 9000)
+    r('HSET', 'hash1', 'large', string.rep('v', 5000000))
     r('SELECT', 3)
     r('SET', 'other', 'database')";
 
@@ -170,12 +171,12 @@ async fn the_script_leaves_no_key_whose_ttl_was_refused() {
 async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start("no").await else { return };
-    let (cluster, mut ours) = target(&[]).await;
+    let (cluster, mut ours) = target(&["--set", "limits.value_max=1MiB"]).await;
     let mut theirs = connect(&source.url).unwrap();
     let fill = r"
         local long = string.rep('x', 1024 * 1024 + 1)
         for n = 1, 3000 do r('RPUSH', 'tail', n) r('RPUSH', 'turning', n) end
-        r('RPUSH', 'tail', long) r('SET', 'long\n', long) r('PFADD', 'hll', 'a') r('SET', '', 'v')
+        r('RPUSH', 'tail', long) r('SADD', 'long\n', long) r('PFADD', 'hll', 'a') r('SET', '', 'v')
         r('XGROUP', 'CREATE', 'grouped', 'g', '$', 'MKSTREAM') r('SET', 'fine', 'v')
         r('RPUSH', 'huge', string.rep(long, 5))
         r('SELECT', 16) r('SET', 'far', 'v')";
@@ -192,10 +193,9 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
         result
     });
     assert_eq!(code, 1, "{said}");
-    for key in ["tail", r"long\n", "hll", "", "grouped", "far"] {
+    for key in ["tail", r"long\n", "hll", "", "grouped", "far", "huge"] {
         assert!(said.contains(&format!("key \"{key}\": ")), "{key}: {said}");
     }
-    assert!(said.contains("\"huge\": an element takes"), "{said}");
     // The writer may have paused for a whole read.
     let turning: BTreeSet<u32> = ask(&mut ours, "LRANGE turning 0 -1");
     assert_eq!(turning.len(), if said.contains("\"turning\": it changed") { 0 } else { 3_000 });

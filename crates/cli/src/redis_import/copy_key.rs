@@ -145,12 +145,7 @@ impl StagedCopy<'_> {
     ) -> anyhow::Result<bool> {
         let (mut first, mut bytes) = (0, 0);
         for (at, write) in writes.iter().enumerate() {
-            // Checked here, so that the transport's limit on messages cannot end the whole import.
             let size = request_bytes(write);
-            ensure!(
-                size <= TRANSACTION_BYTES_MAX,
-                "an element takes {size} bytes, at most {TRANSACTION_BYTES_MAX}"
-            );
             bytes += size;
             if bytes > REQUEST_BYTES && at > first {
                 if !self.send(&writes[first..at], None).await? {
@@ -179,10 +174,16 @@ impl StagedCopy<'_> {
             args.push((write.len() - 1).to_string().into());
             args.extend_from_slice(write);
         }
-        let is_written = match Box::pin(self.copier.client.call(args)).await? {
-            CallReply::Integer(written) => written == 1,
-            CallReply::Error(error) => bail!("the cluster answers {error}"),
-            other => bail!("the cluster answers {other:?}"),
+        let bytes = request_bytes(&args);
+        let is_written = match Box::pin(self.copier.client.call(args)).await {
+            Ok(CallReply::Integer(written)) => written == 1,
+            Ok(CallReply::Error(error)) => bail!("the cluster answers {error}"),
+            Ok(other) => bail!("the cluster answers {other:?}"),
+            // gRPC refuses an oversized message without a reason of ours. That must not end the whole import.
+            Err(error) if bytes > TRANSACTION_BYTES_MAX && error.reason == "bad_answer" => {
+                bail!("an element takes {bytes} bytes: {error}")
+            }
+            Err(error) => return Err(error.into()),
         };
         self.is_staged = is_written && last.is_none();
         Ok(is_written)

@@ -18,6 +18,7 @@ use crate::feed::{
 use crate::shard::follower::{UpdateError, UpdatePacker, key_effect};
 use crate::shard::machine::commands::tests::{get, put, version};
 use crate::shard::machine::versions_from;
+use crate::shard::pieces::PieceSource;
 use crate::shard::tiered::TierUsage;
 use crate::types::commands::fields::CacheSettings;
 use crate::types::compression::Codec;
@@ -36,7 +37,7 @@ fn log(machine: &mut Machine, command: &Command) -> Reply {
     let mut bytes = BytesMut::new();
     command.encode(&mut bytes);
     assert!(bytes.len() <= command.encoded_bytes());
-    run(machine, Command::decode(&mut bytes.freeze()).unwrap())
+    propose(machine, Command::decode(&mut bytes.freeze()).unwrap())
 }
 
 fn set_role(machine: &mut Machine, role: ShardRole) {
@@ -517,4 +518,17 @@ fn compressed_values_stay_compressed_in_a_listing_and_in_changes() {
         source.must("append changed w");
         source.sync(&mut follower);
     }
+}
+
+#[test]
+fn huge_elements_reach_a_follower_of_level_3_and_stop_an_older_one() {
+    let (mut source, mut follower) = (SourceShard::of(huge_elements()), follower());
+    source.sync(&mut follower);
+    must_huge(&mut source.machine, "lpush {t}l HUGE");
+    source.sync(&mut follower);
+
+    let tree = source.machine.entry(b"{t}l").unwrap().tree().unwrap().clone();
+    let fragment = PieceSource::new(tree).piece(1).unwrap();
+    let point = follower_at(Level::TWO, SlotSet::all(), 0).follow_point().unwrap();
+    assert_eq!(UpdatePacker::new(&point).piece(fragment).err(), Some(UpdateError::LevelTooLow));
 }

@@ -16,7 +16,7 @@ fn log(machine: &mut Machine, step: MigrationStep) -> bool {
     let (slots, epoch, mut bytes) =
         (SlotSet::from_iter([slot_of(b"t")]), RoutingEpoch(1), BytesMut::new());
     Command::Migrate(Migrate { migration: MIGRATION, slots, epoch, step }).encode(&mut bytes);
-    run(machine, Command::decode(&mut bytes.freeze()).unwrap()) == Reply::Done
+    propose(machine, Command::decode(&mut bytes.freeze()).unwrap()) == Reply::Done
 }
 
 struct SlotMove {
@@ -27,7 +27,8 @@ struct SlotMove {
 
 impl SlotMove {
     fn begin(mut source: Machine) -> Self {
-        let mut target = started(MachineConfig { owned: SlotSet::empty(), ..level_2() });
+        let mut target =
+            started(MachineConfig { level: source.level, owned: SlotSet::empty(), ..level_2() });
         assert!(log(&mut target, MigrationStep::Begin));
         source.follow(MIGRATION, SlotSet::from_iter([slot_of(b"t")]));
         SlotMove { source, target, parts: 0 }
@@ -232,11 +233,31 @@ fn a_paged_string_moves_under_edits() {
     fill_long(&mut source, "{t}filled");
     must(&mut source, "setbit {t}k 10000000 1");
     let (mut moving, mut edits) = (SlotMove::begin(source), 0);
-    moving.target.level = Level::THREE;
     moving.catch_up(&mut |source| {
         edits += 1;
         must(source, &format!("setrange {{t}}k {edits}000 x"));
     });
     must(&mut moving.source, "append {t}k last");
     assert!(moving.finish() < 100_000);
+}
+
+#[test]
+fn huge_elements_and_their_patches_move_in_small_parts() {
+    let mut moving = SlotMove::begin(huge_elements());
+    let chunks = chunks_of(&mut moving.source, 20_000);
+    assert!(chunks.iter().all(|chunk| chunk.len() < 300_000));
+    while moving.lag().unread {
+        assert!(moving.send() < 300_000);
+        if moving.parts.is_multiple_of(8) {
+            restart(&mut moving.target);
+        }
+    }
+    for line in ["hset {t}h f HUGE!", "srem {t}s HUGE", "lset {t}l 0 HUGE"] {
+        must_huge(&mut moving.source, line);
+    }
+    assert!(!moving.has_small_patches());
+    while moving.lag().changed > 0 || moving.lag().sends_tree {
+        assert!(moving.send() < 300_000);
+    }
+    moving.finish();
 }

@@ -17,7 +17,7 @@ use super::config;
 use crate::shard::machine::commands::tests::{OFF_MS, run, say};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::restore::MachineRestorer;
-use crate::types::{ClockUpdate, Level, RespValue, wire};
+use crate::types::{ClockUpdate, Command, Level, Refusal, Reply, RespValue, wire};
 
 /// `@x` is one of two keys of a family, `@?` any key, `N` a number, and `WIDE` an element that no small form holds.
 const COMMANDS: &str = "hset @h N N,hset @h N WIDE,hdel @h N N,hincrby @h N N,hgetall @h,hscan @h 0 count 5,\
@@ -125,4 +125,30 @@ fn add_largest_element(machine: &mut Machine) {
     let half = "v".repeat(TRANSACTION_BYTES_MAX / 2 - 32);
     must(machine, &format!("xadd {{t}}w 1-1 {half} {half}"));
     must(machine, &format!("rename {{t}}w {{t}}{}", "w".repeat(KEY_BYTES_MAX - 3)));
+}
+
+fn level_3() -> MachineConfig {
+    MachineConfig { level: Level::THREE, ..level_2() }
+}
+
+/// Runs a command in which `HUGE` stands for an element that no page holds.
+fn must_huge(machine: &mut Machine, line: &str) {
+    let huge: String = (0..1_700).map(|n| format!("{n:01000}")).collect();
+    machine.as_long(|machine| must(machine, &line.replace("HUGE", &huge)));
+}
+
+/// A key of each family with such an element.
+fn huge_elements() -> Machine {
+    let mut machine = started(level_3());
+    let lines = "hset {t}h a b f HUGE,rpush {t}l a HUGE b,sadd {t}s a b HUGE,zadd {t}z 1 HUGE,xadd {t}x 1-1 f HUGE";
+    lines.split(',').for_each(|line| must_huge(&mut machine, line));
+    machine
+}
+
+/// Logs a command again in a long entry if it needs one, as a leader does.
+fn propose(machine: &mut Machine, command: Command) -> Reply {
+    match run(machine, command.clone()) {
+        Reply::Refused(Refusal::NeedsLong) => machine.as_long(|machine| run(machine, command)),
+        reply => reply,
+    }
 }

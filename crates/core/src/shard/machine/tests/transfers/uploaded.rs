@@ -151,3 +151,22 @@ fn a_paged_string_is_restored_in_pieces_from_level_3_on() {
     assert!(restored.value() == exported.value());
     assert_eq!((restored.kind, restored.refill()), (exported.kind, None));
 }
+
+#[test]
+fn a_huge_element_is_stored_only_by_the_long_entry_that_joins_it() {
+    let (mut source, mut target, mut older) =
+        (started(level_3()), started(level_3()), started(level_2()));
+    must_huge(&mut source, "xadd x 1-1 f HUGE");
+    let mut pieces =
+        all_pieces(PieceSource::new(source.entry(b"x").unwrap().tree().unwrap().clone()));
+    let last = pieces.pop().unwrap();
+    assert_eq!([0, 1].map(|at| needed(&send(&mut older, b"x", &pieces[at]))), [Some(1), Some(0)]);
+    for (piece, next) in pieces.iter().zip(1..) {
+        assert_eq!(needed(&send(&mut target, b"x", piece)), Some(next));
+        restart(&mut target);
+    }
+    assert!(target.staged_bytes() > 1_700_000, "fragments count");
+    assert_eq!(send(&mut target, b"x", &last), Reply::Refused(Refusal::NeedsLong));
+    assert!(matches!(target.as_long(|target| send(target, b"x", &last)), Reply::Set { .. }));
+    assert!(contents(&target) == contents(&source));
+}
