@@ -11,7 +11,7 @@ use raftcache_base::trace::{Collector, Ratio};
 use raftcache_cli::cert;
 use raftcache_cli::exit::Error;
 use raftcache_core::text::units::size;
-use raftcache_core::types::limits;
+use raftcache_core::types::{EvictionPolicy, limits};
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::DevOptions;
 use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG};
@@ -47,7 +47,13 @@ pub struct Args {
     /// Peer port of the first node; each further node adds 1
     #[arg(long, value_name = "PORT", default_value_t = 9001)]
     peer_port: u16,
-    /// Size limit of a shard; the default is 160MiB
+    /// Data of each node, for example 100mb; the default follows the machine's memory
+    #[arg(long, value_name = "SIZE", value_parser = size::parse, conflicts_with_all = ["shard_size_max", "shard_bytes_max"])]
+    maxmemory: Option<u64>,
+    /// What a full cache does, for example noeviction
+    #[arg(long, value_name = "POLICY", default_value = "allkeys-lru", value_parser = str::parse::<EvictionPolicy>)]
+    maxmemory_policy: EvictionPolicy,
+    /// Fixed size of a shard, in place of --maxmemory
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     shard_size_max: Option<u64>,
     /// Deprecated name of --shard-size-max
@@ -94,7 +100,7 @@ impl From<DurabilityArg> for Durability {
     }
 }
 
-/// The size limit of a shard, from the flag's current and old name.
+/// The size limit of a shard, from the flag's current and old name; 0 if there is none.
 fn shard_size_max(new: Option<u64>, old: Option<u64>) -> Result<u64, Error> {
     if let Some((new, old)) = new.zip(old).filter(|(new, old)| new != old) {
         let ((old_flag, new_flag), new, old) =
@@ -103,7 +109,7 @@ fn shard_size_max(new: Option<u64>, old: Option<u64>) -> Result<u64, Error> {
             "{old_flag} is {old}, but {new_flag} is the same setting and is {new}: keep only {new_flag}"
         )));
     }
-    Ok(new.or(old).unwrap_or(limits::SHARD_BYTES_MAX_DEFAULT))
+    Ok(new.or(old).unwrap_or(0))
 }
 
 /// Runs the cluster until a signal.
@@ -127,6 +133,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         resp_port: args.resp_port,
         resp_cluster_port: args.resp_cluster_port,
         peer_port: args.peer_port,
+        maxmemory: args.maxmemory.unwrap_or(0),
+        eviction: args.maxmemory_policy,
         shard_size_max: shard_size_max(args.shard_size_max, args.shard_bytes_max)?,
         discard_logs: args.discard_logs,
         tier_memory: args.tier_memory,
@@ -306,7 +314,7 @@ mod tests {
 
     #[test]
     fn both_names_of_the_shard_size_must_agree() {
-        assert_eq!(shard_size_max(None, None).unwrap(), 160 << 20);
+        assert_eq!(shard_size_max(None, None).unwrap(), 0);
         assert_eq!(shard_size_max(None, Some(1 << 20)).unwrap(), 1 << 20);
         assert_eq!(shard_size_max(Some(1 << 20), Some(1 << 20)).unwrap(), 1 << 20);
         assert!(shard_size_max(Some(2 << 20), Some(1 << 20)).is_err());

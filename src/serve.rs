@@ -55,7 +55,13 @@ pub struct Args {
     /// Replicas of each shard: 1, 3 or 5
     #[arg(long, value_name = "N")]
     replicas: Option<String>,
-    /// Size limit of a shard, for example 64MiB
+    /// Data of each node, for example 100mb; the default follows the machine's memory
+    #[arg(long, value_name = "SIZE")]
+    maxmemory: Option<String>,
+    /// What a full cache does, for example allkeys-lru or noeviction
+    #[arg(long, value_name = "POLICY")]
+    maxmemory_policy: Option<String>,
+    /// Fixed size of a shard, in place of --maxmemory
     #[arg(long, value_name = "SIZE")]
     shard_size_max: Option<String>,
     /// Deprecated name of --shard-size-max
@@ -125,6 +131,8 @@ impl Args {
             ("--expected-nodes", "cluster.expected_nodes", &self.expected_nodes),
             ("--shards", "cluster.shards", &self.shards),
             ("--replicas", "cluster.replicas", &self.replicas),
+            ("--maxmemory", "cluster.maxmemory", &self.maxmemory),
+            ("--maxmemory-policy", "cluster.eviction", &self.maxmemory_policy),
             ("--shard-size-max", "cluster.shard_size_max", &self.shard_size_max),
             (config::SHARD_BYTES_FLAG.0, "cluster.shard_bytes_max", &self.shard_bytes_max),
             ("--durability", "durability", &self.durability),

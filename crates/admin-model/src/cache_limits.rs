@@ -78,6 +78,12 @@ impl EvictionOrder {
         let shard_memory = self.shard_memory.map(|text| bytes("shard_memory", text)).transpose()?;
         let policy = self.policy.map(|name| name.parse::<EvictionPolicy>()).transpose();
         let policy = policy.map_err(|why| invalid("policy", why))?;
-        Ok(EvictionChange { policy, entries_max: self.entries_max, shard_bytes, shard_memory })
+        Ok(EvictionChange {
+            policy,
+            entries_max: self.entries_max,
+            shard_bytes,
+            shard_memory,
+            maxmemory: None,
+        })
     }
 }

@@ -132,7 +132,8 @@ impl ImportCheck {
     ) -> Self {
         let shortage = import_shortage(table, &usage.bytes(), slot_bytes)
             .or_else(|| entries_shortage(table, &usage.held(CacheLimit::Entries), slot_keys));
-        let share = collection_share_of(table.eviction.memory_bytes_of(table.formed.bytes_max));
+        let shared = table.formed.bytes_max.max(table.eviction.sizes.node_bytes);
+        let share = collection_share_of(table.eviction.memory_bytes_of(shared));
         ImportCheck {
             shortage,
             memory: usage.memory(table),

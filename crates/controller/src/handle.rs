@@ -108,6 +108,8 @@ pub(crate) struct Inner {
     pub(crate) user_change: tokio::sync::Mutex<()>,
     /// Since this node registered, there was a moment when it had no users to import.
     pub(crate) has_imported: AtomicBool,
+    /// See `NodeMemory::pressure`.
+    pub(crate) memory_pressure: watch::Sender<u8>,
 }
 
 /// The set of shards that a node read before it sends an order (see `shard_orders`).
@@ -169,6 +171,7 @@ impl Controller {
             script_reads: Semaphore::new(SCRIPT_READS_MAX),
             user_change: tokio::sync::Mutex::default(),
             has_imported: AtomicBool::new(false),
+            memory_pressure: watch::Sender::new(0),
             settings,
         };
         let controller = Controller { inner: Arc::new(inner) };

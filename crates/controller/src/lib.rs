@@ -23,6 +23,7 @@ mod join_state;
 mod leader;
 pub mod leader_load;
 mod membership;
+mod memory_reports;
 pub mod messages;
 pub mod migrations;
 mod operator;

@@ -37,6 +37,7 @@ impl Controller {
                     self.ensure_formed(),
                     self.run_recovery(),
                     self.run_registration(),
+                    self.report_memory(),
                     self.follow_table(),
                     self.update_addresses(),
                     self.log_waits(),
@@ -179,7 +180,8 @@ impl Controller {
     /// Returns false if the settings were refused: a retry cannot help.
     async fn propose_form(&self) -> bool {
         let Some(form) = self.form() else { return true };
-        let form = Form { level: self.raise_founders(&form.founders).await, ..form };
+        let level = self.raise_founders(&form.founders).await;
+        let form = Form { level, eviction: form.eviction.at(level), ..form };
         if !form.eviction.may_form_at(form.level) {
             let error =
                 "cluster.eviction needs level 2, but a founder is silent or has an older build";
@@ -210,7 +212,7 @@ impl Controller {
             nodes_min: u16::try_from(settings.cluster.expected()).unwrap_or(u16::MAX),
             shards: settings.cluster.shards,
             replicas: settings.cluster.replicas,
-            bytes_max: settings.cluster.shard_size_max,
+            bytes_max: settings.cluster.shard_bytes(),
             reads: settings.cluster.linearizable_reads,
             on_majority_loss: settings.cluster.on_majority_loss,
             seed: settings.seed,

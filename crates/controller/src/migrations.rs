@@ -25,7 +25,6 @@ use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
 use raftcache_core::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::limits::QUOTA_FACTOR_MAX;
 use raftcache_core::types::{
     Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reason, Reply,
     RoutingEpoch, ShardId, Size, SlotSet, Write,
@@ -376,8 +375,8 @@ impl Migrations {
     /// A target stages at most the largest quota, and counts a changed entry beside its old version. Slots that are nearly
     /// as large fit only while they do not change.
     fn nears_staging_limit(&self, group: &ShardGroup) -> bool {
-        let first = self.controller.table().borrow().formed.bytes_max;
-        group.replica().with_machine(Machine::bytes) > (QUOTA_FACTOR_MAX - 1) * first
+        let table = self.controller.table().borrow().clone();
+        group.replica().with_machine(Machine::bytes) > table.quota_max() - table.formed.bytes_max
     }
 
     fn portion_bytes(&self, from: ShardId) -> u64 {

@@ -10,9 +10,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::cluster::machine::ClusterCommand;
+use raftcache_core::cluster::machine::{ClusterCommand, Reconfigure};
 use raftcache_core::cluster::quota_policy::{
-    CacheLimit, Demand, QuotaPool, Supply, excess, may_grow, report_due,
+    CacheLimit, Demand, QuotaPool, Supply, claim_due, excess, may_grow, report_due,
 };
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
@@ -62,6 +62,8 @@ struct LeaderState {
     slots_to_move: usize,
     /// The earliest time to evict down to the quota.
     trim_at: Instant,
+    /// Until this time the quota for a key that has grown may still be on its way.
+    claimed_until: Instant,
     /// The usage of all shards at the last poll.
     usage: ShardUsage,
     /// The settings that the shard shall have, computed once for each table.
@@ -78,9 +80,23 @@ impl LeaderState {
             source_until: now(),
             slots_to_move: 0,
             trim_at: now() + SETTLE,
+            claimed_until: now() + SETTLE,
             usage: ShardUsage::default(),
             eviction: SetEviction::default(),
         }
+    }
+
+    /// Whether a limit of `bytes_max` would evict a key whose claim the controller has not decided yet.
+    fn awaits_claim(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        group: &ShardGroup,
+        bytes_max: u64,
+    ) -> bool {
+        let needed = group.replica().with_machine(Machine::largest_key_quota);
+        let is_open = needed > table.quota_floor(shard) || now() < self.claimed_until;
+        table.level >= Level::THREE && bytes_max < needed && is_open
     }
 
     /// Whether slots are arriving whose source will offer their quota once it has dropped them. False if this shard
@@ -186,7 +202,8 @@ impl Quotas {
         let read = |machine: &Machine| (machine.stats(), machine.staged_bytes());
         let (stats, staged_bytes) = group.replica().with_machine(read);
         let evicted = std::mem::replace(&mut state.evictions, stats.evictions) != stats.evictions;
-        state.evicts = (state.evicts || evicted) && stats.bytes + table.quota_step() > quota;
+        let used = table.quota_to_hold(shard, stats.bytes);
+        state.evicts = (state.evicts || evicted) && used + table.quota_step() > quota;
         let left = table.slots_to_move();
         if std::mem::replace(&mut state.slots_to_move, left) != left || holds_keys_twice(table) {
             state.trim_at = now() + SETTLE;
@@ -195,11 +212,12 @@ impl Quotas {
             state.held = (stats.bytes, now());
         }
         let demand = Demand {
-            bytes: stats.bytes.max(group.quota().demand()),
+            bytes: used.max(table.quota_to_hold(shard, group.quota().demand())),
             staged_bytes,
             evicts: state.evicts,
             is_steady: quota != state.reported_quota || state.held.1.elapsed() >= IDLE_AFTER,
         };
+        self.claim(table, shard, group, state).await?;
         let report = report_due(table, shard, supply, demand);
         if let Some(report) = report {
             self.controller
@@ -207,12 +225,31 @@ impl Quotas {
                 .await?;
         }
         state.reported_quota = quota;
-        if stats.bytes <= quota && !is_overdrawn(group) {
+        if stats.bytes <= table.usable_quota(shard) && !is_overdrawn(group) {
             state.usage = ShardUsage::default();
         } else if now() >= state.trim_at && staged_bytes == 0 {
             self.trim(shard, group, state).await?;
         }
         Ok(())
+    }
+
+    /// Claims the quota for the shard's largest key, and for a large write that waits.
+    async fn claim(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        group: &ShardGroup,
+        state: &mut LeaderState,
+    ) -> Result<(), Error> {
+        let key_bytes = group.replica().with_machine(Machine::largest_key_quota);
+        let write_bytes = table.quota_to_hold(shard, group.quota().demand());
+        let Some(claim) = claim_due(table, shard, key_bytes, write_bytes) else { return Ok(()) };
+        let generation = table.shards[&shard].generation;
+        let command = ClusterCommand::Reconfigure(Reconfigure::Claim { shard, generation, claim });
+        if claim.key_bytes > table.claim_of(shard).key_bytes {
+            state.claimed_until = now() + SETTLE;
+        }
+        self.controller.propose_for_table(command, now() + REPORT_TIMEOUT).await.map(drop)
     }
 
     /// The overdraft that a change of the shard's settings leaves. Only an operator's change evicts at once.
@@ -270,12 +307,24 @@ impl Quotas {
         }
         let held = state.usage.held(CacheLimit::Size);
         let excess = excess(&table, CacheLimit::Size, shard, &held, &evicting);
-        let Some(bytes) = held.get(&shard).copied().filter(|_| excess > 0) else { return Ok(()) };
+        let Some((bytes, placement)) = held.get(&shard).copied().zip(table.shards.get(&shard))
+        else {
+            return Ok(());
+        };
+        let usable = table.usable_quota(shard);
+        let is_pressed = usable < placement.quota.bytes_max;
+        let excess = if is_pressed { bytes.saturating_sub(usable) } else { excess };
+        if excess == 0 {
+            return Ok(());
+        }
         let least = group.replica().with_machine(Machine::bytes_max_least);
         let wanted = (bytes - excess).max(least.next_multiple_of(table.quota_step()));
         let mut bytes_max = group.replica().with_machine(Machine::bytes_max).min(bytes);
         while bytes_max > wanted && !self.controller.has_newer_eviction(&table) {
             bytes_max = bytes_max.saturating_sub(EVICTED_MAX).max(wanted);
+            if state.awaits_claim(&table, shard, group, bytes_max) {
+                break;
+            }
             let limit = Write::from(Command::SetLimit(SetLimit { bytes_max }));
             group.write(vec![limit], now() + REPORT_TIMEOUT).await?;
         }
@@ -318,5 +367,5 @@ fn plan(table: &RoutingTable, shard: ShardId, may_grow: bool, group: &ShardGroup
     let step = table.quota_step();
     // Rounded to whole steps, or the limit would change with every lock.
     let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
-    LimitPlan { bytes_max: table.shards[&shard].quota.bytes_max.max(least), step, may_grow }
+    LimitPlan { bytes_max: table.usable_quota(shard).max(least), step, may_grow }
 }

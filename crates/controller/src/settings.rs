@@ -7,6 +7,7 @@ use raftcache_base::runtime::secret::Secret;
 use raftcache_core::cluster::eviction_config::{
     ENTRIES_MAX, EvictionConfig, SHARD_BYTES_MAX, SHARD_MEMORY_MIN,
 };
+use raftcache_core::cluster::sizing::{NodeMemory, shard_bytes_of};
 use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
@@ -29,10 +30,14 @@ section! {
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
         /// Replicas per shard: 1, 3 or 5. At most `cluster.expected_nodes`.
         replicas: u16 = 3, 1..=5;
-        /// Initial [quota](docs/guide/concepts.md#eviction) of each shard, and the average quota afterwards. A node
-        /// needs [several times more memory](docs/operate/deploy.md#estimate-memory-and-disk) for each replica.
+        /// The data that one node holds. `0B` takes it from [the memory](docs/operate/deploy.md#estimate-memory-and-disk).
+        /// The smallest founder decides.
         #[serde(with = "size")]
-        shard_size_max: u64 = limits::SHARD_BYTES_MAX_DEFAULT, limits::SHARD_BYTES_MAX_FLOOR..=SHARD_BYTES_MAX;
+        maxmemory: u64 = 0, 0..=SHARD_BYTES_MAX;
+        /// A fixed average [quota](docs/guide/concepts.md#eviction) of each shard, at least 1MiB. It overrides
+        /// `cluster.maxmemory`.
+        #[serde(with = "size")]
+        shard_size_max: u64 = 0, 0..=SHARD_BYTES_MAX;
         /// Most data of a shard that [cannot spill](docs/operate/tier.md#size-memory) to the disk tier; at least
         /// 256KiB. 0 means no limit, or with a tier a share of the memory.
         #[serde(with = "size")]
@@ -61,18 +66,42 @@ section! {
         secret_file: PathBuf = PathBuf::new();
         /// If false, a node with a secret also serves peers without one. Use it only while you add a secret.
         secret_required: bool = true;
+        /// What the machine or container offers.
+        #[serde(skip)]
+        node_memory: NodeMemory = NodeMemory::default();
     }
 }
 
 impl Cluster {
+    /// The replicas on each founder, if they are spread evenly.
+    pub fn replicas_per_node(&self) -> u64 {
+        (u64::from(self.shards) * u64::from(self.replicas)).div_ceil(self.expected() as u64).max(1)
+    }
+
+    /// What this node tells the controller. A configured size wins over the machine's.
+    pub fn memory_report(&self) -> NodeMemory {
+        match (self.shard_size_max, self.maxmemory) {
+            (0, 0) => self.node_memory,
+            (0, maxmemory) => NodeMemory { maxmemory, ..self.node_memory },
+            _ => NodeMemory { maxmemory: 0, ..self.node_memory },
+        }
+    }
+
+    /// The average quota in a new cluster of nodes like this one, logical bytes.
+    pub fn shard_bytes(&self) -> u64 {
+        match (self.shard_size_max, self.memory_report().maxmemory) {
+            (0, 0) => limits::SHARD_BYTES_MAX_DEFAULT,
+            (0, maxmemory) => shard_bytes_of(maxmemory, self.replicas_per_node()),
+            (bytes, _) => bytes,
+        }
+    }
+
     /// The `shard_memory` of a cluster that this node founds. `memory_limit` is 0 if it is unknown.
     pub fn shard_memory(&self, has_tier: bool, memory_limit: u64) -> u64 {
         if self.shard_memory_max > 0 || !has_tier || memory_limit == 0 {
             return self.shard_memory_max;
         }
-        let replicas =
-            (u64::from(self.shards) * u64::from(self.replicas)).div_ceil(self.expected() as u64);
-        let bytes = memory_limit / UNSPILLABLE_SHARE / replicas.max(1);
+        let bytes = memory_limit / UNSPILLABLE_SHARE / self.replicas_per_node();
         (bytes - bytes % SHARD_MEMORY_MIN).clamp(SHARD_MEMORY_MIN, SHARD_BYTES_MAX)
     }
 
@@ -81,6 +110,7 @@ impl Cluster {
             policy: self.eviction,
             entries_max: self.entries_max,
             shard_memory,
+            maxmemory: self.memory_report().maxmemory,
             ..EvictionConfig::default()
         }
     }

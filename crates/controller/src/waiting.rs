@@ -48,7 +48,12 @@ fn current_wait(join_state: &JoinState, table: &RoutingTable) -> Option<(Startup
         JoinState::Forming { waiting_for } => Some((StartupStage::Forming, waiting_for.clone())),
         JoinState::Joining { waiting_for } => Some((StartupStage::Joining, waiting_for.clone())),
         JoinState::Registered { .. } if table.slots.is_empty() => {
-            let (known, wanted) = (table.nodes.len(), table.formed.nodes_min);
+            let known = if table.awaits_memory_reports() {
+                table.memory.nodes.len()
+            } else {
+                table.nodes.len()
+            };
+            let wanted = table.formed.nodes_min;
             Some((StartupStage::Placing, format!("{wanted} nodes to register: {known} have")))
         }
         JoinState::Registered { .. }
@@ -61,7 +66,15 @@ fn current_wait(join_state: &JoinState, table: &RoutingTable) -> Option<(Startup
 /// Settings of this node that are ignored, because the cluster was formed with other values.
 fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
     let (formed, eviction) = (table.formed, table.eviction);
-    let (own_size, formed_size) = (size::print(own.shard_size_max), size::print(formed.bytes_max));
+    // 0 stands for the cluster's size.
+    let sized = |key: &'static str, own: u64, formed: u64| {
+        (key, size::print(if own == 0 { formed } else { own }), size::print(formed))
+    };
+    let maxmemory = match eviction.maxmemory {
+        0 if own.shard_bytes() == formed.bytes_max => own.maxmemory,
+        0 => formed.bytes_max.saturating_mul(own.replicas_per_node()),
+        bytes => bytes,
+    };
     let settings = [
         ("cluster.expected_nodes", own.expected().to_string(), formed.nodes_min.to_string()),
         ("cluster.shards", own.shards.to_string(), formed.shards.to_string()),
@@ -77,11 +90,10 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
             formed.on_majority_loss.to_string(),
         ),
     ];
-    let own_memory =
-        if own.shard_memory_max == 0 { eviction.shard_memory } else { own.shard_memory_max };
     let changeable = [
-        ("cluster.shard_size_max", own_size, formed_size),
-        ("cluster.shard_memory_max", size::print(own_memory), size::print(eviction.shard_memory)),
+        sized("cluster.maxmemory", own.maxmemory, maxmemory),
+        sized("cluster.shard_size_max", own.shard_size_max, formed.bytes_max),
+        sized("cluster.shard_memory_max", own.shard_memory_max, eviction.shard_memory),
         ("cluster.entries_max", own.entries_max.to_string(), eviction.entries_max.to_string()),
         ("cluster.eviction", own.eviction.to_string(), eviction.policy.to_string()),
     ];

@@ -14,11 +14,9 @@ use tokio::sync::Mutex;
 
 use crate::config::Config;
 use crate::memory_shares::MemoryShares;
-use crate::{disk_checkup, memory_guard, open_files, tier_checkup};
+use crate::{disk_checkup, memory_guard, open_files, sizing, tier_checkup};
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The manual asks for four times the data, and `memory.process_max` is at least 80 % of that.
-const MEMORY_PERCENT_OF_DATA: u64 = 320;
 /// With a tier, logs and buffers need a third of the limit beside the data in memory.
 const MEMORY_PERCENT_OF_RESIDENT: u64 = 150;
 /// 2025-01-01. An earlier clock was never set.
@@ -55,14 +53,15 @@ impl Checkup {
 }
 
 fn examine(config: &Config, data_bytes: u64) -> Vec<Finding> {
-    let cluster = &config.cluster;
-    let replicas = u64::from(cluster.shards) * u64::from(cluster.replicas);
-    let replicas = replicas.div_ceil(cluster.expected_nodes.into());
-    let estimate = replicas * cluster.shard_size_max;
+    let config = &sizing::sized(config.clone());
+    let replicas = config.cluster.replicas_per_node();
+    let estimate = replicas * config.cluster.shard_bytes();
     let data_bytes = if data_bytes == 0 { estimate } else { data_bytes };
     let mut findings = vec![files(config)];
     findings.extend(backlog());
     findings.extend(memory(config, replicas, data_bytes));
+    let lowered = sizing::lowered_limits(config);
+    findings.extend(lowered.map(|limits| Finding::ok("memory", format!("to fit it, {limits}"))));
     findings.push(clock());
     findings.extend(disk_checkup::examine(config, data_bytes));
     findings.extend(tier_checkup::examine(&config.tier, data_bytes));
@@ -107,8 +106,8 @@ fn memory(config: &Config, replicas: u64, data_bytes: u64) -> Option<Finding> {
         let action = "Add memory or nodes, or lower tier.memory_max or cluster.shard_memory_max.";
         (resident.saturating_mul(MEMORY_PERCENT_OF_RESIDENT) / 100, action)
     } else {
-        let action = "Add memory or nodes, or shrink the cache with raftcache eviction set --size.";
-        (data_bytes.saturating_mul(MEMORY_PERCENT_OF_DATA) / 100, action)
+        let action = "Add memory or nodes, or lower maxmemory.";
+        (sizing::needed_for(data_bytes), action)
     };
     let [has, needs] = [limit, wanted].map(|bytes| size::print(bytes >> 20 << 20));
     // The automatic limit is at least 80 % of the memory.

@@ -107,6 +107,7 @@ impl StatusSource for NodeStatusSource {
         warnings.extend(self.move_stalled());
         let table = Arc::clone(&self.controller.table().borrow());
         warnings.extend(above_quota::warnings(&table, &self.host.registry));
+        warnings.extend(above_quota::eviction_warning(&table, &self.host.registry));
         warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
         let levels = self.levels();
         if levels.upgrade_pending {
@@ -156,7 +157,8 @@ impl StatusSource for NodeStatusSource {
     }
 
     fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
-        self.checkup.clone().run(self.replicas().iter().map(|it| it.bytes_max).sum()).boxed()
+        let table = Arc::clone(&self.controller.table().borrow());
+        self.checkup.clone().run(table.budget_of(self.host.node)).boxed()
     }
 
     fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {

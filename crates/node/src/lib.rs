@@ -38,6 +38,7 @@ mod peer_space;
 mod quorum_guard;
 pub mod serve;
 mod shard_tasks;
+mod sizing;
 mod spill_storage;
 mod storage_guard;
 pub mod store_list;

@@ -48,7 +48,7 @@ pub(crate) fn limit(process_max: u64) -> u64 {
     share(machine, least)
 }
 
-fn share(machine: u64, container: Option<u64>) -> u64 {
+pub(crate) fn share(machine: u64, container: Option<u64>) -> u64 {
     match container.filter(|bytes| *bytes < machine) {
         Some(bytes) => bytes / 100 * CONTAINER_PERCENT,
         None => machine / 100 * MACHINE_PERCENT,

@@ -73,7 +73,10 @@ pub fn start(config: &Config) -> BoxFuture<'_, anyhow::Result<RunningNode>> {
 }
 
 async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
-    let config = &memory_guard::fitted(config);
+    let config = &crate::sizing::sized(memory_guard::fitted(config));
+    if let Some(limits) = crate::sizing::lowered_limits(config) {
+        tracing::info!(limits, "setting lowered to fit the memory limit");
+    }
     let (environment, data, security) = open(config.clone()).await?;
     let listen = &config.listen;
     let peer = Port::bind("listen.peer", listen.peer)?.listen()?;

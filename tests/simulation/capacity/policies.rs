@@ -76,7 +76,7 @@ async fn change_under_faults(
             let policy = Some(draw(&mut random, among));
             let entries_max = Some(draw(&mut random, &[0, 0, dataset.len() as u64 / 2]));
             let shard_bytes = Some(draw(&mut random, &[MIB, MIB, MIB + 123_457]));
-            set(cluster, EvictionChange { policy, entries_max, shard_bytes, shard_memory: None })
+            set(cluster, EvictionChange { policy, entries_max, shard_bytes, ..Default::default() })
                 .await?;
             drawn.extend(policy);
         }
@@ -93,7 +93,7 @@ async fn change_under_faults(
             policy: None,
             entries_max: Some(0),
             shard_bytes: Some(16 * MIB),
-            shard_memory: None,
+            ..Default::default()
         },
     )
     .await?;

@@ -8,10 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::machine::preview::Move;
 use super::table::RoutingTable;
 use crate::text::units::size::print_rounded;
-use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{Level, NodeId, ShardId};
 
-/// A node needs at least this many times its data as memory, for the logs and indexes. The manual advises more.
+/// A node needs at least this many times its data as memory, for the logs and indexes.
 const MEMORY_FACTOR_MIN: u64 = 2;
 /// A disk tier needs this many times its data, for dead records and old log entries.
 const TIER_FACTOR_MIN: u64 = 2;
@@ -29,12 +28,16 @@ fn bytes_by_shard(table: &RoutingTable, held: &BTreeMap<ShardId, u64>) -> BTreeM
 /// Whether `bytes` fit the shards that stay.
 fn cluster_shortage(table: &RoutingTable, bytes: u64, without: Option<ShardId>) -> Option<String> {
     let stay = table.shards.iter().filter(|(shard, of)| !of.leaves && Some(**shard) != without);
+    let each = match without {
+        Some(_) => table.shard_bytes_with(stay.clone().map(|(_, of)| of)),
+        None => table.formed.bytes_max,
+    };
     let stay = stay.count() as u64;
-    let budget = stay * table.formed.bytes_max;
+    let budget = stay * each;
     // The controller refuses to remove the last one.
     (bytes > budget && stay > 0).then(|| {
         let (bytes, budget) = (print_rounded(bytes), print_rounded(budget));
-        let each = print_rounded(table.formed.bytes_max);
+        let each = print_rounded(each);
         format!("the keys take {bytes}, and the shards would have {budget} ({stay} of {each})")
     })
 }
@@ -118,7 +121,7 @@ fn quota_shortage(
         return Some(shortage);
     }
     growing.retain(|shard| needs[shard] > table.shards[shard].quota.bytes_max);
-    let quota_max = QUOTA_FACTOR_MAX * table.formed.bytes_max;
+    let quota_max = table.quota_max();
     if let Some(shard) = growing.iter().find(|shard| needs[shard] > quota_max) {
         let (bytes, most) = (print_rounded(needs[shard]), print_rounded(quota_max));
         return Some(format!("the keys of {shard} take {bytes}, and one shard can grow to {most}"));
@@ -139,8 +142,9 @@ fn quota_shortage(
 }
 
 fn memory_of(table: &RoutingTable, node: NodeId) -> Option<u64> {
-    // A weight is the memory limit in MiB, or 1 if that is unknown.
-    Some(u64::from(table.nodes.get(&node).filter(|info| info.weight > 1)?.weight) << 20)
+    // A weight is the rounded memory limit in MiB, or 1 if that is unknown.
+    let rounded = u64::from(table.nodes.get(&node).filter(|info| info.weight > 1)?.weight) << 20;
+    Some(table.memory.nodes.get(&node).map_or(rounded, |exact| exact.process_max.max(rounded)))
 }
 
 /// Whether `node` can hold its replicas after `moves`. `held` has the logical bytes of each shard, and the part that

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::table::{RoutingTable, ShardPlacement};
 use crate::types::{
     EvictionPolicy, Level, NodeId, Overdraft, ReplicaId, RequestLimits, RoutingEpoch, SLOTS,
-    SetEviction, ShardId,
+    SetEviction, ShardId, SizeLimits,
 };
 
 /// Largest limit in entries.
@@ -33,6 +33,11 @@ pub struct EvictionConfig {
     pub shard_memory: u64,
     /// The routing epoch of the last change, also of the size; 0 if there was none. Invariant: at most the table's.
     pub epoch: RoutingEpoch,
+    /// The logical bytes of one node, from which the size follows when the shards change; 0 if the size is fixed.
+    /// Invariant: 0 below level 3.
+    pub maxmemory: u64,
+    /// Derived by the controller. Invariant: `NONE` below level 3.
+    pub sizes: SizeLimits,
 }
 
 /// An operator's change. `None` keeps a setting.
@@ -44,6 +49,8 @@ pub struct EvictionChange {
     /// The average quota, logical bytes.
     pub shard_bytes: Option<u64>,
     pub shard_memory: Option<u64>,
+    /// The `maxmemory` of which `shard_bytes` is a replica's part. Needs level 3.
+    pub maxmemory: Option<u64>,
 }
 
 /// The limits that lost generations of a shard began with.
@@ -76,6 +83,14 @@ impl EvictionConfig {
         level > Level::ONE || !self.policy.protects_keys()
     }
 
+    /// Without the fields that `level` does not have.
+    pub fn at(self, level: Level) -> Self {
+        match level < Level::THREE {
+            true => EvictionConfig { maxmemory: 0, sizes: SizeLimits::NONE, ..self },
+            false => self,
+        }
+    }
+
     /// The logical bytes that a full shard of this size must keep in memory.
     pub fn memory_bytes_of(self, shard_bytes: u64) -> u64 {
         if self.shard_memory == 0 { shard_bytes } else { shard_bytes.min(self.shard_memory) }
@@ -89,8 +104,10 @@ impl EvictionConfig {
 }
 
 impl From<EvictionConfig> for SetEviction {
-    fn from(EvictionConfig { policy, entries_max, shard_memory, epoch }: EvictionConfig) -> Self {
+    fn from(config: EvictionConfig) -> Self {
+        let EvictionConfig { policy, entries_max, shard_memory, epoch, sizes, .. } = config;
         SetEviction {
+            sizes,
             policy,
             entries_max,
             shard_memory,
@@ -105,13 +122,14 @@ impl RoutingTable {
     /// The limits on one request. The shards follow through their logs.
     #[inline]
     pub fn request_limits(&self) -> RequestLimits {
-        RequestLimits::DEFAULT.at(self.level)
+        self.eviction.sizes.request_limits().at(self.level)
     }
 
     /// The settings that `shard` shall have. Slots that move count for both of their shards.
     pub fn eviction_of(&self, shard: ShardId) -> SetEviction {
         let slots = if self.eviction.entries_max == 0 { 0 } else { self.slots_involving(shard) };
-        let share = SetEviction::from(self.eviction.share(slots));
+        let level = self.shards.get(&shard).map_or(self.level, |of| of.level);
+        let share = SetEviction::from(self.eviction.at(level).share(slots));
         SetEviction { epoch: self.epoch, shard_bytes: self.formed.bytes_max, ..share }
     }
 
@@ -141,6 +159,7 @@ impl RoutingTable {
         let is_done = applied.epoch >= self.eviction.epoch
             && (applied.policy, applied.entries_max) == (wanted.policy, wanted.entries_max)
             && applied.shard_memory == wanted.shard_memory
+            && [SizeLimits::NONE, applied.sizes].contains(&wanted.sizes)
             && applied.overdraft.entries <= wanted.overdraft.entries
             && applied.overdraft.memory <= wanted.overdraft.memory
             && [0, wanted.shard_bytes].contains(&applied.shard_bytes);
@@ -168,6 +187,7 @@ impl RoutingTable {
         let change = EvictionChange {
             policy: (applied.policy != self.eviction.policy).then_some(applied.policy),
             entries_max: None,
+            maxmemory: None,
             shard_bytes: is_other_size.then_some(applied.shard_bytes),
             shard_memory: Some(applied.shard_memory)
                 .filter(|bytes| *bytes != self.eviction.shard_memory),
@@ -198,7 +218,8 @@ impl RoutingTable {
     /// Most logical bytes that one migration should take. Protected keys or a smaller size can leave a shard with
     /// more than a target may stage.
     pub fn migration_bytes_max(&self) -> u64 {
-        if self.eviction == EvictionConfig::default() { u64::MAX } else { self.formed.bytes_max }
+        let is_default = self.eviction.at(Level::TWO) == EvictionConfig::default();
+        if is_default { u64::MAX } else { self.formed.bytes_max }
     }
 
     /// Shards that have not yet applied the change of `epoch`.
@@ -209,8 +230,8 @@ impl RoutingTable {
         self.shards.iter().filter(move |(_, of)| of.eviction_epoch < epoch).map(|(shard, _)| *shard)
     }
 
-    /// The logical bytes that the quotas of a node's replicas may add up to.
+    /// A node's `maxmemory`: the quotas of its replicas add up to no more.
     pub fn budget_of(&self, node: NodeId) -> u64 {
-        self.formed.bytes_max.saturating_mul(self.held_by(node) as u64)
+        self.formed.bytes_max.saturating_mul(self.held_by(node) as u64).max(self.eviction.maxmemory)
     }
 }

@@ -1,5 +1,6 @@
 //! The controller's state machine: nodes, settings, and the routing table it publishes. Pure.
 
+mod claims;
 mod controller_replicas;
 mod follow_orders;
 mod leaders;
@@ -7,6 +8,8 @@ mod levels;
 mod losses;
 mod migrations;
 mod moves;
+mod node_sizes;
+mod order;
 pub mod preview;
 mod quotas;
 mod reconfigure;
@@ -30,15 +33,14 @@ pub use self::levels::{ReportLevel, SetClusterLevel};
 pub use self::losses::ReportLost;
 pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};
 pub use self::moves::{ChangeNode, NodeChange, ReportSilent};
+pub use self::order::Order;
 pub use self::quotas::{QUOTA_STEPS, ReportQuota};
 pub use self::reconfigure::Reconfigure;
 pub use self::recovery::{Recover, lineage_of};
 pub use self::replacements::{BeginReplacement, EndReplacement, Majority, ReportVoters};
 pub use self::stored_scripts::{LoadScript, ScriptWalk, StoredScripts};
-use super::eviction_config::{EvictionChange, EvictionConfig};
+use super::eviction_config::EvictionConfig;
 use super::follow_config::FollowSecret;
-use super::hot_key_config::HotKeyConfig;
-use super::keyspace_events::KeyspaceEvents;
 use super::placement::plan;
 use super::ring;
 use super::stored_users::StoredUsers;
@@ -132,63 +134,6 @@ pub enum ClusterCommand {
     Reconfigure(Reconfigure),
     /// The cluster's role as a follower changes, or a shard has applied it.
     Follow(FollowCommand),
-}
-
-/// An operator's request to a formed cluster.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Order {
-    /// Change a node's state (`NodeChange`).
-    ChangeNode(ChangeNode),
-    /// Make another node lead a shard.
-    TransferLeader(TransferLeader),
-    /// Spread leaders over the nodes.
-    SpreadLeaders,
-    /// Restart, empty, a shard that lost its majority and waits.
-    RestartShard(ShardId),
-    /// Change the shards, with counts given as totals.
-    ChangeShards(ChangeShards),
-    /// Add this many shards to the current number.
-    AddShards(u16),
-    /// Create a shard that takes half of this shard's slots.
-    SplitShard(ShardId),
-    /// Make every shard assign versions of this epoch or a later one.
-    RaiseVersions(u32),
-    /// Change the eviction policy or the limits.
-    SetEviction(EvictionChange),
-    /// Change how hot keys are detected and mitigated.
-    SetHotKeys(HotKeyConfig),
-    /// Change `notify-keyspace-events`.
-    SetKeyspaceEvents(KeyspaceEvents),
-}
-
-impl Order {
-    /// The command that carries the order out in the cluster that `table` describes.
-    pub fn command(self, table: &RoutingTable) -> ClusterCommand {
-        let with =
-            |more: u16| u16::try_from(table.shards.len()).unwrap_or(u16::MAX).saturating_add(more);
-        match self {
-            Order::AddShards(count) => {
-                ClusterCommand::ChangeShards(ChangeShards::Add { shards: with(count) })
-            }
-            Order::SplitShard(shard) => {
-                ClusterCommand::ChangeShards(ChangeShards::Split { shard, shards: with(1) })
-            }
-            Order::ChangeNode(change) => ClusterCommand::ChangeNode(change),
-            Order::TransferLeader(transfer) => ClusterCommand::TransferLeader(transfer),
-            Order::SpreadLeaders => ClusterCommand::SpreadLeaders,
-            Order::RestartShard(shard) => ClusterCommand::RestartShard(shard),
-            Order::ChangeShards(change) => ClusterCommand::ChangeShards(change),
-            Order::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
-            Order::SetEviction(change) => {
-                let after = table.eviction.epoch;
-                ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })
-            }
-            Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
-            Order::SetKeyspaceEvents(events) => {
-                ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))
-            }
-        }
-    }
 }
 
 /// A node's registration.
@@ -393,6 +338,7 @@ impl ClusterMachine {
             self.heal();
             self.move_replicas();
             self.move_controller();
+            self.state.table.settle_sizes(before.shards.len());
             self.share_memory();
             self.advance_role();
         }
@@ -418,7 +364,8 @@ impl ClusterMachine {
         table.cluster_id = form.cluster_id;
         table.level = form.level;
         if form.level > Level::ONE {
-            table.eviction = EvictionConfig { epoch: RoutingEpoch(0), ..form.eviction };
+            table.eviction =
+                EvictionConfig { epoch: RoutingEpoch(0), ..form.eviction.at(form.level) };
         }
         table.controller = form.founders.iter().map(Founder::placement).collect();
         let founders_max = form.founders.iter().map(|founder| founder.node.0).max();
@@ -485,12 +432,15 @@ impl ClusterMachine {
     fn place(&mut self) {
         let table = &self.state.table;
         let formed = table.formed;
-        let enough = table.nodes.len() >= usize::from(formed.nodes_min);
+        let enough =
+            table.nodes.len() >= usize::from(formed.nodes_min) && !table.awaits_memory_reports();
         if table.cluster_id == 0 || !table.shards.is_empty() || !enough || table.nodes.is_empty() {
             return;
         }
         let sites = table.nodes.iter().map(|(node, info)| (*node, info.site())).collect();
         let plan = plan(&sites, formed.shards, formed.replicas);
+        self.state.table.size_first_shards(plan.iter().flatten().copied());
+        let formed = self.state.table.formed;
         let shards: Vec<ShardId> = (0..formed.shards).map(ShardId).collect();
         self.state.table.slots = ring::assign(&shards);
         self.state.next_shard = formed.shards;

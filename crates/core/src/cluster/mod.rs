@@ -12,6 +12,7 @@ pub mod placement;
 pub mod quota_policy;
 pub mod reconcile;
 pub mod ring;
+pub mod sizing;
 pub mod stored_users;
 pub mod table;
 pub mod table_record;

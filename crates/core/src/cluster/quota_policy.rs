@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::machine::ReportQuota;
+use super::sizing::QuotaClaim;
 use super::table::{RoutingTable, ShardPlacement};
-use crate::types::limits::QUOTA_FACTOR_MAX;
-use crate::types::{NodeId, ShardId};
+use crate::types::{Level, NodeId, ShardId};
 
 /// Added to every reported `spare`, so that 0 in the table means "not reported yet". The controller counts whole steps.
 const REPORTED: u64 = 1;
@@ -39,9 +39,9 @@ struct NodePool {
 }
 
 /// What a shard offers. One that has not reported may be empty: it reports as soon as another one asks.
-fn offer(table: &RoutingTable, placement: &ShardPlacement) -> Supply {
+fn offer(table: &RoutingTable, shard: ShardId, placement: &ShardPlacement) -> Supply {
     let quota = placement.quota;
-    let above_min = quota.bytes_max.saturating_sub(table.quota_min());
+    let above_min = quota.bytes_max.saturating_sub(table.quota_floor(shard));
     let spare = if quota.spare == 0 && !quota.wants { above_min } else { quota.spare };
     match spare.min(above_min) / table.quota_step() {
         _ if placement.waits => Supply::None,
@@ -57,7 +57,7 @@ impl QuotaPool {
         for (shard, placement) in &table.shards {
             let claimed = placement.quota.bytes_max + asked_for(table, placement);
             let free = i128::from(table.formed.bytes_max) - i128::from(claimed);
-            let offer = offer(table, placement);
+            let offer = offer(table, *shard, placement);
             for node in placement.nodes() {
                 let pool = nodes.entry(node).or_default();
                 pool.free += free;
@@ -94,7 +94,7 @@ fn asked_for(table: &RoutingTable, placement: &ShardPlacement) -> u64 {
 
 /// Whether a quota is below the largest one.
 pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
-    placement.quota.bytes_max + table.quota_step() <= QUOTA_FACTOR_MAX * table.formed.bytes_max
+    placement.quota.bytes_max + table.quota_step() <= table.quota_max()
 }
 
 /// A shard's memory as its leader sees it, logical bytes.
@@ -145,6 +145,26 @@ pub fn report_due(
         wants,
         spare: steps * step + REPORTED,
     })
+}
+
+/// What the leader of `shard` has to claim; `None` if the table shows it. Its largest key needs a quota of `key_bytes`, and
+/// its waiting write one of `write_bytes`.
+pub fn claim_due(
+    table: &RoutingTable,
+    shard: ShardId,
+    key_bytes: u64,
+    write_bytes: u64,
+) -> Option<QuotaClaim> {
+    let quota = table.shards.get(&shard).filter(|of| of.level >= Level::THREE)?.quota.bytes_max;
+    let step = table.quota_step();
+    let above =
+        |bytes: u64, least: u64| if bytes > least { bytes.next_multiple_of(step) } else { 0 };
+    let claim = QuotaClaim {
+        key_bytes: above(key_bytes, table.quota_min()),
+        // A single step needs no claim.
+        write_bytes: above(write_bytes, quota + step),
+    };
+    (claim != table.claim_of(shard)).then_some(claim)
 }
 
 /// A limit of the cache, of which each shard has a part.

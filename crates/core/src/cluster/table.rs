@@ -12,6 +12,7 @@ use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
+use super::sizing::MemoryReports;
 use super::stored_users::StoredUsers;
 use crate::types::{
     Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId,
@@ -86,6 +87,9 @@ pub struct RoutingTable {
     /// Invariant: the default at level 1.
     #[serde(skip)]
     pub follow: FollowConfig,
+    /// Invariant: empty below level 3.
+    #[serde(skip)]
+    pub memory: MemoryReports,
 }
 
 /// Settings that are fixed when the cluster forms, except for `bytes_max`.

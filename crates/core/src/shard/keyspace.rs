@@ -13,6 +13,7 @@ pub use super::cache_entry::hash_key;
 pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
 pub use super::entry_data::ValueBytes;
 use super::entry_data::{EntryData, SplitData};
+use super::entry_sizes::{EntrySizes, TRACKED_BYTES_MIN};
 use super::eviction::{Link, Links};
 use super::key_index::KeyIndex;
 use super::packed;
@@ -98,6 +99,7 @@ struct KeyspaceTotals {
     locks: (usize, u64),
     /// Entries with more than `LARGE_BYTES` of key and plain value.
     large: usize,
+    sizes: EntrySizes,
     /// The sum of `EntryRef::saved_bytes`.
     saved_bytes: u64,
     /// Logical bytes of the entries with a deadline, other than locks.
@@ -117,6 +119,10 @@ impl KeyspaceTotals {
         let bytes =
             logical_bytes(client_bytes + entry.tree_bytes()).cast_signed() * i64::from(sign);
         self.bytes = self.bytes.strict_add_signed(bytes);
+        let size = (bytes * i64::from(sign)).cast_unsigned();
+        if size >= TRACKED_BYTES_MIN {
+            self.sizes.count(size, sign);
+        }
         if entry.is_lock() {
             add(&mut self.locks.0);
             self.locks.1 = self.locks.1.strict_add_signed(bytes);
@@ -256,6 +262,11 @@ impl Keyspace {
     /// Entries of more than `LARGE_BYTES`.
     pub fn large(&self) -> usize {
         self.totals.large
+    }
+
+    /// Logical bytes of the largest entry; 0 if all are small.
+    pub fn largest_bytes(&self) -> u64 {
+        self.totals.sizes.largest()
     }
 
     pub fn totals(&self, database: Database) -> &DatabaseTotals {

@@ -11,6 +11,7 @@ mod export;
 mod feed_hooks;
 mod feed_reads;
 mod key_access;
+mod key_limits;
 mod large_replies;
 mod late_answer;
 mod long_entries;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 
 pub use commands::{Garbage, decimal_sum};
 pub use export::{ExportLimits, ExportedEntry, ExportedForm};
+pub use key_limits::entry_bytes_max;
 pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
@@ -71,9 +73,7 @@ use crate::redis::pops::is_pop;
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::fields::value_digest;
 use crate::types::database::client_key;
-use crate::types::limits::{
-    BATCH_WRITES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS, collection_share_of,
-};
+use crate::types::limits::{BATCH_WRITES_MAX, KEY_BYTES_MAX, VERSION_EPOCH_BITS};
 use crate::types::slot::{Slot, slot_of};
 use crate::types::slot_set::SlotSet;
 use crate::types::{
@@ -86,9 +86,6 @@ use crate::types::{
 const REAP_STEP: usize = 32;
 /// Expired entries that a tick reaps; it carries nothing else.
 const REAP_TICK: usize = 1_024;
-
-/// Longest value whose exact size a refusal reports.
-const LENGTH_REPORTED_MAX: usize = 1 << 30;
 
 /// The initial state of a machine.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -179,6 +176,8 @@ pub struct Machine {
     watcher: Option<SharedWatcher>,
     feed: MachineFeed,
     evictions: u64,
+    /// Those of keys without a deadline.
+    lasting_evictions: u64,
     expirations: u64,
     touches: u64,
 }
@@ -219,6 +218,7 @@ impl Machine {
             watcher: None,
             feed: MachineFeed::new(),
             evictions: 0,
+            lasting_evictions: 0,
             expirations: 0,
             touches: 0,
         }
@@ -443,45 +443,6 @@ impl Machine {
         Version(self.version)
     }
 
-    fn too_large(&self, key: &[u8], value_len: usize) -> Option<Refusal> {
-        let key = client_key(key);
-        // A command may ask for any length.
-        let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
-        let bytes_max = self.storable_bytes();
-        let too_large =
-            key.len() > KEY_BYTES_MAX || value_len > VALUE_BYTES_MAX || bytes > bytes_max;
-        too_large.then_some(Refusal::TooLarge { bytes, bytes_max })
-    }
-
-    /// Logical bytes of the largest value that can be stored now.
-    fn storable_bytes(&self) -> u64 {
-        self.largest_entry().min(self.bytes_beside_locks())
-    }
-
-    /// Half of the limit at most, so that an insert always fits.
-    fn largest_entry(&self) -> u64 {
-        entry_bytes_max(self.first_bytes_max).min(self.bytes_max / 2)
-    }
-
-    /// The budget for values. Locks are never evicted, and may exceed a limit that was lowered. A part stays free
-    /// for eviction ahead of need.
-    fn bytes_beside_locks(&self) -> u64 {
-        (self.bytes_max - self.bytes_max / 100).saturating_sub(self.keyspace.locks().1)
-    }
-
-    /// Logical bytes of the largest entry that holds a collection. The share is of the configured limit: a shard whose
-    /// quota was lowered must be able to fill it, and so to ask for more.
-    pub fn collection_bytes_max(&self) -> u64 {
-        self.budget.shard_collection_bytes_max.unwrap_or_else(|| {
-            let beside_locks = self.memory_bytes_max().saturating_sub(self.keyspace.locks().1);
-            self.collection_share().min(beside_locks)
-        })
-    }
-
-    fn collection_share(&self) -> u64 {
-        collection_share_of(self.first_bytes_max.min(self.unspillable_max()))
-    }
-
     /// Commands on strings refuse a key that holds a lock or a collection.
     fn wrong_kind(&self, found: Option<EntryId>) -> bool {
         found.is_some_and(|id| !self.keyspace.get(id).is_string())
@@ -525,13 +486,6 @@ impl Machine {
     fn deadline_after(&self, ttl_ms: Option<u64>) -> u64 {
         ttl_ms.map_or(NEVER, |ttl_ms| self.log_time_ms.saturating_add(ttl_ms))
     }
-}
-
-/// Largest entry under a limit, logical bytes: a value of the smaller of `VALUE_BYTES_MAX` and 1/64
-/// of the limit, under the longest key. Half of the limit at most, so that an insert always fits.
-pub fn entry_bytes_max(limit: u64) -> u64 {
-    let value_len = VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
-    logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
 }
 
 /// A lock is no value, and only a string can be compared.

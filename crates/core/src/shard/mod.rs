@@ -7,6 +7,7 @@ mod cache_entry;
 pub mod catch_up;
 pub mod digest;
 mod entry_data;
+mod entry_sizes;
 pub mod eviction;
 pub mod expiry;
 pub mod follower;

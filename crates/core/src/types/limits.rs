@@ -15,9 +15,9 @@ pub const VERSION_EPOCH_BITS: u32 = 50;
 pub const VERSION_EPOCH_MAX: u32 = (1 << (u64::BITS - VERSION_EPOCH_BITS)) - 1;
 /// Longest time to live: that of Redis, milliseconds. Added to log time, it stays below `NEVER`.
 pub const TTL_MS_MAX: u64 = i64::MAX.cast_unsigned();
-/// Default logical bytes a shard may hold.
+/// Logical bytes of a shard if no size is set and none follows from the memory.
 pub const SHARD_BYTES_MAX_DEFAULT: u64 = 160 * 1024 * 1024;
-/// Largest quota of a shard, as a multiple of its initial quota.
+/// Largest quota of a shard, as a multiple of its initial quota, unless its node has more (`SizeLimits`).
 pub const QUOTA_FACTOR_MAX: u64 = 4;
 /// Smallest logical bytes a shard may be given.
 pub const SHARD_BYTES_MAX_FLOOR: u64 = 1024 * 1024;

@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use raftcache_base::diagnostics::DebugOptions;
 use raftcache_controller::Cluster;
-use raftcache_core::types::limits;
+use raftcache_core::types::{EvictionPolicy, limits};
 use raftcache_storage::tier::TierSettings;
 
+use super::sections::Memory;
 use super::{Config, Durability, Listen, Node, Problem, Wal};
 
 /// How far a node's default cluster port is above its Redis port. More than the 64 nodes that there can be.
@@ -34,7 +35,10 @@ pub struct DevOptions {
     pub resp_cluster_port: Option<u16>,
     /// Peer port of the first node; each next one has 1 more.
     pub peer_port: u16,
-    /// Logical bytes a shard may hold.
+    /// Logical bytes of each node; 0 divides the machine among them.
+    pub maxmemory: u64,
+    pub eviction: EvictionPolicy,
+    /// Logical bytes a shard may hold; 0 follows `maxmemory`.
     pub shard_size_max: u64,
     /// Whether logs that `durability` would not use are moved aside.
     pub discard_logs: bool,
@@ -55,7 +59,9 @@ impl DevOptions {
             resp_port: 7001,
             resp_cluster_port: None,
             peer_port: 9001,
-            shard_size_max: limits::SHARD_BYTES_MAX_DEFAULT,
+            maxmemory: 0,
+            eviction: EvictionPolicy::Lru,
+            shard_size_max: 0,
             discard_logs: false,
             tier_memory: None,
         }
@@ -132,9 +138,12 @@ impl DevOptions {
                 shards: self.shards,
                 // With fewer than three nodes use one replica: two are no safer.
                 replicas: if self.nodes < 3 { 1 } else { 3 },
+                maxmemory: self.maxmemory,
+                eviction: self.eviction,
                 shard_size_max: self.shard_size_max,
                 ..Cluster::default()
             },
+            memory: Memory { nodes: self.nodes, ..Memory::default() },
             durability: self.durability,
             wal: Wal { discard_logs: self.discard_logs, ..Wal::default() },
             tier: self.tier_memory.map_or_else(TierSettings::default, |memory_max| TierSettings {

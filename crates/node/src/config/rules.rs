@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use raftcache_admin_model::user_input::is_host_port;
 use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
 use raftcache_core::text::units::{size, time};
+use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
 use raftcache_storage::tier::TierSettings;
 use toml::Value;
 use tracing_subscriber::EnvFilter;
@@ -253,6 +254,15 @@ impl Config {
         check.require(!is_too_small, &["cluster.shard_memory_max"], || {
             format!("less than {}, and not 0B", size::print(SHARD_MEMORY_MIN))
         });
+        let is_too_small = (1..SHARD_BYTES_MAX_FLOOR).contains(&self.cluster.shard_size_max);
+        check.require(!is_too_small, &["cluster.shard_size_max"], || {
+            format!("less than {}, and not 0B", size::print(SHARD_BYTES_MAX_FLOOR))
+        });
+        let least = SHARD_BYTES_MAX_FLOOR * self.cluster.replicas_per_node();
+        let keys = ["cluster.maxmemory", "cluster.shards"];
+        check.require(!(1..least).contains(&self.cluster.maxmemory), &keys, || {
+            format!("less than the {} that cluster.shards need, and not 0B", size::print(least))
+        });
         let (stall, abort) = (self.runtime.watchdog_stall, self.runtime.watchdog_abort);
         let keys = ["runtime.watchdog_abort", "runtime.watchdog_stall"];
         check.require(abort.is_zero() || abort >= stall, &keys, || {
@@ -287,6 +297,10 @@ impl Config {
                 size::print(shard),
                 size::print(shard / 64)
             ));
+        }
+        if self.cluster.maxmemory > 0 && self.cluster.shard_size_max > 0 {
+            warnings
+                .push("cluster.maxmemory counts only without cluster.shard_size_max".to_owned());
         }
         if !self.tier.is_on() && self.tier != TierSettings::default() {
             warnings.push("tier.size_max and tier.memory_max count only with tier.dir".to_owned());

@@ -240,6 +240,9 @@ section! {
         /// from the other nodes and raises an alarm. `0` disables the check.
         #[serde(with = "time")]
         verify_every: Duration = time::secs(3600), time::secs(0)..=time::secs(30 * 24 * 3600);
+        /// The nodes that share the process.
+        #[serde(skip)]
+        nodes: u16 = 1;
     }
 }
 

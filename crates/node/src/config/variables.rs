@@ -46,12 +46,14 @@ const LATER_KEYS: [&str; 20] = [
 
 /// The variables of `docker-compose.yml` other than its ports, without the prefix, each with the key that it sets
 /// there. If that key is not set, the user meant the variable for the node itself.
-const OF_COMPOSE: [(&str, Option<&str>); 6] = [
+const OF_COMPOSE: [(&str, Option<&str>); 8] = [
     ("IMAGE", None),
     ("MEMORY", None),
     ("NOFILE", None),
     ("BIND", Some("listen.grpc")),
     ("HOST", Some("advertise.grpc")),
+    ("MAXMEMORY", Some("cluster.maxmemory")),
+    ("MAXMEMORY_POLICY", Some("cluster.eviction")),
     ("SHARD_SIZE_MAX", Some("cluster.shard_size_max")),
 ];
 
@@ -59,7 +61,7 @@ const OF_COMPOSE: [(&str, Option<&str>); 6] = [
 const GUESSES: [(&[&str], &str); 7] = [
     (&["LOG", "LOG_LEVEL", "LOGLEVEL"], "log.filter"),
     (&["DATA", "DIR", "DATADIR", "DATA_PATH"], "node.data_dir"),
-    (&["MAXMEMORY", "MAX_MEMORY"], "memory.process_max"),
+    (&["MAX_MEMORY"], "cluster.maxmemory"),
     (&["PORT", "GRPC_PORT", "GRPC_ADDR"], "listen.grpc"),
     (&["HTTP_PORT", "HTTP_ADDR"], "listen.http"),
     (&["RESP_PORT", "RESP_ADDR", "REDIS_PORT"], "listen.resp"),

@@ -1,5 +1,5 @@
-//! The postcard encoding of the eviction settings. Postcard has no optional fields, and `shard_memory` must add no
-//! bytes while it is unused.
+//! The postcard encoding of the eviction settings. Postcard has no optional fields, and later ones must add no
+//! bytes while they are unused.
 
 use std::fmt;
 
@@ -7,16 +7,22 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{EvictionChange, EvictionConfig};
-use crate::types::EvictionPolicy;
+use crate::types::{EvictionPolicy, SizeLimits};
 
 /// Stands in the place of the policy's name, and announces `shard_memory` before the other fields.
 const WITH_SHARD_MEMORY: &str = "";
-const FIELDS_MAX: usize = 5;
+/// Likewise for `maxmemory`, `sizes` and `shard_memory`.
+const WITH_SIZES: &str = "3";
+const FIELDS_MAX: usize = 7;
 
 impl Serialize for EvictionConfig {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let EvictionConfig { policy, entries_max, shard_memory, epoch } = *self;
+        let EvictionConfig { policy, entries_max, shard_memory, epoch, maxmemory, sizes } = *self;
         match shard_memory {
+            _ if maxmemory > 0 || sizes != SizeLimits::NONE => {
+                (WITH_SIZES, maxmemory, sizes, shard_memory, policy, entries_max, epoch)
+                    .serialize(out)
+            }
             0 => (policy, entries_max, epoch).serialize(out),
             _ => (WITH_SHARD_MEMORY, shard_memory, policy, entries_max, epoch).serialize(out),
         }
@@ -40,12 +46,16 @@ impl<'de> Visitor<'de> for ConfigVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<EvictionConfig, A::Error> {
         let first: String = next(&mut fields)?;
+        let (maxmemory, sizes) = match first.as_str() {
+            WITH_SIZES => (next(&mut fields)?, next(&mut fields)?),
+            _ => (0, SizeLimits::NONE),
+        };
         let (shard_memory, policy) = match first.as_str() {
-            WITH_SHARD_MEMORY => (next(&mut fields)?, next(&mut fields)?),
+            WITH_SIZES | WITH_SHARD_MEMORY => (next(&mut fields)?, next(&mut fields)?),
             name => (0, name.parse::<EvictionPolicy>().map_err(A::Error::custom)?),
         };
         let (entries_max, epoch) = (next(&mut fields)?, next(&mut fields)?);
-        Ok(EvictionConfig { policy, entries_max, shard_memory, epoch })
+        Ok(EvictionConfig { policy, entries_max, shard_memory, epoch, maxmemory, sizes })
     }
 }
 
@@ -62,11 +72,15 @@ pub(super) enum ChangeRecord {
     Limits(ChangedLimits),
     Policy(EvictionPolicy, ChangedLimits),
     ShardMemory(u64, Option<EvictionPolicy>, ChangedLimits),
+    Maxmemory(u64, Option<u64>, Option<EvictionPolicy>, ChangedLimits),
 }
 
 impl From<EvictionChange> for ChangeRecord {
     fn from(change: EvictionChange) -> Self {
         let limits = (change.entries_max, change.shard_bytes);
+        if let Some(bytes) = change.maxmemory {
+            return ChangeRecord::Maxmemory(bytes, change.shard_memory, change.policy, limits);
+        }
         match (change.shard_memory, change.policy) {
             (None, None) => ChangeRecord::Limits(limits),
             (None, Some(policy)) => ChangeRecord::Policy(policy, limits),
@@ -77,12 +91,15 @@ impl From<EvictionChange> for ChangeRecord {
 
 impl From<ChangeRecord> for EvictionChange {
     fn from(record: ChangeRecord) -> Self {
+        let maxmemory =
+            if let ChangeRecord::Maxmemory(bytes, ..) = record { Some(bytes) } else { None };
         let (shard_memory, policy, (entries_max, shard_bytes)) = match record {
             ChangeRecord::Limits(limits) => (None, None, limits),
             ChangeRecord::Policy(policy, limits) => (None, Some(policy), limits),
             ChangeRecord::ShardMemory(bytes, policy, limits) => (Some(bytes), policy, limits),
+            ChangeRecord::Maxmemory(_, bytes, policy, limits) => (bytes, policy, limits),
         };
-        EvictionChange { policy, entries_max, shard_bytes, shard_memory }
+        EvictionChange { policy, entries_max, shard_bytes, shard_memory, maxmemory }
     }
 }
 
@@ -109,5 +126,11 @@ mod tests {
         check(change, b"\0\0\x01\x04");
         check(EvictionChange { policy: Some(config.policy), ..change }, b"\x01\x03lru\0\x01\x04");
         check(EvictionChange { shard_memory: Some(7), ..change }, b"\x02\x07\0\0\x01\x04");
+        check(EvictionChange { maxmemory: Some(8), ..change }, b"\x03\x08\0\0\0\x01\x04");
+        let sizes = SizeLimits { node_bytes: 4, value_bytes: 5, request_bytes: 6 };
+        check(
+            EvictionConfig { maxmemory: 8, sizes, ..config },
+            b"\x013\x08\x04\x05\x06\0\x03lru\x01\x02",
+        );
     }
 }

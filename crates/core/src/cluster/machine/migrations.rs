@@ -13,7 +13,7 @@ use crate::cluster::table::{
     Genesis, Migration, Phase, RoutingTable, ShardPlacement, owners_of_runs,
 };
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::{MIGRATIONS_MAX, SHARDS_MAX, VERSION_EPOCH_MAX};
+use crate::types::limits::{MIGRATIONS_MAX, SHARD_BYTES_MAX_FLOOR, SHARDS_MAX, VERSION_EPOCH_MAX};
 use crate::types::{Generation, MigrationId, NodeId, ShardId, Slot, SlotSet};
 
 /// The leader of a shard starts to migrate slots to another shard. A repeat changes nothing, and its reply says whether
@@ -122,6 +122,11 @@ impl ClusterMachine {
             return Err(format!(
                 "shards: a new one needs {needed} nodes, and {nodes} take replicas now; see raftcache node list"
             ));
+        }
+        let least =
+            (usize::from(shards) * needed).div_ceil(nodes.max(1)) as u64 * SHARD_BYTES_MAX_FLOOR;
+        if (1..least).contains(&self.state.table.eviction.maxmemory) {
+            return Err(format!("shards: {shards} need a maxmemory of {}MiB", least >> 20));
         }
         Ok(())
     }

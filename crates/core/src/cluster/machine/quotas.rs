@@ -10,8 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::table::{RoutingTable, ShardPlacement};
-use crate::types::limits::QUOTA_FACTOR_MAX;
-use crate::types::{Generation, NodeId, ShardId};
+use crate::types::{Generation, Level, NodeId, ShardId};
 
 /// Steps in the average quota.
 pub const QUOTA_STEPS: u64 = 16;
@@ -30,20 +29,20 @@ pub struct ReportQuota {
     pub spare: u64,
 }
 
-fn signed(bytes: u64) -> i64 {
+pub(super) fn signed(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
 
 /// Unassigned memory of each node, logical bytes; negative if the quotas exceed the node's budget.
 #[derive(Clone)]
-struct FreeMemory(BTreeMap<NodeId, i64>);
+pub(super) struct FreeMemory(BTreeMap<NodeId, i64>);
 
 impl FreeMemory {
-    fn has(&self, node: NodeId, bytes: u64) -> bool {
+    pub(super) fn has(&self, node: NodeId, bytes: u64) -> bool {
         self.0.get(&node).is_none_or(|free| *free >= signed(bytes))
     }
 
-    fn add(&mut self, nodes: &BTreeSet<NodeId>, bytes: i64) {
+    pub(super) fn add(&mut self, nodes: &BTreeSet<NodeId>, bytes: i64) {
         for node in nodes {
             *self.0.entry(*node).or_default() += bytes;
         }
@@ -70,14 +69,13 @@ impl ClusterMachine {
     pub(super) fn share_memory(&mut self) {
         let table = &mut self.state.table;
         table.reduce_quotas();
-        let (step, largest) = (table.quota_step(), QUOTA_FACTOR_MAX * table.formed.bytes_max);
+        let (step, largest) = (table.quota_step(), table.quota_max());
         let want = |(shard, placement): (&ShardId, &ShardPlacement)| {
             let quota = placement.quota;
             let may = quota.wants && quota.is_in_force() && quota.bytes_max + step <= largest;
             may.then_some((quota.bytes_max, *shard))
         };
-        let want: BTreeSet<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
-        if want.is_empty() {
+        if !table.wants_memory() && table.memory.claims.is_empty() {
             return;
         }
         let mut free = table.free(|shard| shard.quota.held);
@@ -87,18 +85,21 @@ impl ClusterMachine {
             false => shard.quota.bytes_max,
         };
         let mut soon = table.free(soon);
-        // Nodes whose memory a shard with a smaller quota is waiting for.
-        let mut reserved: BTreeSet<NodeId> = BTreeSet::new();
+        // Nodes whose memory a claim, or a shard with a smaller quota, is waiting for.
+        let mut reserved = table.serve_claims(&mut free, &mut soon);
+        let want: BTreeSet<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
         for (_, shard) in want {
             let nodes = table.shards[&shard].nodes();
             if !nodes.is_disjoint(&reserved) {
                 continue;
             }
             if nodes.iter().all(|node| free.has(*node, step)) {
-                table.grant(shard);
+                table.grant(shard, step);
                 free.add(&nodes, -signed(step));
                 soon.add(&nodes, -signed(step));
-            } else if table.reclaim_for(shard, &nodes, &mut soon) {
+            } else if table
+                .reclaim_for(&nodes, &mut soon, |of, node, but| of.donor(shard, node, but))
+            {
                 reserved.extend(nodes);
             }
         }
@@ -111,9 +112,14 @@ impl RoutingTable {
         (self.formed.bytes_max / QUOTA_STEPS).max(1)
     }
 
-    /// The smallest quota: the largest cache entry fits several times.
+    /// The smallest quota: below level 3 the largest cache entry fits several times. From then on, the other shards
+    /// leave room for the largest key.
     pub fn quota_min(&self) -> u64 {
-        self.formed.bytes_max / 4
+        self.formed.bytes_max / if self.level < Level::THREE { 4 } else { 8 }
+    }
+
+    pub fn quota_max(&self) -> u64 {
+        self.eviction.sizes.quota_max(self.formed.bytes_max)
     }
 
     /// Whether a shard wants more than it has.
@@ -139,17 +145,16 @@ impl RoutingTable {
         }
         let mut free = self.free(|shard| shard.quota.bytes_max);
         while let Some(node) = free.0.iter().find(|(_, free)| **free < 0).map(|(node, _)| *node) {
-            // A donor exists: a node over budget has a shard above the initial quota.
+            // A node over budget has a shard above the initial quota. Only its largest key can keep it there.
             let Some(shard) = self.best_donor(node, begin, |_, _| true) else { return };
             self.reclaim_step(shard, &mut free);
         }
     }
 
-    fn grant(&mut self, shard: ShardId) {
-        let step = self.quota_step();
+    pub(super) fn grant(&mut self, shard: ShardId, bytes: u64) {
         if let Some(placement) = self.shards.get_mut(&shard) {
             let quota = &mut placement.quota;
-            quota.bytes_max += step;
+            quota.bytes_max += bytes;
             // The shard reports again if this is not enough.
             (quota.held, quota.wants) = (quota.bytes_max, false);
         }
@@ -166,12 +171,13 @@ impl RoutingTable {
         }
     }
 
-    /// Reclaims a step for `shard` on each of its nodes that lacks one. False if some node has no donor.
-    fn reclaim_for(
+    /// Reclaims a step on each of a shard's nodes that lacks one. `choose` names a node's donor, other than the given
+    /// ones. False if some node has none.
+    pub(super) fn reclaim_for(
         &mut self,
-        shard: ShardId,
         of: &BTreeSet<NodeId>,
         soon: &mut FreeMemory,
+        choose: impl Fn(&Self, NodeId, &BTreeSet<ShardId>) -> Option<ShardId>,
     ) -> bool {
         let step = self.quota_step();
         let (mut donors, mut then) = (BTreeSet::new(), soon.clone());
@@ -179,7 +185,7 @@ impl RoutingTable {
             if then.has(*node, step) {
                 continue;
             }
-            let Some(donor) = self.donor(shard, *node, &donors) else { return false };
+            let Some(donor) = choose(self, *node, &donors) else { return false };
             then.add(&self.shards[&donor].nodes(), signed(step));
             donors.insert(donor);
         }
@@ -190,7 +196,7 @@ impl RoutingTable {
     /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets.
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
-        let evicts = !self.eviction.policy.protects_keys() && self.follow.role.source.is_none();
+        let evicts = self.evicts_any_key();
         self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
             // A shard that cannot evict would keep the memory, and the node would exceed its budget.
@@ -207,9 +213,9 @@ impl RoutingTable {
         keeps: u64,
         may: impl Fn(ShardId, &ShardPlacement) -> bool,
     ) -> Option<ShardId> {
-        let (step, min) = (self.quota_step(), self.quota_min());
+        let step = self.quota_step();
         let gives = |(shard, placement): (&ShardId, &ShardPlacement)| {
-            let quota = placement.quota;
+            let (quota, min) = (placement.quota, self.quota_floor(*shard));
             let spares = if quota.spare >= step { quota.spare } else { 0 };
             let least = if spares > 0 { min } else { keeps.max(min) };
             let can = quota.bytes_max >= least + step

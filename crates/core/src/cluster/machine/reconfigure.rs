@@ -9,10 +9,11 @@ use crate::cluster::eviction_config::{
 };
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
+use crate::cluster::sizing::{NodeMemory, QuotaClaim};
 use crate::cluster::table::RoutingTable;
 use crate::text::units::size::print_rounded;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
-use crate::types::{Generation, Level, RoutingEpoch, ShardId};
+use crate::types::{Generation, Level, NodeId, RoutingEpoch, ShardId};
 
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -31,11 +32,34 @@ pub enum Reconfigure {
     HotKeys(HotKeyConfig),
     ShiftLeaders(LeaderShift),
     KeyspaceEvents(KeyspaceEvents),
+    NodeMemory {
+        node: NodeId,
+        incarnation: u64,
+        memory: NodeMemory,
+    },
+    Claim {
+        shard: ShardId,
+        generation: Generation,
+        claim: QuotaClaim,
+    },
+}
+
+impl Reconfigure {
+    pub fn level(&self) -> Level {
+        match self {
+            Reconfigure::NodeMemory { .. } | Reconfigure::Claim { .. } => Level::THREE,
+            Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
+            _ => Level::TWO,
+        }
+    }
 }
 
 impl ClusterMachine {
     pub(super) fn reconfigure(&mut self, command: Reconfigure) -> Option<ClusterReply> {
-        if let Some(refusal) = self.refuse_unless_formed_at(Level::TWO) {
+        // The placement of the shards may wait for it.
+        let may_be_early = matches!(command, Reconfigure::NodeMemory { .. })
+            && self.state.table.level >= Level::THREE;
+        if !may_be_early && let Some(refusal) = self.refuse_unless_formed_at(command.level()) {
             return Some(refusal);
         }
         let table = &mut self.state.table;
@@ -47,6 +71,13 @@ impl ClusterMachine {
             Reconfigure::EvictionApplied { shard, generation, epoch } => {
                 let of = table.shards.get_mut(&shard).filter(|of| of.generation == generation)?;
                 of.eviction_epoch = of.eviction_epoch.max(epoch.min(table.eviction.epoch));
+                Ok(())
+            }
+            Reconfigure::NodeMemory { node, incarnation, memory } => {
+                return self.report_memory(node, incarnation, memory);
+            }
+            Reconfigure::Claim { shard, generation, claim } => {
+                table.record_claim(shard, generation, claim);
                 Ok(())
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
@@ -76,7 +107,7 @@ impl RoutingTable {
             return Err(format!("entries_max: {entries_max} is more than {ENTRIES_MAX}"));
         }
         let shard_memory = change.shard_memory.unwrap_or(self.eviction.shard_memory);
-        let eviction = EvictionConfig { policy, entries_max, shard_memory, ..self.eviction };
+        let mut eviction = EvictionConfig { policy, entries_max, shard_memory, ..self.eviction };
         let resized = change.shard_bytes.filter(|bytes| *bytes != self.formed.bytes_max);
         if shard_memory > 0 {
             check_range("shard_memory", shard_memory, SHARD_MEMORY_MIN)?;
@@ -88,7 +119,12 @@ impl RoutingTable {
             field,
             eviction.memory_bytes_of(resized.unwrap_or(self.formed.bytes_max)),
         )?;
+        let implied =
+            resized.filter(|_| eviction.maxmemory > 0).map(|bytes| bytes * self.most_replicas());
+        eviction.maxmemory = change.maxmemory.or(implied).unwrap_or(eviction.maxmemory);
         if let Some(bytes) = resized {
+            // `settle_sizes` derives it anew.
+            eviction.sizes.node_bytes = 0;
             self.scale_quotas(bytes);
         } else if eviction == self.eviction {
             return Ok(());
@@ -108,7 +144,7 @@ impl RoutingTable {
     }
 
     /// Each quota stays as many steps from the average as it is, so the quotas of a node still add up to its budget.
-    fn scale_quotas(&mut self, average: u64) {
+    pub(super) fn scale_quotas(&mut self, average: u64) {
         let (old_average, old_step) = (self.formed.bytes_max, self.quota_step());
         self.formed.bytes_max = average;
         let step = self.quota_step();
@@ -130,10 +166,15 @@ mod tests {
     use super::super::{ChangeShards, ClusterCommand, Form, Recover, ReportQuota, SetClusterLevel};
     use super::*;
     use crate::codec::cluster_record::{decode_command, encode_command};
-    use crate::types::{EvictionPolicy, NodeId, SLOTS, SetEviction};
+    use crate::types::{EvictionPolicy, SLOTS, SetEviction};
 
-    const KEEP: EvictionChange =
-        EvictionChange { policy: None, entries_max: None, shard_bytes: None, shard_memory: None };
+    const KEEP: EvictionChange = EvictionChange {
+        policy: None,
+        entries_max: None,
+        shard_bytes: None,
+        shard_memory: None,
+        maxmemory: None,
+    };
     const PROTECT: EvictionChange =
         EvictionChange { policy: Some(EvictionPolicy::NoEviction), ..KEEP };
 
@@ -280,7 +321,7 @@ mod tests {
             policy: EvictionPolicy::Arc,
             entries_max: 9,
             shard_memory: 1 << 20,
-            epoch: RoutingEpoch(0),
+            ..EvictionConfig::default()
         };
         for (level, expected) in [(Level::ONE, EvictionConfig::default()), (Level::TWO, eviction)] {
             let (mut cluster, form) =

@@ -6,9 +6,9 @@
 use super::Machine;
 use crate::redis::cause::Cause;
 use crate::shard::eviction::EvictionStep;
-use crate::shard::keyspace::{EntryId, EntryRef};
+use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Level, Reply, RequestLimits, SetEviction};
+use crate::types::{Level, Reply, SetEviction, SizeLimits};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -73,19 +73,20 @@ impl Machine {
     /// Sets the policy and the limit in entries that a new group begins with. Level 1 has only the default.
     pub fn with_eviction(mut self, settings: SetEviction) -> Self {
         if self.level > Level::ONE {
-            self.order.configure(settings);
+            let sizes = if self.level < Level::THREE { SizeLimits::NONE } else { settings.sizes };
+            self.order.configure(SetEviction { sizes, ..settings });
         }
         self
     }
 
+    #[inline]
     pub fn eviction(&self) -> SetEviction {
         self.order.settings()
     }
 
-    /// The limits on one request, by the log.
-    #[inline]
-    pub fn request_limits(&self) -> RequestLimits {
-        RequestLimits::DEFAULT.at(self.level)
+    /// Keys without a deadline that this replica has evicted since it started.
+    pub fn lasting_evictions(&self) -> u64 {
+        self.lasting_evictions
     }
 
     /// The entries that `entries_max` counts: all but the locks.
@@ -188,6 +189,7 @@ impl Machine {
     }
 
     fn evict_for(&mut self, before: Footprint, added: Footprint, spared: Option<EntryId>) {
+        self.stretch_limit(spared.map_or(added.bytes, |id| self.keyspace.get(id).bytes()));
         let limit = self.footprint_max();
         let needed = limit.zip(before, u64::max);
         let target = Footprint { bytes: limit.bytes - limit.bytes / 200, ..limit };
@@ -229,6 +231,7 @@ impl Machine {
         self.evicts_later = outer;
         if !self.footprint().fits(self.footprint_max()) && !outer {
             let spared = spared.and_then(|key| self.keyspace.find(self.keyspace.hash_of(key), key));
+            self.stretch_limit(spared.map_or(0, |id| self.keyspace.get(id).bytes()));
             let room = self.bytes_max.saturating_sub(self.keyspace.locks().1);
             let spared = spared.filter(|id| {
                 let entry = self.keyspace.get(*id);
@@ -255,6 +258,7 @@ impl Machine {
                 EvictionStep::Requeue(id, grade) => self.requeue(id, grade),
                 EvictionStep::Evict(id) => {
                     self.evictions += 1;
+                    self.lasting_evictions += u64::from(self.keyspace.get(id).deadline_ms == NEVER);
                     self.remove_for(id, Some(Cause::EVICTED));
                     return true;
                 }

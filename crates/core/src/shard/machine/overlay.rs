@@ -48,6 +48,9 @@ impl Overlay {
         (machine.first_bytes_max, machine.evicts_later) = (shard.first_bytes_max, true);
         (machine.log_time_ms, machine.wall_offset_ms) = (shard.log_time_ms, shard.wall_offset_ms);
         machine.budget.shard_collection_bytes_max = Some(shard.collection_bytes_max());
+        machine
+            .order
+            .configure(SetEviction { sizes: shard.eviction().sizes, ..SetEviction::default() });
         machine.advance_log_time(batch);
         // Scripts have their own thread, so they need no first attempt.
         machine.budget.long_limits = shard.may_go_long().then(|| shard.request_limits());
@@ -66,8 +69,12 @@ impl Overlay {
     pub(super) fn for_trial<'a>(shard: &Machine, keys: impl Iterator<Item = &'a Bytes>) -> Self {
         let mut trial = Overlay::new(shard, &Batch::default());
         // The budgets of locks and collections follow from these, and change when a step takes a lock.
-        let shard_memory = shard.eviction().shard_memory;
-        trial.machine.order.configure(SetEviction { shard_memory, ..SetEviction::default() });
+        let SetEviction { shard_memory, sizes, .. } = shard.eviction();
+        trial.machine.order.configure(SetEviction {
+            shard_memory,
+            sizes,
+            ..SetEviction::default()
+        });
         trial.machine.bytes_max = shard.bytes_max;
         trial.machine.budget.shard_collection_bytes_max = shard.budget.shard_collection_bytes_max;
         trial.machine.budget.entry_work = shard.budget.entry_work;

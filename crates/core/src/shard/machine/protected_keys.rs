@@ -130,7 +130,7 @@ impl Machine {
             Some("entries (the policy evicts no more keys)")
         } else if room.unspillable < logical_bytes(KEY_BYTES_MAX + SPILLED_BYTES_MIN) {
             Some("shard memory (the policy evicts no more keys)")
-        } else if room.bytes < self.largest_entry() && !quota_may_grow {
+        } else if room.bytes < self.small_entry_max() && !quota_may_grow {
             Some("cache size (the policy evicts no more keys)")
         } else {
             None

@@ -5,7 +5,7 @@ use bytes::{Bytes, BytesMut};
 use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::wire::{self, get_varint, put_varint};
-use crate::types::{Database, EvictionPolicy, Level, RoutingEpoch, SlotSet, Version};
+use crate::types::{Database, EvictionPolicy, Level, RoutingEpoch, SizeLimits, SlotSet, Version};
 
 /// Change the byte limit of the group.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,6 +29,7 @@ pub struct SetEviction {
     pub epoch: RoutingEpoch,
     /// In a command, the most that the shard may keep. In a machine, the overdraft in force.
     pub overdraft: Overdraft,
+    pub sizes: SizeLimits,
 }
 
 /// How far a shard may exceed its part of the limits, so that a move evicts nothing (docs/adr/0016-quotas.md).
@@ -48,12 +49,18 @@ impl Overdraft {
 
 /// Set in the policy's tag if `SetEviction::shard_memory` follows the other fields.
 const HAS_SHARD_MEMORY: u64 = 0x40;
-/// Likewise for `SetEviction::overdraft`, which comes last.
+/// Likewise for `SetEviction::overdraft`.
 const HAS_OVERDRAFT: u64 = 0x80;
+/// Likewise for `SetEviction::sizes`, which comes last.
+const HAS_SIZES: u64 = 0x100;
 
 impl SetEviction {
     pub fn level(&self) -> Level {
-        if self.overdraft == Overdraft::NONE { Level::TWO } else { Level::THREE }
+        if self.overdraft == Overdraft::NONE && self.sizes == SizeLimits::NONE {
+            Level::TWO
+        } else {
+            Level::THREE
+        }
     }
 
     /// The fields, as logs, snapshots and digests hold them.
@@ -68,6 +75,11 @@ impl SetEviction {
             numbers[0] |= HAS_OVERDRAFT;
             numbers.extend([self.overdraft.entries, self.overdraft.memory]);
         }
+        if self.sizes != SizeLimits::NONE {
+            let SizeLimits { node_bytes, value_bytes, request_bytes } = self.sizes;
+            numbers[0] |= HAS_SIZES;
+            numbers.extend([node_bytes, u64::from(value_bytes), u64::from(request_bytes)]);
+        }
         numbers
     }
 
@@ -78,7 +90,7 @@ impl SetEviction {
     pub fn read(input: &mut Bytes) -> Result<Self, wire::Error> {
         let what = "eviction policy";
         let tag = get_varint(input, what)?;
-        let policy = u8::try_from(tag & !(HAS_SHARD_MEMORY | HAS_OVERDRAFT))
+        let policy = u8::try_from(tag & !(HAS_SHARD_MEMORY | HAS_OVERDRAFT | HAS_SIZES))
             .ok()
             .and_then(EvictionPolicy::from_tag);
         Ok(SetEviction {
@@ -101,8 +113,20 @@ impl SetEviction {
                 .filter(|overdraft| *overdraft != Overdraft::NONE)
                 .ok_or(wire::Error::Malformed { what })?,
             },
+            sizes: if tag & HAS_SIZES == 0 { SizeLimits::NONE } else { read_sizes(input)? },
         })
     }
+}
+
+fn read_sizes(input: &mut Bytes) -> Result<SizeLimits, wire::Error> {
+    let what = "size limits";
+    let narrow = |bytes: u64| u32::try_from(bytes).map_err(|_| wire::Error::Malformed { what });
+    let sizes = SizeLimits {
+        node_bytes: get_varint(input, what)?,
+        value_bytes: narrow(get_varint(input, what)?)?,
+        request_bytes: narrow(get_varint(input, what)?)?,
+    };
+    if sizes == SizeLimits::NONE { Err(wire::Error::Malformed { what }) } else { Ok(sizes) }
 }
 
 /// Raise the group's level. Proposed only after every node has a build and a data directory of that level.

@@ -26,8 +26,7 @@ pub(super) fn run(resp: &Resp, session: &Session, command: &Row, args: &[Bytes])
     if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())
         && pairs.iter().any(|[name, _]| maxmemory::is_setting(name))
     {
-        let replicas = resp.front.table().held_by(resp.front.service.status().node);
-        return maxmemory::parse(pairs, replicas as u64)
+        return maxmemory::parse(pairs, &resp.front.table(), resp.front.service.status().node)
             .map_or_else(Action::Reply, Action::SetEviction);
     }
     if let ("config|set", (pairs, [])) = (command.name, args.as_chunks::<2>())

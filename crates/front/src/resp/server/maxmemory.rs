@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::parse::{is, printable};
-use raftcache_core::types::RespValue;
+use raftcache_core::types::{Level, NodeId, RespValue};
 
 const SIZE: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
@@ -12,8 +13,14 @@ pub(super) fn is_setting(name: &[u8]) -> bool {
     is(name, SIZE) || is(name, POLICY)
 }
 
-/// As in Redis, `maxmemory` is the data of one node: here of its `replicas` together.
-pub(super) fn parse(pairs: &[[Bytes; 2]], replicas: u64) -> Result<EvictionChange, RespValue> {
+/// As in Redis, `maxmemory` is the data of one node: of the fullest, or below level 3 of this `node`.
+pub(super) fn parse(
+    pairs: &[[Bytes; 2]],
+    table: &RoutingTable,
+    node: NodeId,
+) -> Result<EvictionChange, RespValue> {
+    let is_recorded = table.level >= Level::THREE;
+    let replicas = if is_recorded { table.most_replicas() } else { table.held_by(node) as u64 };
     let mut change = EvictionChange::default();
     for [name, value] in pairs {
         set(&mut change, name, &printable(value), replicas).map_err(|problem| {
@@ -23,7 +30,7 @@ pub(super) fn parse(pairs: &[[Bytes; 2]], replicas: u64) -> Result<EvictionChang
             ))
         })?;
     }
-    Ok(change)
+    Ok(EvictionChange { maxmemory: change.maxmemory.filter(|_| is_recorded), ..change })
 }
 
 fn set(change: &mut EvictionChange, name: &[u8], value: &str, replicas: u64) -> Result<(), String> {
@@ -33,6 +40,7 @@ fn set(change: &mut EvictionChange, name: &[u8], value: &str, replicas: u64) -> 
         let bytes = parse_memory(value).ok_or("argument must be a memory value")?;
         let each =
             bytes.checked_div(replicas).ok_or("this node holds no shard; use another one")?;
+        change.maxmemory = Some(bytes);
         change.shard_bytes.replace(each).is_some()
     } else {
         return Err(format!("can't be set together with {SIZE} or {POLICY}"));

@@ -11,7 +11,6 @@ use crate::shard::popped_keys::PoppedKey;
 use crate::shard::recording::recorder::Unrecorded;
 use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
 use crate::testing::probe::{Probe, reached};
-use crate::types::limits::QUOTA_FACTOR_MAX;
 use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
 
 /// Entries that one `Drop` step removes from slots that have left.
@@ -84,7 +83,7 @@ impl Machine {
         let too_large = decoded.entries().any(|entry| entry.bytes() > entry_max);
         let locks: u64 = decoded.entries().filter(|e| e.is_lock()).map(|entry| entry.bytes()).sum();
         // As much as a shard may hold: one slot can hold all of another shard's data.
-        let staged_max = self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX);
+        let staged_max = self.quota_max();
         if too_large || staged + incoming > staged_max || self.exceeds_lock_budget(locks) {
             return false;
         }

@@ -121,7 +121,7 @@ impl Machine {
     /// Every piece asks for the quota of its whole collection.
     pub(in crate::shard::machine) fn growth_of_piece(&self, restore: &RestorePiece) -> u64 {
         let Ok(piece) = CollectionPiece::decode(restore.piece.clone()) else { return 0 };
-        let bytes = entry_bytes(&restore.key, &piece).min(self.first_bytes_max);
+        let bytes = entry_bytes(&restore.key, &piece).min(self.shared_bytes());
         bytes.saturating_sub(self.charged_upload_bytes(&restore.key))
     }
 }

@@ -17,7 +17,7 @@ use crate::shard::ownership::SlotState;
 use crate::shard::pieces::NumberedPage;
 use crate::shard::unspillable;
 use crate::shard::uploads::Upload;
-use crate::types::limits::{QUOTA_FACTOR_MAX, UPLOAD_IDLE_MS_MAX};
+use crate::types::limits::UPLOAD_IDLE_MS_MAX;
 use crate::types::slot::slot_of;
 use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, SlotSet, ValueKind};
 
@@ -63,9 +63,7 @@ impl Machine {
 
     fn stage_source_page(&mut self, numbered: &NumberedPage) -> Result<(), UpdateError> {
         let NumberedPage { digest, logical_bytes, number, ref page } = *numbered;
-        if logical_bytes
-            > self.first_bytes_max.saturating_mul(QUOTA_FACTOR_MAX).min(self.unspillable_max())
-        {
+        if logical_bytes > self.quota_max().min(self.unspillable_max()) {
             return Err(UpdateError::Full);
         }
         let key = upload_key(digest);

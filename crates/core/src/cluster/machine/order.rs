@@ -1,0 +1,65 @@
+//! An operator's orders, and the commands that carry them out.
+
+use super::{ChangeNode, ChangeShards, ClusterCommand, Reconfigure, TransferLeader};
+use crate::cluster::eviction_config::EvictionChange;
+use crate::cluster::hot_key_config::HotKeyConfig;
+use crate::cluster::keyspace_events::KeyspaceEvents;
+use crate::cluster::table::RoutingTable;
+use crate::types::ShardId;
+
+/// An operator's request to a formed cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Order {
+    /// Change a node's state (`NodeChange`).
+    ChangeNode(ChangeNode),
+    /// Make another node lead a shard.
+    TransferLeader(TransferLeader),
+    /// Spread leaders over the nodes.
+    SpreadLeaders,
+    /// Restart, empty, a shard that lost its majority and waits.
+    RestartShard(ShardId),
+    /// Change the shards, with counts given as totals.
+    ChangeShards(ChangeShards),
+    /// Add this many shards to the current number.
+    AddShards(u16),
+    /// Create a shard that takes half of this shard's slots.
+    SplitShard(ShardId),
+    /// Make every shard assign versions of this epoch or a later one.
+    RaiseVersions(u32),
+    /// Change the eviction policy or the limits.
+    SetEviction(EvictionChange),
+    /// Change how hot keys are detected and mitigated.
+    SetHotKeys(HotKeyConfig),
+    /// Change `notify-keyspace-events`.
+    SetKeyspaceEvents(KeyspaceEvents),
+}
+
+impl Order {
+    /// The command that carries the order out in the cluster that `table` describes.
+    pub fn command(self, table: &RoutingTable) -> ClusterCommand {
+        let with =
+            |more: u16| u16::try_from(table.shards.len()).unwrap_or(u16::MAX).saturating_add(more);
+        match self {
+            Order::AddShards(count) => {
+                ClusterCommand::ChangeShards(ChangeShards::Add { shards: with(count) })
+            }
+            Order::SplitShard(shard) => {
+                ClusterCommand::ChangeShards(ChangeShards::Split { shard, shards: with(1) })
+            }
+            Order::ChangeNode(change) => ClusterCommand::ChangeNode(change),
+            Order::TransferLeader(transfer) => ClusterCommand::TransferLeader(transfer),
+            Order::SpreadLeaders => ClusterCommand::SpreadLeaders,
+            Order::RestartShard(shard) => ClusterCommand::RestartShard(shard),
+            Order::ChangeShards(change) => ClusterCommand::ChangeShards(change),
+            Order::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
+            Order::SetEviction(change) => {
+                let after = table.eviction.epoch;
+                ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })
+            }
+            Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
+            Order::SetKeyspaceEvents(events) => {
+                ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))
+            }
+        }
+    }
+}
