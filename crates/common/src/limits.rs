@@ -1,7 +1,7 @@
 //! Limits that both sides of the public protocol enforce. `types::limits` in the core crate has the other limits, and
 //! the assertions that relate them.
 
-/// Longest value, bytes. A shard also refuses a value above 1/64 of its limit.
+/// Longest value, bytes.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// Most bytes of values that the reads of one request, or of one RESP command, may return. Further reads are refused: a
 /// short request must not make a node hold gibibytes.

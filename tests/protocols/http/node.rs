@@ -40,7 +40,7 @@ impl OneNode {
         config.cluster.seeds = vec![addr(2).to_string()];
         config.cluster.expected_nodes = 1;
         config.cluster.replicas = 1;
-        config.cluster.shards = 4;
+        (config.cluster.shards, config.cluster.maxmemory) = (4, 640 << 20);
         config.durability = Durability::Memory;
         config.debug.profiling = true;
         change(&mut config);

@@ -150,7 +150,13 @@ impl ProcessCluster {
         assert!(self.running[at].is_none(), "node {} runs", at + 1);
         let member = &self.members[at];
         let config = member.config.to_str().unwrap();
-        let args = [&["serve", "--config", config], self.shape.flags, flags].concat();
+        let mut args = [&["serve", "--config", config], self.shape.flags, flags].concat();
+        // Or the size would depend on this machine's memory.
+        let sizes = ["maxmemory", "shard-size-max", "shard_size_max"];
+        let name = |arg: &str| arg.split('=').next().unwrap_or_default().to_owned();
+        if !args.iter().any(|arg| sizes.iter().any(|size| name(arg).ends_with(size))) {
+            args.extend(["--shard-size-max", "160MiB"]);
+        }
         self.running[at] =
             Some(Process::start(&format!("node{}", member.id), self.dir.path(), &args));
     }

@@ -298,7 +298,7 @@ reasons! {
         redis: Prefix("UNKNOWN"),
     }
 
-    /// The value exceeds 1/64 of `cluster.shard_size_max`. Split the value, or use a cluster with larger shards.
+    /// The key would exceed `limits.value_max`, or 80 % of `maxmemory`. Split it, or raise the limit.
     #[error(
         "value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold"
     )]

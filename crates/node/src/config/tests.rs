@@ -340,6 +340,7 @@ fn keys_added_since() -> Vec<&'static str> {
         "cluster.entries_max",
         "cluster.eviction",
         "cluster.linearizable_reads",
+        "cluster.maxmemory",
         "cluster.on_majority_loss",
         "cluster.replace_after",
         "cluster.secret",
@@ -407,6 +408,8 @@ fn old_defaults_are_the_present_ones() {
         let value: toml::Value = match new {
             "clients.handshake_timeout" => auto(clients.handshake_timeout.duration()),
             "clients.idle_timeout" => auto(clients.idle_timeout.duration()),
+            // The default follows the memory.
+            "cluster.shard_size_max" => "160MiB".into(),
             // The default is higher, and allows all that the old one did.
             "limits.ttl_max" => "3650d".into(),
             _ => now[new].clone(),

@@ -14,7 +14,7 @@ use crate::config::names::{RENAMED, RETIRED};
 use crate::config::{Config, short};
 
 /// The settings that the page shows first.
-const COMMON: [&str; 12] = [
+const COMMON: [&str; 13] = [
     "node.id",
     "node.data_dir",
     "listen.resp",
@@ -23,7 +23,8 @@ const COMMON: [&str; 12] = [
     "listen.peer",
     "cluster.seeds",
     "cluster.shards",
-    "cluster.shard_size_max",
+    "cluster.maxmemory",
+    "cluster.eviction",
     "durability",
     "auth.password_file",
     "cluster.secret_file",
