@@ -129,6 +129,17 @@ pub(super) async fn call(
         }
     };
     match tokio::time::timeout_at(until, call).await {
+        // The node has refused the message unread.
+        Ok(Err(status))
+            if status.code() == tonic::Code::OutOfRange && status.details().is_empty() =>
+        {
+            let refused = Failure::of_status(&status);
+            Err(Failure {
+                outcome: crate::Outcome::Rejected,
+                reason: "too_large".to_owned(),
+                ..refused
+            })
+        }
         Ok(result) => result.map_err(|status| Failure::of_status(&status)),
         Err(_) => Err(Failure::silent(true, "no answer in time")),
     }

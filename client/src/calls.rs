@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::HeaderValue;
-use raftcache_common::limits::MESSAGE_BYTES_MAX;
+use raftcache_common::limits::DEADLINE_MS_DEFAULT;
 use raftcache_common::slot::Slot;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -19,10 +19,10 @@ use super::requests::Consistency;
 use super::router::{Choice, Router};
 use super::security::{Security, invalid};
 use super::sessions::Sessions;
-use crate::Outcome;
 use crate::shared::clock::{Instant, now};
 use crate::shared::task;
 use crate::shared::traceparent::Traceparent;
+use crate::{Outcome, pb};
 
 #[derive(Debug)]
 pub(super) struct Inner {
@@ -70,17 +70,27 @@ pub(super) struct Task {
     pub hedge: bool,
     /// How long the node may wait for another caller before it answers.
     pub wait: Duration,
+    /// The request or its reply is large. It goes as a unary call without a hedge, and an attempt may take the whole deadline.
+    pub is_large: bool,
 }
 
 impl Task {
     pub fn read(ask: Ask, slot: Slot, consistency: Consistency) -> Task {
         let any = consistency.any();
-        Task { ask, slot, write: false, any, hedge: true, wait: Duration::ZERO }
+        Task { ask, slot, write: false, any, hedge: true, wait: Duration::ZERO, is_large: false }
     }
 
     /// A write, which is never hedged.
     pub fn write(ask: Ask, slot: Slot) -> Task {
-        Task { ask, slot, write: true, any: false, hedge: false, wait: Duration::ZERO }
+        Task {
+            ask,
+            slot,
+            write: true,
+            any: false,
+            hedge: false,
+            wait: Duration::ZERO,
+            is_large: false,
+        }
     }
 
     /// Makes an unknown outcome final if a retry could apply the request twice.
@@ -100,8 +110,29 @@ impl Task {
     }
 }
 
-/// Largest request: the nodes' message limit, less the envelope on a stream.
-const REQUEST_BYTES_MAX: usize = MESSAGE_BYTES_MAX - 256;
+/// A request with more bytes, or a batch with more operations, is large.
+const SMALL_BYTES_MAX: usize = 2 << 20;
+const SMALL_OPERATIONS_MAX: usize = 1024;
+/// Added to the default deadline of a large request.
+const LARGE_TIME: Duration = Duration::from_secs(25);
+
+/// Whether nothing was done, because the reply would have exceeded gRPC's default message size.
+fn needs_large_reply(answer: &Result<Answer, Failure>) -> bool {
+    const REASON: &str = "reply_too_large";
+    let is_left_out = |result: &pb::BatchResult| match &result.result {
+        Some(pb::batch_result::Result::Failure(failure)) => {
+            failure.detail.as_ref().is_some_and(|detail| detail.reason == REASON)
+        }
+        _ => false,
+    };
+    match answer {
+        Ok(Answer::Batch(batch)) => {
+            !batch.results.is_empty() && batch.results.iter().all(is_left_out)
+        }
+        Ok(_) => false,
+        Err(failure) => failure.reason == REASON,
+    }
+}
 
 /// Longest deadline of an operation; also keeps any number from overflowing the clock.
 const DEADLINE_MAX: Duration = Duration::from_secs(24 * 3_600);
@@ -185,6 +216,12 @@ impl Client {
         }
     }
 
+    /// The deadline of an operation that is known to take `more` time. Only the default grows.
+    pub(super) fn deadline_with(&self, more: Duration) -> Duration {
+        let is_default = self.deadline == Duration::from_millis(DEADLINE_MS_DEFAULT);
+        if is_default { self.deadline + more } else { self.deadline }
+    }
+
     /// Runs an operation with retries. `read` converts a reply, given the attempts so far, and may ask for a retry.
     pub(super) async fn run<T>(
         &self,
@@ -192,19 +229,15 @@ impl Client {
         mut read: impl FnMut(Answer, &Attempts) -> Result<T, Failure>,
     ) -> Result<T, Error> {
         let Inner { options, router, .. } = &*self.inner;
-        let bytes = task.ask.bytes();
-        if bytes > REQUEST_BYTES_MAX {
-            // An oversized message would make the node close the stream that all callers share.
-            let problem =
-                format!("the request has {bytes} bytes; at most {REQUEST_BYTES_MAX} are allowed");
-            return Err(Error::rejected("too_large", problem));
-        }
+        task.is_large = task.ask.bytes() > SMALL_BYTES_MAX
+            || matches!(&task.ask, Ask::Batch(batch) if batch.operations.len() > SMALL_OPERATIONS_MAX);
         let started = now();
-        let ends = started + self.deadline.min(DEADLINE_MAX);
         let mut attempts = Attempts::new(task.write, options);
         let mut follow: Option<Choice> = None;
         let mut avoid: Vec<Arc<Node>> = Vec::new();
         loop {
+            let more = if task.is_large { LARGE_TIME } else { Duration::ZERO };
+            let ends = started + self.deadline_with(more).min(DEADLINE_MAX);
             if attempts.made() > 0 && now() >= ends {
                 return Err(attempts.out_of_time());
             }
@@ -218,8 +251,13 @@ impl Client {
                     }
                     // A requested wait does not count as a time-out of the node.
                     let wait = task.wait_left(started, ends);
-                    let until = ends.min(now() + options.attempt + wait);
+                    let until =
+                        if task.is_large { ends } else { ends.min(now() + options.attempt + wait) };
                     let answer = self.hedged(choice, &task, until, attempts.made()).await;
+                    if !task.is_large && needs_large_reply(&answer) {
+                        task.is_large = true;
+                        continue;
+                    }
                     match answer.map(|answer| read(answer, &attempts)) {
                         Ok(Ok(done)) => return Ok(done),
                         Ok(Err(of_a_part)) => {

@@ -24,7 +24,7 @@ async fn attempt(
     until: Instant,
 ) -> Result<Answer, Failure> {
     router.counts.attempts.fetch_add(1, Ordering::Relaxed);
-    match choice.node.call(task.ask, traceparent, until).await {
+    match choice.node.call(task.ask, traceparent, task.is_large, until).await {
         Ok((answer, epoch)) => {
             router.saw_epoch(epoch);
             Ok(answer)
@@ -77,7 +77,8 @@ impl Client {
                 until,
             )
         };
-        let Some(after) = self.inner.options.hedge_after.filter(|_| task.hedge) else {
+        let Some(after) = self.inner.options.hedge_after.filter(|_| task.hedge && !task.is_large)
+        else {
             return asked(choice).await;
         };
         let mut first: Attempt = Box::pin(asked(choice));

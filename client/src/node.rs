@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use http::HeaderValue;
 use parking_lot::Mutex;
-use raftcache_common::limits::READS_REPLY_BYTES_MAX;
 use tokio::sync::Semaphore;
 use tonic::transport::Endpoint;
 
@@ -30,8 +29,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A TLS handshake may outlast its attempt. Starting it again would only add to the load of a busy node.
 const HANDSHAKE_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
-/// Largest reply, bytes: the limit for the reads of one request, plus the last read, which may exceed it.
-const ANSWER_BYTES_MAX: usize = 2 * READS_REPLY_BYTES_MAX;
+/// Largest reply, bytes: the limit of protobuf. The nodes have lower ones.
+const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
 
 #[derive(Debug)]
 struct Connection {
@@ -55,6 +54,8 @@ pub struct Node {
     call_mode: CallMode,
     in_flight_max: usize,
     connections: Vec<Connection>,
+    /// For large requests and replies, which would use up the window and the reply budget of the others.
+    large: Connection,
     turn: AtomicUsize,
     /// Not async: held for a comparison.
     breaker: Mutex<Breaker>,
@@ -90,6 +91,7 @@ impl Node {
             connections: (0..options.connections)
                 .map(|_| connection(Channel::lazy(&endpoint, security, connect_timeout)))
                 .collect(),
+            large: connection(Channel::lazy(&endpoint, security, connect_timeout)),
             endpoint,
             connect_timeout,
             turn: AtomicUsize::new(0),
@@ -147,17 +149,18 @@ impl Node {
         &self,
         ask: Ask,
         traceparent: Option<Arc<HeaderValue>>,
+        is_large: bool,
         until: Instant,
     ) -> Result<Answered, Failure> {
-        let connection = self.connection();
+        let connection = if is_large { &self.large } else { self.connection() };
         // Blocking requests could occupy the whole stream, so each goes as a unary call. So does a request with
         // a header of its own.
-        let is_alone = ask.waits() || traceparent.is_some();
+        let is_alone = ask.waits() || traceparent.is_some() || is_large;
         let result = match ask {
             Ask::One(operation) if self.call_mode == CallMode::Pipeline && !is_alone => {
                 connection.pipeline(operation, until, self.in_flight_max).await
             }
-            ask => connection.unary(ask, traceparent, until).await,
+            ask => connection.unary(ask, traceparent, is_large, until).await,
         };
         let opened = self.note(result.as_ref().err());
         if opened {
@@ -196,6 +199,7 @@ impl Connection {
         &self,
         ask: Ask,
         traceparent: Option<Arc<HeaderValue>>,
+        is_large: bool,
         until: Instant,
     ) -> Result<Answered, Failure> {
         // Servers limit the calls on one connection. One more would queue unseen, and the node would seem silent.
@@ -205,8 +209,12 @@ impl Connection {
         } else {
             None
         };
+        let reply_max = is_large.then_some(ANSWER_BYTES_MAX);
         let client = match traceparent {
-            Some(header) => client_of(self.channel.with_traceparent(header)),
+            Some(header) => {
+                client_of(self.channel.with_traceparent(header).with_reply_max(reply_max))
+            }
+            None if is_large => client_of(self.channel.clone().with_reply_max(reply_max)),
             None => self.client.clone(),
         };
         ask::call(client, ask, until).await

@@ -22,7 +22,8 @@ pub enum CallMode {
 pub struct Options {
     /// gRPC addresses, `host:port`, of some nodes; one that answers is enough.
     pub seeds: Vec<String>,
-    /// How long an operation may take, including retries and backoff.
+    /// How long an operation may take, including retries and backoff. The default of 5 s becomes 10 s for a script, and
+    /// 30 s for a request or reply of several MiB.
     pub deadline: Duration,
     /// Time-out of one attempt, so that a hung node does not use up the whole deadline.
     pub attempt: Duration,

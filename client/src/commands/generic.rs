@@ -15,7 +15,7 @@ use crate::{Outcome, messages, pb};
 
 /// Added to the first attempt of a script: the default of the nodes' `limits.script_time_max`. Without it, a script
 /// that never ends would time out before the node stops it, and would be sent again.
-const SCRIPT_WAIT: Duration = Duration::from_secs(1);
+const SCRIPT_WAIT: Duration = Duration::from_secs(5);
 
 /// The reply to a Redis command, with the types of RESP3.
 #[derive(Clone, PartialEq, Debug)]
@@ -161,7 +161,9 @@ impl Client {
             consistency,
             max_staleness,
         });
-        self.run_call(Task { wait, ..Task::of_all_keys(ask, true) }, read).await
+        let client =
+            self.within(self.deadline_with(if is_script { SCRIPT_WAIT } else { Duration::ZERO }));
+        client.run_call(Task { wait, ..Task::of_all_keys(ask, true) }, read).await
     }
 }
 

@@ -23,6 +23,7 @@ pub struct Channel {
     inner: transport::Channel,
     authorization: Option<HeaderValue>,
     traceparent: Option<Arc<HeaderValue>>,
+    reply_max: Option<usize>,
     last_failure: LastFailure,
 }
 
@@ -31,7 +32,13 @@ impl Channel {
     pub fn lazy(endpoint: &Endpoint, security: &Security, connect_timeout: Duration) -> Channel {
         let (dial, last_failure) = dialer(security, connect_timeout, std::convert::identity);
         let inner = endpoint.connect_with_connector_lazy(tower::service_fn(dial));
-        Channel { inner, authorization: security.authorization(), traceparent: None, last_failure }
+        Channel {
+            inner,
+            authorization: security.authorization(),
+            traceparent: None,
+            reply_max: None,
+            last_failure,
+        }
     }
 
     /// Connects now, over a socket that gathers small writes.
@@ -47,6 +54,7 @@ impl Channel {
             inner,
             authorization: security.authorization(),
             traceparent: None,
+            reply_max: None,
             last_failure,
         })
     }
@@ -66,6 +74,11 @@ impl Channel {
     /// The same connection, with this header on each call.
     pub(crate) fn with_traceparent(&self, traceparent: Arc<HeaderValue>) -> Channel {
         Channel { traceparent: Some(traceparent), ..self.clone() }
+    }
+
+    /// The same connection. Each call tells the node that it accepts a reply of this many bytes.
+    pub(crate) fn with_reply_max(self, reply_max: Option<usize>) -> Channel {
+        Channel { reply_max, ..self }
     }
 
     pub(crate) fn last_failure(&self) -> Option<TlsFailure> {
@@ -110,6 +123,9 @@ impl Service<Request<Body>> for Channel {
         }
         if let Some(header) = &self.traceparent {
             request.headers_mut().insert("traceparent", HeaderValue::clone(header));
+        }
+        if let Some(bytes) = self.reply_max {
+            request.headers_mut().insert("raftcache-reply-max", bytes.into());
         }
         ChannelCall { response: self.inner.call(request), last_failure: self.last_failure.clone() }
     }

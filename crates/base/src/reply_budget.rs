@@ -22,6 +22,8 @@ use super::metrics::Metrics;
 const REPLY_OVERHEAD_BYTES: usize = 1024;
 /// Upper bound of the overhead of each value: version, time to live, tags and lengths.
 pub const ANSWER_OVERHEAD_BYTES: usize = 64;
+/// A longer reply may exceed a limit of which the others hold at most a quarter.
+const LARGE_REPLY_BYTES: usize = 8 << 20;
 
 const WHAT_CONNECTION: &str = "bytes of replies not taken on the connection";
 const WHAT_NODE: &str = "bytes of replies not taken";
@@ -132,7 +134,12 @@ impl ConnectionReplyBudget {
     /// these. A single reply always fits, and a connection that holds little is not refused because of others.
     fn check(&self, own: usize, held: usize, used: usize, bytes: usize) -> Result<(), Error> {
         let replies = &*self.replies;
-        let past = |before: usize, max: usize| before > own && before.saturating_add(bytes) > max;
+        // Small replies are always under way, so a large one could never be the only one.
+        let ignored =
+            |max: usize| if own.saturating_add(bytes) > LARGE_REPLY_BYTES { max / 4 } else { 0 };
+        let past = |before: usize, max: usize| {
+            before.saturating_add(bytes) > max && before > own + ignored(max)
+        };
         if past(held, replies.connection_bytes_max) {
             return Err(Error::exhausted(WHAT_CONNECTION, replies.connection_bytes_max));
         }
@@ -372,6 +379,14 @@ mod tests {
         drop((held, over));
         shares[1].budget(2 * MIB).reserve(MIB).unwrap();
         assert_eq!(metrics.refused.with_label_values(&["reply_bytes"]).get(), 2);
+    }
+
+    #[test]
+    fn one_large_reply_fits_beside_small_ones() {
+        let share = replies(16 * MIB, 16 * MIB).0.share();
+        let (_small, large) = (share.hold(MIB), share.budget(usize::MAX));
+        large.reserve(20 * MIB).unwrap();
+        assert!(share.budget(usize::MAX).reserve(20 * MIB).is_err());
     }
 
     /// Front ends of one node have one budget: that of its metrics.

@@ -14,7 +14,7 @@ use raftcache_client::{
     Client, Consistency, DeleteOptions, Expiry, GetOptions, Only, Options, Read, SetOptions, Value,
 };
 use raftcache_core::text::units::time;
-use raftcache_core::types::limits;
+use raftcache_core::types::RequestLimits;
 use serde_json::json;
 
 use crate::block_on;
@@ -147,7 +147,7 @@ pub fn get(args: GetArgs) -> anyhow::Result<ExitCode> {
 pub fn set(args: SetArgs) -> anyhow::Result<ExitCode> {
     let (value, as_bytes) = match (args.value, &args.file) {
         (Some(text), _) => (text.into_bytes(), args.bytes),
-        (None, Some(path)) => (read_value(path)?, args.bytes),
+        (None, Some(path)) => (read_value(path, RequestLimits::CEILING.value_bytes)?, args.bytes),
         (None, None) => unreachable!("clap wants one of both"),
     };
     let only = match (args.if_absent, args.if_present, args.if_version) {
@@ -318,15 +318,15 @@ fn get_json(read: &Read) -> serde_json::Value {
 }
 
 /// Reads at most one byte more than the largest value: enough to know that it is too long.
-fn read_value(path: &Path) -> Result<Vec<u8>, Error> {
-    let limit = limits::VALUE_BYTES_MAX as u64 + 1;
+fn read_value(path: &Path, bytes_max: usize) -> Result<Vec<u8>, Error> {
+    let limit = bytes_max as u64 + 1;
     let mut data = Vec::new();
     let read = if path.as_os_str() == "-" {
         std::io::stdin().lock().take(limit).read_to_end(&mut data)
     } else {
         std::fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut data))
     };
-    let (path, bytes_max) = (path.display(), limits::VALUE_BYTES_MAX);
+    let path = path.display();
     read.map_err(|error| Error::Usage(format!("cannot read {path}: {error}")))?;
     if data.len() > bytes_max {
         return Err(Error::Usage(format!("{path} has more than {bytes_max} bytes")));
@@ -359,9 +359,9 @@ mod tests {
     fn a_value_is_read_up_to_the_limit() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("value");
-        std::fs::write(&path, vec![7; limits::VALUE_BYTES_MAX]).unwrap();
-        assert_eq!(read_value(&path).unwrap().len(), limits::VALUE_BYTES_MAX);
-        std::fs::write(&path, vec![7; limits::VALUE_BYTES_MAX + 1]).unwrap();
-        assert!(read_value(&path).unwrap_err().to_string().contains("1048576"));
+        std::fs::write(&path, vec![7; 1000]).unwrap();
+        assert_eq!(read_value(&path, 1000).unwrap().len(), 1000);
+        std::fs::write(&path, vec![7; 1000 + 1]).unwrap();
+        assert!(read_value(&path, 1000).unwrap_err().to_string().contains("1000 bytes"));
     }
 }

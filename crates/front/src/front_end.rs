@@ -7,24 +7,28 @@ use std::time::Duration;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntGauge};
 use raftcache_base::auth::User;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Clock, Instant, SystemClock, now};
 use raftcache_base::runtime::task;
+use raftcache_base::spare_memory::SpareMemory;
 use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
 use raftcache_client::shared::traceparent::Traceparent;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::database::client_key;
+use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{
     Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
 };
 use raftcache_service::{Demand, Execute, Operation, Request, Response, Shedder};
 use tracing::{Instrument as _, Span};
 
-use crate::FrontLimits;
 use crate::access::{Authorization, Sender};
 use crate::metrics::FrontMetrics;
 use crate::socket::activity::Activity;
+use crate::{FrontLimits, heavy_polls};
 
 /// A reply is due this long before the caller's time-out (at most an eighth of it), so that the caller gets the
 /// true outcome.
@@ -42,6 +46,10 @@ pub struct FrontEnd {
     pub service: Arc<dyn Execute>,
     pub limits: FrontLimits,
     pub tracer: Arc<Tracer>,
+    pub(crate) oversized: Arc<OversizedRequests>,
+    pub(crate) spare: SpareMemory,
+    /// A Redis connection reserves its own memory, and counts its errors as it renders them.
+    is_resp: bool,
     shedder: Option<Arc<Shedder>>,
     protocol: &'static str,
     /// Histograms by operation and outcome, resolved when first needed.
@@ -131,6 +139,11 @@ impl Running<'_> {
             front.all_seconds.with_label_values(&[self.kind.name(), OUTCOMES[outcome]])
         });
         seconds.observe((ended - self.started).as_secs_f64());
+        if !front.is_resp
+            && let Some(error) = result.and_then(first_error)
+        {
+            front.oversized.on_error(self.call.command.unwrap_or(self.kind.name()), error);
+        }
         let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
         if is_slow || self.timeline.trace_id().is_some() {
             self.record(OUTCOMES[outcome], result.and_then(first_error), ended, is_slow);
@@ -187,6 +200,9 @@ impl FrontEnd {
         FrontEnd {
             shedder: service.shedder(),
             tracer: service.tracer(),
+            oversized: Arc::clone(&metrics.oversized),
+            spare: metrics.budgets.spare.clone(),
+            is_resp: protocol == "resp",
             service,
             limits,
             protocol,
@@ -203,11 +219,27 @@ impl FrontEnd {
         arrived + timeout.saturating_sub((timeout / 8).min(ANSWER_MARGIN_MAX))
     }
 
-    /// The reply budget of a gRPC call with `results` results: the largest message that its client accepts.
-    pub fn grpc_reply_budget(&self, activity: Option<&Activity>, results: usize) -> ReplyBudget {
+    /// The node's settings, lowered to the limits of the cluster.
+    pub fn limits_in_force(&self) -> Limits {
+        self.limits.commands.within(self.service.request_limits())
+    }
+
+    /// The reply budget of a gRPC call with `results` results: the largest message that its client accepts. The client may
+    /// have `announced` that size.
+    pub fn grpc_reply_budget(
+        &self,
+        activity: Option<&Activity>,
+        results: usize,
+        announced: Option<usize>,
+    ) -> ReplyBudget {
         let Some(activity) = activity else { return ReplyBudget::default() };
-        let bytes_max = self.limits.clients.grpc_reply_max;
-        let bytes_max = bytes_max.saturating_sub(results * FAILURE_BYTES_MAX);
+        let bytes_max = match (announced, self.limits.clients.grpc_reply_max) {
+            (Some(bytes), MESSAGE_BYTES_MAX) => {
+                bytes.min(self.limits_in_force().reads_reply_size_max).max(MESSAGE_BYTES_MAX)
+            }
+            (_, setting) => setting,
+        };
+        let bytes_max = bytes_max - (results * FAILURE_BYTES_MAX).min(bytes_max / 2);
         activity.replies().budget(bytes_max).counted_twice()
     }
 
@@ -315,7 +347,10 @@ impl FrontEnd {
             shedder.admit(demand, now())?;
         }
         let (span, trace) = span(kind, sampled, trace);
-        let budget = budget.clone();
+        // The reservation for reading the message has ended.
+        let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
+        let _spare = (bytes > MESSAGE_BYTES_MAX).then(|| Box::new(self.spare.hold(bytes)));
+        let (charged, budget) = (budget, budget.clone());
         let request =
             Request { operation, request_id, arrived, deadline, extension_s, trace, budget };
         let execute = self.service.execute(request);
@@ -327,6 +362,9 @@ impl FrontEnd {
             span.in_scope(|| tracing::debug!(error, "answered"));
             result?
         };
+        if charged.bytes() > MESSAGE_BYTES_MAX {
+            heavy_polls::enter().await;
+        }
         if let (Some(operation), Some(sender)) = (waiting, call.unchecked_sender()) {
             sender.authorize(auth, |rights| rights.check_operation(&operation)).await?;
         }

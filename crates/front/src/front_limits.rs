@@ -31,14 +31,15 @@ section! {
     /// Connections and requests of clients: section `clients`.
     #[derive(Copy)]
     pub struct ClientLimits {
-        /// Largest gRPC message or HTTP JSON body. It must exceed the sum of `limits.key_max` and `limits.value_max`.
+        /// Largest gRPC message or HTTP JSON body. `0B` means 1.5 times `limits.request_max`; and 4 MiB for messages that
+        /// are compressed, in a `Pipeline` stream, or administrative.
         #[serde(with = "size")]
-        message_max: usize = MESSAGE_BYTES_MAX, 1..=FRAME_BYTES_MAX;
+        message_max: usize = 0, 0..=2 << 30;
         /// Largest gRPC reply. gRPC clients accept 4 MiB by default. The node omits and marks values that do not fit:
-        /// see `MultiGetResponse` in `proto/cache.proto`.
+        /// see `MultiGetResponse` in `proto/cache.proto`. The metadata `raftcache-reply-max` raises the default.
         #[serde(with = "size")]
         grpc_reply_max: usize = 4 << 20, 1 << 20..=FRAME_BYTES_MAX;
-        /// Total size of the HTTP bodies that the node is reading. At least `clients.message_max`. Capped at 1/16 of
+        /// Total size of the HTTP bodies of up to 4 MiB that the node is reading. Capped at 1/16 of
         /// `memory.process_max`.
         #[serde(with = "size")]
         http_bodies_size_max: usize = 256 << 20, 1..=1 << 40;
@@ -88,6 +89,34 @@ section! {
         /// The node closes the connection if the keepalive gets no reply within this time.
         #[serde(with = "time")]
         keepalive_timeout: Duration = time::secs(20), time::ms(10)..=time::secs(600);
+    }
+}
+
+impl ClientLimits {
+    /// The largest message for which the node reserves no memory.
+    pub fn small_message_max(&self) -> usize {
+        if self.message_max == 0 {
+            MESSAGE_BYTES_MAX
+        } else {
+            self.message_max.min(FRAME_BYTES_MAX)
+        }
+    }
+
+    /// The largest message with data, under these limits. It has room for Base64 and for the framing of each step.
+    pub fn message_max_under(&self, limits: &Limits) -> usize {
+        match self.message_max {
+            0 => (limits.request_max / 2 * 3).max(MESSAGE_BYTES_MAX),
+            explicit => explicit,
+        }
+    }
+
+    /// What an error says about `message_max_under`.
+    pub fn message_setting(&self, limits: &Limits) -> String {
+        if self.message_max == 0 {
+            limits.request_setting()
+        } else {
+            "clients.message_max".to_owned()
+        }
     }
 }
 

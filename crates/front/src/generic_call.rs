@@ -19,6 +19,7 @@ use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Database, Error, Level, OperationKind, Outcome, Reason, Reply,
     RespValue, ShardAnswer, ShardOp, TransactionStep,
@@ -30,9 +31,6 @@ use crate::access::Authorization;
 use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::validate::invalid;
 use crate::{acl_commands, publishing, script_commands};
-
-/// Most arguments of a command, including its name.
-pub const ARGUMENTS_MAX: usize = 64 * 1024;
 
 /// Deepest nesting of a reply. A map takes three levels of protobuf or JSON. Protobuf decoders stop at 100 levels, and
 /// `serde_json` at 128.
@@ -93,10 +91,17 @@ pub async fn run(
         return Box::pin(acl_commands::run(&*front.service, row, args, caller, call.deadline))
             .await;
     }
+    let (limits, name) = (front.limits_in_force(), row.as_ref().map_or("", |row| row.name));
+    let counted = |reply: RespValue| {
+        if let RespValue::Error(text) = &reply {
+            front.oversized.on_error_text(name, text);
+        }
+        reply
+    };
     if let Ok(Row { run: Run::Server(ServerCommand::Publish(kind)), .. }) = row {
-        let message = match ChannelMessage::parse(*kind, args, &front.limits.commands) {
+        let message = match ChannelMessage::parse(*kind, args, &limits) {
             Ok(message) => message,
-            Err(reply) => return Ok(reply),
+            Err(reply) => return Ok(counted(reply)),
         };
         let id = request.request_id.map(|caller| caller.id);
         return Box::pin(publishing::publish_once(
@@ -109,7 +114,7 @@ pub async fn run(
         .await;
     }
     let call = RequestContext { command: row.as_ref().ok().map(|row| row.name), ..call };
-    let planned = match planned(front, row.clone(), &request) {
+    let planned = match planned(front, &limits, row.clone(), &request) {
         Ok(planned) => planned,
         Err(error) => return refuse(error).await,
     };
@@ -118,7 +123,7 @@ pub async fn run(
     {
         return Box::pin(block(front, (command, row), &request, call, budget)).await;
     }
-    execute(front, planned, user.as_deref(), call, budget).await
+    execute(front, planned, user.as_deref(), call, budget).await.map(counted)
 }
 
 /// Runs a blocking command within the call's deadline. Only its pops count as requests. A caller that leaves drops this
@@ -218,18 +223,22 @@ async fn execute(
 
 /// Plans a command. Redis's error for a malformed one is a plan too.
 fn planned<'a>(
-    front: &'a FrontEnd,
+    front: &FrontEnd,
+    limits: &'a Limits,
     row: Result<&'static Row, RespValue>,
     request: &GenericCall,
 ) -> Result<Planned<'a>, Error> {
     let (args, count) = (&request.args, request.args.len());
-    if !(1..=ARGUMENTS_MAX).contains(&count) {
-        let problem = format!("has {count} elements; 1 to {ARGUMENTS_MAX} are allowed");
+    let count_max = limits.arguments_max();
+    if !(1..=count_max).contains(&count) {
+        let setting =
+            if count == 0 { String::new() } else { format!(" ({})", limits.request_setting()) };
+        let problem = format!("has {count} elements; 1 to {count_max} are allowed{setting}");
         return Err(invalid("args", problem));
     }
     let writes = row.as_ref().is_ok_and(|row| row.writes);
     let context = Context {
-        limits: &front.limits.commands,
+        limits,
         now_ms: SystemClock.wall_ms(),
         // As over the Redis protocol, a `GETEX` that only reads is never stale.
         consistency: if writes { Consistency::Linearizable } else { request.consistency },

@@ -15,6 +15,7 @@ pub mod front_handle;
 pub mod front_limits;
 pub mod generic_call;
 pub mod grpc;
+mod heavy_polls;
 pub mod hot_keys_page;
 pub mod http;
 pub mod metrics;

@@ -15,7 +15,9 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::limits::{ADMISSION_DELAY_IN_FLIGHT_MIN, WHAT_MEMORY};
+use raftcache_core::types::limits::{
+    ADMISSION_DELAY_IN_FLIGHT_MIN, MESSAGE_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, WHAT_MEMORY,
+};
 use raftcache_core::types::{Error, Reason};
 use raftcache_raft::delay::{self, DelayWatch};
 use raftcache_raft::metrics::RaftMetrics;
@@ -119,6 +121,11 @@ impl Admission {
         bytes: usize,
         arrived: Instant,
     ) -> Result<Permit<'_>, Error> {
+        // A large request counts against the spare memory, and must not shut out the small ones. Its delay is its own.
+        if weight > TRANSACTION_OPERATIONS_MAX || bytes > MESSAGE_BYTES_MAX {
+            return self
+                .admit(weight.min(TRANSACTION_OPERATIONS_MAX), bytes.min(MESSAGE_BYTES_MAX));
+        }
         let permit = self.admit(weight, bytes)?;
         let mut delay = self.delay.lock();
         if self.in_flight() < ADMISSION_DELAY_IN_FLIGHT_MIN {
@@ -275,6 +282,13 @@ mod tests {
         }
         let label = ["admission_delay"];
         assert_eq!(metrics.refused.with_label_values(&label).get(), 2);
+    }
+
+    #[test]
+    fn a_large_request_leaves_room_for_small_ones() {
+        let admission = Admission::new(AdmissionLimits::default(), INTERVAL, &Metrics::new());
+        let _large = admission.admit_arrived(1 << 20, 1 << 30, now()).unwrap();
+        let _small = admission.admit_arrived(1, 1, now()).unwrap();
     }
 
     #[test]

@@ -15,7 +15,9 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::table::RoutingTable;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{CallerRequestId, Error, Level, NodeId, RequestId, ShardId, Slot};
+use raftcache_core::types::{
+    CallerRequestId, Error, Level, NodeId, RequestId, RequestLimits, ShardId, Slot,
+};
 
 use crate::admission::Permit;
 use crate::blocking::Waiters;
@@ -97,6 +99,9 @@ pub trait ClusterView: Send + Sync {
 
     /// The highest level that the cluster may have. It is above the table's while a starting node catches up.
     fn level(&self) -> Level;
+
+    /// The cluster's limits at that level. `execute` checks again.
+    fn request_limits(&self) -> RequestLimits;
 }
 
 /// The users of the cluster.

@@ -5,15 +5,46 @@ use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::commands::check_scan;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits, invalid};
 use raftcache_core::types::compression::Codec;
-use raftcache_core::types::{Command, Consistency, Error, Level, Query, ShardOp, TransactionStep};
+use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::{
+    Command, Condition, Consistency, Error, Level, Query, RequestLimits, ShardOp, TransactionStep,
+    Write,
+};
 
 use crate::api::{Multi, Operation};
+
+/// `stamp` and `check`, with the node's settings lowered to the cluster's limits.
+#[inline]
+pub(crate) fn stamp_and_check(
+    (settings, cache): (&Limits, &CacheSettings),
+    cluster: impl FnOnce() -> RequestLimits,
+    operation: &mut Operation,
+) -> Result<(), Error> {
+    let in_force;
+    // No cluster lowers the limits that these two meet.
+    let limits = match &*operation {
+        Operation::Shard(ShardOp::Read { query: Query::Get(_), .. }) => settings,
+        Operation::Shard(ShardOp::Write(Write { command: Command::Set(set), .. }))
+            if set.value.data.len() <= VALUE_BYTES_MAX
+                && matches!(set.condition, Condition::Always)
+                && !set.value.kind.is_compressed() =>
+        {
+            settings
+        }
+        _ => {
+            in_force = settings.within(cluster());
+            &in_force
+        }
+    };
+    stamp(limits, cache, operation);
+    check(limits, operation)
+}
 
 /// Refuses an operation that exceeds a limit.
 ///
 /// # Errors
 /// `InvalidArgument` with the field and its limit.
-pub(crate) fn check(limits: &Limits, operation: &Operation) -> Result<(), Error> {
+fn check(limits: &Limits, operation: &Operation) -> Result<(), Error> {
     match operation {
         Operation::Shard(ShardOp::Write(write)) => write.command.check(limits),
         Operation::Shard(ShardOp::Read { query, .. }) => check_query(limits, query),
@@ -25,7 +56,7 @@ pub(crate) fn check(limits: &Limits, operation: &Operation) -> Result<(), Error>
 }
 
 /// Copies into an operation the node's settings that applying it depends on.
-pub(crate) fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Operation) {
+fn stamp(limits: &Limits, cache: &CacheSettings, operation: &mut Operation) {
     match operation {
         Operation::Shard(ShardOp::Write(write)) => write.command.stamp(limits, cache),
         Operation::Multi(multi) => {
@@ -94,7 +125,11 @@ fn check_multi(limits: &Limits, multi: &Multi) -> Result<(), Error> {
         multi.steps.iter().map(TransactionStep::weight).sum::<usize>().max(multi.watches.len());
     let operations_max = limits.transaction_operations_max;
     if operations > operations_max {
-        return invalid("operations", format!("are {operations}, at most {operations_max}"));
+        let setting = limits.operations_setting();
+        return invalid(
+            "operations",
+            format!("are {operations}, at most {operations_max} ({setting})"),
+        );
     }
     if !multi.atomic && !multi.watches.is_empty() {
         return invalid("watches", "are only allowed in an atomic request".to_owned());
@@ -119,7 +154,11 @@ fn check_multi(limits: &Limits, multi: &Multi) -> Result<(), Error> {
     }
     let bytes_max = limits.transaction_size_max;
     if bytes > bytes_max {
-        return invalid("operations", format!("have {bytes} bytes, at most {bytes_max}"));
+        let setting = limits.transaction_size_setting();
+        return invalid(
+            "operations",
+            format!("have {bytes} bytes, at most {bytes_max} ({setting})"),
+        );
     }
     Ok(())
 }
@@ -129,9 +168,9 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+    use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX};
     use raftcache_core::types::{
-        Condition, Expire, ExpireCondition, Expiry, Increment, Reason, Set, Value, ValueKind,
+        Expire, ExpireCondition, Expiry, Increment, Reason, Set, Value, ValueKind,
     };
 
     use super::*;
@@ -155,7 +194,11 @@ mod tests {
     }
 
     fn field(operation: &Operation) -> Option<&'static str> {
-        match check(&Limits::default(), operation).err()?.reason {
+        let settings = (&Limits::default(), &CacheSettings::default());
+        match stamp_and_check(settings, || RequestLimits::SMALL, &mut operation.clone())
+            .err()?
+            .reason
+        {
             Reason::InvalidArgument { field, .. } => Some(field),
             other => panic!("{other}"),
         }

@@ -22,6 +22,7 @@ use futures_util::future::BoxFuture;
 use raftcache_admin_model::NodeStatus;
 use raftcache_base::auth::{Authenticator, KnownUsers, UserChange};
 use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
@@ -36,7 +37,7 @@ use raftcache_core::types::compression::Codec;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Command, Consistency, Error, GroupId, Level, NodeId, Query, Reason, Reply, RequestId,
-    RoutingEpoch, ShardId, ShardOp, Slot, Write,
+    RequestLimits, RoutingEpoch, ShardId, ShardOp, Slot, Write,
 };
 use raftcache_raft::metrics::RaftMetrics;
 
@@ -50,7 +51,7 @@ use crate::api::{
 };
 use crate::blocking::Waiters;
 use crate::busy_shards::BusyShards;
-use crate::check::{check, choose_read_mode, compress, stamp};
+use crate::check::{choose_read_mode, compress, stamp_and_check};
 use crate::cluster_control::ClusterControl;
 use crate::deadlines::split_request;
 use crate::feed::{FeedHub, FeedWatch, WatchOptions};
@@ -112,6 +113,7 @@ pub(crate) struct Inner<G> {
     waiters: Arc<Waiters>,
     feed: Arc<FeedHub>,
     users: Arc<KnownUsers>,
+    oversized: Arc<OversizedRequests>,
     /// Held during a backup, whose snapshot file takes disk space.
     pub(crate) backing_up: Arc<tokio::sync::Mutex<()>>,
 }
@@ -182,6 +184,7 @@ impl<G: LocalGroup> Service<G> {
             broker,
             waiters,
             feed,
+            oversized: Arc::clone(&metrics.oversized),
             backing_up: Arc::default(),
         };
         Service { inner: Acknowledger::attach(inner) }
@@ -299,6 +302,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
             status.refuses_writes.push(why.to_owned());
         }
         status.warnings.extend_from_slice(&status.refuses_writes);
+        status.warnings.extend(self.inner.oversized.warnings());
         if shards.options.cache.compression != Codec::Off
             && status.ready
             && self.level() == Level::ONE
@@ -335,6 +339,13 @@ impl<G: LocalGroup> ClusterView for Service<G> {
 
     fn level(&self) -> Level {
         self.inner.level()
+    }
+
+    fn request_limits(&self) -> RequestLimits {
+        match self.inner.shards.router.request_limits() {
+            RequestLimits::SMALL => RequestLimits::DEFAULT.at(self.inner.level()),
+            large => large,
+        }
     }
 }
 
@@ -475,10 +486,16 @@ impl<G: LocalGroup> Inner<G> {
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
         let shards = &self.shards;
-        stamp(limits, cache, &mut request.operation);
         let (reads, level) = shards.router.reads_and_level();
         choose_read_mode(reads, &mut request.operation);
-        check(limits, &request.operation)?;
+        if level < Level::THREE && self.may_need_large_limits(&request.operation) {
+            Box::pin(self.wait_for_level(Level::THREE, request.deadline)).await?;
+        }
+        stamp_and_check(
+            (limits, cache),
+            || shards.router.request_limits(),
+            &mut request.operation,
+        )?;
         // Before it is forwarded: an older build could not decode it.
         if level < Level::MAX && request.operation.level() > level {
             Box::pin(self.require_level(request.operation.level(), request.deadline)).await?;

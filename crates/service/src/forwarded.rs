@@ -218,13 +218,15 @@ async fn serve_writes<G: LocalGroup>(
 ) -> Result<Results, Error> {
     let lengths = reply_sizes::lengths(local, &writes, deadline).await;
     let mut asked: Vec<(Write, usize)> = writes.into_iter().zip(lengths).collect();
+    let bytes_max = shards.router.request_limits().reply_bytes;
     let refused = asked.iter().position(|(write, length)| {
-        !reply_sizes::may_be_applied(write) && reply_sizes::too_long(write, *length).is_some()
+        !reply_sizes::may_be_applied(write)
+            && reply_sizes::too_long(write, *length, bytes_max).is_some()
     });
     if refused == Some(0) {
         // Refuse only this write; the origin resends those behind it.
         let deferred = asked.split_off(1).into_iter().map(|(_, length)| length as u64).collect();
-        let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
+        let bytes_max = bytes_max as u64;
         let refusal = reply::Refusal::ReplyTooLarge { bytes: asked[0].1 as u64, bytes_max };
         return Ok(Results::Writes {
             replies: vec![Reply::Refused(refusal)],

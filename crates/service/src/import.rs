@@ -18,7 +18,8 @@ use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
-    Outcome, Query, Reason, Reply, RestorePiece, Set, ShardAnswer, ShardOp, TransactionStep,
+    Outcome, Query, Reason, Reply, RequestLimits, RestorePiece, Set, ShardAnswer, ShardOp,
+    TransactionStep,
 };
 
 use crate::api::{Multi, Operation, Request, Response};
@@ -222,8 +223,11 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Attempted {
         let options = &self.shards.options;
-        let batch_max =
-            options.limits.transaction_operations_max.min(options.admission.requests_max);
+        let batch_max = options
+            .limits
+            .within(RequestLimits::SMALL)
+            .transaction_operations_max
+            .min(options.admission.requests_max);
         let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
         for entry in pending {
             if entry.needs_fill() {

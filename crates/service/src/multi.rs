@@ -5,11 +5,11 @@ use std::iter::repeat;
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::limits::FIELD_WORK;
+use raftcache_core::types::limits::{FIELD_WORK, TRANSACTION_OPERATIONS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallOrigin, Command, Consistency, Error, Reason, Refusal, Reply, ShardAnswer, ShardId, ShardOp,
-    Slot, Transaction, TransactionStep, Watch, Write,
+    CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
+    ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
 };
 
 use crate::api::{Multi, Response};
@@ -40,7 +40,9 @@ impl<G: LocalGroup> Shards<G> {
         }
         let mut refused = Placed::with_capacity(0);
         let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
-        let budget = caller.budget.capped_at(self.options.limits.reads_reply_size_max);
+        let reads_bytes_max =
+            self.options.limits.within(table.request_limits()).reads_reply_size_max;
+        let budget = caller.budget.capped_at(reads_bytes_max);
         let caller = Caller { budget, ..caller };
         let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot);
         let mut results = match parts.len() {
@@ -111,6 +113,9 @@ impl<G: LocalGroup> Shards<G> {
         }));
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
         let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
+            _ if queries.len() > TRANSACTION_OPERATIONS_MAX => {
+                Box::pin(self.many_reads(shard, queries, consistency, caller)).await
+            }
             Some(read) => Box::pin(self.hot_reads(read, queries)).await,
             None => self.reads(shard, queries, consistency, caller).await,
         };
@@ -122,6 +127,30 @@ impl<G: LocalGroup> Shards<G> {
             items[at..].fill(refusal);
         }
         Placed { places: part.places, items }
+    }
+
+    /// Reads in order, in rounds that fit a frame and hold the shard's lock briefly.
+    async fn many_reads(
+        &self,
+        shard: ShardId,
+        queries: Vec<Query>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let count = queries.len();
+        let (mut results, mut queries) = (Vec::with_capacity(count), queries.into_iter());
+        while results.len() < count {
+            let round = queries.by_ref().take(TRANSACTION_OPERATIONS_MAX).collect();
+            let found = self.reads(shard, round, consistency, caller).await;
+            let refusal =
+                found.iter().find(|item| item.as_ref().is_err_and(is_over_budget)).cloned();
+            results.extend(found);
+            match refusal {
+                Some(refusal) => results.resize(count, refusal),
+                None => tokio::task::yield_now().await,
+            }
+        }
+        results
     }
 
     #[inline]
@@ -142,7 +171,7 @@ impl<G: LocalGroup> Shards<G> {
         let mut results = Placed::with_capacity(part.places.len());
         let (mut whole, mut left) = (Some(part), Vec::new());
         while let Some(Placed { places, mut items }) = whole.take().or_else(|| left.pop()) {
-            let caller = Caller { part: ordinal(&places), ..caller.clone() };
+            let caller = Caller { part: ordinal(places[0], &items[0]), ..caller.clone() };
             let has_caller_id = caller.request_id.is_some();
             let error = if let [at] = places[..] {
                 let result = self.alone(items.remove(0), consistency, caller).await;
@@ -281,10 +310,12 @@ fn is_too_much_work(error: &Error) -> bool {
     matches!(&error.reason, Reason::InvalidArgument { field: FIELD_WORK, .. })
 }
 
-/// The part number: the position of the first step in the request.
-fn ordinal(places: &[usize]) -> u16 {
-    let first = places.first().copied().unwrap_or(0);
-    u16::try_from(first).expect("operations of a request are bounded")
+/// The part number: the position of the part's first step in the request. Where that is too large, the step's slot takes
+/// its place. Under a caller's request id, a part begins with the first step of a slot, so the slot names the same step.
+fn ordinal(position: usize, first: &TransactionStep) -> u16 {
+    const BY_SLOT: u16 = 1 << 15;
+    let by_position = u16::try_from(position).ok().filter(|position| *position < BY_SLOT);
+    by_position.unwrap_or_else(|| BY_SLOT + first.key().map_or(0, |key| slot_of(key).0))
 }
 
 #[inline]

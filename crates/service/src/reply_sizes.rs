@@ -8,7 +8,6 @@ use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::machine::byte_range;
-use raftcache_core::types::limits::TRANSACTION_REPLY_BYTES_MAX;
 use raftcache_core::types::limits::VALUE_BYTES_MAX;
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, FillAnswer, GetRange, Inspect, Origin, Query, Reason,
@@ -95,14 +94,13 @@ pub(crate) fn may_be_applied(write: &Write) -> bool {
 
 /// The error for a transaction whose keys hold more than it may return. This saves a log entry; apply decides on the real
 /// replies. One with a caller's request id may be a retry, so it is always proposed.
-pub(crate) fn too_long(write: &Write, bytes: usize) -> Option<Error> {
+pub(crate) fn too_long(write: &Write, bytes: usize, bytes_max: usize) -> Option<Error> {
     let Command::Transaction(transaction) = &write.command else { return None };
     let has_caller_id =
         write.request_id.is_some_and(|idempotency_key| idempotency_key.origin == Origin::Caller);
-    let too_long =
-        bytes > TRANSACTION_REPLY_BYTES_MAX && transaction.steps.len() > 1 && !has_caller_id;
+    let too_long = bytes > bytes_max && transaction.steps.len() > 1 && !has_caller_id;
     too_long.then(|| {
-        let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
+        let bytes_max = bytes_max as u64;
         Reason::ReplyTooLarge { bytes: bytes as u64, bytes_max }.into()
     })
 }

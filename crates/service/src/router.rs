@@ -11,7 +11,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
-use raftcache_core::types::{GroupId, Level, NodeId, RoutingEpoch, ShardId, Slot};
+use raftcache_core::types::{GroupId, Level, NodeId, RequestLimits, RoutingEpoch, ShardId, Slot};
 use tokio::time::sleep_until;
 
 use crate::breakers::PeerBreakers;
@@ -107,6 +107,10 @@ impl<G: LocalGroup> Router<G> {
     pub(crate) fn reads_and_level(&self) -> (LinearizableReads, Level) {
         let table = self.table.borrow();
         (table.formed.reads, table.level)
+    }
+
+    pub(crate) fn request_limits(&self) -> RequestLimits {
+        self.table.borrow().request_limits()
     }
 
     pub(crate) fn epoch(&self) -> RoutingEpoch {

@@ -314,7 +314,7 @@ impl<G: LocalGroup> Shards<G> {
             Box::pin(reply_sizes::lengths(local, std::slice::from_ref(write), caller.deadline))
                 .await;
         let bytes = lengths.into_iter().sum();
-        match reply_sizes::too_long(write, bytes) {
+        match reply_sizes::too_long(write, bytes, self.router.request_limits().reply_bytes) {
             Some(error) => Err(error),
             None => Reservation::new(&caller.budget, bytes),
         }

@@ -12,7 +12,7 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Answer, Error, Inspect, Query, Reason, ShardAnswer, ShardId, TransactionStep,
+    Answer, Error, Inspect, Query, Reason, RequestLimits, ShardAnswer, ShardId, TransactionStep,
 };
 
 use crate::api::{Multi, Operation, Response};
@@ -118,8 +118,11 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Vec<bool>, Error> {
         let options = &self.shards.options;
-        let batch_max =
-            options.limits.transaction_operations_max.min(options.admission.requests_max);
+        let batch_max = options
+            .limits
+            .within(RequestLimits::SMALL)
+            .transaction_operations_max
+            .min(options.admission.requests_max);
         let mut exist = Vec::with_capacity(keys.len());
         for keys in keys.chunks(batch_max) {
             let inspect =

@@ -5,6 +5,7 @@ pub mod budgets;
 pub mod denials;
 pub mod legacy;
 pub mod node_counters;
+pub mod oversized;
 pub mod peer_metrics;
 pub mod process;
 pub mod pubsub_metrics;
@@ -18,6 +19,7 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use self::budgets::Budgets;
 use self::denials::DenialLog;
+use self::oversized::OversizedRequests;
 use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
 pub use self::registrar::{Description, MetricDescriptor, Registrar, Section, WithZeros};
@@ -57,6 +59,12 @@ metric_set! {
         /// `limit`.
         #[metric(Section::Requests, "requests")]
         pub refused: IntCounterVec = r.counters("requests_refused_total", "Requests refused by a limit", &["limit"]);
+        /// Requests above a size limit, for which no retry helps. `limit` is the setting.
+        #[metric(Section::Requests, "requests")]
+        pub oversized: Arc<OversizedRequests> =
+            Arc::new(OversizedRequests::new(
+                r.counters("oversized_requests_total", "Requests above a size limit", &["limit"]),
+            ));
         pub budgets: Budgets = Budgets::register(r);
         /// Requests that reached `slowlog.threshold`.
         #[metric(Section::Requests, "requests")]

@@ -300,7 +300,8 @@ reasons! {
 
     /// The key would exceed `limits.value_max`, or 80 % of `maxmemory`. Split it, or raise the limit.
     #[error(
-        "value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold"
+        "value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold \
+         (limits.value_max, cluster.maxmemory)"
     )]
     TooLarge {
         /// Logical bytes of the entry.
@@ -356,10 +357,11 @@ reasons! {
     }
 
     /// The value does not fit into the reply. The limits are `limits.reads_reply_size_max`, `clients.grpc_reply_max`
-    /// over gRPC, and 2 MiB per shard that the request also writes to. If the operation beyond those 2 MiB writes or
-    /// precedes a write, its transaction has no effect, nor has its shard's part of a batch with a request id. Request
+    /// over gRPC, and `limits.request_max` per shard that the request also writes to. If the operation beyond that writes
+    /// or precedes a write, its transaction has no effect, nor has its shard's part of a batch with a request id. Request
     /// fewer values.
-    #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max}")]
+    #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max} \
+         (limits.request_max, limits.reads_reply_size_max or clients.grpc_reply_max)")]
     ReplyTooLarge {
         /// Bytes of values, this operation's included.
         bytes: u64 = 9,

@@ -18,6 +18,7 @@ use tonic_reflection::server::Builder as Reflection;
 use super::admin::AdminGrpc;
 use super::alias::{self, Alias};
 use super::health::HealthGrpc;
+use super::large_messages::LargeMessages;
 use super::rpc_access::Guarded;
 use super::service::{CacheGrpc, head};
 use super::stream_buffers::LongStreams;
@@ -73,11 +74,13 @@ async fn serve_router(
     let limits = &front.limits;
     let cache = CacheServiceServer::new(CacheGrpc::new(Arc::clone(front), cancel.clone()))
         // Of what is compressed too: tonic unpacks no more than that.
-        .max_decoding_message_size(limits.clients.message_max)
+        .max_decoding_message_size(limits.clients.small_message_max())
         .accept_compressed(CompressionEncoding::Gzip);
+    let large = cache.clone().max_decoding_message_size(usize::MAX);
+    let cache = LargeMessages { front: Arc::clone(front), small: cache, large };
     let cache = InterceptedService::new(LongStreams(cache), head(Arc::clone(front)));
     let admin = AdminServiceServer::new(AdminGrpc::new(Arc::clone(front), admin, cancel.clone()))
-        .max_decoding_message_size(limits.clients.message_max);
+        .max_decoding_message_size(limits.clients.small_message_max());
     let admin = InterceptedService::new(admin, head(Arc::clone(front)));
     let health = HealthServer::new(HealthGrpc::new(Arc::clone(&front.service), cancel.clone()));
     let reflection = || {

@@ -11,6 +11,7 @@ pub mod fields;
 pub mod grpc_server;
 pub mod health;
 mod import;
+mod large_messages;
 pub mod pipeline;
 mod receipts;
 pub mod routing;

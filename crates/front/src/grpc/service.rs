@@ -54,6 +54,13 @@ pub fn head(
     }
 }
 
+/// The largest reply that the caller accepts, bytes, if it says so.
+fn reply_max(metadata: &MetadataMap) -> Option<usize> {
+    static NAME: http::HeaderName = http::HeaderName::from_static("raftcache-reply-max");
+    let headers: &http::HeaderMap = metadata.as_ref();
+    headers.get(&NAME)?.to_str().ok()?.parse().ok()
+}
+
 fn call_info(extensions: &Extensions) -> CallInfo {
     extensions.get::<CallInfo>().expect("`head` stands before this service").clone()
 }
@@ -150,7 +157,7 @@ impl CacheGrpc {
         let call = self.context(&info, &metadata);
         let checked = check(&self.front.limits, message);
         let results = checked.as_ref().map_or(1, |(operation, _)| operation.weight());
-        let budget = self.front.grpc_reply_budget(call.activity, results);
+        let budget = self.front.grpc_reply_budget(call.activity, results, reply_max(&metadata));
         let result = self.front.run(kind, checked, call, &budget).await;
         let message = result.and_then(answer).map_err(|error| self.refuse(&error))?;
         let mut response = self.answer(message);
@@ -356,7 +363,7 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         let (metadata, extensions, message) = request.into_parts();
         let info = call_info(&extensions);
         let call = self.context(&info, &metadata);
-        let budget = self.front.grpc_reply_budget(call.activity, 1);
+        let budget = self.front.grpc_reply_budget(call.activity, 1, reply_max(&metadata));
         let reply = super::receipts::serve_call(&self.front, message, &metadata, call, &budget);
         let (reply, receipt) = reply.await.map_err(|error| self.refuse(&error))?;
         let mut response = self.answer(reply);
@@ -423,7 +430,8 @@ impl pb::cache_service_server::CacheService for CacheGrpc {
         let authorization = authorization(metadata.as_ref()).to_vec();
         let caller =
             pipeline::Caller { timeout, trace, authorization, activity: handle.map(|v| v.0) };
-        let input = stream_buffers::requests(&extensions, input, front.limits.clients.message_max);
+        let input =
+            stream_buffers::requests(&extensions, input, front.limits.clients.small_message_max());
         let responses = pipeline::run(front, input, caller, cancel);
         Ok(self.answer(stream_buffers::respond(&extensions, responses)))
     }

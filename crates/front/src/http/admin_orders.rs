@@ -82,8 +82,7 @@ impl Http {
         let head = RequestHead::new(parts);
         let refused = |error| self.problem(&error);
         Parameters::of(head.uri(), &[]).map_err(refused)?;
-        let body =
-            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let body = self.read_small(&head, body).await?;
         let order = parsed::<T>(json_or_empty(head.headers(), &body)?).map_err(refused)?;
         Ok((order, head, body))
     }

@@ -4,10 +4,12 @@ use std::fmt;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
-use raftcache_core::types::{Consistency, Error, OperationKind, Reply, ShardAnswer, Watch};
+use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::{
+    Consistency, Error, OperationKind, Reply, RequestLimits, ShardAnswer, Watch,
+};
 use raftcache_service::{self as service, Multi, Operation};
-use serde::de::{SeqAccess, Visitor};
+use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use super::batch_operation::{BatchOperation, Verb, key_of, of_operation};
@@ -40,10 +42,10 @@ impl Http {
         if !is_json(head.headers()) {
             return Err(not_json());
         }
-        let body =
-            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let body = self.read_data(&head, body, true).await?;
         let mut verbs = Vec::new();
-        let checked = operation(self.limits(), &head, &body, &mut verbs);
+        let checked = check_counts(&self.front.limits_in_force(), &body)
+            .and_then(|()| operation(self.limits(), &head, &body, &mut verbs));
         drop(body);
         let kind = checked.as_ref().map_or(OperationKind::Multi, |(operation, _)| operation.kind());
         match self.run(&head, kind, checked).await? {
@@ -91,6 +93,29 @@ struct BatchWatch<'a> {
     absent_since: Option<VersionArgument>,
 }
 
+/// Counts the elements before they get memory: a parsed one takes a hundred times its shortest text.
+fn check_counts(limits: &Limits, body: &[u8]) -> Result<(), Error> {
+    #[derive(Deserialize, Default)]
+    #[serde(default)]
+    struct ElementCounts {
+        operations: Vec<IgnoredAny>,
+        watches: Vec<IgnoredAny>,
+    }
+    if body.len() / "{},".len() <= limits.keys_max {
+        return Ok(());
+    }
+    let counts: ElementCounts = parsed(body)?;
+    let (count, count_max) = (counts.operations.len().max(counts.watches.len()), limits.keys_max);
+    if count > count_max {
+        let setting = limits.request_setting();
+        return Err(invalid(
+            "body",
+            format!("has {count} elements, at most {count_max} ({setting})"),
+        ));
+    }
+    Ok(())
+}
+
 fn operation(
     limits: &FrontLimits,
     head: &RequestHead,
@@ -130,7 +155,9 @@ fn operation(
 
 /// An array of at most `MAX` elements, by default as many as a request of several operations may ever have; the next
 /// is refused before it is read. What is configured is checked later, by the service.
-pub(super) struct Bounded<T, const MAX: usize = TRANSACTION_OPERATIONS_MAX>(pub(super) Vec<T>);
+pub(super) struct Bounded<T, const MAX: usize = { RequestLimits::CEILING.steps }>(
+    pub(super) Vec<T>,
+);
 
 impl<T, const MAX: usize> Default for Bounded<T, MAX> {
     fn default() -> Self {

@@ -10,18 +10,22 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::spare_memory::{SpareMemory, SpareReservation};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::Error;
+use raftcache_core::types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
 use super::problem::{Problem, ProblemKind};
 use crate::front_limits::ClientLimits;
+use crate::heavy_polls;
 use crate::validate::invalid;
 
 /// How much of a refused body is read on, and for how long.
-const SKIP_BYTES_MAX: usize = 16 * 1024 * 1024;
+const SKIP_BYTES_MAX: usize = 256 * 1024 * 1024;
 const SKIP: Duration = Duration::from_secs(5);
 
 /// Longest part of a parser's message that is passed on: it may quote what was sent.
@@ -39,6 +43,8 @@ pub(super) struct Bodies {
     piece: Duration,
     /// Longest wait for the whole body.
     whole: Duration,
+    spare: SpareMemory,
+    oversized: Arc<OversizedRequests>,
     refused_large: IntCounter,
     refused_slow: IntCounter,
     refused_held: IntCounter,
@@ -75,6 +81,8 @@ impl Bodies {
             held_max: limits.http_bodies_size_max,
             piece: limits.stall_timeout,
             whole: limits.deadline_max,
+            spare: metrics.budgets.spare.clone(),
+            oversized: Arc::clone(&metrics.oversized),
             refused_large: refused("body_bytes"),
             refused_slow: refused("body_time"),
             refused_held: refused("bodies_bytes"),
@@ -82,35 +90,51 @@ impl Bodies {
     }
 
     /// Reads a body of at most `bytes_max` bytes to its end. One that comes in a single piece is not
-    /// copied.
+    /// copied. `setting` names the limit in the error.
     pub(super) async fn read(
         &self,
         headers: &HeaderMap,
         mut body: Body,
         bytes_max: usize,
+        setting: impl Fn() -> String,
     ) -> Result<Bytes, Problem> {
         if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
             let detail = "Content-Encoding is not supported; send the body as it is";
             return Err(ProblemKind::UnsupportedMediaType.problem(detail));
         }
-        if content_length(headers).is_some_and(|length| length > bytes_max as u64) {
+        let announced = content_length(headers).unwrap_or(0);
+        if announced > bytes_max as u64 {
             self.skip(&mut body).await;
-            return Err(self.too_large(bytes_max));
+            return Err(self.too_large(bytes_max, &setting()));
         }
         let mut held = BodyShare { bodies: self, bytes: 0 };
+        let mut spare: Option<SpareReservation> = None;
         let end = now() + self.whole;
         let mut first = Bytes::new();
         let mut all = BytesMut::new();
         while let Some(piece) = self.piece(&mut body, end).await? {
-            if held.bytes + piece.len() > bytes_max {
-                drop(held);
+            let length = (first.len() + all.len() + piece.len()).max(announced as usize);
+            if length > bytes_max {
+                drop((held, spare, all));
                 self.skip(&mut body).await;
-                return Err(self.too_large(bytes_max));
+                return Err(self.too_large(bytes_max, &setting()));
             }
-            held.more(piece.len()).map_err(|error| {
-                self.refused_held.inc();
-                Problem::of(&error, &RoutingTable::default())
-            })?;
+            if length > VALUE_BYTES_MAX {
+                heavy_polls::enter().await;
+            }
+            if length <= MESSAGE_BYTES_MAX {
+                held.more(piece.len()).map_err(|error| self.exhausted(&error))?;
+            } else {
+                let reserved = spare.get_or_insert_with(|| self.spare.hold(0));
+                let more = length - reserved.bytes();
+                let grown = reserved.grow(more, end).await;
+                if let Err(error) = grown {
+                    drop((held, spare, all));
+                    self.skip(&mut body).await;
+                    return Err(self.exhausted(&error));
+                }
+                all.reserve(length - all.len());
+            }
             if first.is_empty() && all.is_empty() {
                 first = piece;
                 continue;
@@ -157,9 +181,16 @@ impl Bodies {
         }
     }
 
-    fn too_large(&self, bytes_max: usize) -> Problem {
+    fn exhausted(&self, error: &Error) -> Problem {
+        self.refused_held.inc();
+        Problem::of(error, &RoutingTable::default())
+    }
+
+    fn too_large(&self, bytes_max: usize, setting: &str) -> Problem {
         self.refused_large.inc();
-        ProblemKind::BodyTooLarge.problem(format!("at most {bytes_max} bytes are allowed here"))
+        let detail = format!("at most {bytes_max} bytes are allowed here ({setting})");
+        self.oversized.on_error_text("http", &detail);
+        ProblemKind::BodyTooLarge.problem(detail)
     }
 }
 

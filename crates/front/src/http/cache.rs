@@ -95,8 +95,7 @@ impl Http {
         };
         let header_name =
             if condition == Condition::IfAbsent { "If-None-Match" } else { "If-Match" };
-        let body =
-            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let body = self.read_small(&head, body).await?;
         let command = increment_of(key.clone(), json_or_empty(head.headers(), &body)?);
         let kind = command.as_ref().map_or(OperationKind::Increment, Command::kind);
         let checked = command.and_then(|command| with_id(&head, guarded(command, key, condition)));

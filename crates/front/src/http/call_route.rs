@@ -3,7 +3,7 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
-use raftcache_core::types::{Error, OperationKind, RespValue};
+use raftcache_core::types::{Error, OperationKind, RequestLimits, RespValue};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -16,8 +16,11 @@ use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::{RequestHead, consistency_of};
 use super::value::{Base64, Text, of_base64};
-use crate::generic_call::{self, ARGUMENTS_MAX, GenericCall};
+use crate::generic_call::{self, GenericCall};
 use crate::validate::invalid;
+
+/// `Limits::arguments_max` with the default settings. The limit in force is checked later.
+const ARGUMENTS_MAX: usize = 2 * RequestLimits::DEFAULT.steps + 16;
 
 pub(super) async fn call(State(http): Shared, request: Request) -> Response {
     respond(http.generic_call(request).await)
@@ -33,8 +36,7 @@ impl Http {
         if !is_json(head.headers()) {
             return Err(not_json());
         }
-        let body =
-            self.bodies.read(head.headers(), body, self.limits().clients.message_max).await?;
+        let body = self.read_data(&head, body, true).await?;
         let (request, call) = match head.call(&self.front) {
             Ok(call) => (check(&head, &body), call),
             Err(error) => (Err(error), head.call_by_default(&self.front)),

@@ -3,8 +3,10 @@
 use std::io;
 use std::sync::Arc;
 
+use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{Error, OperationKind, ShardAnswer};
@@ -65,6 +67,30 @@ impl Http {
             }
         };
         result.map_err(|error| self.problem(&error))
+    }
+
+    /// Reads a body with data: JSON, or else a bare value.
+    pub(super) async fn read_data(
+        &self,
+        head: &RequestHead,
+        body: Body,
+        is_json: bool,
+    ) -> Result<Bytes, Problem> {
+        let (clients, limits) = (&self.limits().clients, self.front.limits_in_force());
+        let bytes_max = if is_json { clients.message_max_under(&limits) } else { limits.value_max };
+        let setting =
+            || if is_json { clients.message_setting(&limits) } else { limits.value_setting() };
+        self.bodies.read(head.headers(), body, bytes_max, setting).await
+    }
+
+    /// Reads a body that holds no values.
+    pub(super) async fn read_small(
+        &self,
+        head: &RequestHead,
+        body: Body,
+    ) -> Result<Bytes, Problem> {
+        let bytes_max = self.limits().clients.small_message_max();
+        self.bodies.read(head.headers(), body, bytes_max, || "clients.message_max".to_owned()).await
     }
 
     /// Renders a JSON body, which may be several times as long as its values. The body is charged to the reply

@@ -44,11 +44,7 @@ impl Http {
             return Err(never_matches());
         };
         let if_absent = condition == Condition::IfAbsent;
-        let bytes_max = match options.json {
-            true => self.limits().clients.message_max,
-            false => self.limits().commands.value_max,
-        };
-        let body = self.bodies.read(head.headers(), body, bytes_max).await?;
+        let body = self.read_data(&head, body, options.json).await?;
         let operation = options.operation(self.limits(), condition, body);
         let checked = operation.and_then(|operation| with_id(&head, operation));
         let (version, created) = match self.run_one(&head, OperationKind::Set, checked).await? {

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use raftcache_base::metrics::Metrics;
 
 /// Bytes that each connection may hold without being counted.
-const FREE_BYTES: usize = 64 * 1024;
+pub(super) const FREE_BYTES: usize = 64 * 1024;
+/// Commands that take more memory run outside the runtime.
+pub(super) const HEAVY_BYTES_MIN: usize = 1100 * 1024;
 
 /// A number of bytes that all connections share.
 #[derive(Debug)]

@@ -4,6 +4,8 @@
 //! ([`super::pipeline`]) while it writes earlier replies. It stops reading once `resp.output_size_max` bytes of
 //! replies are unsent, so neither a slow client nor a pipeline of a million commands makes the node hold more.
 
+mod large_input;
+
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
@@ -14,11 +16,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::spare_memory::SpareReservation;
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::Reason;
 use raftcache_core::types::RespValue;
-use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
+use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX};
 
 use super::action::Action;
 use super::budget::BufferShare;
@@ -30,6 +33,7 @@ use super::session::Session;
 use super::shared::Resp;
 use super::wire::{Event, Wire};
 use super::{dispatch, server};
+use crate::heavy_polls;
 use crate::socket::activity::Activity;
 use crate::socket::connection::Connection;
 
@@ -40,6 +44,8 @@ pub(super) struct RespConnection {
     parser: Parser,
     session: Session,
     share: BufferShare,
+    /// Takes the place of `share` for large commands.
+    spare: Option<SpareReservation>,
     /// Bytes of the batch of commands being executed.
     batch_bytes: usize,
     /// As reported to `activity`: a command is executing, or a reply is unsent.
@@ -67,13 +73,24 @@ enum Exit {
 impl RespConnection {
     pub(super) fn new(resp: Arc<Resp>, socket: Connection, peer: SocketAddr) -> Self {
         let activity = socket.handle().0;
-        let parser = Parser::new(resp.front.limits.resp.command);
+        let mut parser = Parser::new(resp.front.limits.resp.command);
         let endpoints = Endpoints { peer, local: socket.local_address(), fd: socket.descriptor() };
         let registration = resp.clients.add(endpoints, &resp.cancel);
-        let session = Session::new(registration, resp.front.limits.resp.redirect);
+        let session = Session::new(registration, &resp.front);
+        parser.follow(resp.front.limits.resp.command, &session.limits);
         let share = resp.budget.share();
         let wire = Wire::new(socket, Arc::clone(&session.registration.client));
-        RespConnection { resp, activity, wire, parser, session, share, batch_bytes: 0, busy: false }
+        RespConnection {
+            resp,
+            activity,
+            wire,
+            parser,
+            session,
+            share,
+            spare: None,
+            batch_bytes: 0,
+            busy: false,
+        }
     }
 
     /// Serves the client until it leaves, breaks the protocol, or the front end closes.
@@ -376,8 +393,11 @@ impl RespConnection {
         let limits = &self.resp.front.limits;
         let (mut requests, input_bytes) = (Vec::new(), self.wire.input.len());
         self.batch_bytes = 0;
+        if input_bytes > 0 && self.session.follow_limits(&self.resp.front) {
+            self.parser.follow(limits.resp.command, &self.session.limits);
+        }
         while requests.len() < limits.resp.pipeline_commands_max
-            && self.batch_bytes < limits.commands.transaction_size_max
+            && self.batch_bytes < TRANSACTION_BYTES_MAX
         {
             match self.parser.next(&mut self.wire.input.bytes) {
                 Ok(Some(request)) => {
@@ -404,6 +424,10 @@ impl RespConnection {
         if self.session.login.is_stranger() {
             // Or a few strangers that read no replies would use up the reply budget of all users.
             output_bytes_max = output_bytes_max.min(UNAUTHENTICATED_BYTES_MAX);
+        }
+        match self.has_large_input() {
+            true => Box::pin(self.reserve_input()).await,
+            false => heavy_polls::leave(),
         }
         loop {
             let within = self.hold();
@@ -458,7 +482,8 @@ impl RespConnection {
             output,
             output_capacity: wire.output.held_bytes(),
         });
-        self.share.hold(input + arguments + queued + self.batch_bytes)
+        let bytes = input + arguments + queued + self.batch_bytes;
+        self.share.hold(if self.spare.is_some() { 0 } else { bytes })
     }
 
     fn set_busy(&mut self, busy: bool) {

@@ -1,7 +1,7 @@
 //! Dispatches one command: replies at once, plans it, queues it after `MULTI`, or refuses it.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::parse::{OverLimit, Parsed};
+use raftcache_core::codec::resp::parse::{OverLimit, Parsed, RequestLimits};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
@@ -12,12 +12,16 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
+use raftcache_core::types::commands::fields::Limits;
 
 use super::action::Action;
 use super::session::{Session, detach};
 use super::shared::Resp;
 use super::{redirect, server};
-use crate::FrontLimits;
+
+/// The reply to a large command or transaction that has waited for memory in vain.
+pub(super) const NO_SPARE_MEMORY: &str =
+    "TRYAGAIN other large requests hold the node's spare memory (memory.process_max)";
 
 /// Looks up and checks one command, and returns the action that it needs. Call `Session::end_burst` before the next
 /// wait.
@@ -28,7 +32,8 @@ pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> 
         Parsed::Arguments(args) => &args[..],
         Parsed::Refused(refusal) => {
             resp.metrics.refused.with_label_values(&["resp_command"]).inc();
-            return refuse(session, over_limit(&resp.front.limits, refusal));
+            let error = over_limit(resp.front.limits.resp.command, &session.limits, refusal);
+            return refuse(session, error);
         }
     };
     let command = match command_table::resolve(args) {
@@ -108,18 +113,29 @@ pub(super) fn call(
 /// What a command of this connection is planned with. One that is flagged `write` is never stale, even when it only
 /// reads (`GETEX` without a time, an empty `SETRANGE`): clients take its reply as current. Nor is a tracked read: the
 /// invalidation of a stale value may have passed already.
-pub(super) fn context<'a>(resp: &'a Resp, session: &mut Session, writes: bool) -> Context<'a> {
+pub(super) fn context<'a>(resp: &Resp, session: &'a mut Session, writes: bool) -> Context<'a> {
     let limits = &resp.front.limits;
     let consistency = match writes || !session.readonly || session.tracking.is_some() {
         true => Consistency::Linearizable,
         false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
     };
     Context {
-        limits: &limits.commands,
+        limits: &session.limits,
         now_ms: *session.burst.wall_ms.get_or_insert_with(|| resp.clock.wall_ms()),
         consistency,
         database: session.database,
     }
+}
+
+/// As `context`, with a copy of the session's limits, so that the session is not borrowed.
+pub(super) fn context_under<'a>(
+    limits: &'a Limits,
+    resp: &Resp,
+    session: &mut Session,
+    writes: bool,
+) -> Context<'a> {
+    let Context { now_ms, consistency, database, .. } = context(resp, session, writes);
+    Context { limits, now_ms, consistency, database }
 }
 
 /// Whether a command writes, publishes, or runs a script that may.
@@ -163,39 +179,48 @@ fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> 
 }
 
 /// The error for a command over a limit. It names the limit.
-fn over_limit(limits: &FrontLimits, refusal: &OverLimit) -> RespValue {
-    let (of_command, of_data) = (&limits.resp.command, &limits.commands);
+fn over_limit(settings: RequestLimits, limits: &Limits, refusal: &OverLimit) -> RespValue {
+    let in_force = settings.following(limits);
+    let name = |setting: usize, name: &str| {
+        if setting == 0 { limits.request_setting() } else { name.to_owned() }
+    };
     RespValue::error(match refusal {
+        OverLimit::Memory => NO_SPARE_MEMORY.to_owned(),
         OverLimit::ArgumentCount { count } => {
-            let max = of_command.arguments_max;
-            format!(
-                "ERR command: has {count} words; at most {max} are allowed (resp.command.arguments_max)"
-            )
+            let (max, setting) = (
+                in_force.arguments_max,
+                name(settings.arguments_max, "resp.command.arguments_max"),
+            );
+            format!("ERR command: has {count} words; at most {max} are allowed ({setting})")
         }
         OverLimit::RequestSize => {
-            let max = of_command.request_max;
-            format!(
-                "ERR command: has more bytes than the {max} that are allowed (resp.command.request_max)"
-            )
+            let (max, setting) =
+                (in_force.request_max, name(settings.request_max, "resp.command.request_max"));
+            format!("ERR command: has more bytes than the {max} that are allowed ({setting})")
         }
         OverLimit::ArgumentSize { command, at, bytes } => {
             let command = command_table::find(command).filter(|_| *at > 0);
             let has_keys = command.is_some_and(|c| c.key_positions != KeyPositions::None);
-            let (field, max, key) = match command {
-                Some(command) if command.has_key_at(*at) => ("key", of_data.key_max, ""),
-                Some(_) if has_keys => ("value", of_data.value_max, ""),
-                _ => ("word", of_command.bulk_max, " (resp.command.bulk_max)"),
+            let (field, max, setting) = match command {
+                Some(command) if command.has_key_at(*at) => {
+                    ("key", limits.key_max, "limits.key_max".to_owned())
+                }
+                Some(_) if has_keys && limits.value_max <= in_force.bulk_max => {
+                    ("value", limits.value_max, limits.value_setting())
+                }
+                _ if settings.bulk_max == 0 => ("word", in_force.bulk_max, limits.value_setting()),
+                _ => ("word", in_force.bulk_max, "resp.command.bulk_max".to_owned()),
             };
-            format!("ERR {field}: has {bytes} bytes; at most {max} are allowed{key}")
+            format!("ERR {field}: has {bytes} bytes; at most {max} are allowed ({setting})")
         }
     })
 }
 
 /// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
 fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Bytes]) -> Action {
-    let limits = &resp.front.limits.commands;
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
     let plan = command.plan(args, &context(resp, session, command.writes));
+    let limits = &session.limits;
     let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
     let refused = match &plan {
         Ok(Plan::Operation { .. } | Plan::Procedure(_)) => Some(format!(
@@ -203,13 +228,20 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
             command.name
         )),
         _ if !command.in_multi => Some("ERR Command not allowed inside a transaction".to_owned()),
+        _ if queue.is_abandoned => Some(NO_SPARE_MEMORY.to_owned()),
         _ if queue.requests.len() >= limits.transaction_operations_max => {
             let max = limits.transaction_operations_max;
-            Some(format!("ERR a transaction has at most {max} commands"))
+            Some(format!(
+                "ERR a transaction has at most {max} commands ({})",
+                limits.operations_setting()
+            ))
         }
         _ if queue.bytes + bytes > limits.transaction_size_max => {
             let max = limits.transaction_size_max;
-            Some(format!("ERR a transaction has at most {max} bytes"))
+            Some(format!(
+                "ERR a transaction has at most {max} bytes ({})",
+                limits.transaction_size_setting()
+            ))
         }
         _ => None,
     };

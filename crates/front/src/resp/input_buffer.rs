@@ -12,17 +12,19 @@ const READ_BYTES_MIN: usize = 4 * 1024;
 pub(super) const READ_BYTES_MAX: usize = 64 * 1024;
 
 pub(super) struct InputBuffer {
-    /// Only `make_room` may grow it.
+    /// Only `make_room` and `await_argument` may grow it.
     pub(super) bytes: BytesMut,
     /// The size of its allocation. Its capacity leaves out what was parsed.
     allocated: usize,
     /// Follows what was read, never what a client announces.
     read_bytes: usize,
+    /// The buffer does not shrink until it has this length.
+    awaited: usize,
 }
 
 impl InputBuffer {
     pub(super) fn new() -> Self {
-        InputBuffer { bytes: BytesMut::new(), allocated: 0, read_bytes: READ_BYTES_MIN }
+        InputBuffer { bytes: BytesMut::new(), allocated: 0, read_bytes: READ_BYTES_MIN, awaited: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -48,6 +50,19 @@ impl InputBuffer {
         self.bytes.capacity() - len
     }
 
+    /// Makes room for a whole argument whose memory is reserved, so that it is not copied as the buffer grows.
+    pub(super) fn await_argument(&mut self, length: usize) {
+        let with_line_break = length + 2;
+        self.awaited = if length > READ_BYTES_MAX && self.len() < with_line_break {
+            with_line_break
+        } else {
+            0
+        };
+        if self.bytes.capacity() < self.awaited {
+            self.reallocate(self.awaited + READ_BYTES_MAX / 2);
+        }
+    }
+
     /// A read has taken `read` of `room` bytes.
     pub(super) fn on_read(&mut self, read: usize, room: usize) {
         if read == room {
@@ -59,7 +74,7 @@ impl InputBuffer {
 
     /// Frees a large buffer that is mostly unused. Call it before a wait.
     pub(super) fn shrink(&mut self) {
-        if self.allocated > READ_BYTES_MIN.max(4 * self.len()) {
+        if self.allocated > READ_BYTES_MIN.max(4 * self.len()) && self.awaited == 0 {
             self.reallocate(self.len());
         }
     }

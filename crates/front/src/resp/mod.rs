@@ -33,6 +33,7 @@ mod subscriptions;
 mod tracking;
 mod transaction;
 mod usage;
+mod watched_keys;
 mod wire;
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::ops::Range;
 use raftcache_base::reply_budget::{ANSWER_OVERHEAD_BYTES, is_over_budget};
 use raftcache_core::redis::lowering::missing_result;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::{Command, Error, ShardAnswer, TransactionStep};
+use raftcache_core::types::{Command, Error, RequestLimits, ShardAnswer, TransactionStep};
 
 type StepResult = Result<ShardAnswer, Error>;
 
@@ -35,8 +35,10 @@ pub(super) struct Part {
     only_reads: bool,
 }
 
+/// Whether commands may share a request. Joining them never makes a large request: only one command alone does.
 fn fits_request(limits: &Limits, weight: usize, bytes: usize) -> bool {
-    weight <= limits.transaction_operations_max && bytes <= limits.transaction_size_max
+    weight <= limits.transaction_operations_max.min(RequestLimits::SMALL.steps)
+        && bytes <= limits.transaction_size_max.min(RequestLimits::SMALL.request_bytes)
 }
 
 fn is_left_out(result: &StepResult) -> bool {
@@ -277,6 +279,7 @@ mod tests {
         assert_eq!(parts(&[1; 10], 4), [(4, false), (4, false), (2, false)]);
         assert_eq!(parts(&[3, 3, 1, 2], 4), [(3, false), (4, false), (2, false)]);
         assert_eq!(parts(&[1, 4], 4), [(1, false), (4, false)]);
+        assert_eq!(parts(&[1000, 1000, 5000, 1], 1 << 20).len(), 4, "no large request by joining");
         // One that fits into no request begins one of its own.
         assert_eq!(
             parts(&[2, 9, 1], 4),

@@ -31,6 +31,7 @@ use raftcache_core::types::{Consistency, TransactionStep};
 use raftcache_service::Response;
 
 use super::action::{Action, SessionChange};
+use super::budget::HEAVY_BYTES_MIN;
 use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
@@ -39,7 +40,7 @@ use super::{dispatch, procedure, server};
 use crate::access::Authorization;
 use crate::front_end::RequestContext;
 use crate::socket::activity::Activity;
-use crate::{access, acl_commands, publishing, script_commands};
+use crate::{access, acl_commands, heavy_polls, publishing, script_commands};
 
 pub(super) struct Pipeline<'a, O> {
     resp: &'a Resp,
@@ -168,6 +169,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             }
             Action::Plan(plan, consistency) => self.plan(plan, consistency).await,
             Action::Block(command, row, args) => {
+                heavy_polls::leave();
                 PendingReply::Ready(Box::pin(self.block(command, row, &args)).await)
             }
             Action::Switch(switch) => {
@@ -265,8 +267,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
     }
 
     async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {
-        let operations_max = self.resp.front.limits.commands.transaction_operations_max;
-        match transaction::watch(self.session, keys, operations_max) {
+        match transaction::watch(self.session, keys) {
             Ok((keys, operation)) => {
                 let read = self.execute(operation).await;
                 transaction::watched(self.session, keys, read)
@@ -279,6 +280,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         if let Some(refused) = self.wait_for_earlier().await {
             self.session.discard();
             return refused;
+        }
+        if self.session.held_bytes() > HEAVY_BYTES_MIN {
+            heavy_polls::enter().await;
         }
         let database = self.session.database;
         let reply = self.exec_queued().await;
@@ -308,7 +312,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             Some(operation) => Some(self.execute(operation).await),
             None => None,
         };
-        let finish = pin!(exec.finish(&*self.resp.front.service, answered, self.session));
+        let finish = pin!(exec.finish(&self.resp.front, answered, self.session));
         self.sink.write_during(finish).await
     }
 
@@ -351,8 +355,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         if let Some(tracking) = &mut self.session.tracking {
             tracking.on_script(&mut script, self.resp.front.service.level());
         }
+        let limits = self.session.limits;
         let (context, deadline) =
-            (dispatch::context(self.resp, self.session, true), self.call().deadline);
+            (dispatch::context_under(&limits, self.resp, self.session, true), self.call().deadline);
         let (service, user) = (&*self.resp.front.service, self.session.login.user());
         let resolved = {
             let resolve = pin!(script_commands::resolve(service, script, user, &context, deadline));

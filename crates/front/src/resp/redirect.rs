@@ -207,7 +207,7 @@ mod tests {
         assert_eq!(replies, "+OK\r\n+OK\r\n+QUEUED\r\n");
         place(&service, &[1, 2], &[2, 1]);
         assert_eq!(ask(&resp, &mut session, &["EXEC"]).await, MOVED_A);
-        assert!(session.queue.is_none() && session.watches.is_empty());
+        assert!(session.queue.is_none() && session.watches.bytes() == 0);
         assert_eq!(service.seen.lock().len(), 1, "only WATCH was executed");
     }
 

@@ -42,8 +42,8 @@ section! {
         /// Unread replies per connection. At the limit, the node stops reading commands from the connection.
         #[serde(with = "size")]
         output_size_max: usize = 16 << 20, 1..=1 << 30;
-        /// Total size of incomplete commands and of commands queued by `MULTI`, over all connections. At least
-        /// `resp.command.request_max`. Capped at 1/16 of `memory.process_max`.
+        /// Total size of incomplete commands and of commands queued by `MULTI`, over all connections that hold up to
+        /// 4 MiB. The others reserve spare memory. Capped at 1/16 of `memory.process_max`.
         #[serde(with = "size")]
         buffers_size_max: usize = 256 << 20, 1..=1 << 40;
         /// Largest reply to `KEYS`. Each key counts as its length plus 32 bytes.

@@ -20,7 +20,7 @@ use super::shared::Resp;
 use crate::front_end::FrontEnd;
 use crate::front_handle::quiet_after;
 use crate::socket::listen::{ClientPort, Listener};
-use crate::{FrontHandle, FrontLimits};
+use crate::{FrontHandle, FrontLimits, heavy_polls};
 
 /// A node's sockets for Redis clients. They share their limits, budgets and list of clients.
 #[derive(Debug)]
@@ -108,6 +108,7 @@ async fn accept(
             accepted = listener.next() => accepted,
         };
         let connected = RespConnection::new(Arc::clone(&resp), socket, address);
-        drop(spawn("resp connection", connections.track_future(connected.serve())));
+        let serve = heavy_polls::movable(Box::pin(connected.serve()));
+        drop(spawn("resp connection", connections.track_future(serve)));
     }
 }

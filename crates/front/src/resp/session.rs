@@ -12,7 +12,8 @@ use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
-use raftcache_core::types::{Database, ShardId, Watch};
+use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::{Database, RequestLimits, ShardId};
 
 use super::clients::Registration;
 use super::login::Login;
@@ -20,6 +21,8 @@ use super::resp_options::Redirect;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 use super::usage::Usage;
+use super::watched_keys::WatchedKeys;
+use crate::front_end::FrontEnd;
 
 pub(super) struct Session {
     pub(super) registration: Registration,
@@ -36,8 +39,10 @@ pub(super) struct Session {
     /// Between `MULTI` and `EXEC`.
     pub(super) queue: Option<MultiState>,
     /// Keys that must not change until `EXEC`.
-    pub(super) watches: Vec<Watch>,
-    pub(super) failed_watches: FailedWatches,
+    pub(super) watches: WatchedKeys,
+    /// The limits in force, which follow from `cluster_limits`.
+    pub(super) limits: Limits,
+    cluster_limits: RequestLimits,
     /// `None` without a subscription.
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     /// `None` unless `CLIENT TRACKING` is on.
@@ -84,15 +89,8 @@ pub(super) struct MultiState {
     pub(super) dirty: bool,
     /// One of them writes.
     pub(super) writes: bool,
-}
-
-/// The keys whose `WATCH` failed. A client may have pipelined its transaction, so `EXEC` aborts while there are any.
-#[derive(Debug, Default)]
-pub(super) struct FailedWatches {
-    /// A later `WATCH` that succeeds removes its keys.
-    pub(super) keys: Vec<Bytes>,
-    /// There were more keys than can be watched.
-    pub(super) has_overflowed: bool,
+    /// The node had no spare memory, and has dropped the commands.
+    pub(super) is_abandoned: bool,
 }
 
 /// Arguments below this are copied when they are kept, bytes.
@@ -118,12 +116,23 @@ impl Session {
     /// Bytes of what is queued and watched.
     pub(super) fn held_bytes(&self) -> usize {
         let queued = self.queue.as_ref().map_or(0, |queue| queue.bytes);
-        let watched = |watch: &Watch| size_of::<Watch>() + watch.key.len();
-        let failed = self.failed_watches.keys.iter().map(|key| size_of::<Bytes>() + key.len());
-        queued + failed.sum::<usize>() + self.watches.iter().map(watched).sum::<usize>()
+        queued + self.watches.bytes()
     }
 
-    pub(super) fn new(registration: Registration, redirect: Redirect) -> Self {
+    /// Looks up the limits in force. Returns true if they have changed.
+    #[inline]
+    pub(super) fn follow_limits(&mut self, front: &FrontEnd) -> bool {
+        let cluster = front.service.request_limits();
+        let has_changed = cluster != self.cluster_limits;
+        if has_changed {
+            (self.limits, self.cluster_limits) = (front.limits.commands.within(cluster), cluster);
+        }
+        has_changed
+    }
+
+    pub(super) fn new(registration: Registration, front: &FrontEnd) -> Self {
+        let (redirect, cluster_limits) =
+            (front.limits.resp.redirect, front.service.request_limits());
         Session {
             login: Login::new(Arc::clone(&registration.client)),
             registration,
@@ -134,8 +143,9 @@ impl Session {
             redirect_default: redirect,
             asked_slots: false,
             queue: None,
-            watches: Vec::new(),
-            failed_watches: FailedWatches::default(),
+            watches: WatchedKeys::default(),
+            limits: front.limits.commands.within(cluster_limits),
+            cluster_limits,
             subscriptions: None,
             tracking: None,
             replies: ReplyMode::All,
@@ -171,8 +181,7 @@ impl Session {
         self.subscriptions = None;
         self.tracking = None;
         self.queue = None;
-        self.watches = Vec::new();
-        self.failed_watches = FailedWatches::default();
+        self.watches = WatchedKeys::default();
         self.replies = ReplyMode::All;
         self.registration.client.update(|state| {
             state.name.clear();
@@ -261,8 +270,7 @@ impl Session {
 
     /// `UNWATCH`.
     pub(super) fn unwatch(&mut self) -> RespValue {
-        self.watches = Vec::new();
-        self.failed_watches = FailedWatches::default();
+        self.watches = WatchedKeys::default();
         self.publish_queued();
         RespValue::OK
     }

@@ -169,7 +169,7 @@ pub(super) fn session(resp: &Resp) -> Session {
     let clients: &Arc<Clients> = &resp.clients;
     let peer: SocketAddr = ([127, 0, 0, 1], 1).into();
     let ends = Endpoints { peer, local: None, fd: 0 };
-    Session::new(clients.add(ends, &resp.cancel), resp.front.limits.resp.redirect)
+    Session::new(clients.add(ends, &resp.cancel), &resp.front)
 }
 
 /// Has the connection send these lines together; what is on the wire then.

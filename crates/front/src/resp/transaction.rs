@@ -15,13 +15,14 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
 };
-use raftcache_service::{Execute, Multi, Operation, Response};
+use raftcache_service::{Multi, Operation, Response};
 
 use super::action::{Action, PubSubAction};
-use super::dispatch;
+use super::dispatch::{self, NO_SPARE_MEMORY};
 use super::server::enable_tracking;
-use super::session::{Session, detach};
+use super::session::Session;
 use super::shared::Resp;
+use crate::front_end::FrontEnd;
 use crate::publishing::count_reply;
 use crate::script_commands;
 
@@ -33,27 +34,14 @@ use crate::script_commands;
 pub(super) fn watch(
     session: &mut Session,
     keys: Vec<Bytes>,
-    operations_max: usize,
 ) -> Result<(Vec<Bytes>, Operation), RespValue> {
-    let mut new: Vec<Bytes> = Vec::new();
-    for key in keys {
-        // A key that is watched already keeps its version.
-        let known = session.watches.iter().any(|watch| watch.key == key);
-        if !known && !new.contains(&key) {
-            new.push(detach(key));
-        }
-        if session.watches.len() + new.len() > operations_max {
-            session.failed_watches.has_overflowed = true;
-            let text = format!("ERR at most {operations_max} keys can be watched");
-            return Err(RespValue::error(text));
-        }
-    }
-    let failed = &mut session.failed_watches;
-    failed.keys.retain(|key| !new.contains(key));
-    match failed.keys.len() + new.len() > operations_max {
-        true => failed.has_overflowed = true,
-        false => failed.keys.extend_from_slice(&new),
-    }
+    let keys_max = session.limits.transaction_operations_max;
+    let Some(new) = session.watches.begin(keys, keys_max) else {
+        let setting = session.limits.operations_setting();
+        return Err(RespValue::error(format!(
+            "ERR at most {keys_max} keys can be watched ({setting})"
+        )));
+    };
     let inspect = |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
     let steps = new.iter().map(inspect).collect();
     let multi = Multi { steps, consistency: Consistency::Linearizable, ..Multi::default() };
@@ -82,8 +70,7 @@ pub(super) fn watched(
             other => return unexpected_reply(other),
         }
     }
-    session.failed_watches.keys.retain(|key| watches.iter().all(|watch| watch.key != key));
-    session.watches.extend(watches);
+    watches.into_iter().for_each(|watch| session.watches.add(watch));
     session.publish_queued();
     RespValue::OK
 }
@@ -113,13 +100,13 @@ impl Exec {
         let Some(queue) = session.queue.take() else {
             return Err(RespValue::error("ERR EXEC without MULTI"));
         };
-        let watches = std::mem::take(&mut session.watches);
-        let failed = std::mem::take(&mut session.failed_watches);
-        if queue.dirty || failed.has_overflowed || !failed.keys.is_empty() {
+        let watches = std::mem::take(&mut session.watches).into_watches();
+        let Some(watches) = watches.filter(|_| !queue.dirty) else {
             session.publish_queued();
             let text = "EXECABORT Transaction discarded because of previous errors.";
-            return Err(RespValue::error(text));
-        }
+            return Err(RespValue::error(if queue.is_abandoned { NO_SPARE_MEMORY } else { text }));
+        };
+        let limits = session.limits;
         // The user's rights may have changed since the commands were queued.
         let auth = resp.front.service.auth();
         if let Some(denied) =
@@ -136,7 +123,7 @@ impl Exec {
                     if let Some(tracking) = &mut session.tracking {
                         tracking.on_script(&mut script, resp.front.service.level());
                     }
-                    let context = dispatch::context(resp, session, true);
+                    let context = dispatch::context_under(&limits, resp, session, true);
                     // If the store does not answer, the transaction must not run without its script.
                     let (service, user) = (&*resp.front.service, session.login.user());
                     let plan =
@@ -174,10 +161,11 @@ impl Exec {
     /// is known to have committed. `answered` is `None` if no request was needed.
     pub(super) async fn finish(
         self,
-        service: &dyn Execute,
+        front: &FrontEnd,
         answered: Option<Result<Response, Error>>,
         session: &mut Session,
     ) -> RespValue {
+        let service = &*front.service;
         let results = match answered {
             None => Vec::new(),
             Some(Ok(Response::Multi(results))) => results,
@@ -205,7 +193,10 @@ impl Exec {
             if let Some(tracking) = session.tracking.as_mut().filter(|_| !has_switched) {
                 tracking.on_reply(name, &value);
             }
-            session.usage.of(name).failed += u64::from(matches!(value, RespValue::Error(_)));
+            if let RespValue::Error(text) = &value {
+                session.usage.of(name).failed += 1;
+                front.oversized.on_error_text(name, text);
+            }
             values.push(value);
         }
         if let Some(broker) = service.broker().filter(|_| !messages.is_empty()) {

@@ -15,6 +15,7 @@ use tower_layer::Layer;
 use tower_service::Service;
 
 use super::activity::Activity;
+use crate::heavy_polls;
 
 /// The connection that a request came on; an extension of each request.
 #[derive(Clone, Debug)]
@@ -184,7 +185,7 @@ pub async fn track_request(
     let budget = handle.0.replies().budget(usize::MAX);
     request.extensions_mut().insert(budget.clone());
     let request_guard = RequestGuard::begin(handle.0);
-    let answer = next.run(request).await;
+    let answer = heavy_polls::movable(Box::pin(next.run(request))).await;
     answer.map(|body| {
         axum::body::Body::new(TrackedBody::new(body, Some(request_guard), Some(budget)))
     })

@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use raftcache_admin_model::user_input::is_host_port;
 use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
 use raftcache_core::text::units::{size, time};
+use raftcache_core::types::RequestLimits;
 use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
 use raftcache_storage::tier::TierSettings;
 use toml::Value;
@@ -31,7 +32,7 @@ enum Relation {
 use Relation::{Above, AtLeast, AtMost};
 
 /// A violation is reported for the first key of its row.
-const ORDER: [(&str, Relation, &str); 16] = [
+const ORDER: [(&str, Relation, &str); 12] = [
     ("cluster.replicas", AtMost, "cluster.expected_nodes"),
     ("raft.election_max", Above, "raft.election_min"),
     ("raft.queue_size_max", AtLeast, "raft.batch_size_max"),
@@ -39,14 +40,10 @@ const ORDER: [(&str, Relation, &str); 16] = [
     ("peer.backoff_min", AtMost, "peer.backoff_max"),
     ("cache.default_ttl", AtMost, "limits.ttl_max"),
     ("clients.deadline_default", AtMost, "clients.deadline_max"),
-    ("clients.http_bodies_size_max", AtLeast, "clients.message_max"),
     ("clients.replies_size_max", AtLeast, "clients.connection_replies_size_max"),
     ("clients.pipeline_in_flight_max", AtMost, "admission.requests_max"),
     ("clients.pipeline_in_flight_max", AtMost, "clients.connection_in_flight_max"),
-    ("resp.command.bulk_max", Above, "limits.value_max"),
-    ("resp.command.request_max", AtLeast, "resp.command.bulk_max"),
     ("resp.pipeline_commands_max", AtMost, "admission.requests_max"),
-    ("resp.buffers_size_max", AtLeast, "resp.command.request_max"),
     ("clients.replies_size_max", AtLeast, "resp.output_size_max"),
 ];
 
@@ -150,6 +147,7 @@ impl Config {
         }
         ORDER.into_iter().for_each(|order| check.order(order));
         self.check_sums(&mut check);
+        self.check_buffers(&mut check);
         self.check_security(&mut check);
         self.check_file_paths(&mut check);
         self.check_tracing(&mut check);
@@ -231,6 +229,44 @@ impl Config {
         }
     }
 
+    /// Buffers must hold a small request. Large ones use spare memory, and an explicit size limits them.
+    fn check_buffers(&self, check: &mut Validator<'_>) {
+        let limits = self.limits.within(RequestLimits::SMALL);
+        let (command, message) =
+            (self.resp.command.following(&limits), self.clients.small_message_max());
+        let mut at_least = |key: &str, bytes: usize, needed: usize, other: &str| {
+            check.require(bytes >= needed, &[key, other], || {
+                format!("but {other} needs {}", size::print(needed as u64))
+            });
+        };
+        let item = limits.key_max.saturating_add(limits.value_max + 1);
+        at_least("clients.message_max", message, item, "limits.value_max");
+        at_least(
+            "clients.http_bodies_size_max",
+            self.clients.http_bodies_size_max,
+            message,
+            "clients.message_max",
+        );
+        at_least(
+            "resp.command.bulk_max",
+            command.bulk_max,
+            limits.value_max + 1,
+            "limits.value_max",
+        );
+        at_least(
+            "resp.command.request_max",
+            command.request_max,
+            command.bulk_max,
+            "resp.command.bulk_max",
+        );
+        at_least(
+            "resp.buffers_size_max",
+            self.resp.buffers_size_max,
+            command.request_max,
+            "resp.command.request_max",
+        );
+    }
+
     /// Rules that need arithmetic.
     fn check_sums(&self, check: &mut Validator<'_>) {
         let raft = &self.raft;
@@ -238,12 +274,6 @@ impl Config {
         check.require(raft.election_min >= floor, &["raft.election_min", "raft.heartbeat"], || {
             let heartbeat = time::print(raft.heartbeat);
             format!("less than {HEARTBEATS_PER_ELECTION_MIN} heartbeats of {heartbeat}")
-        });
-        let keys = ["clients.message_max", "limits.key_max", "limits.value_max"];
-        let item = self.limits.key_max.saturating_add(self.limits.value_max);
-        check.require(self.clients.message_max > item, &keys, || {
-            let item = size::print(item as u64);
-            format!("not above limits.key_max + limits.value_max ({item})")
         });
         let process = self.memory.process_max;
         let keys = ["tier.memory_max", "memory.process_max"];
@@ -286,16 +316,6 @@ impl Config {
                 "cluster.seeds names {} of cluster.expected_nodes ({})",
                 seeds.len(),
                 self.cluster.expected_nodes
-            ));
-        }
-        let (shard, value) = (self.cluster.shard_size_max, self.limits.value_max as u64);
-        if value > shard / 64 {
-            warnings.push(format!(
-                "limits.value_max is {}, but a shard of cluster.shard_size_max ({}) refuses cache \
-                 entries above {}",
-                size::print(value),
-                size::print(shard),
-                size::print(shard / 64)
             ));
         }
         if self.cluster.maxmemory > 0 && self.cluster.shard_size_max > 0 {

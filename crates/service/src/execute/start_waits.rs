@@ -4,16 +4,25 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::{Error, GroupId, Level, Reason};
+use raftcache_core::types::{Error, GroupId, Level, Reason, RequestLimits};
 
 use super::Inner;
 use crate::shards::NOT_CONNECTED_MS;
-use crate::{LocalGroup, Permit};
+use crate::{LocalGroup, Operation, Permit};
 
 /// How often a request at a starting node checks what has no change notification.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl<G: LocalGroup> Inner<G> {
+    /// Whether the table may still rise to level 3, and the operation would suffer from the limits below it.
+    pub(super) fn may_need_large_limits(&self, operation: &Operation) -> bool {
+        let small = RequestLimits::SMALL;
+        let is_large =
+            operation.weight() > small.steps || operation.payload_bytes() > small.value_bytes;
+        (is_large || operation.level() > self.shards.router.table().level)
+            && self.level() >= Level::THREE
+    }
+
     /// As `wait_for_level`, and fails if the cluster lacks the level.
     pub(super) async fn require_level(
         &self,

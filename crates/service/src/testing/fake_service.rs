@@ -19,7 +19,9 @@ use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{Error, Level, NodeId, Reason, RequestId, ShardId, Slot, Version};
+use raftcache_core::types::{
+    Error, Level, NodeId, Reason, RequestId, RequestLimits, ShardId, Slot, Version,
+};
 use raftcache_raft::replica::Chunks;
 
 use crate::blocking::Waiters;
@@ -123,6 +125,10 @@ impl<T: FakeService> ClusterView for T {
 
     fn level(&self) -> Level {
         FakeService::table(self).level
+    }
+
+    fn request_limits(&self) -> RequestLimits {
+        FakeService::table(self).request_limits()
     }
 }
 

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use super::line;
 use crate::section;
 use crate::text::units::size;
+use crate::types::commands::fields::Limits;
 
 /// Longest argument that Redis accepts (`proto-max-bulk-len`), bytes. A longer announced length closes the connection.
 const BULK_BYTES_MAX: usize = 1 << 29;
@@ -28,17 +29,31 @@ section! {
     /// Limits on one RESP command: section `resp.command`.
     #[derive(Copy)]
     pub struct RequestLimits {
-        /// Arguments, including the command name.
-        arguments_max: usize = 64 * 1024, 1..=1 << 20;
-        /// Size of one argument. It must exceed `limits.value_max`.
+        /// Arguments, including the command name. 0 means one for each 64 bytes of `limits.request_max`.
+        arguments_max: usize = 0, 0..=1 << 24;
+        /// Size of one argument. `0B` means `limits.value_max`, and at least 4 MiB.
         #[serde(with = "size")]
-        bulk_max: usize = 4 << 20, 1..=BULK_BYTES_MAX;
-        /// Size of all arguments. At least `resp.command.bulk_max`.
+        bulk_max: usize = 0, 0..=BULK_BYTES_MAX;
+        /// Size of all arguments. At least `resp.command.bulk_max`. `0B` means `limits.request_max`, and at least 16 MiB.
         #[serde(with = "size")]
-        request_max: usize = 16 << 20, 1..=1 << 29;
+        request_max: usize = 0, 0..=1 << 30;
         /// Size of an inline command, and of the line with the argument count.
         #[serde(with = "size")]
         inline_max: usize = 64 << 10, 64..=1 << 20;
+    }
+}
+
+impl RequestLimits {
+    /// These settings, with each 0 replaced by what follows from the limits in force.
+    pub fn following(self, limits: &Limits) -> Self {
+        let or = |setting: usize, following: usize| if setting == 0 { following } else { setting };
+        let bulk_max = or(self.bulk_max, limits.value_max.max(4 << 20));
+        RequestLimits {
+            arguments_max: or(self.arguments_max, limits.arguments_max()),
+            bulk_max,
+            request_max: or(self.request_max, limits.request_max.max(16 << 20).max(bulk_max)),
+            ..self
+        }
     }
 }
 
@@ -79,6 +94,8 @@ pub enum OverLimit {
     },
     /// The arguments together exceed `request_max`.
     RequestSize,
+    /// The node had no spare memory for the command.
+    Memory,
 }
 
 /// The client violates the protocol. The parser cannot find the next request, so the connection is closed. The texts
@@ -145,7 +162,7 @@ enum Progress<T> {
 impl Parser {
     pub fn new(limits: RequestLimits) -> Self {
         Parser {
-            limits,
+            limits: limits.following(&Limits::small()),
             missing: 0,
             length: None,
             arguments: Arguments::new(),
@@ -153,6 +170,29 @@ impl Parser {
             refused: None,
             skip_bytes: 0,
             searched: 0,
+        }
+    }
+
+    /// Changes the limits, also for the rest of the current request.
+    pub fn follow(&mut self, settings: RequestLimits, limits: &Limits) {
+        self.limits = settings.following(limits);
+    }
+
+    /// The length of the argument that is arriving, or 0.
+    pub fn awaited_bytes(&self) -> usize {
+        self.length.unwrap_or(0)
+    }
+
+    /// Complete arguments of the current request.
+    pub fn argument_count(&self) -> usize {
+        self.arguments.len()
+    }
+
+    /// Skips the rest of the current request, and returns it as `OverLimit::Memory`.
+    pub fn abandon(&mut self) {
+        if self.missing > 0 && self.refused.is_none() {
+            self.skip_bytes = self.length.take().map_or(0, |length| length + 2);
+            self.refuse(OverLimit::Memory);
         }
     }
 

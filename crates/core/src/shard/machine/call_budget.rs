@@ -133,6 +133,11 @@ pub(super) fn limit_error(refusal: Refusal, level: Level) -> RespValue {
         Refusal::TooMuchWork { bytes_max, .. } => RespValue::error(format!(
             "ERR work: the command touches more than {bytes_max} bytes{setting}; use smaller ranges or keys"
         )),
+        Refusal::TooLarge { bytes, bytes_max } if level < Level::THREE => {
+            RespValue::error(format!(
+                "ERR value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold"
+            ))
+        }
         other => error_reply(&other.into()),
     }
 }

@@ -85,6 +85,11 @@ impl Limits {
         self.keys_max == RequestLimits::SMALL.steps
     }
 
+    /// Arguments of a Redis command: a key and a value for each step, the name and some options.
+    pub fn arguments_max(&self) -> usize {
+        (2 * self.keys_max + 16).max(64 * 1024)
+    }
+
     /// What an error says about `value_max`.
     #[cold]
     pub fn value_setting(&self) -> String {

@@ -24,7 +24,8 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let (mut deadline, mut shed) = (None, None);
         loop {
             self.encode_ready(&mut work);
-            let Some(mut part) = work.next_part(&limits.commands, self.session.value_replies_max)
+            let Some(mut part) =
+                work.next_part(&self.session.limits, self.session.value_replies_max)
             else {
                 break;
             };
@@ -62,7 +63,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let limits = &self.resp.front.limits;
         let is_alone = part.value_replies <= 1 && self.sink.len() == 0;
         let bytes_max = match is_alone {
-            true => limits.commands.reads_reply_size_max.saturating_sub(work.held_bytes()),
+            true => self.session.limits.reads_reply_size_max.saturating_sub(work.held_bytes()),
             false => limits.resp.output_size_max,
         };
         (self.reply_budget(bytes_max), is_alone)
@@ -110,8 +111,11 @@ impl<O: ReplySink> Pipeline<'_, O> {
             if let Some(tracking) = &mut self.session.tracking {
                 tracking.on_reply(command, &value);
             }
-            if !command.is_empty() && matches!(value, RespValue::Error(_)) {
-                self.session.usage.of(command).failed += 1;
+            if let RespValue::Error(text) = &value {
+                self.resp.front.oversized.on_error_text(command, text);
+                if !command.is_empty() {
+                    self.session.usage.of(command).failed += 1;
+                }
             }
             if !silent {
                 self.sink.put(value, protocol);

@@ -85,7 +85,10 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("maxmemory-policy", table.eviction.policy.redis_name().to_owned()),
         (KEYSPACE_EVENTS, table.keyspace_events.to_string()),
         ("port", resp.port.to_string()),
-        ("proto-max-bulk-len", limits.resp.command.bulk_max.to_string()),
+        (
+            "proto-max-bulk-len",
+            limits.resp.command.following(&resp.front.limits_in_force()).bulk_max.to_string(),
+        ),
         ("save", String::new()),
         (slowlog::THRESHOLD, resp.front.tracer.slow_log.threshold_us().to_string()),
         (slowlog::ENTRIES_MAX, resp.front.tracer.slow_log.entries_max().to_string()),

@@ -69,12 +69,10 @@ pub(super) fn run(
             args.into_iter().skip(1).map(|key| session.database.stored_key(key)).collect(),
         ),
         ServerCommand::Unwatch => Action::Reply(session.unwatch()),
-        ServerCommand::Publish(kind) => {
-            match ChannelMessage::parse(kind, &args, &resp.front.limits.commands) {
-                Ok(message) => Action::PubSub(PubSubAction::Publish(Box::new(message))),
-                Err(error) => Action::Reply(error),
-            }
-        }
+        ServerCommand::Publish(kind) => match ChannelMessage::parse(kind, &args, &session.limits) {
+            Ok(message) => Action::PubSub(PubSubAction::Publish(Box::new(message))),
+            Err(error) => Action::Reply(error),
+        },
         ServerCommand::Subscribe(kind) => {
             Action::PubSub(PubSubAction::Subscribe(kind, args[1..].to_vec()))
         }

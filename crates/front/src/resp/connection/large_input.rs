@@ -1,0 +1,82 @@
+//! A connection with large commands reserves spare memory before it reads them, and runs outside the runtime.
+
+use std::pin::pin;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
+
+use super::RespConnection;
+use crate::heavy_polls;
+use crate::resp::budget::{FREE_BYTES, HEAVY_BYTES_MIN};
+use crate::resp::reply_sink::ReplySink as _;
+use crate::resp::session::MultiState;
+
+/// The memory of a step on its way to the shard and of its result, besides its data.
+const STEP_BYTES: usize = 256;
+/// Reservations grow in multiples of this.
+const GRAIN_BYTES: usize = 1 << 20;
+
+impl RespConnection {
+    /// Whether `reserve_input` has anything to do.
+    #[inline]
+    pub(super) fn has_large_input(&self) -> bool {
+        self.spare.is_some() || self.partial_bytes() + self.session.held_bytes() > FREE_BYTES
+    }
+
+    fn partial_bytes(&self) -> usize {
+        self.parser.held_bytes() + self.parser.awaited_bytes()
+    }
+
+    /// Fits the reservation to what the connection holds and awaits. Without the memory, drops those commands: each gets
+    /// an error, and the connection stays open.
+    pub(super) async fn reserve_input(&mut self) {
+        if self.partial_bytes() + self.batch_bytes > HEAVY_BYTES_MIN {
+            heavy_polls::enter().await;
+        } else {
+            heavy_polls::leave();
+            // Queueing a command waits for nothing, so a long transaction would keep the thread.
+            if self.session.queue.is_some() {
+                tokio::task::yield_now().await;
+            }
+        }
+        let bytes = self.partial_bytes() + self.session.held_bytes() + self.batch_bytes;
+        if bytes <= MESSAGE_BYTES_MAX
+            || self.session.limits.are_small()
+            || self.session.login.is_stranger()
+        {
+            self.spare = None;
+            return self.wire.input.await_argument(0);
+        }
+        let queued = self.session.queue.as_ref().map_or(0, |queue| queue.requests.len());
+        let steps = queued + self.parser.argument_count() / 2;
+        let bytes = (bytes + steps * STEP_BYTES).next_multiple_of(GRAIN_BYTES);
+        let reserved = self.spare.get_or_insert_with(|| self.resp.front.spare.hold(0));
+        reserved.shrink_to(bytes);
+        let (more, deadline) = (bytes - reserved.bytes(), self.resp.front.deadline(now(), None));
+        let grown = {
+            let grow = pin!(reserved.grow(more, deadline));
+            self.wire.write_during(grow).await
+        };
+        if grown.is_err() {
+            self.abandon_input();
+        }
+        self.wire.input.await_argument(self.parser.awaited_bytes());
+    }
+
+    fn abandon_input(&mut self) {
+        self.resp.metrics.refused.with_label_values(&["spare_memory"]).inc();
+        // A short command may be the `EXEC` that ends the transaction.
+        if self.partial_bytes() > FREE_BYTES {
+            self.parser.abandon();
+        }
+        if let Some(queue) = &mut self.session.queue {
+            *queue = MultiState { dirty: true, is_abandoned: true, ..MultiState::default() };
+        }
+        if self.session.watches.bytes() > FREE_BYTES {
+            self.session.watches.overflow();
+        }
+        if let Some(reserved) = &mut self.spare {
+            reserved.shrink_to(self.batch_bytes);
+        }
+    }
+}
