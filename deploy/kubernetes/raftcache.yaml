@@ -133,7 +133,7 @@ metadata:
     app.kubernetes.io/name: raftcache
     app.kubernetes.io/instance: "raftcache"
   annotations:
-    raftcache/fixed: '{"cluster.replicas":3,"cluster.shardSize":"64Mi","cluster.shards":6,"durability":"wal","persistence.enabled":true,"persistence.size":"5Gi"}'
+    raftcache/fixed: '{"cluster.replicas":3,"cluster.shardSize":"134Mi","cluster.shards":6,"durability":"wal","maxmemory":"806Mi","persistence.enabled":true,"persistence.size":"5Gi"}'
 spec:
   replicas: 3
   serviceName: raftcache-headless
@@ -258,18 +258,16 @@ spec:
               value: "$(POD_NAME).raftcache-headless.raftcache.svc.cluster.local:7101"
             - name: RAFTCACHE_CLUSTER__EXPECTED_NODES
               value: "3"
+            - name: RAFTCACHE_CLUSTER__MAXMEMORY
+              value: "806Mi"
             - name: RAFTCACHE_CLUSTER__REPLICAS
               value: "3"
             - name: RAFTCACHE_CLUSTER__SEEDS
               value: "raftcache-0.raftcache-headless.raftcache.svc.cluster.local:9001,raftcache-1.raftcache-headless.raftcache.svc.cluster.local:9001,raftcache-2.raftcache-headless.raftcache.svc.cluster.local:9001"
-            - name: RAFTCACHE_CLUSTER__SHARD_SIZE_MAX
-              value: "64Mi"
             - name: RAFTCACHE_CLUSTER__SHARDS
               value: "6"
             - name: RAFTCACHE_DURABILITY
               value: "wal"
-            - name: RAFTCACHE_LIMITS__VALUE_MAX
-              value: "1024Ki"
             - name: RAFTCACHE_LISTEN__GRPC
               value: "0.0.0.0:8080"
             - name: RAFTCACHE_LISTEN__HTTP

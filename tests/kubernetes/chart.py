@@ -21,7 +21,8 @@ REFUSALS = {
     "resources.limits.memory=128Mi": "at least 256Mi",
     "replicaCount=2": "need at least 3",
     "cluster.minPods=4": "need at least 4",
-    "cluster.shardSize=1GiB": "need 24576Mi",
+    "cluster.shardSize=1GiB": "need 14608Mi",
+    "maxmemory=1gb": "need 2551Mi",
     "cluster.shards=1024": "below 1Mi",
     "tier.size=8Gi,cluster.shardSize=1GiB": "need 12288Mi",
     "tier.size=8Gi,persistence.size=8Gi": "must exceed tier.size",
@@ -34,10 +35,12 @@ REFUSALS = {
 }
 # Values, and a line of the configuration that the node then has.
 SETTINGS = {
-    "durability=memory,persistence.enabled=false,ipv6=true": 'shard_size_max = "64MiB"',
-    "resources.limits.memory=1.5G": 'shard_size_max = "43MiB"',
-    "resources.limits.memory=268435456": 'shard_size_max = "4MiB"',
-    "replicaCount=9,cluster.minPods=9": 'shard_size_max = "192MiB"',
+    "durability=memory,persistence.enabled=false,ipv6=true": 'maxmemory = "806MiB"',
+    "resources.limits.memory=1.5G": 'maxmemory = "543MiB"',
+    "resources.limits.memory=268435456": 'maxmemory = "44MiB"',
+    "maxmemory=100mb": 'maxmemory = "100MiB"',
+    "maxmemoryPolicy=noeviction": 'eviction = "noeviction"',
+    "replicaCount=9,cluster.minPods=9": 'shard_size_max = "403MiB"',
     "replicaCount=5,cluster.replicas=5,cluster.shardSize=32 MB": 'shard_size_max = "32MiB"',
     "tier.size=12Gi": 'shard_size_max = "1GiB"',
     "tier.size=20 GB": 'size_max = "20GiB"',
@@ -92,10 +95,10 @@ class Chart(unittest.TestCase):
 
     def test_a_scale_down_must_fit_the_old_and_the_new_pods(self):
         for before, after, limits in [
-            ("tier.size=", "resources.limits.memory=4Gi", {"size": "512Mi"}),
+            ("tier.size=", "resources.limits.memory=4Gi", {"size": "806Mi"}),
             ("tier.size=12Gi", "tier.size=12Gi", {"size": "6144Mi", "memory": "682Mi"}),
             ("tier.size=12Gi", "tier.size=24Gi", {"size": "6144Mi", "memory": "682Mi"}),
-            ("tier.size=", "tier.size=12Gi", {"size": "512Mi", "memory": "682Mi"}),
+            ("tier.size=", "tier.size=12Gi", {"size": "806Mi", "memory": "682Mi"}),
         ]:
             self.assertEqual(scale_down_limits(before, after), limits, f"{before} to {after}")
 

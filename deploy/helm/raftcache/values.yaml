@@ -14,6 +14,11 @@ replicaCount: 3
 # wal, wal-async or memory.
 durability: wal
 
+# The data of one pod at the install, such as 512Mi. Empty: derived from the memory limit.
+maxmemory: ""
+# The policy at the install, such as noeviction. Empty: allkeys-lru.
+maxmemoryPolicy: ""
+
 cluster:
   # The fewest pods that you will run. The shards are sized to fit on them. 0: cluster.replicas.
   minPods: 0
@@ -21,7 +26,7 @@ cluster:
   # Replicas of each shard: 1, 3 or 5.
   replicas: 3
   shards: 6
-  # Empty: derived from tier.size, or else from the memory limit.
+  # Empty: derived from maxmemory, or else from tier.size.
   shardSize: ""
 
 resources:

@@ -15,15 +15,20 @@
 {{/* The node's settings as variables. None depends on replicaCount, so scaling restarts no pod. */}}
 {{- define "raftcache.settings" -}}
 {{- $domain := include "raftcache.domain" . -}}
-{{- $shard := get (include "raftcache.fixed" . | fromJson) "cluster.shardSize" -}}
+{{- $fixed := include "raftcache.fixed" . | fromJson -}}
 {{- $seeds := list -}}
 {{- range until (int .Values.cluster.replicas) -}}
   {{- $seeds = append $seeds (printf "%s-%d.%s:9001" (include "raftcache.name" $) . $domain) -}}
 {{- end -}}
 {{- $own := dict "durability" .Values.durability "node.id" "from-hostname" "node.data_dir" "/var/lib/raftcache"
   "cluster.seeds" (join "," $seeds) "cluster.expected_nodes" (len $seeds) "cluster.replicas" (len $seeds)
-  "cluster.shards" .Values.cluster.shards "cluster.shard_size_max" $shard
+  "cluster.shards" .Values.cluster.shards
   "shutdown.unready" "5s" "shutdown.heal_timeout" (printf "%vs" .Values.stopTimeoutSeconds) -}}
+{{- if $fixed.maxmemory -}}
+  {{- $_ := set $own "cluster.maxmemory" $fixed.maxmemory -}}
+{{- else -}}
+  {{- $_ := set $own "cluster.shard_size_max" (get $fixed "cluster.shardSize") -}}
+{{- end -}}
 {{- range $name, $port := include "raftcache.ports" . | fromYaml -}}
   {{- $_ := set $own (print "listen." (snakecase $name)) (printf "%s:%v" (ternary "[::]" "0.0.0.0" $.Values.ipv6) $port) -}}
   {{- $_ = set $own (print "advertise." (snakecase $name)) (printf "$(POD_NAME).%s:%v" $domain $port) -}}
@@ -43,11 +48,11 @@
     {{- if $file }}{{ $_ := set $own $key (print "/etc/raftcache/auth/" $file) }}{{ end -}}
   {{- end -}}
 {{- end -}}
-{{- $config := dict "memory.process_max" (printf "%dMi" (div (mul 85 (include "raftcache.mib" .Values.resources.limits.memory)) 100))
-  "limits.value_max" (printf "%dKi" (min 1024 (mul 16 (include "raftcache.mib" $shard)))) -}}
+{{- $config := dict "memory.process_max" (printf "%dMi" (div (mul 85 (include "raftcache.mib" .Values.resources.limits.memory)) 100)) -}}
+{{- with .Values.maxmemoryPolicy }}{{ $_ := set $config "cluster.eviction" . }}{{ end -}}
 {{- include "raftcache.flatten" (list $config "" .Values.config) -}}
 {{- range $key, $value := $config -}}
-  {{- if or (hasKey $own $key) (regexMatch "^(auth\\.|shutdown\\.|tls\\.(cert|key|ca)$|cluster\\.secret(_file)?$)" $key) -}}
+  {{- if or (hasKey $own $key) (regexMatch "^(auth\\.|shutdown\\.|tls\\.(cert|key|ca)$|cluster\\.(secret(_file)?|maxmemory|shard_size_max)$)" $key) -}}
     {{- fail (printf "config: the chart manages %s; see values.yaml" $key) -}}
   {{- end -}}
   {{- if and (has $key (list "tls.http" "tls.grpc")) (not (has $value (list "auto" "on" "accept"))) -}}

@@ -2,9 +2,14 @@
 {{- define "raftcache.mib" -}}
 {{- $text := ternary . (toJson .) (kindIs "string" .) | nospace -}}
 {{- $number := regexFind "^[0-9.]+" $text -}}
-{{- $unit := trimPrefix $number $text | replace "iB" "i" | replace "B" "i" -}}
+{{- $unit := trimPrefix $number $text | replace "mb" "Mi" | replace "gb" "Gi" | replace "tb" "Ti" | replace "iB" "i" | replace "B" "i" -}}
 {{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
 {{- divf (mulf $number (get $units $unit)) 1048576 | floor | int64 -}}
+{{- end }}
+
+{{/* The data that fits a memory limit, both in MiB. */}}
+{{- define "raftcache.dataMib" -}}
+{{- div (sub (div (mul 85 .) 100) 128) 2 -}}
 {{- end }}
 
 {{/* 0 without a tier. With --reuse-values, an older release has no such section. */}}
@@ -28,19 +33,26 @@
 {{- $minPods := max $cluster.minPods $cluster.replicas -}}
 {{- $held := divf (mul $cluster.shards $cluster.replicas) $minPods | ceil | int -}}
 {{- $tier := include "raftcache.tierMib" . | int -}}
-{{- $derived := printf "%dMi" (div (sub $memory 128) (mul 5 $held)) -}}
-{{- if $tier }}{{ $derived = printf "%dMi" (div $tier (mul 2 $held)) }}{{ end -}}
-{{- $shard := include "raftcache.mib" (coalesce $cluster.shardSize (get $old "cluster.shardSize") $derived) | int -}}
+{{- $fits := include "raftcache.dataMib" $memory | int -}}
+{{- /* The default volume has six times the data. */ -}}
+{{- $derived := printf "%dMi" (div $tier 2 | default (min $fits (div (add (mul 2 $memory) 1024) 6))) -}}
+{{- $data := include "raftcache.mib" (coalesce .Values.maxmemory (get $old "maxmemory") $derived) | int -}}
+{{- $kept := ternary "" (get $old "cluster.shardSize") (and (not (empty .Values.maxmemory)) (not (hasKey $old "maxmemory"))) -}}
+{{- $shard := include "raftcache.mib" (coalesce $cluster.shardSize $kept (printf "%dMi" (div $data $held))) | int -}}
 {{- $volume := coalesce .Values.persistence.size (get $old "persistence.size") (printf "%dGi" (div (add (mul 4 $tier | default (mul 2 $memory)) 2047) 1024)) -}}
 {{- $fixed := dict "cluster.replicas" $cluster.replicas "cluster.shards" $cluster.shards "cluster.shardSize" (printf "%dMi" $shard)
   "durability" (trimSuffix "-async" .Values.durability) "persistence.enabled" .Values.persistence.enabled "persistence.size" $volume -}}
+{{- /* The first pods would divide maxmemory among all shards. So with minPods, as in older releases, a shard has a size. */ -}}
+{{- if or (hasKey $old "maxmemory") (not (or $old $cluster.shardSize $tier (lt $held (int $cluster.shards)))) -}}
+  {{- $_ := set $fixed "maxmemory" (printf "%dMi" $data) -}}
+{{- end -}}
 {{- range $key, $value := $old -}}
   {{- if ne (toJson $value) (toJson (get $fixed $key)) -}}
     {{- fail (printf "%s was %v at the install, and cannot change to %v" $key $value (get $fixed $key)) -}}
   {{- end -}}
 {{- end -}}
 {{- if lt $shard 1 -}}
-  {{- fail "cluster.shardSize would be below 1Mi: raise it or resources.limits.memory, or lower cluster.shards" -}}
+  {{- fail "a shard would be below 1Mi: raise maxmemory or resources.limits.memory, or lower cluster.shards" -}}
 {{- end -}}
 {{- if $tier -}}
   {{- if gt (mul 2 $held $shard) $tier -}}
@@ -50,8 +62,8 @@
   {{- if and (not $old) (ge $tier (include "raftcache.mib" $volume | int)) -}}
     {{- fail (printf "persistence.size is %s, but must exceed tier.size" $volume) -}}
   {{- end -}}
-{{- else if gt (mul 4 $held $shard) $memory -}}
-  {{- fail (printf "resources.limits.memory is %dMi, but %d replicas of %dMi on a pod need %dMi" $memory $held $shard (mul 4 $held $shard)) -}}
+{{- else if gt (mul $held $shard) (max $fits (div $memory 4)) -}}
+  {{- fail (printf "resources.limits.memory is %dMi, but %d replicas of %dMi on a pod need %dMi" $memory $held $shard (div (add (mul 200 $held $shard) 12884) 85)) -}}
 {{- end -}}
 {{- toJson $fixed -}}
 {{- end }}

@@ -12,7 +12,7 @@
 {{- end -}}
 {{- $tier := include "raftcache.tierMib" . | int -}}
 {{- /* The factors are those of raftcache.fixed. */ -}}
-{{- $size := min (div $oldTier 2 | default (div $oldMemory 4)) (div $tier 2 | default (div $memory 4)) -}}
+{{- $size := min (div $oldTier 2 | default (include "raftcache.dataMib" $oldMemory | max (div $oldMemory 4))) (div $tier 2 | default (include "raftcache.dataMib" $memory | max (div $memory 4))) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:

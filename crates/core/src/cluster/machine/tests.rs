@@ -1,6 +1,7 @@
 pub(crate) mod capacity_checks;
 pub(crate) mod moves;
 pub(crate) mod quota_policy;
+mod sizes;
 
 use std::collections::BTreeSet;
 

@@ -11,6 +11,7 @@ mod element_commands;
 mod feed;
 mod followed_feed;
 mod hash_pops;
+mod large_keys;
 mod large_replies;
 mod layout;
 mod level_change;

@@ -1,0 +1,153 @@
+//! `maxmemory`, the limits on requests, claims and pressure.
+
+use super::*;
+use crate::cluster::capacity::removal_shortage;
+use crate::cluster::sizing::{NodeMemory, QuotaClaim};
+use crate::codec::cluster_record::{decode_command, encode_command};
+use crate::types::{EvictionPolicy, RequestLimits, SizeLimits};
+
+const MIB: u64 = 1 << 20;
+
+fn offer(node: u64, maxmemory_mib: u64, pressure: u8) -> ClusterCommand {
+    let (maxmemory, request_bytes) = (maxmemory_mib * MIB, (maxmemory_mib * MIB / 8) as u32);
+    let memory = NodeMemory {
+        process_max: 0,
+        maxmemory,
+        value_bytes: request_bytes,
+        request_bytes,
+        pressure,
+    };
+    let report = Reconfigure::NodeMemory { node: NodeId(node), incarnation: 1, memory };
+    decode_command(encode_command(&ClusterCommand::Reconfigure(report))).unwrap()
+}
+
+fn join(cluster: &mut Cluster, node: u64, maxmemory_mib: u64) {
+    let ClusterCommand::RegisterNode(old) = register(node, 1) else { panic!("no registration") };
+    cluster.done(ClusterCommand::RegisterNode(RegisterNode { level: Level::THREE, ..old }));
+    cluster.done(offer(node, maxmemory_mib, 0));
+}
+
+/// Six shards of 16 MiB, so that a step is 1 MiB.
+fn founded(policy: EvictionPolicy) -> Cluster {
+    let mut cluster = Cluster::default();
+    let eviction = EvictionConfig { policy, maxmemory: 600 * MIB, ..EvictionConfig::default() };
+    cluster.done(ClusterCommand::Form(Form { level: Level::THREE, eviction, ..form(3, 6, 3) }));
+    for (node, maxmemory_mib) in [(1, 600), (2, 300), (3, 96)] {
+        join(&mut cluster, node, maxmemory_mib);
+    }
+    cluster
+}
+
+/// Every shard confirms its quota, and has `spare_mib` unused. A shard without any wants more.
+fn confirm(cluster: &mut Cluster, spare_mib: u64) {
+    for shard in (0..6).map(ShardId) {
+        let (generation, wants, spare) = (Generation(1), spare_mib == 0, spare_mib * MIB + 1);
+        cluster.done(ClusterCommand::ReportQuota(ReportQuota {
+            shard,
+            generation,
+            bytes_max: 0,
+            wants,
+            spare,
+        }));
+        let held: u64 = cluster.machine.table().shards.values().map(|of| of.quota.held).sum();
+        assert!(held <= 96 * MIB, "INV-8");
+    }
+}
+
+fn claim(cluster: &mut Cluster, shard: u16, key_mib: u64, write_mib: u64) {
+    let claim = QuotaClaim { key_bytes: key_mib * MIB, write_bytes: write_mib * MIB };
+    let (shard, generation) = (ShardId(shard), Generation(1));
+    cluster.done(ClusterCommand::Reconfigure(Reconfigure::Claim { shard, generation, claim }));
+}
+
+fn usable_mib(cluster: &Cluster, shard: u16) -> u64 {
+    cluster.machine.table().usable_quota(ShardId(shard)) / MIB
+}
+
+#[test]
+fn the_smallest_founder_decides_and_a_joining_node_lowers_only_the_requests() {
+    let mut cluster = founded(EvictionPolicy::Lru);
+    let first = cluster.machine.table().shards[&ShardId(0)].clone();
+    let sizes = SizeLimits { node_bytes: 96 * MIB, value_bytes: 12 << 20, request_bytes: 12 << 20 };
+    assert_eq!((first.bytes_max, first.genesis.eviction.sizes), (16 * MIB, sizes));
+    join(&mut cluster, 4, 1);
+    let table = cluster.machine.table();
+    assert_eq!((table.eviction.maxmemory, table.formed.bytes_max), (96 * MIB, 16 * MIB));
+    assert_eq!(table.request_limits().request_bytes, RequestLimits::SMALL.request_bytes);
+    let wanted = table.eviction_of(ShardId(0));
+    assert_eq!(table.next_eviction_step(wanted, first.genesis.eviction.into(), 0), Some(wanted));
+}
+
+#[test]
+fn an_upgraded_cluster_keeps_its_size_and_its_shards_get_the_limits_at_level_3() {
+    let mut cluster = Cluster::formed(3, 6);
+    for level in [Level::TWO, Level::THREE] {
+        assert!(matches!(cluster.apply(offer(1, 96, 0)), ClusterReply::Invalid { .. }));
+        assert_eq!(cluster.machine.table().eviction, EvictionConfig::default());
+        let stores = cluster.machine.table().stores();
+        cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level, stores }));
+    }
+    cluster.done(offer(1, 96, 0));
+    let (shard, generation) = (ShardId(0), Generation(1));
+    assert_eq!(cluster.machine.table().eviction_of(shard).sizes, SizeLimits::NONE);
+    cluster.done(ClusterCommand::ReportLevel(ReportLevel {
+        shard,
+        generation,
+        level: Level::THREE,
+    }));
+    cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 8 }));
+    let wanted = cluster.machine.table().eviction_of(shard);
+    assert_eq!((wanted.shard_bytes, wanted.sizes.request_bytes), (MIB, 12 << 20));
+}
+
+#[test]
+fn more_or_fewer_shards_share_the_same_memory() {
+    let mut cluster = founded(EvictionPolicy::Lru);
+    let held = (0..6).map(|shard| (ShardId(shard), 15 * MIB)).collect();
+    assert_eq!(removal_shortage(&cluster.machine.table(), &held, ShardId(0)), None);
+    cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 8 }));
+    assert_eq!([0, 7].map(|shard| usable_mib(&cluster, shard)), [12, 12]);
+    let too_many = cluster.apply(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 97 }));
+    assert!(matches!(too_many, ClusterReply::Invalid { .. }));
+    for shard in [6, 7].map(ShardId) {
+        cluster.done(ClusterCommand::ChangeShards(ChangeShards::Remove(shard)));
+    }
+    assert_eq!(usable_mib(&cluster, 0), 16);
+}
+
+#[test]
+fn a_key_outranks_fairness_and_yields_only_to_a_newer_key() {
+    let mut cluster = founded(EvictionPolicy::Lru);
+    claim(&mut cluster, 0, 78, 0);
+    for _ in 0..20 {
+        confirm(&mut cluster, 0);
+        assert_eq!(usable_mib(&cluster, 0), 78);
+    }
+    for (key_mib, left_mib) in [(10, 78), (30, 58)] {
+        claim(&mut cluster, 1, key_mib, 0);
+        (0..3).for_each(|_| confirm(&mut cluster, 0));
+        assert_eq!([0, 1].map(|shard| usable_mib(&cluster, shard)), [left_mib, key_mib]);
+    }
+    let restored = ClusterMachine::decode_snapshot(&cluster.machine.encode_snapshot()).unwrap();
+    assert_eq!(restored, cluster.machine);
+}
+
+#[test]
+fn under_noeviction_a_write_gets_unused_quota_whole_and_no_other() {
+    let mut cluster = founded(EvictionPolicy::NoEviction);
+    confirm(&mut cluster, 4);
+    claim(&mut cluster, 0, 50, 60);
+    confirm(&mut cluster, 0);
+    cluster.done(offer(1, 600, 8));
+    assert_eq!([0, 1].map(|shard| usable_mib(&cluster, shard)), [36, 12]);
+}
+
+#[test]
+fn pressure_lowers_quotas_by_half_at_most_and_spares_the_largest_key() {
+    let mut cluster = founded(EvictionPolicy::Lru);
+    claim(&mut cluster, 1, 10, 0);
+    for (pressure, usable) in [(2, [14, 14]), (200, [8, 10]), (0, [16, 16])] {
+        cluster.done(offer(1, 600, pressure));
+        assert_eq!([0, 1].map(|shard| usable_mib(&cluster, shard)), usable);
+    }
+}
