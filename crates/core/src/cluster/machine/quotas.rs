@@ -193,14 +193,20 @@ impl RoutingTable {
         true
     }
 
-    /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets.
+    /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets,
+    /// beside their largest keys.
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
-        let keeps = self.shards[&to].quota.bytes_max + self.quota_step();
+        let step = self.quota_step();
+        let beside_key = |shard: ShardId| {
+            self.shards[&shard].quota.bytes_max.saturating_sub(self.claim_of(shard).key_bytes)
+        };
+        let keeps = beside_key(to) + step;
         let evicts = self.evicts_any_key();
         self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
             // A shard that cannot evict would keep the memory, and the node would exceed its budget.
-            let frees = evicts || placement.quota.spare >= self.quota_step();
+            let frees =
+                (evicts && beside_key(shard) >= keeps + step) || placement.quota.spare >= step;
             is_other && frees && !placement.waits && placement.quota.is_in_force()
         })
     }
