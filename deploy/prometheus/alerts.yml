@@ -242,6 +242,17 @@ groups:
           description: '{{ $labels.instance }} of {{ $labels.job }} refuses {{ $value | humanize }} requests a second at the limit {{ $labels.limit }}.'
           runbook_url: docs/operate/runbook.md#raftcacherequestsrefused
 
+      # One is enough: it fails again at each retry, and some client libraries hide the error.
+      - alert: RaftcacheOversizedRequests
+        expr: sum by (job, limit) (increase(raftcache_oversized_requests_total{job=~".*raftcache.*"}[15m])) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Requests exceed a size limit.
+          description: '{{ $labels.job }} has refused requests above {{ $labels.limit }}.'
+          runbook_url: docs/operate/runbook.md#raftcacheoversizedrequests
+
       # Below 10 reads a second the ratio says little.
       - alert: RaftcacheHotKey
         expr: max by (job, access) (raftcache_hot_keys{job=~".*raftcache.*"}) > 0

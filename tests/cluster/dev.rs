@@ -21,7 +21,7 @@ use crate::half_a_turn;
 async fn the_printed_commands_work_at_every_node_and_a_signal_ends_it() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
-    let dev = Dev::start(dir.path(), "dev", &[]).await;
+    let dev = Dev::start(dir.path(), "dev", &["--set", "limits.value_max=1MiB"]).await;
     shows_only_ports_progress_and_examples(&dev);
     for reflection in [Reflection::V1, Reflection::V1Alpha] {
         printed(&dev, reflection).await;

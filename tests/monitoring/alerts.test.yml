@@ -272,6 +272,18 @@ tests:
           - {labels: '{alertname="RaftcacheRequestsFailing", job="raftcache-a"}', value: 1}
           - {labels: '{alertname="RaftcacheRequestsRefused", job="raftcache-a", instance="a1", limit="memory"}', value: 1}
 
+  - name: one oversized request
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_oversized_requests_total{job="raftcache-a", instance="a1", limit="limits.value_max"}', values: 0 0 1x30}
+      - {series: 'raftcache_oversized_requests_total{job="raftcache-a", instance="a1", limit="limits.key_max"}', values: 0x32}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheOversizedRequests", job="raftcache-a", limit="limits.value_max"}', value: 1}
+      - {expr: *firing, eval_time: 20m, exp_samples: []}
+
   - name: a low hit ratio, a good one, and an idle cluster
     interval: 1m
     input_series:

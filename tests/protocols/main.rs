@@ -5,6 +5,7 @@ mod application;
 mod cli;
 mod fuzz;
 mod http;
+mod large_requests;
 mod offered;
 mod reference;
 mod resp;

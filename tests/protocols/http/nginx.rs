@@ -104,11 +104,9 @@ async fn paths_and_sizes_pass(http: &Caller) {
     }
     // nginx takes no zero byte in a path; such keys go through batches.
     assert_eq!(http.get("/cache/%00").await.status, 400);
-    let large = http.call("PUT", "/cache/large", &[], vec![7_u8; (1 << 20) + 1]).await;
-    large.is(413, "body_too_large");
-    let most = http.call("PUT", "/cache/large", &[], vec![7_u8; 1 << 20]).await;
+    let most = http.call("PUT", "/cache/large", &[], vec![7_u8; 10 << 20]).await;
     assert_eq!(most.status, 201);
-    assert_eq!(http.call("GET", "/cache/large?raw", &[], "").await.body.len(), 1 << 20);
+    assert_eq!(http.call("GET", "/cache/large?raw", &[], "").await.body.len(), 10 << 20);
 }
 
 #[derive(Default)]

@@ -49,7 +49,10 @@ async fn a_key_is_set_or_deleted_by_its_digest() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn comparisons_see_what_stands_before_them() {
-    let nodes = Nodes::one().await;
+    let nodes = Nodes::start(1, |config| {
+        (config.limits.value_max, config.limits.request_max) = (1 << 20, 2 << 20)
+    })
+    .await;
     let mut client = nodes.client(0).await;
     let lines = ["SET {t}k a", "SET {t}k b IFEQ a", "SET {t}k c IFEQ a", "GET {t}k"];
     let replies = [ok(), ok(), Reply::Nil, bulk("b")];
@@ -67,7 +70,8 @@ async fn comparisons_see_what_stands_before_them() {
     // The value to compare with is as bounded as that to set.
     let (most, long) = ("v".repeat(1 << 20), "v".repeat((1 << 20) + 1));
     assert_eq!(client.call(&["SET", "{t}k", "b", "IFEQ", &most]).await, Reply::Nil);
-    let refused = error("ERR condition: has 1048577 bytes; at most 1048576 are allowed");
+    let refused =
+        error("ERR condition: has 1048577 bytes; at most 1048576 are allowed (limits.value_max)");
     assert_eq!(client.call(&["SET", "{t}k", "b", "IFEQ", &long]).await, refused);
     // Both together are more than one entry takes. It harms none of those it came with.
     let mut piped = command(&["SET", "{t}k", "x"]);

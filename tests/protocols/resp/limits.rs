@@ -40,7 +40,7 @@ async fn what_is_no_request_is_told_and_the_connection_ends() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_value_that_is_too_long_costs_the_command_and_not_the_connection() {
-    let nodes = Nodes::one().await;
+    let nodes = Nodes::start(1, |config| config.limits.value_max = 1 << 20).await;
     let mut client = nodes.client(0).await;
     let value = "v".repeat(1024 * 1024 + 1);
     let refused = client.call(&["SET", "k", &value]).await;
@@ -58,17 +58,23 @@ async fn a_value_that_is_too_long_costs_the_command_and_not_the_connection() {
 /// What Redis takes and this node does not costs the command alone, in a pipeline as well.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_over_long_command_is_refused_by_the_name_of_its_limit() {
-    let nodes = Nodes::one().await;
+    let nodes = Nodes::start(1, |config| {
+        config.limits.value_max = 1 << 20;
+        config.resp.command.arguments_max = 1 << 16;
+        config.resp.command.bulk_max = 4 << 20;
+        config.resp.command.request_max = 16 << 20;
+    })
+    .await;
     let mut client = nodes.client(0).await;
     let long = "v".repeat(5 << 20);
     let pairs: Vec<String> = (0..33_000).map(|key| format!("key{key}")).collect();
     let mut mset = vec!["MSET"];
     mset.extend(pairs.iter().flat_map(|key| [key.as_str(), "v"]));
-    let value = "ERR value: has 5242880 bytes; at most 1048576 are allowed";
+    let value = "ERR value: has 5242880 bytes; at most 1048576 are allowed (limits.value_max)";
     let cases: [(&[&str], &str); 6] = [
         (&["SET", "k", &long], value),
         (&["mset", "a", "1", "b", &long, "c", "3"], value),
-        (&["GET", &long], "ERR key: has 5242880 bytes; at most 4096 are allowed"),
+        (&["GET", &long], "ERR key: has 5242880 bytes; at most 4096 are allowed (limits.key_max)"),
         (
             &["ECHO", &long],
             "ERR word: has 5242880 bytes; at most 4194304 are allowed (resp.command.bulk_max)",
@@ -309,7 +315,10 @@ async fn a_command_past_its_own_limits_is_refused_by_name() {
         assert_eq!(client.ask("SET {t}k v").await, Reply::Simple("QUEUED".to_owned()));
     }
     let refused = client.ask("SET {t}k v").await;
-    assert_eq!(refused, error("ERR a transaction has at most 4 commands"));
+    assert_eq!(
+        refused,
+        error("ERR a transaction has at most 4 commands (limits.transaction_operations_max)")
+    );
     assert!(client.ask("EXEC").await.text().starts_with("EXECABORT"));
     assert!(client.ask("WATCH a b c d e").await.text().contains("at most 4 keys"));
     assert_eq!(client.ask("DEBUG SLEEP 0.01").await, ok());
@@ -350,7 +359,7 @@ async fn long_answers_of_short_commands_are_refused_and_counted() {
     assert_eq!(refused, error(text));
     let many: String = (0..3_000).map(|key| format!(" many{key}")).collect();
     let refused = client.ask(&format!("MGET{many}")).await;
-    assert!(refused.text().starts_with("ERR ") && refused.text().ends_with("at most 100"));
+    assert!(refused.text().starts_with("ERR ") && refused.text().contains("at most 100 ("));
     for limit in ["resp_keys", "reads_reply"] {
         let refused = &nodes.served[0].node().metrics().refused;
         assert!(refused.with_label_values(&[limit]).get() > 0, "{limit}");

@@ -1,7 +1,7 @@
 //! The front end for Redis clients, over real sockets to real nodes in this process.
 
 mod big_keys;
-mod client;
+pub mod client;
 mod conditions;
 mod databases;
 mod hash_fields;

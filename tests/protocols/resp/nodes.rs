@@ -19,6 +19,7 @@ pub struct Nodes {
     pub served: Vec<RunningNode>,
     /// Where Redis clients reach them.
     pub resp: Vec<String>,
+    pub listen: Vec<Listen>,
     _dir: tempfile::TempDir,
 }
 
@@ -29,7 +30,7 @@ impl Nodes {
         let ports = free_ports(4 * usize::from(nodes), 1);
         let address = |port: u16| format!("127.0.0.1:{port}").parse().unwrap();
         let seeds: Vec<String> = ports.chunks(4).map(|p| format!("127.0.0.1:{}", p[2])).collect();
-        let (mut served, mut resp) = (Vec::new(), Vec::new());
+        let (mut served, mut resp, mut listen) = (Vec::new(), Vec::new(), Vec::new());
         for (id, p) in (1..).zip(ports.chunks(4)) {
             let mut config = Config::for_tests();
             config.node =
@@ -60,8 +61,9 @@ impl Nodes {
             config.validate().unwrap();
             resp.push(config.listen.resp.to_string());
             served.push(serve::start(&config).await.unwrap());
+            listen.push(config.listen);
         }
-        let nodes = Nodes { served, resp, _dir: dir };
+        let nodes = Nodes { served, resp, listen, _dir: dir };
         nodes.until("all nodes are ready", || nodes.served.iter().all(|n| n.readiness().0)).await;
         nodes
     }

@@ -60,15 +60,27 @@ async fn long_commands_are_answered_as_redis_does_within_its_limits() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_refused_command_costs_nothing_else() {
     let Some(redis) = Redis::start().await else { return };
-    let node = ours::serve().await;
+    let node = ours::serve_with(|limits| {
+        limits.commands.value_max = 1 << 20;
+        limits.resp.command.arguments_max = 1 << 16;
+        limits.resp.command.bulk_max = 4 << 20;
+        limits.resp.command.request_max = 16 << 20;
+    })
+    .await;
     let long = || vec![vec![b'v'; LONG_BYTES]];
     let cases = [
         (
             with("MSET", pairs()),
             "ERR command: has 66001 words; at most 65536 are allowed (resp.command.arguments_max)",
         ),
-        (with("SET k", long()), "ERR value: has 5242880 bytes; at most 1048576 are allowed"),
-        (with("GET", long()), "ERR key: has 5242880 bytes; at most 4096 are allowed"),
+        (
+            with("SET k", long()),
+            "ERR value: has 5242880 bytes; at most 1048576 are allowed (limits.value_max)",
+        ),
+        (
+            with("GET", long()),
+            "ERR key: has 5242880 bytes; at most 4096 are allowed (limits.key_max)",
+        ),
         (
             with("ECHO", long()),
             "ERR word: has 5242880 bytes; at most 4194304 are allowed (resp.command.bulk_max)",

@@ -118,14 +118,17 @@ async fn random_commands_are_answered_as_redis_does() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_left_out_differs_as_the_document_says() {
     let Some(redis) = Redis::start().await else { return };
-    let ours = one_shard::serve().await;
+    let ours = one_shard::serve_with(|limits| limits.commands.value_max = 1 << 20).await;
     let mut pair = Pair::connect(ours.port, redis.port).await;
     let long = "v".repeat((1 << 20) + 1);
     let (long_key, long_value) = (format!("SET {} v", &long[..5_000]), format!("SET k {long}"));
     let cases = [
         ("SET  v", "ERR key: is empty; 1 to 4096 bytes are allowed"),
-        (long_key.as_str(), "ERR key: has 5000 bytes; at most 4096 are allowed"),
-        (long_value.as_str(), "ERR value: has 1048577 bytes; at most 1048576 are allowed"),
+        (long_key.as_str(), "ERR key: has 5000 bytes; at most 4096 are allowed (limits.key_max)"),
+        (
+            long_value.as_str(),
+            "ERR value: has 1048577 bytes; at most 1048576 are allowed (limits.value_max)",
+        ),
         ("SETRANGE k 1048576 v", "ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
         ("INCRBYFLOAT hex 0x10", "ERR value is not a valid float"),
     ];

@@ -192,9 +192,9 @@ async fn every_write_is_applied_once() {
     assert_eq!(client.size(Consistency::Linearizable).await.unwrap(), 0);
 }
 
-/// A message that is too long for a node would end the stream that others share.
+/// These nodes are below level 3. The message must not end the stream that others share.
 #[tokio::test]
-async fn a_request_that_is_too_long_is_refused_before_it_is_sent() {
+async fn a_request_that_is_too_long_is_rejected_unread() {
     both_front_ends(async |client, nodes| {
         let long = vec![b'v'; 5 << 20];
         let error = client.set("k", long.clone()).await.unwrap_err();
@@ -206,7 +206,7 @@ async fn a_request_that_is_too_long_is_refused_before_it_is_sent() {
             let error = result.unwrap_err();
             assert_eq!((error.outcome, error.reason.as_str()), (Outcome::Rejected, "too_large"));
         }
-        assert_eq!(nodes.served(), [0; 3], "nothing was sent");
+        assert_eq!(nodes.served(), [0; 3], "nothing was served");
         client.set("k", "v").await.unwrap();
     })
     .await;

@@ -169,7 +169,7 @@ fn what_is_just_within_the_limits_is_taken() {
 #[test]
 fn a_value_to_compare_with_counts_at_the_limits() {
     let (key, bytes) = (Bytes::from_static(b"k"), |n: usize| Bytes::from(vec![b'v'; n]));
-    let checked = |command: &Command| command.check(&Limits::default());
+    let checked = |command: &Command| command.check(&Limits::small());
     let delete = |old| {
         Command::Delete(Delete { key: key.clone(), condition: Condition::IfValue(bytes(old)) })
     };

@@ -352,6 +352,7 @@ fn keys_added_since() -> Vec<&'static str> {
         "feed.buffers_size_max",
         "feed.watchers_max",
         "http.allowed_hosts",
+        "limits.request_max",
         "limits.script_memory_max",
         "limits.script_size_max",
         "limits.script_time_max",
@@ -393,7 +394,8 @@ fn old_defaults_are_the_present_ones() {
     let now = Config::default().values();
     let kept = old.iter().filter(|(key, _)| now.contains_key(*key));
     for (key, value) in kept.clone() {
-        assert_eq!(now[key], *value, "{key}");
+        let is_raised = key == "limits.transaction_operations_max";
+        assert_eq!(now[key] != *value, is_raised, "{key}");
     }
     let renamed: BTreeSet<&str> = RENAMED.iter().map(|(name, _)| *name).collect();
     assert_eq!(renamed.len(), RENAMED.len(), "each once");
@@ -412,6 +414,12 @@ fn old_defaults_are_the_present_ones() {
             "cluster.shard_size_max" => "160MiB".into(),
             // The default is higher, and allows all that the old one did.
             "limits.ttl_max" => "3650d".into(),
+            "limits.value_max" => "1MiB".into(),
+            "limits.transaction_size_max" => "1536KiB".into(),
+            "limits.reads_reply_size_max" => "64MiB".into(),
+            "clients.message_max" | "resp.command.bulk_max" => "4MiB".into(),
+            "resp.command.request_max" => "16MiB".into(),
+            "resp.command.arguments_max" => 65_536.into(),
             _ => now[new].clone(),
         };
         assert_eq!(loaded.config.values()[new], value, "{name}");
@@ -473,6 +481,19 @@ fn every_rule_is_enforced() {
         let told = told("", &[], vec![set(key, value)]);
         assert!(told.iter().any(|line| line.starts_with(key)), "{key} = {value}: {told:?}");
     }
+}
+
+#[test]
+fn a_size_that_fitted_the_small_limits_is_still_valid() {
+    for key in [
+        "clients.message_max",
+        "clients.http_bodies_size_max",
+        "resp.command.bulk_max",
+        "resp.command.request_max",
+    ] {
+        assert_eq!(loaded(vec![set(key, "4MiB")]).config.values()[key].as_str(), Some("4MiB"));
+    }
+    loaded(vec![set("resp.buffers_size_max", "16MiB")]);
 }
 
 #[test]
