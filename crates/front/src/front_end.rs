@@ -326,15 +326,7 @@ impl FrontEnd {
         let waiting = matches!(operation, Operation::Shard(ShardOp::GetOrFill(_)))
             .then(|| Box::new(operation.clone()));
         budget.admit()?;
-        let clients = &self.limits.clients;
-        let extension_s = match call.is_default_deadline {
-            // Both are at most ten minutes.
-            true => {
-                clients.deadline_max.as_secs().saturating_sub(clients.deadline_default.as_secs())
-                    as u16
-            }
-            false => 0,
-        };
+        let extension_s = if call.is_default_deadline { self.limits.extension_s() } else { 0 };
         // An earlier part of the command may have waited for long work.
         let may_extend = || extension_s > 0 && self.service.busy_shards().explains(None, deadline);
         // The service checks again, so the time of a login need not count here.

@@ -121,6 +121,14 @@ impl ClientLimits {
 }
 
 impl FrontLimits {
+    /// By how many seconds the default deadline may grow.
+    #[inline]
+    pub(crate) fn extension_s(&self) -> u16 {
+        let (most, default) = (self.clients.deadline_max, self.clients.deadline_default);
+        // Both are at most ten minutes.
+        most.as_secs().saturating_sub(default.as_secs()) as u16
+    }
+
     /// How long to work on a request whose caller waits for `requested`.
     pub fn timeout(&self, requested: Option<Duration>) -> Duration {
         requested.unwrap_or(self.clients.deadline_default).min(self.clients.deadline_max)

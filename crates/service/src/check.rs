@@ -16,7 +16,8 @@ use crate::api::{Multi, Operation};
 /// `stamp` and `check`, with the node's settings lowered to the cluster's limits.
 #[inline]
 pub(crate) fn stamp_and_check(
-    (settings, cache): (&Limits, &CacheSettings),
+    settings: &Limits,
+    cache: &CacheSettings,
     cluster: impl FnOnce() -> RequestLimits,
     operation: &mut Operation,
 ) -> Result<(), Error> {
@@ -194,8 +195,8 @@ mod tests {
     }
 
     fn field(operation: &Operation) -> Option<&'static str> {
-        let settings = (&Limits::default(), &CacheSettings::default());
-        match stamp_and_check(settings, || RequestLimits::SMALL, &mut operation.clone())
+        let (settings, cache) = (&Limits::default(), &CacheSettings::default());
+        match stamp_and_check(settings, cache, || RequestLimits::SMALL, &mut operation.clone())
             .err()?
             .reason
         {

@@ -491,11 +491,7 @@ impl<G: LocalGroup> Inner<G> {
         if level < Level::THREE && self.may_need_large_limits(&request.operation) {
             Box::pin(self.wait_for_level(Level::THREE, request.deadline)).await?;
         }
-        stamp_and_check(
-            (limits, cache),
-            || shards.router.request_limits(),
-            &mut request.operation,
-        )?;
+        stamp_and_check(limits, cache, || shards.router.request_limits(), &mut request.operation)?;
         // Before it is forwarded: an older build could not decode it.
         if level < Level::MAX && request.operation.level() > level {
             Box::pin(self.require_level(request.operation.level(), request.deadline)).await?;

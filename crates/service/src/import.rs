@@ -334,7 +334,9 @@ impl<G: LocalGroup> Inner<G> {
         operation: Operation,
         deadline: Instant,
     ) -> Result<Response, Error> {
-        let limits = Limits { ttl_max: Duration::MAX, ..Limits::default() };
+        let RequestLimits { value_bytes: value_max, request_bytes: request_max, .. } =
+            RequestLimits::CEILING;
+        let limits = Limits { value_max, request_max, ttl_max: Duration::MAX, ..Limits::default() };
         let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.shards.options.cache };
         let (arrived, budget) = (now(), ReplyBudget::default());
         let request = Request {

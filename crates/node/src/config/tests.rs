@@ -1,5 +1,6 @@
 //! Golden output, precedence, environment and bad input of the configuration.
 
+mod buffer_rules;
 mod reference;
 mod secrets;
 pub(crate) mod spellings;
@@ -481,19 +482,6 @@ fn every_rule_is_enforced() {
         let told = told("", &[], vec![set(key, value)]);
         assert!(told.iter().any(|line| line.starts_with(key)), "{key} = {value}: {told:?}");
     }
-}
-
-#[test]
-fn a_size_that_fitted_the_small_limits_is_still_valid() {
-    for key in [
-        "clients.message_max",
-        "clients.http_bodies_size_max",
-        "resp.command.bulk_max",
-        "resp.command.request_max",
-    ] {
-        assert_eq!(loaded(vec![set(key, "4MiB")]).config.values()[key].as_str(), Some("4MiB"));
-    }
-    loaded(vec![set("resp.buffers_size_max", "16MiB")]);
 }
 
 #[test]

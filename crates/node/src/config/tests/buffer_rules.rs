@@ -1,0 +1,16 @@
+//! The rules between the sizes of buffers and of requests.
+
+use super::{loaded, set};
+
+#[test]
+fn a_size_that_fitted_the_small_limits_is_still_valid() {
+    for key in [
+        "clients.message_max",
+        "clients.http_bodies_size_max",
+        "resp.command.bulk_max",
+        "resp.command.request_max",
+    ] {
+        assert_eq!(loaded(vec![set(key, "4MiB")]).config.values()[key].as_str(), Some("4MiB"));
+    }
+    loaded(vec![set("resp.buffers_size_max", "16MiB")]);
+}
