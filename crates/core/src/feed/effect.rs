@@ -3,8 +3,11 @@
 use bytes::Bytes;
 
 use super::value_delta::ValueDelta;
+use crate::collection::{STRING_CHUNK_BYTES, page_level};
 use crate::redis::cause::Cause;
-use crate::types::{CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Value, Version};
+use crate::types::{
+    CollectionType, Database, Deadline, Level, SLOTS, Slot, SlotSet, Value, Version,
+};
 
 /// A follower copies this many bytes of an edited value in about the time that one byte of an effect takes.
 const COPIED_BYTES_PER_BYTE: usize = 64;
@@ -118,6 +121,10 @@ impl Content {
     pub fn work_bytes(&self) -> usize {
         match self {
             Content::Delta(delta) => delta.value_bytes as usize / COPIED_BYTES_PER_BYTE,
+            // Of a paged string it copies a chunk.
+            Content::Patch(pages) if pages.iter().any(|page| page_level(page) > Level::TWO) => {
+                usize::from(STRING_CHUNK_BYTES) / COPIED_BYTES_PER_BYTE
+            }
             _ => 0,
         }
     }

@@ -11,7 +11,9 @@ impl Machine {
     /// The leader vouches that the key did not change from the token up to `since`. Later changes are detected
     /// here, in the same way on every replica: by the version of a present key, by `removals` for an absent one.
     pub(super) fn fill(&mut self, fill: &Fill, version: u64) -> Reply {
-        if let Some(refusal) = self.check_put(&fill.key, fill.value.plain_len() + Refill::BYTES) {
+        let is_paged = self.needs_pages(fill.value.data.len()) && !fill.value.kind.is_compressed();
+        let refill_bytes = if is_paged { 0 } else { Refill::BYTES };
+        if let Some(refusal) = self.check_put(&fill.key, fill.value.plain_len() + refill_bytes) {
             return Reply::Refused(refusal);
         }
         let found = self.find_alive(&fill.key);
@@ -46,7 +48,7 @@ impl Machine {
             deadline_ms,
             version,
         };
-        if self.needs_pages(parts.value.len()) && !parts.kind.is_compressed() {
+        if is_paged {
             self.put_paged(found, parts, Some(refill));
         } else {
             let entry = self.keyspace.make_joined(parts, &[&refill.to_bytes()]);
