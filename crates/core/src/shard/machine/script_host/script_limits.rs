@@ -4,11 +4,12 @@
 use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
+use crate::redis::TOO_LONG;
 use crate::shard::machine::step_runner::AtLimit;
 use crate::shard::machine::{Machine, ScriptShell};
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::{Level, Refusal, Reply, RequestLimits, TransactionStep};
+use crate::types::{Level, Refusal, Reply, RequestLimits, RespValue, TransactionStep};
 
 /// Fits the settings of the node that took the request to the shard, whose level may still be lower.
 pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> ScriptSettings {
@@ -56,6 +57,15 @@ impl Machine {
 }
 
 impl<S: ScriptShell> ScriptRun<'_, S> {
+    /// From level 3 on, ends the script if an edit would have made a string too long.
+    pub(super) fn unless_too_long(&self, reply: RespValue) -> Result<RespValue, Refusal> {
+        let is_too_long = matches!(&reply, RespValue::Error(text) if text.starts_with(TOO_LONG));
+        match is_too_long && self.overlay.machine.level >= Level::THREE {
+            true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
+            false => Ok(reply),
+        }
+    }
+
     /// From level 3 on, ends the script before the command's own check would give it an error.
     pub(super) fn check_argument_sizes(&self, args: &[Bytes]) -> Result<(), Refusal> {
         if self.overlay.machine.level < Level::THREE {

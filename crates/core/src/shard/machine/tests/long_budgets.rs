@@ -180,5 +180,6 @@ fn a_value_that_is_too_long_ends_its_script() {
     let stopped = Refusal::ScriptStopped { cause: StopCause::ValueSize, limit: 5_000 };
     assert_eq!(replies[0], Reply::Refused(stopped));
     assert!(matches!(replies[1], Reply::Refused(Refusal::TooLarge { .. })), "{replies:?}");
+    eval(&mut machine, vec![script(3, "INCR a; SETBIT s 4000000000 1")]);
     assert_eq!(machine.keys(), 0);
 }
