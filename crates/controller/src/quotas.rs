@@ -199,6 +199,8 @@ impl Quotas {
             return Ok(());
         }
         let quota = table.shards[&shard].quota.bytes_max;
+        // Before the machine is read, so that an entry that is applied meanwhile counts at least once.
+        let arriving = group.quota().arriving();
         let read = |machine: &Machine| (machine.stats(), machine.staged_bytes());
         let (stats, staged_bytes) = group.replica().with_machine(read);
         let evicted = std::mem::replace(&mut state.evictions, stats.evictions) != stats.evictions;
@@ -213,7 +215,7 @@ impl Quotas {
         }
         let demand = Demand {
             bytes: used.max(table.quota_to_hold(shard, group.quota().demand())),
-            staged_bytes,
+            staged_bytes: staged_bytes + arriving,
             evicts: state.evicts,
             is_steady: quota != state.reported_quota || state.held.1.elapsed() >= IDLE_AFTER,
         };

@@ -102,7 +102,7 @@ pub fn may_grow(table: &RoutingTable, placement: &ShardPlacement) -> bool {
 pub struct Demand {
     /// Bytes held, plus those of the writes that wait for quota.
     pub bytes: u64,
-    /// Bytes staged by migrations, of slots that the shard does not serve yet.
+    /// Bytes that the shard does not serve yet: staged by migrations, or in large entries in flight.
     pub staged_bytes: u64,
     /// It has evicted since it last had a step free.
     pub evicts: bool,

@@ -28,6 +28,9 @@ pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Pause before a limit is proposed again that was not applied.
 const RESIZE_AGAIN: Duration = Duration::from_millis(50);
 
+/// An entry that adds at least so many logical bytes keeps its quota from being lent while it is in flight.
+const LARGE_GROWTH: u64 = 1 << 20;
+
 /// The memory quota of a shard, from the routing table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LimitPlan {
@@ -44,6 +47,7 @@ pub struct LimitPlan {
 pub struct QuotaLink {
     plan: watch::Sender<Option<LimitPlan>>,
     demand: AtomicU64,
+    arriving: AtomicU64,
     demand_changed: Notify,
 }
 
@@ -61,6 +65,11 @@ impl QuotaLink {
     /// Logical bytes that the shard will hold after the write that waits for quota; 0 if none waits.
     pub fn demand(&self) -> u64 {
         self.demand.load(Ordering::Relaxed)
+    }
+
+    /// Logical bytes that large entries in flight will add.
+    pub fn arriving(&self) -> u64 {
+        self.arriving.load(Ordering::Relaxed)
     }
 
     /// Waits until a write waits for quota, the limit changes, or the shard has grown or shrunk by about half a step.
@@ -289,11 +298,22 @@ impl LimitGate {
     /// A unit that adds at most `growth` logical bytes goes into the next entry.
     pub(super) fn on_taken(&mut self, growth: u64) {
         self.taken += growth;
+        if self.taken >= LARGE_GROWTH {
+            self.publish_arriving();
+        }
+    }
+
+    #[cold]
+    fn publish_arriving(&self) {
+        let large =
+            self.in_flight.iter().chain([&self.taken]).filter(|bytes| **bytes >= LARGE_GROWTH);
+        self.link.arriving.store(large.sum(), Ordering::Relaxed);
     }
 
     /// That entry will not be proposed.
     pub(super) fn on_dropped(&mut self) {
         self.taken = 0;
+        self.publish_arriving();
     }
 
     /// That entry is in flight, with these writes.
@@ -309,7 +329,9 @@ impl LimitGate {
 
     /// The oldest entry in flight was answered.
     pub(super) fn on_answered(&mut self) {
-        self.in_flight.pop_front();
+        if self.in_flight.pop_front().is_some_and(|growth| growth >= LARGE_GROWTH) {
+            self.publish_arriving();
+        }
         self.exclusive &= !self.in_flight.is_empty();
     }
 
