@@ -562,7 +562,7 @@ impl Batcher {
             self.replica.clock().opened(term);
         }
         match concluded {
-            Ok((index, Applied::Replies(mut replies))) => {
+            Ok((index, Applied::Replies(replies))) => {
                 let timer = self.replica.timer();
                 let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
                 callers.reply(term, replies, times);
