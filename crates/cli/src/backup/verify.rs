@@ -101,8 +101,8 @@ impl Inventory {
             return Ok(());
         }
         Err(Error::Usage(format!(
-            "the backup has a value of {bytes} bytes, and the limit is {bytes_max}. Raise the shard size \
-             (cluster.shard_size_max) and any cluster.shard_memory_max, \
+            "the backup has a value of {bytes} bytes, and the limit is {bytes_max}. Raise maxmemory \
+             and any cluster.shard_memory_max, \
              or pass --allow-eviction to restore the other keys (not restored)"
         )))
     }
