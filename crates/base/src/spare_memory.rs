@@ -29,6 +29,8 @@ struct SparePool {
     bytes_max: AtomicUsize,
     /// Invariant: the sum over the live reservations.
     used: Arc<AtomicUsize>,
+    /// What the process may still take, as last measured.
+    free_bytes: AtomicUsize,
     /// A live reservation has grown past the limit.
     is_overdrawn: AtomicBool,
     /// tokio: fair, and held by the first new reservation while it waits.
@@ -60,7 +62,19 @@ impl SpareMemory {
         self.0.used.load(SeqCst)
     }
 
-    /// Waits until `bytes` fit, or nothing else is reserved. A caller that holds a reservation grows that instead.
+    pub fn set_free_bytes(&self, bytes: usize) {
+        self.0.free_bytes.store(bytes, SeqCst);
+    }
+
+    /// The most that one request may use now: the limit, or the process's free memory if that is more.
+    pub fn largest_bytes(&self) -> usize {
+        match self.0.bytes_max.load(SeqCst) {
+            0 => usize::MAX,
+            bytes_max => bytes_max.max(self.0.free_bytes.load(SeqCst)),
+        }
+    }
+
+    /// Waits until `bytes` fit, or half of the limit is free: a reply must not wait for its own request.
     ///
     /// # Errors
     /// `ResourceExhausted` at the deadline, or after 10 s.
@@ -154,11 +168,11 @@ impl SpareReservation {
 
     fn take(&mut self, more: usize) -> bool {
         let bytes_max = self.pool.bytes_max.load(SeqCst);
-        let fitting = |used: usize| {
-            used.checked_add(more).filter(|sum| bytes_max == 0 || used == 0 || *sum <= bytes_max)
-        };
+        let fitting =
+            |used: usize| used.checked_add(more).filter(|sum| bytes_max == 0 || *sum <= bytes_max);
         if self.pool.used.fetch_update(SeqCst, SeqCst, fitting).is_err() {
-            if self.bytes == 0 || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
+            let may_overdraw = self.bytes > 0 || self.pool.used.load(SeqCst) <= bytes_max / 2;
+            if !may_overdraw || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
                 return false;
             }
             self.overdraws = true;
@@ -189,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn reservations_wait_in_order_and_an_oversized_one_runs_alone() {
+    async fn reservations_wait_in_order_and_give_up_in_time() {
         let (spare, deadline) = spare(100);
         let first = spare.try_reserve(60).unwrap();
         let mut oversized = Box::pin(spare.reserve(150, deadline));
@@ -202,6 +216,14 @@ mod tests {
         assert_eq!(error.outcome(), Outcome::Rejected);
         drop(oversized);
         assert_eq!(spare.used_bytes(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_reply_does_not_wait_for_its_request() {
+        let (spare, _) = spare(100);
+        let _request = spare.try_reserve(33).unwrap();
+        let _reply = spare.try_reserve(100).unwrap();
+        assert!(spare.try_reserve(1).is_err());
     }
 
     #[tokio::test(start_paused = true)]

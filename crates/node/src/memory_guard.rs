@@ -124,6 +124,7 @@ impl MemoryGuard {
         let mut pressure = MemoryPressure::new(self.limit, now());
         while let Some(bytes) = taken().filter(|_| self.limit > 0) {
             used.store(saturated(bytes), Ordering::Relaxed);
+            budgets.spare.set_free_bytes(saturated(self.limit.saturating_sub(bytes)));
             let before = pressure;
             pressure.observe(bytes, budgets.spare.used_bytes() as u64, now());
             self.act(&before, &pressure, bytes);
