@@ -271,7 +271,10 @@ impl CommandBody for ScriptResult {
         if writes.iter().any(|write| write.key().is_none()) {
             return Err(wire::Error::Malformed { what: WHAT });
         }
-        Ok(ScriptResult { after_index, slots, writes, reply: get_reply(input)? })
+        let mut reply = get_reply(input)?;
+        // The reply is remembered, and must not keep the bytes of all writes alive.
+        reply.detach(usize::MAX);
+        Ok(ScriptResult { after_index, slots, writes, reply })
     }
 }
 
