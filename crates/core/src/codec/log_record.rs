@@ -57,6 +57,7 @@ fn writes_bytes(writes: &[Write]) -> usize {
 /// a command is past a limit: it could be logged and never read again.
 pub fn encode_batch(batch: &Batch) -> Bytes {
     assert!(batch.touches.len() <= TOUCHES_PENDING_MAX, "touches of a batch are bounded");
+    assert!(positions(&batch.writes) <= BATCH_WRITES_MAX, "writes of a batch are bounded");
     let len = 48 + 4 * batch.touches.len() + writes_bytes(&batch.writes);
     let mut out = BytesMut::with_capacity(len);
     out.put_u8(BATCH_FORMAT);
@@ -86,6 +87,9 @@ pub fn decode_batch(mut bytes: Bytes) -> Result<Batch, Error> {
         touches.push(get_u32(input, "touch")?);
     }
     let writes = get_writes(input)?;
+    if positions(&writes) > BATCH_WRITES_MAX {
+        return Err(Error::Malformed { what: "writes" });
+    }
     finish(input, "batch")?;
     Ok(Batch { stamp_ms, clock, touches, writes })
 }
@@ -128,7 +132,7 @@ fn get_clock(input: &mut Bytes) -> Result<ClockUpdate, Error> {
 /// Encodes writes alone.
 ///
 /// # Panics
-/// As `encode_batch`.
+/// As `encode_batch`, but steps do not count: the leader logs a large transaction in parts.
 pub fn encode_writes(writes: &[Write]) -> Bytes {
     let mut out = BytesMut::with_capacity(16 + writes_bytes(writes));
     out.put_u8(WRITES_FORMAT);
@@ -168,7 +172,7 @@ fn get_count(input: &mut Bytes, what: &'static str, max: usize) -> Result<usize,
 }
 
 fn put_writes(out: &mut BytesMut, writes: &[Write]) {
-    assert!(positions(writes) <= BATCH_WRITES_MAX, "writes of a batch are bounded");
+    assert!(writes.len() <= BATCH_WRITES_MAX, "a list of writes is bounded");
     put_varint(out, writes.len() as u64);
     for write in writes {
         put_write(out, write);
@@ -181,9 +185,6 @@ fn get_writes(input: &mut Bytes) -> Result<Vec<Write>, Error> {
     let mut writes = Vec::with_capacity(count.min(input.remaining() / 2));
     for _ in 0..count {
         writes.push(get_write(input)?);
-    }
-    if positions(&writes) > BATCH_WRITES_MAX {
-        return Err(Error::Malformed { what: "writes" });
     }
     Ok(writes)
 }

@@ -484,10 +484,6 @@ fn lengths_over_their_bounds_are_refused_at_both_ends() {
         }),
         Command::Transaction(Transaction {
             watches: Vec::new(),
-            steps: vec![TransactionStep::Write(put(1, 1)); TRANSACTION_OPERATIONS_MAX + 1],
-        }),
-        Command::Transaction(Transaction {
-            watches: Vec::new(),
             steps: vec![TransactionStep::Write(Command::Transaction(Transaction::default()))],
         }),
     ] {
@@ -525,7 +521,13 @@ fn steps_count_towards_the_bound_of_a_batch() {
     let mut three = BytesMut::from(&[WRITES_FORMAT, 3][..]);
     three.put_slice(&two[2..]);
     three.put_slice(&[0, 3]);
-    assert_eq!(decode_writes(three.freeze()), Err(Error::Malformed { what: "writes" }));
+    let batch = [&[BATCH_FORMAT, 0, 0, 0][..], &three[1..]].concat();
+    assert_eq!(decode_batch(batch.into()), Err(Error::Malformed { what: "writes" }));
+    // They can be forwarded, but not logged as one entry.
+    let writes = decode_writes(three.clone().freeze()).unwrap();
+    assert_eq!(encode_writes(&writes), three.freeze());
+    let encode = || encode_batch(&Batch { writes, ..Batch::default() });
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(encode)).is_err());
 }
 
 #[test]
