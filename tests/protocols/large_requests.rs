@@ -124,3 +124,17 @@ async fn each_oversized_request_names_its_setting_and_is_counted_once() {
     assert!(warnings.contains("limits.value_max were refused: 6 in all"), "{warnings}");
     nodes.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_transaction_does_not_keep_its_spare_memory() {
+    let timeout = std::time::Duration::from_secs(1);
+    let nodes = Nodes::start(1, |config| config.clients.stall_timeout = timeout).await;
+    let mut client = nodes.client(0).await;
+    client
+        .send(&[command(&["MULTI"]), command(&["ECHO", &"v".repeat(VALUE_BYTES)])].concat())
+        .await;
+    client.rest().await;
+    let spare = &nodes.served[0].node().metrics().budgets.spare;
+    nodes.until("the spare memory is free", || spare.used_bytes() == 0).await;
+    nodes.stop().await;
+}

@@ -155,7 +155,8 @@ impl RespConnection {
                 if partial && let Some(exit) = self.limit_stranger().await {
                     return Ok(exit);
                 }
-                self.activity.set_partial_request(partial);
+                // An open transaction that holds spare memory may not stall either.
+                self.activity.set_partial_request(partial || self.spare.is_some());
                 let event = match self.session.subscriptions {
                     None => closing.run(pin!(self.wire.next(output_bytes_max))).await,
                     Some(_) => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,

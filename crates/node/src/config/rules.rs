@@ -322,6 +322,9 @@ impl Config {
             warnings
                 .push("cluster.maxmemory counts only without cluster.shard_size_max".to_owned());
         }
+        if self.limits.value_max > self.limits.request_max.max(RequestLimits::DEFAULT.value_bytes) {
+            warnings.push("limits.value_max counts only up to limits.request_max".to_owned());
+        }
         if !self.tier.is_on() && self.tier != TierSettings::default() {
             warnings.push("tier.size_max and tier.memory_max count only with tier.dir".to_owned());
         }
