@@ -21,6 +21,7 @@ use raftcache_core::types::{
     Answer, Error, FillAnswer, GroupId, Level, NodeId, Reason, Reply, RequestLimits, Write, reply,
 };
 use raftcache_raft::late_answers::LateAnswers;
+use raftcache_raft::long_work::LongWorkGuard;
 use tracing::Instrument;
 
 use crate::admission::Admission;
@@ -103,14 +104,16 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
         return Ok(response.encode());
     }
     let _reservation = shards.spare.hold(bytes);
+    let _working = shards.router.registry().get(group).and_then(|local| local.begin_long_work());
     let frame = Box::pin(heavy::run(move || response.encode())).await;
-    Ok(Bytes::from_owner(LargeResponse { frame, _reservation }))
+    Ok(Bytes::from_owner(LargeResponse { frame, _reservation, _working }))
 }
 
-/// Counts against the node's spare memory until it is sent.
+/// Counts against the node's spare memory, and as long work, until it is sent.
 struct LargeResponse {
     frame: Bytes,
     _reservation: SpareReservation,
+    _working: Option<LongWorkGuard>,
 }
 
 impl AsRef<[u8]> for LargeResponse {

@@ -11,6 +11,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use raftcache_raft::late_answers::LateAnswers;
+use raftcache_raft::long_work::LongWorkGuard;
 use raftcache_raft::replica::Chunks;
 use raftcache_raft::shard_group::ShardGroup;
 
@@ -62,6 +63,11 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         let _ = (key, changed);
         Err(Reason::NotReady.into())
+    }
+
+    /// Until the guard is dropped, the default deadlines of the group's callers are extended.
+    fn begin_long_work(&self) -> Option<LongWorkGuard> {
+        None
     }
 
     /// The replica's change feed; `None` if it serves none.
@@ -119,6 +125,10 @@ impl LocalGroup for ShardGroup {
 
     fn into_feed_replica(self) -> Option<Box<dyn FeedReplica>> {
         Some(Box::new(self))
+    }
+
+    fn begin_long_work(&self) -> Option<LongWorkGuard> {
+        Some(self.replica().begin_long_work())
     }
 
     async fn snapshot(&self, deadline: Instant) -> Result<Chunks, Error> {
