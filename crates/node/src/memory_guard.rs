@@ -102,6 +102,7 @@ pub(crate) struct MemoryGuard {
     service: SharedService,
     controller: Controller,
     limit: u64,
+    spare_bytes: u64,
 }
 
 impl MemoryGuard {
@@ -112,9 +113,16 @@ impl MemoryGuard {
         service: &SharedService,
         controller: &Controller,
     ) -> Self {
-        host.metrics.budgets.limit_spare(saturated(MemoryShares::of(config).spare));
+        let spare_bytes = MemoryShares::of(config).spare;
+        host.metrics.budgets.limit_spare(saturated(spare_bytes));
         let (host, service, controller) = (Arc::clone(host), service.clone(), controller.clone());
-        MemoryGuard { host, service, controller, limit: limit(config.memory.process_max) }
+        MemoryGuard {
+            host,
+            service,
+            controller,
+            limit: limit(config.memory.process_max),
+            spare_bytes,
+        }
     }
 
     /// Compares the memory use with the limit until cancelled.
@@ -125,14 +133,25 @@ impl MemoryGuard {
         while let Some(bytes) = taken().filter(|_| self.limit > 0) {
             used.store(saturated(bytes), Ordering::Relaxed);
             budgets.spare.set_free_bytes(saturated(self.limit.saturating_sub(bytes)));
+            let transient_bytes = if bytes > self.limit / 2 { self.transient_bytes() } else { 0 };
             let before = pressure;
-            pressure.observe(bytes, budgets.spare.used_bytes() as u64, now());
+            pressure.observe(bytes, transient_bytes, now());
             self.act(&before, &pressure, bytes);
             if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
                 return;
             }
         }
         cancel.cancelled().await;
+    }
+
+    /// The memory of large requests. Followers hold them without a reservation, and a long entry may use all of it.
+    fn transient_bytes(&self) -> u64 {
+        let assembled = self.host.registry.all().into_iter().map(|(_, group)| {
+            let bytes = group.replica().try_with_machine(|machine| machine.assembled_bytes());
+            bytes.map_or(self.spare_bytes, |bytes| bytes as u64)
+        });
+        let reserved = self.host.metrics.budgets.spare.used_bytes() as u64;
+        (reserved + assembled.sum::<u64>()).min(self.spare_bytes)
     }
 
     fn act(&self, before: &MemoryPressure, pressure: &MemoryPressure, bytes: u64) {

@@ -16,6 +16,9 @@ const CUT_SIXTEENTHS_MAX: u8 = 8;
 /// A cut takes effect in about this time.
 const CUT_INTERVAL: Duration = Duration::from_millis(500);
 const RELAX_INTERVAL: Duration = Duration::from_secs(10);
+/// Resident pages may be mostly free. So up to this use, cuts are also taken back, but slowly.
+const RETRY_PERCENT: u64 = 95;
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryPressure {
@@ -27,7 +30,8 @@ pub(crate) struct MemoryPressure {
     /// Memory use at the last cut.
     cut_bytes: u64,
     cut_at: Instant,
-    relax_at: Instant,
+    /// Since then the cut is unchanged, and the use at most `RETRY_PERCENT`.
+    steady_since: Instant,
 }
 
 impl MemoryPressure {
@@ -40,7 +44,7 @@ impl MemoryPressure {
             refuses,
             cut_bytes,
             cut_at: at,
-            relax_at: at,
+            steady_since: at,
         }
     }
 
@@ -55,12 +59,16 @@ impl MemoryPressure {
         if lasting > cut_above.min(limit) && at >= self.cut_at {
             self.cut_sixteenths = (self.cut_sixteenths + 1).min(CUT_SIXTEENTHS_MAX);
             (self.cut_bytes, self.cut_at) = (lasting, at + CUT_INTERVAL);
+            self.steady_since = at;
         }
-        if lasting > percent(RELAX_PERCENT) {
-            self.relax_at = at + RELAX_INTERVAL;
-        } else if at >= self.relax_at {
+        if lasting > percent(RETRY_PERCENT) {
+            self.steady_since = at;
+        }
+        let interval =
+            if lasting > percent(RELAX_PERCENT) { RETRY_INTERVAL } else { RELAX_INTERVAL };
+        if at >= self.steady_since + interval {
             self.cut_sixteenths = self.cut_sixteenths.saturating_sub(1);
-            (self.cut_bytes, self.relax_at) = (0, at + RELAX_INTERVAL);
+            (self.cut_bytes, self.steady_since) = (self.cut_bytes.min(lasting), at);
         }
     }
 }
@@ -88,8 +96,9 @@ mod tests {
         assert_eq!(after(5, 910, 0), (true, 1, false), "one cut has ended the growth");
         assert_eq!(after(5, 930, 0), (true, 2, false));
         assert_eq!(after(20, 1_001, 0), (true, 8, true));
-        assert_eq!(after(60, 840, 0), (true, 8, false));
-        assert_eq!(after(10, 700, 0), (false, 7, false));
+        assert_eq!(after(90, 960, 0), (true, 8, false));
+        assert_eq!(after(60, 920, 0), (true, 7, false));
+        assert_eq!(after(10, 700, 0), (false, 6, false));
         assert_eq!(after(70, 700, 0), (false, 0, false));
     }
 }
