@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::{FEED_PATCH_BYTES_MAX, VALUE_BYTES_MAX};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::source_server::{
@@ -117,7 +117,7 @@ impl SourceConnection {
         let by_rank = ((rank as i64) < page.length).then_some(PageStart { rank, cursor: None });
         let by_cursor = |cursor| PageStart { rank, cursor: Some(cursor) };
         (page.writes, page.next) = match kind {
-            SourceType::String => (vec![write_string(bulk(elements)?, start.rank)?], by_rank),
+            SourceType::String => (write_string(bulk(elements)?, start.rank)?, by_rank),
             SourceType::List => (add_all("RPUSH", &bulks(elements)?, 1), by_rank),
             SourceType::SortedSet => {
                 let mut pairs = bulks(elements)?;
@@ -179,14 +179,16 @@ fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
     reads
 }
 
-/// The write for the bytes of a string from `offset` on.
-fn write_string(value: Bytes, offset: usize) -> anyhow::Result<Vec<Bytes>> {
+/// The writes for the bytes of a string from `offset` on.
+fn write_string(value: Bytes, offset: usize) -> anyhow::Result<Vec<Vec<Bytes>>> {
     if offset > 0 {
-        return Ok(vec!["APPEND".into(), value]);
+        // After a longer edit, a follower cluster would get the whole string again.
+        let parts = value.chunks(FEED_PATCH_BYTES_MAX / 2);
+        return Ok(parts.map(|part| command!["APPEND", part]).collect());
     }
     let is_hyperloglog = matches!(*value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
     ensure!(!is_hyperloglog, "HyperLogLog is not supported");
-    Ok(vec!["SET".into(), value])
+    Ok(vec![vec!["SET".into(), value]])
 }
 
 /// Bytes that some arguments take in a request, with their framing.

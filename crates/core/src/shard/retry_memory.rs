@@ -109,6 +109,10 @@ impl RetryMemory {
         sessions.remember_large(idempotency_key, slots, (large, bytes_max), now);
     }
 
+    pub fn has_large(&self) -> bool {
+        self.nodes.large_bytes() + self.callers.large_bytes() > 0
+    }
+
     /// Logical bytes of the large replies that are neither acknowledged nor overdue.
     pub fn held_large_bytes(&self, origin: Origin) -> usize {
         self.of(origin).held_large_bytes(self.age_ms)

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::limits::AGE_STEP_MS_MAX;
 use raftcache_core::types::{ClockUpdate, Command, Write};
 
 use super::Batcher;
@@ -28,6 +29,11 @@ impl Batcher {
     /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
     /// without deadlines proposes nothing, unless it has an excess to evict or a recording to end.
     pub(super) async fn tick_if_due(&mut self) {
+        if self.proposed_at.elapsed() >= Duration::from_millis(AGE_STEP_MS_MAX)
+            && self.replica.with_machine(Machine::has_large_replies)
+        {
+            return self.propose_tick().await;
+        }
         if self.replica.with_machine(Machine::has_excess) {
             return self.propose_tick().await;
         }

@@ -5,22 +5,33 @@ use super::Machine;
 use crate::redis::pops::{is_pop, is_revocable};
 use crate::shard::large_reply::{LargeReply, is_large};
 use crate::shard::session::Slots;
-use crate::types::{CallEffect, Command, IdempotencyKey, Level, Origin, Refusal, Reply, SlotSet};
+use crate::types::reply::STEP_REPLY_BYTES;
+use crate::types::{
+    CallEffect, Command, IdempotencyKey, Level, Origin, Refusal, Reply, SlotSet, TransactionStep,
+};
 
 /// The large replies of one origin may take one part in this many of the limit on a reply, besides the newest.
 const BUDGET_SHARE: usize = 8;
 
-/// False only for commands whose reply is surely small. A put-back must not wait for the reply that it frees.
-fn may_reply_large(command: &Command) -> bool {
+/// Bounds a number or an error text in a reply.
+const OUTCOME_BYTES_MAX: usize = 512;
+
+/// An upper bound of the reply's size; `None` if it may hold stored data. A put-back must have a bound, or it would wait
+/// for the reply that it frees.
+fn reply_bytes_max(command: &Command) -> Option<usize> {
     match command {
-        Command::Set(_)
-        | Command::Fill(_)
-        | Command::Append(_)
-        | Command::SetRange(_)
-        | Command::RestorePiece(_)
-        | Command::PutBack(_) => false,
-        Command::Call(call) => !matches!(call.effect, CallEffect::Adds | CallEffect::Stores),
-        _ => true,
+        Command::Transaction(transaction) => {
+            let of_step =
+                |step: &TransactionStep| Some(STEP_REPLY_BYTES + reply_bytes_max(step.write()?)?);
+            transaction.steps.iter().map(of_step).sum()
+        }
+        Command::Call(call) if call.effect.returns_data() => None,
+        // `BITFIELD` has a number for every few arguments.
+        Command::Call(call) if call.effect == CallEffect::Strings => {
+            Some(OUTCOME_BYTES_MAX + call.args.len() * STEP_REPLY_BYTES)
+        }
+        Command::Call(_) | Command::IncrementFloat(_) => Some(OUTCOME_BYTES_MAX),
+        other => other.returned_key().is_none().then_some(0),
     }
 }
 
@@ -33,10 +44,11 @@ impl Machine {
         self.level >= Level::THREE && is_large(origin, reply.payload_bytes())
     }
 
-    /// Admits a write of a long entry, whose reply nobody has to predict.
+    /// Admits a write of a long entry.
     #[cold]
     pub(super) fn admit_long(&self, origin: Origin, command: &Command) -> Result<(), Refusal> {
-        if may_reply_large(command) { self.admit_large_reply(origin) } else { Ok(()) }
+        let may_be_large = reply_bytes_max(command).is_none_or(|bytes| is_large(origin, bytes));
+        if may_be_large { self.admit_large_reply(origin) } else { Ok(()) }
     }
 
     pub(super) fn admit_large_reply(&self, origin: Origin) -> Result<(), Refusal> {
@@ -56,6 +68,11 @@ impl Machine {
         let large = LargeReply::new(reply, id.origin, is_pop(command), pop_version);
         let bytes_max = self.large_replies_bytes_max();
         self.retries.remember_large(id, slots, (large, bytes_max), version);
+    }
+
+    /// Whether the shard has a large reply. Only log entries make it expire.
+    pub fn has_large_replies(&self) -> bool {
+        self.retries.has_large()
     }
 
     /// Whether a large reply keeps these slots from being fenced.

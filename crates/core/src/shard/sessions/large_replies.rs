@@ -43,7 +43,7 @@ impl Sessions {
         })
     }
 
-    pub(super) fn large_bytes(&self) -> usize {
+    pub fn large_bytes(&self) -> usize {
         self.large().map(|(.., large)| large.bytes()).sum()
     }
 

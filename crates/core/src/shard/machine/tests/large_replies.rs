@@ -71,7 +71,10 @@ fn further_large_replies_wait_until_one_is_acknowledged_or_overdue() {
         assert!(send(machine, request(4, text)) == FULL, "{text}");
     }
     assert_eq!(machine.content_digest, before);
-    assert!(matches!(send(machine, request(5, "set b v")), Reply::Set { .. }));
+    assert!(matches!(
+        send(machine, request(5, "multi: set b v; rpush c v")),
+        Reply::Transaction(_)
+    ));
     acknowledge(machine, 2);
     large(machine, request(4, READS));
     let replica = &mut replica_of(machine);
