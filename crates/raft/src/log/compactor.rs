@@ -226,10 +226,7 @@ pub async fn run<M: StateMachine>(
         {
             return;
         }
-        let (live, applied) = {
-            let state = machine.read();
-            (state.machine.live_bytes(), state.applied.map(|id| id.index))
-        };
+        let (live, applied) = (machine.live_bytes(), machine.applied().map(|id| id.index));
         let Ok(next) = purge_early(&raft, &context, applied, &builds).await else { return };
         let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
         next_check = next;
