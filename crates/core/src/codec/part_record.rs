@@ -17,8 +17,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use super::log_record::{check_batch_format, decode_batch, encode_batch};
 use crate::testing::tiny;
 use crate::types::limits::{APPEND_BYTES_MAX, BATCH_BYTES_MAX, BATCH_WRITES_MAX};
+pub use crate::types::shard_entry::ShardEntry;
 use crate::types::wire::{Error, check_format, finish, get_u8, get_u64};
-use crate::types::{Batch, Command, Write};
+use crate::types::{Command, Write};
 
 /// Follows the format of a plain batch.
 const FORMAT: u8 = 3;
@@ -40,49 +41,7 @@ pub fn needs_parts(bytes: usize, positions: usize) -> bool {
     bytes > tiny::or(APPEND_BYTES_MAX, 200) || positions > BATCH_WRITES_MAX
 }
 
-/// The payload of a log entry of a shard.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ShardEntry {
-    Batch(Batch),
-    /// Only stores its bytes. A first part drops the earlier parts.
-    Part {
-        is_first: bool,
-        bytes: Bytes,
-    },
-    /// Drops the parts.
-    Cancel,
-    /// A batch that may exceed the budgets of the fast path. It leaves the parts alone.
-    Long(Batch),
-    /// A long batch whose commands are in the parts, if those have this checksum.
-    Run {
-        checksum: u64,
-        head: Batch,
-    },
-}
-
 impl ShardEntry {
-    /// The entry that runs `batch`, whose commands were logged as parts.
-    pub fn run_of(batch: &Batch, checksum: u64) -> Self {
-        let head_of =
-            |write: &Write| Write { request_id: write.request_id, command: Command::Tick };
-        let writes = batch.writes.iter().map(head_of).collect();
-        ShardEntry::Run {
-            checksum,
-            head: Batch { writes, touches: batch.touches.clone(), ..*batch },
-        }
-    }
-
-    /// Its batch, or the head of that.
-    #[inline]
-    pub fn batch(&self) -> Option<&Batch> {
-        match self {
-            ShardEntry::Batch(batch)
-            | ShardEntry::Long(batch)
-            | ShardEntry::Run { head: batch, .. } => Some(batch),
-            ShardEntry::Part { .. } | ShardEntry::Cancel => None,
-        }
-    }
-
     /// # Panics
     /// As `encode_batch`.
     pub fn encode(&self) -> Bytes {
@@ -152,16 +111,4 @@ pub fn encode_commands(writes: &[Write]) -> Bytes {
     let mut out = BytesMut::with_capacity(commands().map(Command::encoded_bytes).sum());
     commands().for_each(|command| command.encode(&mut out));
     out.freeze()
-}
-
-/// Completes the head of a run entry with the output of `encode_commands`.
-///
-/// # Errors
-/// If the commands are malformed, or are not one for each write.
-pub fn with_commands(mut head: Batch, mut commands: Bytes) -> Result<Batch, Error> {
-    for write in &mut head.writes {
-        write.command = Command::decode(&mut commands)?;
-    }
-    finish(&commands, "parts")?;
-    Ok(head)
 }

@@ -49,6 +49,7 @@ pub use outgoing::MigrationLag;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
 pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, ScriptsRun};
+pub use work::EarlierGrowth;
 
 use self::call_budget::CallBudget;
 use self::feed_hooks::MachineFeed;

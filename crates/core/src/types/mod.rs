@@ -23,6 +23,7 @@ mod request_limits;
 pub mod resp_value;
 pub mod script;
 pub mod section;
+pub mod shard_entry;
 mod size_limits;
 pub mod slot_set;
 pub mod validate;

@@ -19,7 +19,7 @@ use raftcache_core::types::{Command, MigrationStep, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
-use super::QueuedUnit;
+use super::{EntryForm, QueuedUnit};
 use crate::replica::Replica;
 
 /// Longest that writes wait while the quota does not grow: longer than the controller takes to elect a leader, shorter
@@ -231,7 +231,11 @@ impl LimitGate {
         let mut bytes = machine.charged_bytes() + self.in_flight.iter().sum::<u64>();
         for (at, unit) in backlog.iter_mut().enumerate() {
             // The unit of a caller that left is not proposed.
-            unit.growth = if unit.reply.is_closed() { 0 } else { machine.growth(&unit.writes) };
+            unit.growth = match unit.form {
+                _ if unit.reply.is_closed() => 0,
+                EntryForm::Run { growth, .. } => growth,
+                _ => machine.growth(&unit.writes),
+            };
             bytes += unit.growth;
             let evicts = holds && unit.growth > 0 && bytes > machine.bytes_max();
             if evicts || at == BATCH_WRITES_MAX || is_exclusive(&unit.writes) {

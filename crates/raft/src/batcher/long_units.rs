@@ -27,24 +27,28 @@ pub(crate) enum EntryForm {
     Reserved,
     Long,
     /// The caller has logged the commands as parts with this checksum.
-    Run(u64),
+    Run {
+        checksum: u64,
+        /// `Machine::growth` of the unit, which may take too long for the batcher.
+        growth: u64,
+    },
 }
 
 impl EntryForm {
     /// A shard has one such unit at a time, so the bounds of the queue do not apply to it.
     pub(super) fn has_assembly(self) -> bool {
-        matches!(self, EntryForm::Reserved | EntryForm::Run(_))
+        matches!(self, EntryForm::Reserved | EntryForm::Run { .. })
     }
 
     pub(super) fn is_long(self) -> bool {
-        matches!(self, EntryForm::Long | EntryForm::Run(_))
+        matches!(self, EntryForm::Long | EntryForm::Run { .. })
     }
 
     pub(super) fn encode(self, batch: &Batch) -> bytes::Bytes {
         match self {
             EntryForm::Shared | EntryForm::Reserved => encode_batch(batch),
             EntryForm::Long => ShardEntry::Long(batch.clone()).encode(),
-            EntryForm::Run(checksum) => ShardEntry::run_of(batch, checksum).encode(),
+            EntryForm::Run { checksum, .. } => ShardEntry::run_of(batch, checksum).encode(),
         }
     }
 }
@@ -86,7 +90,10 @@ impl BatchQueue {
                 Some(limits) if !has_scripts && needs_parts(bytes, count) => {
                     let written = timeout_at(deadline, self.parts.write(writes, bytes, limits));
                     let (writes, parts) = written.await.map_err(late)??;
-                    self.enqueue(writes, false, EntryForm::Run(parts.checksum), deadline).await
+                    let growth =
+                        timeout_at(deadline, self.parts.growth(&writes)).await.map_err(late)?;
+                    let form = EntryForm::Run { checksum: parts.checksum, growth };
+                    self.enqueue(writes, false, form, deadline).await
                 }
                 _ => self.enqueue(writes, has_scripts, EntryForm::Reserved, deadline).await,
             }

@@ -12,8 +12,9 @@ use prometheus::IntCounter;
 use raftcache_base::runtime::heavy;
 use raftcache_core::codec::part_record::{ShardEntry, encode_commands, part_bytes};
 use raftcache_core::shard::assembly::checksum_with;
-use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Error, Level, RequestLimits, Write};
+use raftcache_core::shard::machine::{EarlierGrowth, Machine};
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::{Command, Error, Level, RequestLimits, TransactionStep, Write};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::long_work::{ASSEMBLY_SHARES, LongWorkGuard, PartBudget};
@@ -105,6 +106,32 @@ impl PartWriter {
             _ = self.replica.leader_changed(Some(leader)) => Err(self.replica.not_leader()),
             written = write => written,
         }
+    }
+
+    /// As `Machine::growth`, with pauses for other tasks and for apply.
+    pub(super) async fn growth(&self, writes: &[Write]) -> u64 {
+        self.replica.machine_free().await;
+        if self.replica.with_machine(Machine::is_follower) {
+            return self.replica.with_machine(|machine| machine.growth(writes));
+        }
+        let (mut earlier, mut growth) = (EarlierGrowth::default(), 0);
+        for Write { command, .. } in writes {
+            let Command::Transaction(transaction) = command else {
+                growth += self
+                    .replica
+                    .with_machine(|machine| machine.growth_after(command, &mut earlier));
+                continue;
+            };
+            for steps in transaction.steps.chunks(BATCH_WRITES_MAX) {
+                growth += self.replica.with_machine(|machine| {
+                    let commands = steps.iter().filter_map(TransactionStep::write);
+                    commands.map(|step| machine.growth_after(step, &mut earlier)).sum::<u64>()
+                });
+                tokio::task::yield_now().await;
+                self.replica.machine_free().await;
+            }
+        }
+        growth
     }
 
     /// Returns the checksum of the parts.

@@ -119,7 +119,8 @@ impl Batcher {
                 self.gate.excuse_delay();
                 match written {
                     Ok((writes, written)) => {
-                        let form = EntryForm::Run(written.checksum);
+                        // The entry has passed the gate.
+                        let form = EntryForm::Run { checksum: written.checksum, growth: 0 };
                         self.propose(stamp, (writes, form), touches, callers).await;
                     }
                     Err(error) => self.drop_entry(callers, &error),

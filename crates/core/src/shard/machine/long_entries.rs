@@ -1,10 +1,10 @@
 //! Applies the log entries that carry large or long batches (`codec::part_record`).
 
 use super::Machine;
-use crate::codec::part_record::{ShardEntry, with_commands};
 use crate::shard::assembly::{Assembly, LoggedPart};
 use crate::shard::tiered::PinnedValue;
 use crate::testing::probe::{Probe, reached};
+use crate::types::shard_entry::{ShardEntry, with_commands};
 use crate::types::{Batch, Refusal, Reply, wire};
 
 impl Machine {

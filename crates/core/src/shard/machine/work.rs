@@ -25,6 +25,15 @@ use crate::types::{
 /// fill.
 const EXTRA_BYTES_MAX: usize = 20;
 
+/// What the growth of a write depends on among the writes before it.
+#[derive(Debug, Default)]
+pub struct EarlierGrowth {
+    largest: u64,
+    saved: u64,
+    moved: u64,
+    padded: BTreeMap<Bytes, usize>,
+}
+
 /// The running total of the bytes that a log entry's writes will touch.
 #[derive(Debug, Default)]
 pub(super) struct ApplyWork<'a> {
@@ -185,34 +194,8 @@ impl Machine {
         if self.is_follower() {
             return Self::replicated_growth(writes);
         }
-        // A copy may be of a value that an earlier one of these writes makes.
-        let (mut largest, mut saved, mut moved) = (0, 0, 0);
-        let mut padded = BTreeMap::new();
-        let mut add = |command: &Command| {
-            let mut bytes = self.growth_of(command, largest);
-            // Likewise, a write may store an earlier one's compressed value plain.
-            match command {
-                Command::Set(Set { value, .. })
-                | Command::GetSet(Set { value, .. })
-                | Command::Fill(Fill { value, .. }) => {
-                    saved = saved.max((value.plain_len() - value.data.len()) as u64);
-                }
-                Command::Copy(copy) | Command::Rename(copy) => {
-                    saved = saved.max(self.saved_bytes(&copy.key));
-                    // An edit may build a renamed string again, which `growth_to` takes for present.
-                    moved += self.paged_len(&copy.key) as u64;
-                    padded.remove(&copy.key);
-                }
-                _ if stores_plain(command) => {
-                    bytes += saved + std::mem::take(&mut moved);
-                    largest = largest.max(bytes);
-                    return bytes - self.repeated_padding(command, &mut padded);
-                }
-                _ => {}
-            }
-            largest = largest.max(bytes);
-            bytes
-        };
+        let mut earlier = EarlierGrowth::default();
+        let mut add = |command: &Command| self.growth_after(command, &mut earlier);
         let of_write = |write: &Write| match &write.command {
             Command::Transaction(transaction) => {
                 let of_step = |step: &TransactionStep| match step {
@@ -224,6 +207,35 @@ impl Machine {
             command => add(command),
         };
         writes.iter().map(of_write).sum()
+    }
+
+    /// What one command or step adds to `growth`, outside a follower.
+    #[inline]
+    pub fn growth_after(&self, command: &Command, earlier: &mut EarlierGrowth) -> u64 {
+        // A copy may be of a value that an earlier write makes.
+        let mut bytes = self.growth_of(command, earlier.largest);
+        // Likewise, a write may store an earlier one's compressed value plain.
+        match command {
+            Command::Set(Set { value, .. })
+            | Command::GetSet(Set { value, .. })
+            | Command::Fill(Fill { value, .. }) => {
+                earlier.saved = earlier.saved.max((value.plain_len() - value.data.len()) as u64);
+            }
+            Command::Copy(copy) | Command::Rename(copy) => {
+                earlier.saved = earlier.saved.max(self.saved_bytes(&copy.key));
+                // An edit may build a renamed string again, which `growth_to` takes for present.
+                earlier.moved += self.paged_len(&copy.key) as u64;
+                earlier.padded.remove(&copy.key);
+            }
+            _ if stores_plain(command) => {
+                bytes += earlier.saved + std::mem::take(&mut earlier.moved);
+                earlier.largest = earlier.largest.max(bytes);
+                return bytes - self.repeated_padding(command, &mut earlier.padded);
+            }
+            _ => {}
+        }
+        earlier.largest = earlier.largest.max(bytes);
+        bytes
     }
 
     pub(super) fn growth_of(&self, command: &Command, largest: u64) -> u64 {
