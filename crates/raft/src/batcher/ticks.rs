@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::limits::AGE_STEP_MS_MAX;
 use raftcache_core::types::{ClockUpdate, Command, Write};
 
 use super::Batcher;
@@ -27,14 +26,10 @@ impl Batcher {
     }
 
     /// Called once a second. Expires due keys without writes, and advances log time while any deadline exists. A group
-    /// without deadlines proposes nothing, unless it has an excess to evict or a recording to end.
+    /// without deadlines proposes nothing, unless it has an excess to evict, a large reply to expire or a recording to end.
     pub(super) async fn tick_if_due(&mut self) {
-        if self.proposed_at.elapsed() >= Duration::from_millis(AGE_STEP_MS_MAX)
-            && self.replica.with_machine(Machine::has_large_replies)
+        if self.replica.with_machine(|machine| machine.has_excess() || machine.has_large_replies())
         {
-            return self.propose_tick().await;
-        }
-        if self.replica.with_machine(Machine::has_excess) {
             return self.propose_tick().await;
         }
         let next_ms = |machine: &Machine| machine.feed_due_ms().or(machine.next_deadline_ms());
