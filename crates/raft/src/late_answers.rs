@@ -112,8 +112,9 @@ async fn finish_large(
         has_call |= late.is_long();
     }
     let mut copy = answers.to_vec();
-    let build = move || {
-        list.into_iter().for_each(|late| late.finish(&mut copy));
+    let build = move |memory_bytes: usize| {
+        list.into_iter()
+            .for_each(|late| late.finish_within(&mut copy, memory_bytes / CALL_MEMORY_FACTOR));
         copy
     };
     let mut built = replica.build_reply(bytes, has_call, deadline, build).await?;

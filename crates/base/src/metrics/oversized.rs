@@ -20,7 +20,7 @@ const WARNING_TIME: Duration = Duration::from_secs(15 * 60);
 const SEARCHED_CHARS_MAX: usize = 512;
 
 /// The values of the label `limit`.
-const SETTINGS: [&str; 16] = [
+const SETTINGS: [&str; 17] = [
     "limits.key_max",
     "limits.value_max",
     "limits.request_max",
@@ -32,6 +32,7 @@ const SETTINGS: [&str; 16] = [
     "limits.script_size_max",
     "limits.script_writes_max",
     "cluster.maxmemory",
+    "memory.process_max",
     "clients.message_max",
     "resp.command.arguments_max",
     "resp.command.bulk_max",

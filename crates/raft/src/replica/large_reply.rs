@@ -9,7 +9,7 @@ use super::{Replica, StateMachine};
 
 impl<M: StateMachine> Replica<M> {
     /// Runs `build` with `bytes` of the node's spare memory. Afterwards the reply counts against a reply budget. Slow
-    /// builds take turns; the copy of a string waits for none.
+    /// builds take turns; the copy of a string waits for none. `build` gets the most memory that it may use.
     ///
     /// # Errors
     /// The deadline has passed, or the memory stays reserved by others.
@@ -18,14 +18,16 @@ impl<M: StateMachine> Replica<M> {
         bytes: usize,
         is_slow: bool,
         deadline: Instant,
-        build: impl FnOnce() -> T + Send + 'static,
+        build: impl FnOnce(usize) -> T + Send + 'static,
     ) -> Result<T, Error> {
         let _working = self.begin_long_work();
         let built = async {
             let turn = if is_slow { Some(self.long_work().turn_to_read().await) } else { None };
-            let reserved = self.inner.metrics.budgets.spare.reserve(bytes, deadline).await?;
+            let spare = &self.inner.metrics.budgets.spare;
+            let reserved = spare.reserve(bytes.min(spare.largest_bytes()), deadline).await?;
+            let bytes_max = spare.largest_bytes();
             // The thread holds both, because it goes on if the caller leaves.
-            Ok::<T, Error>(heavy::run(move || (build(), turn, reserved).0).await)
+            Ok::<T, Error>(heavy::run(move || (build(bytes_max), turn, reserved).0).await)
         };
         let late = |_| Reason::ReadFailed { detail: "deadline passed".to_owned() };
         timeout_at(deadline, built).await.map_err(late)?

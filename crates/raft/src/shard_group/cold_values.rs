@@ -45,7 +45,7 @@ impl ShardGroup {
         }
         let bytes = value.plain_len();
         if bytes > VALUE_BYTES_MAX {
-            let join = move || value.into_plain();
+            let join = move |_| value.into_plain();
             return Box::pin(self.inner.replica.build_reply(bytes, false, deadline, join)).await;
         }
         Ok(value.into_plain())

@@ -76,12 +76,17 @@ impl LateAnswer {
     /// # Panics
     /// If `answers` are not those of its read.
     pub fn finish(self, answers: &mut [Answer]) {
+        self.finish_within(answers, usize::MAX);
+    }
+
+    /// As `finish`, on a node that has memory for a call's reply of `reply_bytes_max` (INV-8).
+    pub fn finish_within(self, answers: &mut [Answer], reply_bytes_max: usize) {
         match (self.read, &mut answers[self.index]) {
             (LateRead::Value(value, range), Answer::Value(Some(found))) => {
                 found.value.data = value.into_range(range);
             }
             (LateRead::Call { call, keys, seed }, Answer::Resp(reply, _)) => {
-                *reply = keys.read_reply(&call, seed, &mut 0);
+                *reply = keys.read_reply_up_to(&call, seed, reply_bytes_max);
             }
             _ => unreachable!("a late answer has a placeholder of its kind"),
         }

@@ -139,6 +139,32 @@ impl Machine {
             .unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal, self.level)))
     }
 
+    /// As `read_reply`. A reply above the request limit must also be within `bytes_max`.
+    pub(in crate::shard::machine) fn read_reply_up_to(
+        &self,
+        call: &Call,
+        seed: u64,
+        bytes_max: usize,
+    ) -> PackedResp {
+        let limits = self.read_limits(call);
+        let reply_bytes = bytes_max.max(self.request_limits().reply_bytes).min(limits.reply_bytes);
+        let error = match self.read_within(
+            RequestLimits { reply_bytes, ..limits },
+            call,
+            seed,
+            &mut 0,
+        ) {
+            Ok(packed) => return packed,
+            Err(Refusal::ReplyTooLarge { .. }) if reply_bytes < limits.reply_bytes => {
+                RespValue::error(format!(
+                    "ERR reply: the node has memory for {reply_bytes} bytes (memory.process_max); ask for fewer elements"
+                ))
+            }
+            Err(refusal) => limit_error(refusal, self.level),
+        };
+        PackedResp::new(&error)
+    }
+
     /// As `read_reply`, within the budget of an ordinary entry. A larger read leaves a late answer, and its reply here is a
     /// placeholder.
     pub(in crate::shard::machine) fn read_briefly(

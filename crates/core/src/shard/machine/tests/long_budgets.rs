@@ -151,6 +151,25 @@ fn a_large_read_finishes_later_on_the_state_that_it_met() {
 }
 
 #[test]
+fn a_read_above_the_request_limit_needs_the_memory_of_its_node() {
+    let mut machine = shard();
+    let mut eviction = machine.eviction();
+    eviction.sizes =
+        crate::types::SizeLimits { node_bytes: 0, value_bytes: 1 << 20, request_bytes: 2 << 20 };
+    machine.order.configure(eviction);
+    for (line, bytes_max, fits) in [
+        ("lrange k 0 -1", 4_000_000, true),
+        ("lrange k 0 -1", 2_600_000, false),
+        ("lrange k 0 24", 2_600_000, true),
+    ] {
+        let mut late = Vec::new();
+        let mut answers = machine.read_all_lazily(&[read(line)], 0, |_| {}, &mut late).unwrap();
+        late.remove(0).finish_within(&mut answers, bytes_max);
+        assert_eq!(answers[0].payload_bytes() > 2_000_000, fits, "{line} within {bytes_max}");
+    }
+}
+
+#[test]
 fn a_scan_fails_under_any_limit_if_it_cannot_try_a_match() {
     let mut machine = shard();
     redis(&mut machine, &format!("sadd s {}", "v".repeat(200_000)));
