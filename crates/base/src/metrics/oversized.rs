@@ -20,7 +20,7 @@ const WARNING_TIME: Duration = Duration::from_secs(15 * 60);
 const SEARCHED_CHARS_MAX: usize = 512;
 
 /// The values of the label `limit`.
-const SETTINGS: [&str; 17] = [
+const SETTINGS: [&str; 16] = [
     "limits.key_max",
     "limits.value_max",
     "limits.request_max",
@@ -32,7 +32,6 @@ const SETTINGS: [&str; 17] = [
     "limits.script_size_max",
     "limits.script_writes_max",
     "cluster.maxmemory",
-    "memory.process_max",
     "clients.message_max",
     "resp.command.arguments_max",
     "resp.command.bulk_max",
@@ -41,11 +40,13 @@ const SETTINGS: [&str; 17] = [
 ];
 
 /// Errors that name several settings, or keep the text of Redis or of level 2.
-const PHRASES: [(&str, &str); 5] = [
+const PHRASES: [(&str, &str); 6] = [
     ("(proto-max-bulk-len)", "limits.value_max"),
     ("value: the cache entry takes", "cluster.maxmemory"),
     ("the replies of the transaction take", "limits.reads_reply_size_max"),
     ("reply: takes more than", "limits.request_max"),
+    // Not among `SETTINGS`: the other errors that name it are transient.
+    ("reply: the node has memory for", "memory.process_max"),
     ("work: the command touches", "limits.request_max"),
 ];
 
@@ -68,7 +69,7 @@ pub struct OversizedRequests {
 impl OversizedRequests {
     pub(super) fn new(counts: IntCounterVec) -> Self {
         // An alert sees the first refusal only if its series exists before.
-        for setting in SETTINGS {
+        for setting in SETTINGS.into_iter().chain(PHRASES.map(|(_, setting)| setting)) {
             counts.with_label_values(&[setting]).inc_by(0);
         }
         OversizedRequests { counts, log: LogLimit::new(LOG_INTERVAL), last: Mutex::default() }
