@@ -52,7 +52,7 @@ impl Machine {
         // A command may ask for any length.
         let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
         let bytes_max = match value_len > VALUE_BYTES_MAX {
-            true if self.level >= Level::THREE => self.paged_bytes_max(key.len()),
+            true if self.level >= Level::THREE => self.paged_bytes_max(key.len(), value_len),
             true => return Some(Refusal::TooLarge { bytes, bytes_max: self.storable_bytes() }),
             false => self.storable_bytes(),
         };
@@ -62,8 +62,10 @@ impl Machine {
 
     /// Logical bytes of the largest entry with a paged string. Like a collection, it cannot spill to the disk tier.
     #[cold]
-    fn paged_bytes_max(&self, key_len: usize) -> u64 {
-        let of_request = logical_bytes(key_len + self.request_limits().value_bytes);
+    fn paged_bytes_max(&self, key_len: usize, value_len: usize) -> u64 {
+        let value_max = self.request_limits().value_bytes;
+        // Logical sizes are rounded, so a value just above the limit may have the size of one at the limit.
+        let of_request = logical_bytes(key_len + value_max) - u64::from(value_len > value_max);
         of_request.min(self.storable_bytes()).min(self.collection_bytes_max())
     }
 

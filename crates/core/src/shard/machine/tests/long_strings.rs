@@ -107,6 +107,9 @@ fn only_level_3_has_long_strings() {
     assert_eq!(redis(&mut machine, "bitop not n k"), Integer(1_250_001));
     assert_eq!(redis(&mut machine, "bitcount n"), Integer(10_000_007));
     assert_eq!(machine.unspillable_bytes(), machine.bytes());
+    let value_max = machine.request_limits().value_bytes;
+    assert_eq!(machine.too_large(b"k", value_max), None);
+    assert!(machine.too_large(b"k", value_max + 1).is_some(), "the limit is exact");
 }
 
 #[test]
