@@ -30,7 +30,8 @@ impl RespConnection {
     /// Fits the reservation to what the connection holds and awaits. Without the memory, drops those commands: each gets
     /// an error, and the connection stays open.
     pub(super) async fn reserve_input(&mut self) {
-        if self.partial_bytes() + self.batch_bytes > HEAVY_BYTES_MIN {
+        let steps_bytes = self.parser.argument_count() * STEP_BYTES;
+        if self.partial_bytes() + steps_bytes + self.batch_bytes > HEAVY_BYTES_MIN {
             heavy_polls::enter().await;
         } else {
             heavy_polls::leave();
