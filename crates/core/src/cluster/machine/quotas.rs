@@ -70,11 +70,6 @@ impl ClusterMachine {
         let table = &mut self.state.table;
         table.reduce_quotas();
         let (step, largest) = (table.quota_step(), table.quota_max());
-        let want = |(shard, placement): (&ShardId, &ShardPlacement)| {
-            let quota = placement.quota;
-            let may = quota.wants && quota.is_in_force() && quota.bytes_max + step <= largest;
-            may.then_some((quota.bytes_max, *shard))
-        };
         if !table.wants_memory() && table.memory.claims.is_empty() {
             return;
         }
@@ -87,6 +82,11 @@ impl ClusterMachine {
         let mut soon = table.free(soon);
         // Nodes whose memory a claim, or a shard with a smaller quota, is waiting for.
         let mut reserved = table.serve_claims(&mut free, &mut soon);
+        let want = |(shard, placement): (&ShardId, &ShardPlacement)| {
+            let quota = placement.quota;
+            let may = quota.wants && quota.is_in_force() && quota.bytes_max + step <= largest;
+            may.then(|| (table.quota_beside_key(*shard), *shard))
+        };
         let want: BTreeSet<(u64, ShardId)> = table.shards.iter().filter_map(want).collect();
         for (_, shard) in want {
             let nodes = table.shards[&shard].nodes();
@@ -193,20 +193,22 @@ impl RoutingTable {
         true
     }
 
+    /// What fairness compares. Grants and donors must use the same measure, or a donor would get its step back.
+    fn quota_beside_key(&self, shard: ShardId) -> u64 {
+        self.shards[&shard].quota.bytes_max.saturating_sub(self.claim_of(shard).key_bytes)
+    }
+
     /// The shard that gives memory on `node` to `to`. A donor that must evict keeps at least as much as `to` gets,
     /// beside their largest keys.
     fn donor(&self, to: ShardId, node: NodeId, but: &BTreeSet<ShardId>) -> Option<ShardId> {
         let step = self.quota_step();
-        let beside_key = |shard: ShardId| {
-            self.shards[&shard].quota.bytes_max.saturating_sub(self.claim_of(shard).key_bytes)
-        };
-        let keeps = beside_key(to) + step;
+        let keeps = self.quota_beside_key(to) + step;
         let evicts = self.evicts_any_key();
         self.best_donor(node, keeps, |shard, placement| {
             let is_other = shard != to && !but.contains(&shard);
             // A shard that cannot evict would keep the memory, and the node would exceed its budget.
-            let frees =
-                (evicts && beside_key(shard) >= keeps + step) || placement.quota.spare >= step;
+            let frees = (evicts && self.quota_beside_key(shard) >= keeps + step)
+                || placement.quota.spare >= step;
             is_other && frees && !placement.waits && placement.quota.is_in_force()
         })
     }

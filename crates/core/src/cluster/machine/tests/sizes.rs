@@ -124,6 +124,7 @@ fn a_key_outranks_fairness_and_yields_only_to_a_newer_key() {
         assert!(usable_mib(&cluster, 0) >= 78);
     }
     assert_eq!(usable_mib(&cluster, 0), 81, "its small keys get an equal part of the rest");
+    assert!(cluster.machine.table().shards.values().all(|of| of.quota.is_in_force()), "they rest");
     for (key_mib, left_mib) in [(10, 78), (30, 58)] {
         claim(&mut cluster, 1, key_mib, 0);
         (0..3).for_each(|_| confirm(&mut cluster, 0));
