@@ -30,7 +30,7 @@ def repeat(ports: list[int], exchanges: list[tuple[bytes, bytes]], pace_s: float
     times: list[float] = []
     for client, exchange in cycle([(client, exchange) for client in clients for exchange in exchanges]):
         due = began + pace_s * len(times) if pace_s else time.monotonic()
-        if due > began + RUN_S:
+        if time.monotonic() > began + RUN_S:
             break
         time.sleep(max(due - time.monotonic(), 0))
         client.expect(*exchange)

@@ -429,11 +429,10 @@ fn send(
     let batch = links.batches.fetch_add(1, Ordering::Relaxed);
     let (sent_at, (epoch, has_timing)) = (now(), links.epoch_and_timing());
     let count = operation_count(&sent);
-    let mut operations = match lane.1 {
+    let operations = match lane.1 {
         None => Operations::Writes(Vec::with_capacity(count)),
         Some(consistency) => Operations::Reads { consistency, queries: Vec::with_capacity(count) },
     };
-    sent.iter_mut().for_each(|outgoing| outgoing.payload.add_to(&mut operations));
     let spans = sent.iter().filter_map(|outgoing| outgoing.span.as_deref().copied());
     let request = Request {
         epoch,
@@ -449,17 +448,19 @@ fn send(
     let span = tracing::debug_span!(
         "forward", origin = %links.node, %to, group = %lane.0, batch, operations = count
     );
-    // Queued here, before the future is polled, so frames leave in the order they were made.
-    let call = if lane.2 == LaneKind::Large {
+    if lane.2 == LaneKind::Large {
         let transport = Arc::clone(&links.transport);
         let call = async move {
-            let frame = heavy::run(move || request.encode()).await;
-            transport.call(to, lane.0, FrameKind::Forward, frame, deadline).await
+            let (frame, sent) = heavy::run(move || (encode(request, &mut sent), sent)).await;
+            let call = transport.call(to, lane.0, FrameKind::Forward, frame, deadline);
+            CompletedFrame { lane, long_bytes, sent, sent_at, answer: response_of(call).await }
         };
-        call.boxed()
-    } else {
+        return call.instrument(span).boxed();
+    }
+    // Queued here, before the future is polled, so frames leave in the order they were made.
+    let call = {
         let _entered = span.enter();
-        links.transport.call(to, lane.0, FrameKind::Forward, request.encode(), deadline)
+        links.transport.call(to, lane.0, FrameKind::Forward, encode(request, &mut sent), deadline)
     };
     Box::pin(
         async move {
@@ -467,6 +468,12 @@ fn send(
         }
         .instrument(span),
     )
+}
+
+/// Adds the operations to `request`. That copies every step of a transaction.
+fn encode(mut request: Request, sent: &mut [Outgoing]) -> Bytes {
+    sent.iter_mut().for_each(|outgoing| outgoing.payload.add_to(&mut request.operations));
+    request.encode()
 }
 
 async fn response_of(call: BoxFuture<'static, Result<Bytes, transport::Error>>) -> FrameResult {
