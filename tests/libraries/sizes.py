@@ -127,12 +127,12 @@ def trim(target, key, scale):
 
 
 def maxmemory(target, key, scale):
-    """One value fits, and then one queue takes 70 % of the cache."""
+    """One value fits, and then a queue with 65 % of the cache as payload. With its overhead, that is 77 %."""
     client, value = redis.Redis.from_url(url(target)), os.urandom(300_000 * scale)
     client.config_set("maxmemory", f"{100 * scale}mb")
     client.set(key, value)
     assert client.getdel(key) == value
-    for pushes in range(1, 700 * scale + 1):
+    for pushes in range(1, 650 * scale + 1):
         equal(client.rpush(key, *[value[:1_048]] * 100), 100 * pushes)
 
 
