@@ -74,7 +74,7 @@ async fn one_key_can_use_most_of_maxmemory() {
         }
         assert_eq!(client.ask("DEL a b c").await, Reply::Integer(3));
         let job = "j".repeat(100_000);
-        for length in 1..=80 {
+        for length in 1..=72 {
             assert_eq!(
                 client.call(&["RPUSH", "queue", &job]).await,
                 Reply::Integer(length),

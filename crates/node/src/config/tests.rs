@@ -151,7 +151,7 @@ fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
     let expected = [
         "durability is \"tape\", not one of memory, wal, wal-async (from node.toml)",
         "limits.value_max is \"1 floppy\", which is not a size such as 64MiB, 512mb or 1G; \
-         1B to 1MiB is allowed (from node.toml)",
+         1B to 512MiB is allowed (from node.toml)",
         "listen.grpc is \"here\", not an address such as \"127.0.0.1:8080\" (from node.toml)",
         "node.zone is 1.5, not a string (from node.toml)",
         "raft.batches_in_flight is \"many\", not a whole number; 1 to 64 is allowed (from node.toml)",

@@ -179,7 +179,9 @@ fn variables_of_kubernetes_and_compose_are_not_warned_of() {
         // What the image and the compose file set.
         ("RAFTCACHE_LISTEN__GRPC", "0.0.0.0:8080"),
         ("RAFTCACHE_ADVERTISE__GRPC", "127.0.0.1:8080"),
-        ("RAFTCACHE_CLUSTER__SHARD_SIZE_MAX", "160MiB"),
+        ("RAFTCACHE_CLUSTER__MAXMEMORY", "100mb"),
+        ("RAFTCACHE_CLUSTER__EVICTION", "allkeys-lru"),
+        ("RAFTCACHE_CLUSTER__SHARD_SIZE_MAX", "0B"),
     ];
     let used = include_str!("../../../../../docker-compose.yml").split("${").skip(1);
     let used = used.filter_map(|rest| rest.split_once('}')?.0.split_once(":-"));
