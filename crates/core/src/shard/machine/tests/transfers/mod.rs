@@ -134,7 +134,15 @@ fn level_3() -> MachineConfig {
 /// Runs a command in which `HUGE` stands for an element that no page holds.
 fn must_huge(machine: &mut Machine, line: &str) {
     let huge: String = (0..1_700).map(|n| format!("{n:01000}")).collect();
-    machine.as_long(|machine| must(machine, &line.replace("HUGE", &huge)));
+    // The planner of the tests takes no long argument.
+    let mut command = super::pinned_replies::request(0, line).command;
+    let Command::Call(call) = &mut command else { panic!("{line} is no call") };
+    for arg in call.args.iter_mut().filter(|arg| arg.starts_with(b"HUGE")) {
+        *arg = [huge.as_bytes(), &arg[..]].concat().into();
+    }
+    let reply = machine.as_long(|machine| run(machine, command));
+    let Reply::Resp(reply) = reply else { panic!("{line}: {reply:?}") };
+    assert!(!matches!(reply.unpack(), RespValue::Error(_)), "{line}: {:?}", reply.unpack());
 }
 
 /// A key of each family with such an element.
