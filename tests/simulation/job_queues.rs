@@ -127,7 +127,11 @@ impl Worker {
     async fn push(&mut self, queue: u64) {
         let value = i64::from(self.client.id) * 1_000_000 + self.client.writes as i64;
         // A wide element gives the list its large form. The replies of a few make a node acknowledge them.
-        let wide = if queue.is_multiple_of(2) { 12_000 } else { 600 };
+        let wide = if queue.is_multiple_of(2) {
+            raftcache_core::testing::tiny::or(12_000, 1_200)
+        } else {
+            600
+        };
         let width = [1, 40, wide][self.client.below(3) as usize];
         let line = format!("rpush {} {value:0width$}", key(queue));
         self.send((queue, &line, Via::Alone), |_| Some(QueueStep::Push(value))).await;

@@ -32,7 +32,7 @@ const RUN: u8 = 5;
 
 /// Bytes of commands in one part.
 pub fn part_bytes() -> usize {
-    tiny::or(BATCH_BYTES_MAX, 48)
+    tiny::or(BATCH_BYTES_MAX, 128)
 }
 
 /// Whether writes of this size, by `write_bytes` and `positions`, are too large for one entry.

@@ -85,8 +85,8 @@ async fn small_writes_and_scripts_pass_between_parts() {
         assert!(matches!(replies[..], [Reply::Resp(_)]), "{replies:?}");
         assert_eq!(length(&leader, "large").await, Some(5));
     };
-    tokio::join!(leader.write(value(20_000), soon()), small).0.unwrap();
-    assert_eq!(length(&leader, "large").await, Some(20_000));
+    tokio::join!(leader.write(value(50_000), soon()), small).0.unwrap();
+    assert_eq!(length(&leader, "large").await, Some(50_000));
 }
 
 #[tokio::test(start_paused = true)]
@@ -99,7 +99,7 @@ async fn a_deposed_leader_rejects_its_unit_and_the_next_term_drops_the_parts() {
         let (_, next) = cluster.leader(&[node]).await;
         assert_eq!((length(&next, "large").await, assembled(&next)), (None, 0));
     };
-    let write = leader.write(value(20_000), now() + Duration::from_secs(60));
+    let write = leader.write(value(50_000), now() + Duration::from_secs(60));
     let error = tokio::join!(write, isolate).0.unwrap_err();
     assert!(matches!(error.reason, Reason::NotLeader { .. }), "{error}");
     let progress = leader.replica().progress();
@@ -110,7 +110,7 @@ async fn a_deposed_leader_rejects_its_unit_and_the_next_term_drops_the_parts() {
 async fn the_parts_of_a_caller_that_left_are_cancelled() {
     let _tiny = tiny::enable();
     let (cluster, _, leader) = start(Level::THREE).await;
-    let error = leader.write(value(20_000), now() + Duration::from_millis(50)).await.unwrap_err();
+    let error = leader.write(value(50_000), now() + Duration::from_millis(50)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Rejected);
     assert!(assembled(&leader) > 0);
     cluster
@@ -129,7 +129,7 @@ async fn a_large_result_of_a_script_waits_for_the_assembly_and_is_applied_once()
         assert!(matches!(replies[..], [Reply::Resp(_)]), "{replies:?}");
     };
     append().await;
-    tokio::join!(biased; leader.write(value(5_000), soon()), append()).0.unwrap();
+    tokio::join!(biased; leader.write(value(12_000), soon()), append()).0.unwrap();
     assert_eq!(length(&leader, "a").await, Some(2 * 999));
     cluster.wait_equal().await;
     assert_eq!(probe::take()[&Probe::PartsRun], 3 * 3);
