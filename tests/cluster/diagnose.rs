@@ -114,7 +114,12 @@ async fn the_doctor_finds_mistakes_before_and_after_the_start() {
         ("", 0, "WARNING peers seed"),
         ("CLUSTER__REPLICAS=2 ", 1, "ERROR settings cluster.replicas"),
         ("AUTH__PASSWORD_FILE=absent ", 1, "ERROR settings auth.password_file"),
-        ("MEMORY__PROCESS_MAX=256MiB ", 0, "WARNING memory the limit is 256MiB"),
+        ("MEMORY__PROCESS_MAX=256MiB ", 0, "limits.request_max is 8MiB"),
+        (
+            "MEMORY__PROCESS_MAX=256MiB CLUSTER__MAXMEMORY=100mb ",
+            0,
+            "WARNING memory the limit is 256MiB",
+        ),
         ("NODE__DATA_DIR=node1.toml/data ", 1, "ERROR disk cannot write in node1.toml"),
         ("TLS__CERT=node.crt TLS__KEY=ca.key ", 1, "ERROR certificates tls.key"),
         (
