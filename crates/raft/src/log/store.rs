@@ -50,6 +50,8 @@ struct LogShared {
     /// Wakes the replication streams, which `grew` with its one waiter does not.
     appended: Notify,
     shrank: Arc<Notify>,
+    /// The one waiter that `shrank` wakes passes it on to the others.
+    shrank_relayed: Notify,
     timer: Arc<EntryTimer>,
 }
 
@@ -98,6 +100,7 @@ impl LogStore {
             grown_bytes: AtomicU64::new(0),
             appended: Notify::new(),
             shrank: Arc::default(),
+            shrank_relayed: Notify::new(),
         };
         LogStore { shared: Arc::new(shared) }
     }
@@ -267,11 +270,13 @@ impl LogStore {
         }
     }
 
-    /// Waits until entries were dropped after this call, or since the last such wait. For one waiter.
+    /// Waits until entries were dropped after this call, or since the last such wait.
     pub async fn shrunk(&self) {
-        self.shared.shrank.notified().await;
-        // The batcher and a writer of parts may both wait.
-        self.shared.shrank.notify_waiters();
+        tokio::select! {
+            biased;
+            () = self.shared.shrank.notified() => self.shared.shrank_relayed.notify_waiters(),
+            () = self.shared.shrank_relayed.notified() => {}
+        }
     }
 
     /// Highest index to purge so that at most `bytes_max` bytes of entries remain. Searches from the nearer end,

@@ -221,3 +221,21 @@ async fn a_log_that_cannot_spill_is_purged() {
         cluster.wait_equal().await;
     }
 }
+
+/// The batcher and a writer of parts both wait for a full log, and must not keep waking each other.
+#[tokio::test]
+async fn a_log_that_shrinks_wakes_each_waiter_once() {
+    use futures_util::FutureExt as _;
+
+    let disks = Disks::new().await;
+    let log = disks.open().await.unwrap();
+    let mut waiters = [Box::pin(log.shrunk()), Box::pin(log.shrunk())];
+    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+    log.clone().truncate_after(None).await.unwrap();
+    for waiter in &mut waiters {
+        assert!(waiter.as_mut().now_or_never().is_some());
+        *waiter = Box::pin(log.shrunk());
+        assert!(waiter.as_mut().now_or_never().is_none());
+    }
+    assert!(waiters.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
+}
