@@ -137,7 +137,8 @@ fn must_huge(machine: &mut Machine, line: &str) {
     // The planner of the tests takes no long argument.
     let mut command = super::pinned_replies::request(0, line).command;
     let Command::Call(call) = &mut command else { panic!("{line} is no call") };
-    for arg in call.args.iter_mut().filter(|arg| arg.starts_with(b"HUGE")) {
+    let args = &mut std::sync::Arc::make_mut(call).args;
+    for arg in args.iter_mut().filter(|arg| arg.starts_with(b"HUGE")) {
         *arg = [huge.as_bytes(), &arg[..]].concat().into();
     }
     let reply = machine.as_long(|machine| run(machine, command));
