@@ -72,7 +72,7 @@ pub(crate) fn fitted(config: &Config) -> Config {
         }
     };
     // With a tier, the values always fill their share.
-    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 16) };
+    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 8) };
     fit("clients.replies_size_max", &mut config.clients.replies_size_max, replies_share);
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
@@ -208,6 +208,7 @@ mod tests {
         let fitted = fitted(&config);
         assert_eq!(fitted.clients.replies_size_max, 100 << 20);
         assert_eq!(fitted.resp.buffers_size_max, 25 << 20);
+        assert_eq!(fitted.raft.feed_ring_size, (50 << 20) / 6);
         (config.tier.dir, config.cluster.shards) = ("/tier".into(), 5);
         let tiered = super::fitted(&config);
         assert_eq!(tiered.clients.replies_size_max, 50 << 20);

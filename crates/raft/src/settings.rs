@@ -79,7 +79,7 @@ section! {
         #[serde(with = "time")]
         queue_delay_interval: Duration = time::ms(100), time::ms(1)..=time::secs(60);
         /// Recent changes, with their values, that each replica of a watched shard keeps in memory. A
-        /// [watch](docs/guide/watch.md) or a follower cluster that falls further behind must resync. Capped at 1/16 of
+        /// [watch](docs/guide/watch.md) or a follower cluster that falls further behind must resync. Capped at 1/8 of
         /// `memory.process_max`, divided by `cluster.shards`.
         #[serde(with = "size")]
         feed_ring_size: usize = limits::FEED_RING_BYTES_DEFAULT, 1 << 10..=1 << 40;
