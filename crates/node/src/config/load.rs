@@ -177,6 +177,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     }
     warnings.extend(otel::choose_transport(&mut config.tracing, &sources.env));
     warnings.extend(config.warnings());
+    warnings.extend(config.following_warnings(|key| value_sources.contains_key(key)));
     Ok(Loaded { config, warnings, value_sources })
 }
 

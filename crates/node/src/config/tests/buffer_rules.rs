@@ -14,3 +14,12 @@ fn a_size_that_fitted_the_small_limits_is_still_valid() {
     }
     loaded(vec![set("resp.buffers_size_max", "16MiB")]);
 }
+
+#[test]
+fn a_given_limit_that_follows_the_request_limit_is_warned_of() {
+    for (size, count) in [("128MiB", 1), ("127MiB", 0)] {
+        let flags =
+            vec![set("limits.request_max", "256MiB"), set("limits.transaction_size_max", size)];
+        assert_eq!(loaded(flags).warnings.len(), count, "{size}");
+    }
+}
