@@ -119,10 +119,13 @@ impl From<EvictionConfig> for SetEviction {
 }
 
 impl RoutingTable {
-    /// The limits on one request. The shards follow through their logs.
+    /// The limits on one request. A reply has the shards' limit, because it may hold what a larger request has stored.
     #[inline]
     pub fn request_limits(&self) -> RequestLimits {
-        self.eviction.sizes.request_limits().at(self.level)
+        let (value_bytes, request_bytes) = (self.memory.value_bytes, self.memory.request_bytes);
+        let current = SizeLimits { node_bytes: 0, value_bytes, request_bytes }.request_limits();
+        let reply_bytes = current.reply_bytes.max(self.eviction.sizes.request_bytes as usize);
+        RequestLimits { reply_bytes, ..current }.at(self.level)
     }
 
     /// The settings that `shard` shall have. Slots that move count for both of their shards.

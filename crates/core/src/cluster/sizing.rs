@@ -41,6 +41,9 @@ pub struct MemoryReports {
     pub nodes: BTreeMap<NodeId, NodeMemory>,
     /// Each with the epoch at which its key last grew.
     pub claims: BTreeMap<ShardId, (QuotaClaim, RoutingEpoch)>,
+    /// The largest value and request that every node takes now; 0 if none has reported.
+    pub value_bytes: u32,
+    pub request_bytes: u32,
 }
 
 /// The average quota with which so many replicas fill `maxmemory`.

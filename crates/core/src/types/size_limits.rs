@@ -9,7 +9,7 @@ use super::limits::QUOTA_FACTOR_MAX;
 pub struct SizeLimits {
     /// The logical bytes that the shards of one node share. One key may take most of them.
     pub node_bytes: u64,
-    /// See `RequestLimits`. Both are 0 until a node has reported its own.
+    /// The highest `RequestLimits` that the cluster has had. Both are 0 until every node has reported its own.
     pub value_bytes: u32,
     pub request_bytes: u32,
 }

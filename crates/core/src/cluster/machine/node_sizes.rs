@@ -47,8 +47,11 @@ impl RoutingTable {
         self.memory.claims.retain(|shard, _| self.shards.contains_key(shard));
         let replicas = self.most_replicas();
         if self.eviction.maxmemory > 0 && ![0, self.shards.len()].contains(&shards_before) {
+            // A new shard never shrinks the cache, even if the replicas then divide less evenly.
+            let total = self.formed.bytes_max.saturating_mul(shards_before as u64);
             let average = match self.shards.len() > shards_before {
-                true => shard_bytes_of(self.eviction.maxmemory, replicas),
+                true => shard_bytes_of(self.eviction.maxmemory, replicas)
+                    .max(total / self.shards.len() as u64),
                 false => self.shard_bytes_with(self.shards.values()),
             };
             if average != self.formed.bytes_max {
@@ -64,12 +67,22 @@ impl RoutingTable {
         if self.level < Level::THREE {
             return;
         }
-        let (reports, sizes) = (&self.memory.nodes, &mut self.eviction.sizes);
-        // Only an operator lowers it: a key that was accepted must stay movable.
+        let has_left = |node: NodeId| {
+            (self.draining.contains(&node) || self.gone.contains(&node)) && self.held_by(node) == 0
+        };
+        let nodes = self.nodes.keys().filter(|node| !has_left(**node));
+        let reports: Vec<NodeMemory> =
+            nodes.map(|node| self.memory.nodes.get(node).copied().unwrap_or_default()).collect();
+        let known = || reports.iter().filter(|of| of.request_bytes > 0);
+        self.memory.value_bytes = known().map(|of| of.value_bytes).min().unwrap_or(0);
+        self.memory.request_bytes = known().map(|of| of.request_bytes).min().unwrap_or(0);
+        // The shards' limits do not fall: they must still move, rename and pop what they have accepted.
+        let sizes = &mut self.eviction.sizes;
         sizes.node_bytes =
             sizes.node_bytes.max(self.formed.bytes_max.saturating_mul(most_replicas));
-        let known = || reports.values().filter(|of| of.request_bytes > 0);
-        sizes.value_bytes = known().map(|of| of.value_bytes).min().unwrap_or(0);
-        sizes.request_bytes = known().map(|of| of.request_bytes).min().unwrap_or(0);
+        if known().count() == reports.len() {
+            sizes.value_bytes = sizes.value_bytes.max(self.memory.value_bytes);
+            sizes.request_bytes = sizes.request_bytes.max(self.memory.request_bytes);
+        }
     }
 }

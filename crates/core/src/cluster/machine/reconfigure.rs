@@ -119,12 +119,18 @@ impl RoutingTable {
             field,
             eviction.memory_bytes_of(resized.unwrap_or(self.formed.bytes_max)),
         )?;
-        let implied =
-            resized.filter(|_| eviction.maxmemory > 0).map(|bytes| bytes * self.most_replicas());
+        let shrinks = resized.is_some_and(|bytes| bytes < self.formed.bytes_max);
+        // After nodes were added, even larger shards may not fill `maxmemory`.
+        let least = if shrinks { 0 } else { eviction.maxmemory };
+        let implied = resized
+            .filter(|_| eviction.maxmemory > 0)
+            .map(|bytes| least.max(bytes * self.most_replicas()));
         eviction.maxmemory = change.maxmemory.or(implied).unwrap_or(eviction.maxmemory);
-        if let Some(bytes) = resized {
+        if shrinks || eviction.maxmemory < self.eviction.maxmemory {
             // `settle_sizes` derives it anew.
             eviction.sizes.node_bytes = 0;
+        }
+        if let Some(bytes) = resized {
             self.scale_quotas(bytes);
         } else if eviction == self.eviction {
             return Ok(());

@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::cluster::capacity::removal_shortage;
+use crate::cluster::eviction_config::EvictionChange;
+use crate::cluster::machine::tests::moves::settle;
 use crate::cluster::sizing::{NodeMemory, QuotaClaim};
 use crate::codec::cluster_record::{decode_command, encode_command};
 use crate::types::{EvictionPolicy, RequestLimits, SizeLimits};
@@ -74,8 +76,36 @@ fn the_smallest_founder_decides_and_a_joining_node_lowers_only_the_requests() {
     let table = cluster.machine.table();
     assert_eq!((table.eviction.maxmemory, table.formed.bytes_max), (96 * MIB, 16 * MIB));
     assert_eq!(table.request_limits().request_bytes, RequestLimits::SMALL.request_bytes);
-    let wanted = table.eviction_of(ShardId(0));
-    assert_eq!(table.next_eviction_step(wanted, first.genesis.eviction.into(), 0), Some(wanted));
+    let stored = (table.eviction_of(ShardId(0)).sizes, table.request_limits().reply_bytes);
+    assert_eq!(stored, (sizes, 12 << 20), "stored elements can still be popped");
+    settle(&mut cluster);
+    cluster.done(ClusterCommand::ChangeNode(ChangeNode {
+        node: NodeId(4),
+        change: NodeChange::Drain,
+    }));
+    settle(&mut cluster);
+    assert_eq!(cluster.machine.table().request_limits().request_bytes, 12 << 20);
+    cluster.done(offer(3, 192, 0));
+    let table = cluster.machine.table();
+    let step =
+        table.next_eviction_step(table.eviction_of(ShardId(0)), first.genesis.eviction.into(), 0);
+    assert_eq!(step.map(|step| step.sizes.request_bytes), Some(24 << 20));
+}
+
+#[test]
+fn on_more_nodes_neither_a_larger_size_nor_a_new_shard_lowers_a_limit() {
+    let mut cluster = founded(EvictionPolicy::Lru);
+    (4..=6).for_each(|node| join(&mut cluster, node, 96));
+    settle(&mut cluster);
+    for shard_mib in [21, 32] {
+        let change = EvictionChange { shard_bytes: Some(shard_mib * MIB), ..Default::default() };
+        let command = Order::SetEviction(change).command(&cluster.machine.table());
+        cluster.done(command);
+        let eviction = cluster.machine.table().eviction;
+        assert_eq!([eviction.maxmemory, eviction.sizes.node_bytes], [96 * MIB; 2]);
+    }
+    cluster.done(ClusterCommand::ChangeShards(ChangeShards::Add { shards: 7 }));
+    assert_eq!(cluster.machine.table().formed.bytes_max, 6 * 32 * MIB / 7);
 }
 
 #[test]
@@ -87,7 +117,7 @@ fn an_upgraded_cluster_keeps_its_size_and_its_shards_get_the_limits_at_level_3()
         let stores = cluster.machine.table().stores();
         cluster.done(ClusterCommand::SetLevel(SetClusterLevel { level, stores }));
     }
-    cluster.done(offer(1, 96, 0));
+    (1..=3).for_each(|node| cluster.done(offer(node, 96, 0)));
     let (shard, generation) = (ShardId(0), Generation(1));
     assert_eq!(cluster.machine.table().eviction_of(shard).sizes, SizeLimits::NONE);
     cluster.done(ClusterCommand::ReportLevel(ReportLevel {
