@@ -106,10 +106,9 @@ def wordpress_options(target, key, scale):
 
 
 def members(target, key, scale):
-    client, ids = redis.Redis.from_url(url(target)), [b"%036d" % number for number in range(60_000 * scale)]
-    for first in range(0, len(ids), 60_000):
-        equal(client.sadd(key, *ids[first : first + 60_000]), 60_000)
-    assert client.smembers(key) == set(ids)
+    client, ids = redis.Redis.from_url(url(target)), {b"%036d" % number for number in range(60_000 * scale)}
+    equal(client.sadd(key, *ids), len(ids))
+    assert client.smembers(key) == ids
 
 
 def far_bit(target, key, scale):
