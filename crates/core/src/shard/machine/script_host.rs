@@ -451,7 +451,8 @@ impl<S: ScriptShell> ScriptHost for ScriptRun<'_, S> {
         if self.halt.is_some() || self.calls.is_multiple_of(CALLS_PER_POLL) {
             self.poll()?;
         }
-        let result = self.dispatch(args, read_only).and_then(|reply| self.unless_too_long(reply));
+        let result =
+            self.dispatch(args, read_only).and_then(|reply| self.unless_too_long(args, reply));
         self.halting(result)
     }
 

@@ -19,6 +19,17 @@ pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> S
     settings
 }
 
+/// Whether Redis gives the same error, so that a script may expect it. A bit offset past its limit has another error.
+fn is_too_long_for_redis(args: &[Bytes]) -> bool {
+    const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
+    let [name, _, offset, value] = args else { return false };
+    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<u64>().ok());
+    name.eq_ignore_ascii_case(b"setrange")
+        && offset.is_some_and(|offset| {
+            offset.saturating_add(value.len() as u64) > REDIS_STRING_BYTES_MAX
+        })
+}
+
 impl Machine {
     /// As `step`, on the overlay of scripts.
     ///
@@ -58,9 +69,16 @@ impl Machine {
 
 impl<S: ScriptShell> ScriptRun<'_, S> {
     /// From level 3 on, ends the script if an edit would have made a string too long.
-    pub(super) fn unless_too_long(&self, reply: RespValue) -> Result<RespValue, Refusal> {
+    pub(super) fn unless_too_long(
+        &self,
+        args: &[Bytes],
+        reply: RespValue,
+    ) -> Result<RespValue, Refusal> {
         let is_too_long = matches!(&reply, RespValue::Error(text) if text.starts_with(TOO_LONG));
-        match is_too_long && self.overlay.machine.level >= Level::THREE {
+        match is_too_long
+            && !is_too_long_for_redis(args)
+            && self.overlay.machine.level >= Level::THREE
+        {
             true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
             false => Ok(reply),
         }

@@ -201,4 +201,6 @@ fn a_value_that_is_too_long_ends_its_script() {
     assert!(matches!(replies[1], Reply::Refused(Refusal::TooLarge { .. })), "{replies:?}");
     eval(&mut machine, vec![script(3, "INCR a; SETBIT s 4000000000 1")]);
     assert_eq!(machine.keys(), 0);
+    eval(&mut machine, vec![script(4, "SETRANGE s 536870912 v; INCR a")]);
+    assert_eq!(machine.keys(), 1, "past the limit of Redis, it is an ordinary error");
 }
