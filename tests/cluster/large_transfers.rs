@@ -21,9 +21,9 @@ async fn read(client: &Client) -> [CallReply; 2] {
 async fn large_values_pass_through_a_move_a_backup_and_a_follower() {
     let _turn = half_a_turn().await;
     let start = |nodes| ProcessCluster::start(Shape { nodes, shards: 1, ..Shape::new("memory") });
-    let (source, restored, follower) = tokio::join!(start(2), start(1), start(1));
+    let (source, restored, follower) = tokio::join!(start(3), start(1), start(1));
     let client = connect(&source).await;
-    let value: String = (0..9_000).map(|n| format!("{n:01000}")).collect();
+    let value: String = (0..10_000).map(|n| format!("{n:01000}")).collect();
     call(&client, &format!("SET string {value}")).await;
     call(&client, &format!("HSET hash field {value}")).await;
     let expected = read(&client).await;
@@ -47,4 +47,8 @@ async fn large_values_pass_through_a_move_a_backup_and_a_follower() {
     catch_up(&follower).await;
     let at_follower = connect(&follower).await;
     assert!(read(&at_follower).await == expected);
+    call(&client, "APPEND string more").await;
+    call(&client, &format!("HSET hash field {value}more")).await;
+    catch_up(&follower).await;
+    assert!(read(&at_follower).await == read(&client).await);
 }
