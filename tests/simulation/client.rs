@@ -261,6 +261,7 @@ impl Client {
             arrived: now(),
             deadline,
             extension_s: 0,
+            span: Default::default(),
             trace: 0,
             budget: ReplyBudget::default(),
         };

@@ -330,6 +330,7 @@ fn a_restarted_node_waits_for_its_table_before_it_judges_the_level() {
                     arrived: now(),
                     deadline: now() + secs(10),
                     extension_s: 0,
+                    span: Default::default(),
                     trace: 0,
                     budget: Default::default(),
                 };

@@ -61,6 +61,7 @@ pub async fn ask(cluster: &Cluster, id: u64, operation: Operation) -> Result<Res
         arrived,
         deadline,
         extension_s: 0,
+        span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),
     };

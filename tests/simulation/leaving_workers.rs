@@ -59,6 +59,7 @@ async fn pop(client: &mut Client) -> Option<Vec<i64>> {
         arrived,
         deadline,
         extension_s: 0,
+        span: Default::default(),
         trace: 0,
         budget,
     };

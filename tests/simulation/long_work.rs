@@ -48,6 +48,7 @@ async fn by_default(cluster: &Cluster, id: u64, operation: Operation) -> Result<
         arrived: now(),
         deadline: now() + DEADLINE,
         extension_s: 55,
+        span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),
     };

@@ -129,6 +129,7 @@ async fn delete(cluster: &Cluster, key: u128, session: u128, sent: Sent) -> Resu
         arrived: now(),
         deadline: now() + Duration::from_secs(10),
         extension_s: 0,
+        span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),
     };

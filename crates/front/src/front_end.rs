@@ -22,7 +22,7 @@ use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{
     Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
 };
-use raftcache_service::{Demand, Execute, Operation, Request, Response, Shedder};
+use raftcache_service::{Demand, Execute, Operation, Request, Response, ShardSpan, Shedder};
 use tracing::{Instrument as _, Span};
 
 use crate::access::{Authorization, Sender};
@@ -76,6 +76,7 @@ pub struct RequestContext<'a> {
     pub client: Option<&'a dyn NamedClient>,
     /// See `Demand::continues`.
     pub continues: bool,
+    pub span: ShardSpan,
 }
 
 /// A client that may have given itself a name.
@@ -343,8 +344,16 @@ impl FrontEnd {
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
         let _spare = (bytes > MESSAGE_BYTES_MAX).then(|| Box::new(self.spare.hold(bytes)));
         let (charged, budget) = (budget, budget.clone());
-        let request =
-            Request { operation, request_id, arrived, deadline, extension_s, trace, budget };
+        let request = Request {
+            operation,
+            request_id,
+            arrived,
+            deadline,
+            extension_s,
+            span: call.span,
+            trace,
+            budget,
+        };
         let execute = self.service.execute(request);
         let mut response = if span.is_disabled() {
             execute.await?

@@ -13,7 +13,7 @@ use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::table::RoutingTable;
-pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest};
+pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{
     CallerRequestId, Error, Level, NodeId, RequestId, RequestLimits, ShardId, Slot,
@@ -38,6 +38,7 @@ pub struct Request {
     pub deadline: Instant,
     /// Seconds that the service may add to `deadline`, for a large request or long work; 0 if the caller has set it.
     pub extension_s: u16,
+    pub span: ShardSpan,
     /// The trace id that logs carry on every node; 0 if the request is not traced.
     pub trace: u128,
     /// The budget that the response is charged to.

@@ -25,8 +25,8 @@ pub(crate) fn split_request(
     level: Level,
     limits: &Limits,
 ) -> (Operation, Caller) {
-    let Request { operation, request_id, deadline, extension_s, trace, budget, .. } = request;
-    let mut caller = Caller { request_id, part: 0, deadline, extension_s, trace, budget };
+    let Request { operation, request_id, deadline, extension_s, span, trace, budget, .. } = request;
+    let mut caller = Caller { request_id, part: 0, deadline, extension_s, span, trace, budget };
     let seconds = allowance_s(&operation, bytes, limits);
     if seconds > 0 && level >= Level::THREE {
         caller.extend_by(seconds);

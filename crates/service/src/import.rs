@@ -345,6 +345,7 @@ impl<G: LocalGroup> Inner<G> {
             arrived,
             deadline,
             extension_s: 0,
+            span: Default::default(),
             trace: 0,
             budget,
         };

@@ -61,7 +61,7 @@ pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
     AccessControl, ClusterView, Configure, Execute, Messaging, Multi, Operation, Request, Response,
-    ScanRequest, Scripting,
+    ScanRequest, Scripting, ShardSpan,
 };
 pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
 pub use eviction_forecast::EvictionChanged;

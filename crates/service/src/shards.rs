@@ -20,6 +20,7 @@ use raftcache_core::types::{
 
 use crate::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use crate::acknowledger::Acknowledger;
+use crate::api::ShardSpan;
 use crate::attempts::{Attempts, RetryDecision, waits_at_leader};
 use crate::busy_shards::BusyShards;
 use crate::forward::Forwarder;
@@ -68,6 +69,7 @@ pub(crate) struct Caller {
     pub(crate) deadline: Instant,
     /// See `Request::extension_s`.
     pub(crate) extension_s: u16,
+    pub(crate) span: ShardSpan,
     pub(crate) trace: u128,
     /// The budget that the answer is charged to.
     pub(crate) budget: ReplyBudget,
@@ -76,8 +78,8 @@ pub(crate) struct Caller {
 impl Caller {
     /// The context of the node's own operations.
     pub(crate) fn internal(deadline: Instant) -> Self {
-        let budget = ReplyBudget::default();
-        Caller { request_id: None, part: 0, deadline, extension_s: 0, trace: 0, budget }
+        let (budget, span) = (ReplyBudget::default(), ShardSpan::Needed);
+        Caller { request_id: None, part: 0, deadline, extension_s: 0, span, trace: 0, budget }
     }
 }
 

@@ -31,13 +31,25 @@ pub enum Operation {
     KillScripts,
 }
 
+/// When a request on several shards takes effect at one point in time (INV-9). Below level 3 it never does.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum ShardSpan {
+    /// A cluster client: a request that cannot be split by shard is refused.
+    Never,
+    /// If it cannot be split by shard.
+    #[default]
+    Needed,
+    /// Also a flush, and a `Multi` that is not atomic, as far as it fits the limits of a transaction.
+    Whole,
+}
+
 /// Several operations as one request.
 ///
 /// Not atomic: the operations are split by shard, and the shards run concurrently. A shard's operations run in order.
 /// They are one log entry if they include a write and stay within `TRANSACTION_WORK_BYTES_MAX`. Each operation has
 /// its own result.
 ///
-/// Atomic: all keys must belong to one shard (`Reason::CrossShard` otherwise); see `types::Transaction`.
+/// Atomic: see `types::Transaction`. For keys of several shards, see [`ShardSpan`].
 #[derive(Clone, Debug, Default)]
 pub struct Multi {
     pub steps: Vec<TransactionStep>,

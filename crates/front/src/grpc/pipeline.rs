@@ -279,6 +279,7 @@ async fn answer(
         client: None,
         continues: false,
         is_default_deadline: timeout.is_none() && stream_deadline.is_none(),
+        span: Default::default(),
     };
     let operation = request.operation.ok_or_else(|| {
         validate::invalid("operation", "is missing, or of a kind that this node does not know")

@@ -139,6 +139,7 @@ impl CacheGrpc {
             client: None,
             continues: false,
             is_default_deadline: info.timeout.is_none(),
+            span: Default::default(),
             authorization: Authorization::Header(authorization(metadata.as_ref())),
             activity: info.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

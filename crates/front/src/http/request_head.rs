@@ -85,6 +85,7 @@ impl RequestHead {
             client: None,
             continues: false,
             is_default_deadline: timeout.is_none(),
+            span: Default::default(),
             authorization: Authorization::Header(authorization(self.headers())),
             activity: self.handle.as_ref().map(|handle| handle.0.as_ref()),
         }

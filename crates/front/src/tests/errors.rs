@@ -229,6 +229,7 @@ async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_servic
         client: None,
         continues: false,
         is_default_deadline: false,
+        span: Default::default(),
         activity: None,
         authorization: Default::default(),
     };

@@ -181,6 +181,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
             client: None,
             continues: false,
             is_default_deadline: false,
+            span: Default::default(),
             activity: Some(&activity),
             authorization: Default::default(),
         };

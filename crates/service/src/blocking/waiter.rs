@@ -420,6 +420,7 @@ pub async fn run_blocking(
             arrived,
             deadline,
             extension_s: 0,
+            span: Default::default(),
             trace: 0,
             budget,
         };

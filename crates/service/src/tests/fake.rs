@@ -384,6 +384,7 @@ pub(crate) fn set(key: &str, ms: u64) -> Request {
         arrived: now(),
         deadline: now() + Duration::from_millis(ms),
         extension_s: 0,
+        span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),
     }
@@ -400,6 +401,7 @@ pub(crate) fn get(key: &str, consistency: Consistency, ms: u64) -> Request {
         arrived: now(),
         deadline: now() + Duration::from_millis(ms),
         extension_s: 0,
+        span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),
     }

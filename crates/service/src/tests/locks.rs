@@ -20,6 +20,7 @@ fn request(operation: Operation, ms: u64) -> Request {
         arrived: now(),
         deadline,
         extension_s: 0,
+        span: Default::default(),
         trace: 0,
         budget: ReplyBudget::default(),
     }

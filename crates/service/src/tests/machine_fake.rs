@@ -185,8 +185,16 @@ impl Pair {
     ) -> Result<Response, Error> {
         let (arrived, deadline) = (now(), now() + Duration::from_secs(5));
         let budget = budget.clone();
-        let request =
-            Request { operation, request_id, arrived, deadline, extension_s: 0, trace: 0, budget };
+        let request = Request {
+            operation,
+            request_id,
+            arrived,
+            deadline,
+            extension_s: 0,
+            span: Default::default(),
+            trace: 0,
+            budget,
+        };
         self.nodes[node].execute(request).await
     }
 

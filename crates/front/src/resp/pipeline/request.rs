@@ -120,6 +120,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             client: None,
             continues: false,
             is_default_deadline: true,
+            span: Default::default(),
             activity: self.activity,
             authorization: Authorization::default(),
         }
