@@ -25,6 +25,8 @@ entry foreign "$short" --nemesis all --redis-py --grpcio
 entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
 entry workers "$short" --nemesis shards,partition --workload workers --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
+entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
+entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2
 entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
 entry follower "$short" --nemesis kill --workload follower
 entry capacity "$short" --nemesis shards --workload capacity

@@ -11,7 +11,7 @@ if [[ -z "$on" ]]; then
   if docker version > /dev/null 2>&1 && "${compose[@]}" version > /dev/null 2>&1; then on=containers; else on=processes; fi
 fi
 echo "test-partition: on $on"
-run=(run --time "$PARTITION_TIME" --nemesis "partition,kill,pause" --out "$RUN_DIR/partition-$on")
+run=(run --time "$PARTITION_TIME" --workload "all,cross" --nemesis "partition,kill,pause" --out "$RUN_DIR/partition-$on")
 if [[ "$on" == processes ]]; then
   exec "$jepsen" "${run[@]}" --binary "$binary" ${WITH_TLS:+--tls}
 fi

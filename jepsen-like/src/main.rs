@@ -78,7 +78,8 @@ struct RunArgs {
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
-    /// that is started here. Nor is `workers`, which needs level 3, or `follower`, which starts a second cluster.
+    /// that is started here. Nor is `workers`, which needs level 3, or `follower`, which starts a second cluster. `cross` means the four
+    /// workloads `cross-*`, which need level 3 and `resp.cross_shard = "atomic"`; `all,cross` means both sets.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where
@@ -209,8 +210,13 @@ fn nemeses(text: &str) -> Result<Several<Nemesis>, String> {
 
 /// `all` are those that go together.
 fn workloads(text: &str) -> Result<Several<Kind>, String> {
-    let usual = || Several(Kind::ALL.into_iter().filter(|kind| kind.is_usual()).collect());
-    if text == "all" { Ok(usual()) } else { several(text) }
+    let is_meant: fn(&Kind) -> bool = match text {
+        "all" => |kind| kind.is_usual(),
+        "cross" => |kind| kind.spans_shards(),
+        "all,cross" => |kind| kind.is_usual() || kind.spans_shards(),
+        _ => return several(text),
+    };
+    Ok(Several(Kind::ALL.into_iter().filter(is_meant).collect()))
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
@@ -344,7 +350,7 @@ impl RunArgs {
         }
         if workloads.is_empty() && !self.workload.0.is_empty() {
             return Err(
-                "--workload: list, queue and watch go with neither --no-scripts nor an upgrade from level 1"
+                "--workload: list, queue, watch and cross go with neither --no-scripts nor an upgrade from level 1"
                     .to_owned(),
             );
         }

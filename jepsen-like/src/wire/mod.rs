@@ -214,7 +214,7 @@ impl Wire {
         each!(self, wire => wire.increment(key, by))
     }
 
-    /// Does all at one moment; all keys are of one shard.
+    /// Does all at one moment.
     pub async fn atomic(&mut self, commands: &[Command]) -> Answered<Vec<Reply>> {
         let answered = each!(self, wire => wire.atomic(commands));
         if commands.iter().all(Command::reads) {

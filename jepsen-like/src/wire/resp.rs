@@ -253,6 +253,33 @@ impl Resp {
         Ok(self.transaction(vec![cmd("SET").arg(key).arg(value).take()]).await?.is_some())
     }
 
+    /// `MGET` of numbers. An absent key counts as 0.
+    pub async fn get_numbers(&mut self, keys: &[String]) -> Answered<Vec<i64>> {
+        let parse = |value| text(value).as_deref().map_or(0, crate::workloads::number);
+        match self.one(cmd("MGET").arg(keys).take()).await.map_err(Failure::of_read)? {
+            Value::Array(values) => Ok(values.into_iter().map(parse).collect()),
+            other => Err(Failure::rejected(format!("MGET answered {other:?}"))),
+        }
+    }
+
+    /// Adds to numbers by reading and setting them under `WATCH`. Returns the sums.
+    pub async fn add_watched(&mut self, keys: &[String], deltas: &[i64]) -> Answered<Vec<i64>> {
+        self.one(cmd("WATCH").arg(keys).take()).await.map_err(Failure::of_read)?;
+        let (mut sums, mut set) = (self.get_numbers(keys).await?, cmd("MSET"));
+        for ((key, sum), delta) in keys.iter().zip(&mut sums).zip(deltas) {
+            *sum = sum.saturating_add(*delta);
+            set.arg(key).arg(*sum);
+        }
+        self.transaction(vec![set]).await?.map(|_| sums).ok_or_else(|| Failure::rejected("aborted"))
+    }
+
+    /// Sends writes together, without a transaction. If one fails, the others may have been applied.
+    pub async fn pipeline(&mut self, commands: &[Vec<String>]) -> Answered<()> {
+        let commands = commands.iter().map(|words| Cmd::new().arg(words).take()).collect();
+        let failed = self.exchange(commands).await?.into_iter().find_map(Result::err);
+        failed.map_or(Ok(()), |failure| Err(Failure::unknown(failure.reason)))
+    }
+
     /// Nothing, if what was watched has changed.
     async fn transaction(&mut self, commands: Vec<Cmd>) -> Answered<Option<Vec<Value>>> {
         let mut all = vec![cmd("MULTI")];

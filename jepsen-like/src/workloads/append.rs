@@ -1,6 +1,6 @@
-//! Transactions over three lists of one shard: each part appends an element or reads a list. All of a
+//! Transactions over three lists: each part appends an element or reads a list. All of a
 //! transaction happens at one moment, and real time is kept (strictly serializable). The workload `append` keeps a list in
-//! a string, and `list` in a Redis list.
+//! a string, and `list` in a Redis list. `cross-list` has both forms and no hash tags (INV-9).
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -9,7 +9,7 @@ use super::{Caller, Keys, Kind, Values, Workload, elements, number};
 use crate::check::cycles::{self, Part, Transaction};
 use crate::check::{Verdict, judge};
 use crate::history::{Error, History};
-use crate::wire::{Answered, Command, Reply, Wire};
+use crate::wire::{Answered, Command, Reply};
 
 /// Lists of a group.
 const LISTS: u32 = 3;
@@ -61,8 +61,9 @@ impl Clients {
 
     async fn transact(&self, caller: &mut Caller, group: &str, ops: &[Op]) {
         let call = caller.begin(group, &ops);
-        let lists = match self.kind {
-            Kind::List => on_lists(&mut caller.wire, group, ops).await,
+        let is_even = group.ends_with(['0', '2', '4', '6', '8']);
+        let lists = match (self.kind, is_even) {
+            (Kind::List, _) | (Kind::CrossList, true) => on_lists(caller, group, ops).await,
             _ => on_strings(caller, group, ops).await,
         };
         let seen = |(op, list): (&Op, Vec<i64>)| matches!(op, Op::Read(_)).then_some(list);
@@ -70,32 +71,30 @@ impl Clients {
     }
 }
 
-fn key(group: &str, list: u32) -> String {
-    format!("{{{group}}}:{list}")
-}
-
 async fn on_strings(caller: &mut Caller, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
+    let key = |at: u32| caller.kind.key(group, at);
     let command = |op: &Op| match *op {
-        Op::Append(at, element) => Command::Append(key(group, at), caller.element(element)),
-        Op::Read(at) => Command::Get(key(group, at)),
+        Op::Append(at, element) => Command::Append(key(at), caller.element(element)),
+        Op::Read(at) => Command::Get(key(at)),
     };
     let commands: Vec<Command> = ops.iter().map(command).collect();
     let list = |reply: Reply| elements(reply.text().as_deref());
     Ok(caller.wire.atomic(&commands).await?.into_iter().map(list).collect())
 }
 
-async fn on_lists(wire: &mut Wire, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
+async fn on_lists(caller: &mut Caller, group: &str, ops: &[Op]) -> Answered<Vec<Vec<i64>>> {
+    let key = |at: u32| caller.kind.key(group, at);
     let command = |op: &Op| match *op {
         Op::Append(at, element) => {
             // The first list stays small, the second changes its form half way, and the third takes several pages.
             let width = [1, 30, 300][at as usize];
-            vec!["RPUSH".to_owned(), key(group, at), format!("{element:0width$}")]
+            vec!["RPUSH".to_owned(), key(at), format!("{element:0width$}")]
         }
-        Op::Read(at) => vec!["LRANGE".to_owned(), key(group, at), "0".to_owned(), "-1".to_owned()],
+        Op::Read(at) => vec!["LRANGE".to_owned(), key(at), "0".to_owned(), "-1".to_owned()],
     };
     let commands: Vec<Vec<String>> = ops.iter().map(command).collect();
     let list = |reply: &Vec<String>| reply.iter().map(|text| number(text)).collect();
-    Ok(wire.atomic_calls(&commands).await?.iter().map(list).collect())
+    Ok(caller.wire.atomic_calls(&commands).await?.iter().map(list).collect())
 }
 
 impl Workload for Clients {
@@ -111,6 +110,10 @@ impl Workload for Clients {
             if ops.is_empty() || caller.chance(50) {
                 ops.push(Op::Read(list));
             }
+        }
+        // Operations of one shard must respect the locks of the others.
+        if self.kind.spans_shards() && caller.chance(30) {
+            ops.truncate(1);
         }
         self.transact(caller, &group, &ops).await;
     }

@@ -1,5 +1,5 @@
-//! Money that is moved between the accounts of one shard: each move is one transaction or one script, so nobody
-//! ever sees half of one, and the sum of all balances stays 0.
+//! Money that is moved between accounts: each move is one transaction or one script, so nobody
+//! ever sees half of one, and the sum of all balances stays 0. Only in `cross-bank` they are in several shards (INV-9).
 
 use porcupine_rs::Model;
 use rand::RngExt as _;
@@ -10,20 +10,20 @@ use super::{Caller, Keys, Kind, Workload, number};
 use crate::check::search::Shrink;
 use crate::check::{Finding, Search, Verdict, judge};
 use crate::history::{Error, History, Timed};
-use crate::wire::{Command, Reply, Script};
+use crate::wire::{Command, Reply, Script, Wire};
 
 /// Accounts of a bank.
-const ACCOUNTS: usize = 4;
+pub const ACCOUNTS: usize = 4;
 
 /// The target is the second key, or an argument: a key that the script does not declare.
-const MOVE: &str = "
+pub const MOVE: &str = "
     local amount, target = tonumber(ARGV[1]), KEYS[2] or ARGV[2]
     local from = tonumber(redis.call('GET', KEYS[1]) or 0) - amount
     redis.call('SET', KEYS[1], from)
     local to = tonumber(redis.call('GET', target) or 0) + amount
     redis.call('SET', target, to)
     return {from, to}";
-const READ: &str = "
+pub const READ: &str = "
     local balances = {}
     for at, key in ipairs(KEYS) do balances[at] = tonumber(redis.call('GET', key) or 0) end
     return balances";
@@ -112,9 +112,13 @@ impl Shrink for Step {
 ///
 /// # Errors
 /// As [`History::by_key`].
-pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
-    let keys = history.by_key(Kind::Bank, step)?;
-    Ok(judge(&keys, |steps| sums(steps).and(|| search.order::<Bank>(steps))))
+pub fn check(history: &History, kind: Kind, search: &Search) -> Result<Verdict, Error> {
+    Ok(judge(&history.by_key(kind, step)?, |steps| check_bank(steps, search)))
+}
+
+/// As [`check`], for one bank.
+pub fn check_bank(steps: &[Timed<Step>], search: &Search) -> Finding {
+    sums(steps).and(|| search.order::<Bank>(steps))
 }
 
 pub(super) fn sums(steps: &[Timed<Step>]) -> Finding {
@@ -129,22 +133,35 @@ pub(super) fn sums(steps: &[Timed<Step>]) -> Finding {
     Finding::Fine
 }
 
-pub(super) fn account_key(bank: &str, at: usize) -> String {
-    format!("{{{bank}}}:{at}")
+/// Reads with `MGET`, and moves with `WATCH`, `MGET` and a transaction of `MSET`.
+async fn run_optimistic(caller: &mut Caller, bank: &str, op: Op) {
+    let (kind, call) = (caller.kind, caller.begin(bank, &op));
+    let Wire::Resp(wire) = &mut caller.wire else { unreachable!("only Redis clients watch") };
+    let balances = match op {
+        Op::Move { from, to, amount } => {
+            wire.add_watched(&[from, to].map(|at| kind.key(bank, at)), &[-amount, amount]).await
+        }
+        Op::Read => {
+            let keys = Vec::from_iter((0..ACCOUNTS).map(|at| kind.key(bank, at)));
+            wire.get_numbers(&keys).await
+        }
+    };
+    call.end(&balances);
 }
 
 async fn run_script(caller: &mut Caller, bank: &str, op: Op) {
     let call = caller.begin_script(bank, &op);
     match op {
         Op::Move { from, to, amount } => {
-            let (mut keys, mut args) = (vec![account_key(bank, from)], vec![amount.to_string()]);
+            let (mut keys, mut args) =
+                (vec![caller.kind.key(bank, from)], vec![amount.to_string()]);
             let list = if caller.chance(50) { &mut keys } else { &mut args };
-            list.push(account_key(bank, to));
+            list.push(caller.kind.key(bank, to));
             let script = Script { text: MOVE, keys, args, read_only: false };
             call.end(&caller.script::<2>(&script).await);
         }
         Op::Read => {
-            let keys = (0..ACCOUNTS).map(|at| account_key(bank, at)).collect();
+            let keys = (0..ACCOUNTS).map(|at| caller.kind.key(bank, at)).collect();
             let script =
                 Script { text: READ, keys, args: Vec::new(), read_only: caller.chance(50) };
             call.end(&caller.script::<ACCOUNTS>(&script).await);
@@ -170,7 +187,7 @@ pub(super) async fn transact(
     (bank, accounts): (&str, usize),
     op: Op,
 ) -> Option<Vec<i64>> {
-    let account = |at| account_key(bank, at);
+    let account = |at: usize| caller.kind.key(bank, at);
     let commands = match op {
         Op::Move { from, to, amount } => vec![
             Command::Increment(account(from), -amount),
@@ -200,7 +217,9 @@ impl Workload for Clients {
             let to = (from + caller.random.random_range(1..ACCOUNTS)) % ACCOUNTS;
             Op::Move { from, to, amount: caller.random.random_range(1..100) }
         };
-        if caller.chooses_script(60) {
+        if caller.kind.spans_shards() && matches!(caller.wire, Wire::Resp(_)) && caller.chance(40) {
+            run_optimistic(caller, &bank, op).await;
+        } else if caller.chooses_script(60) {
             run_script(caller, &bank, op).await;
         } else {
             transact(caller, (&bank, ACCOUNTS), op).await;

@@ -136,7 +136,7 @@ pub struct Caller {
     /// Decides what it does.
     pub random: SmallRng,
     pace: Pace,
-    kind: Kind,
+    pub(super) kind: Kind,
     book: Arc<Book>,
     failures: Arc<AtomicU64>,
 }
@@ -280,8 +280,9 @@ impl Caller {
             protocol: Some(wire.protocol()),
             node: wire.node().map(str::to_owned),
             // Keys of a scan or a watch are in every shard.
-            shard: (self.book.shard_of)(key)
-                .filter(|_| !matches!(self.kind, Kind::Scan | Kind::Watch)),
+            shard: (self.book.shard_of)(key).filter(|_| {
+                !matches!(self.kind, Kind::Scan | Kind::Watch) && !self.kind.spans_shards()
+            }),
             script: false,
         };
         let (book, failures) = (Arc::clone(&self.book), Arc::clone(&self.failures));

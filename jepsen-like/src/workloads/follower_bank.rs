@@ -5,7 +5,7 @@ use rand::RngExt as _;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::bank::{Op, Step, account_key, sums, transact};
+use super::bank::{Op, Step, sums, transact};
 use super::{Caller, Kind, Workload};
 use crate::check::{Verdict, judge};
 use crate::history::{Error, History};
@@ -29,7 +29,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
 
 /// Another key in the bank's slot.
 pub fn padding_key(number: usize) -> String {
-    account_key(BANK, ACCOUNTS + number)
+    Kind::Follower.key(BANK, ACCOUNTS + number)
 }
 
 /// All balances, if the read is answered.

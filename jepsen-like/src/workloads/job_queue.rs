@@ -1,4 +1,5 @@
-//! Job queues: producers push, and consumers wait in `BLPOP` or `BLMOVE`. Each queue is drained at the end.
+//! Job queues: producers push, and consumers wait in `BLPOP` or `BLMOVE`. Each queue is drained at the end. The
+//! workload `cross-move` has only moves, to destinations without a hash tag.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -42,8 +43,8 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<QueueStep>>
 ///
 /// # Errors
 /// As [`History::by_key`].
-pub fn check(history: &History) -> Result<Verdict, Error> {
-    Ok(judge(&history.by_key(Kind::Queue, step)?, fifo::check))
+pub fn check(history: &History, kind: Kind) -> Result<Verdict, Error> {
+    Ok(judge(&history.by_key(kind, step)?, fifo::check))
 }
 
 #[derive(Debug)]
@@ -55,18 +56,16 @@ pub struct Clients {
 
 impl Clients {
     /// On keys that begin so.
-    pub fn new(name: &str) -> Clients {
+    pub fn new(name: &str, workload: Kind) -> Clients {
+        let first = if workload.spans_shards() { (Op::Move, "take") } else { (Op::Pop, "pop") };
         let keys = |(op, kind)| (op, Keys::new(&format!("{name}:{kind}"), 2, 200));
-        Clients {
-            queues: [(Op::Pop, "pop"), (Op::Move, "move")].map(keys),
-            values: Values::default(),
-        }
+        Clients { queues: [first, (Op::Move, "move")].map(keys), values: Values::default() }
     }
 }
 
 /// Returns whether it got an element.
 async fn take(caller: &mut Caller, queue: &str, op: Op, wait: &str) -> bool {
-    let destination = format!("{{{queue}}}:moved");
+    let destination = caller.kind.key(queue, "moved");
     let args: &[&str] = match op {
         Op::Move => &["BLMOVE", queue, &destination, "LEFT", "RIGHT", wait],
         _ => &["BLPOP", queue, wait],
@@ -99,7 +98,7 @@ impl Workload for Clients {
                 while take(caller, &queue, *op, DRAIN_WAIT).await {}
                 if *op == Op::Move {
                     let call = caller.begin(&queue, &Op::ReadMoved);
-                    let destination = format!("{{{queue}}}:moved");
+                    let destination = caller.kind.key(&queue, "moved");
                     let moved = caller.wire.call(&["LRANGE", &destination, "0", "-1"]).await;
                     call.end(&moved.map(|all| Vec::from_iter(all.iter().map(|text| number(text)))));
                 }

@@ -14,6 +14,7 @@ pub mod ids;
 pub mod job_queue;
 pub mod lock;
 pub mod pipelined_reads;
+pub mod pop_then_read;
 pub mod register;
 pub mod scan;
 pub mod set;
@@ -39,7 +40,7 @@ use crate::history::{Error, History};
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize, clap::ValueEnum,
 )]
-#[serde(rename_all = "snake_case")]
+#[serde(rename_all = "kebab-case")]
 pub enum Kind {
     /// Reads, writes, compare-and-set and deletes of one key.
     Register,
@@ -79,6 +80,14 @@ pub enum Kind {
     Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
+    /// As `append` and `list`, over several shards. Needs level 3, as the next three do.
+    CrossList,
+    /// As `bank`, over several shards, also with `WATCH` and `MGET`.
+    CrossBank,
+    /// As `queue`, with moves to another shard.
+    CrossMove,
+    /// A worker pops a job's id, and reads its payload in another shard.
+    CrossPop,
 }
 
 impl fmt::Display for Kind {
@@ -103,13 +112,17 @@ impl fmt::Display for Kind {
             Kind::Workers => "workers",
             Kind::Watch => "watch",
             Kind::Capacity => "capacity",
+            Kind::CrossList => "cross-list",
+            Kind::CrossBank => "cross-bank",
+            Kind::CrossMove => "cross-move",
+            Kind::CrossPop => "cross-pop",
         })
     }
 }
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 19] = [
+    pub const ALL: [Kind; 23] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -129,22 +142,41 @@ impl Kind {
         Kind::Workers,
         Kind::Watch,
         Kind::Capacity,
+        Kind::CrossList,
+        Kind::CrossBank,
+        Kind::CrossMove,
+        Kind::CrossPop,
     ];
 
     /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, `follower` starts a second
-    /// one, and `workers` needs level 3.
+    /// one, and the others need level 3.
     pub fn is_usual(self) -> bool {
-        !matches!(self, Kind::Capacity | Kind::Workers | Kind::Follower)
+        !matches!(self, Kind::Capacity | Kind::Workers | Kind::Follower) && !self.spans_shards()
+    }
+
+    /// Whether one operation has keys of several shards.
+    pub fn spans_shards(self) -> bool {
+        matches!(self, Kind::CrossList | Kind::CrossBank | Kind::CrossMove | Kind::CrossPop)
+    }
+
+    /// A key of a group. The group is its hash tag, unless the workload spans shards.
+    fn key(self, group: &str, member: impl fmt::Display) -> String {
+        if self.spans_shards() {
+            format!("{group}:{member}")
+        } else {
+            format!("{{{group}}}:{member}")
+        }
     }
 
     /// Whether it needs a cluster at level 2.
     pub fn needs_level_two(self) -> bool {
         matches!(self, Kind::List | Kind::Queue | Kind::Workers | Kind::Watch)
+            || self.spans_shards()
     }
 
     /// Whether its Redis clients send some operations as Lua scripts.
     pub fn has_scripts(self) -> bool {
-        matches!(self, Kind::Register | Kind::Counter | Kind::Bank)
+        matches!(self, Kind::Register | Kind::Counter | Kind::Bank | Kind::CrossBank)
     }
 
     /// Holds what a history has of it to its rule.
@@ -155,13 +187,14 @@ impl Kind {
         match self {
             Kind::Register => register::check(history, search),
             Kind::Set => set::check(history),
-            Kind::Append | Kind::List => append::check(history, self),
-            Kind::Queue => job_queue::check(history),
+            Kind::Append | Kind::List | Kind::CrossList => append::check(history, self),
+            Kind::Queue | Kind::CrossMove => job_queue::check(history, self),
+            Kind::CrossPop => pop_then_read::check(history),
             Kind::Workers => workers::check(history),
             Kind::Watch => watchers::check(history),
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
-            Kind::Bank => bank::check(history, search),
+            Kind::Bank | Kind::CrossBank => bank::check(history, self, search),
             Kind::Follower => follower_bank::check(history),
             Kind::Lock => lock::check(history),
             Kind::Ttl => ttl::check(history, search),
@@ -189,15 +222,18 @@ impl Kind {
         match self {
             Kind::Register => drive(register::Clients::new(&name), callers, healed).await,
             Kind::Set => drive(set::Clients::new(&name), callers, healed).await,
-            Kind::Append | Kind::List => {
+            Kind::Append | Kind::List | Kind::CrossList => {
                 drive(append::Clients::new(&name, self), callers, healed).await
             }
-            Kind::Queue => drive(job_queue::Clients::new(&name), callers, healed).await,
+            Kind::Queue | Kind::CrossMove => {
+                drive(job_queue::Clients::new(&name, self), callers, healed).await
+            }
+            Kind::CrossPop => drive(pop_then_read::Clients::new(&name), callers, healed).await,
             Kind::Workers => drive(workers::Clients::new(&name), callers, healed).await,
             Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,
-            Kind::Bank => drive(bank::Clients::new(&name), callers, healed).await,
+            Kind::Bank | Kind::CrossBank => drive(bank::Clients::new(&name), callers, healed).await,
             Kind::Follower => drive(follower_bank::Clients, callers, healed).await,
             Kind::Lock => drive(lock::Clients::new(&name), callers, healed).await,
             Kind::Ttl => drive(ttl::Clients::new(&name), callers, healed).await,
