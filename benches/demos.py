@@ -1,7 +1,6 @@
 """Demos that start three nodes, show what they measure, and remove the nodes again: docs/guide/demos.md."""
 
 import argparse
-import binascii
 import json
 import os
 import signal
@@ -14,11 +13,10 @@ from dataclasses import dataclass
 from http.client import HTTPConnection
 from typing import Any
 
-from local_cluster import LocalCluster, output, running
+from local_cluster import SLOTS, LocalCluster, output, running, slot_of
 
 NODES = (1, 2, 3)
 SHARDS = 6
-SLOTS = 16_384
 BATCH = 500
 WAIT_S = 60
 
@@ -75,11 +73,6 @@ class Session:
     def status(self, node: int = 1) -> Any:
         return self.http("GET", "/admin/cluster/status", node=node)
 
-    def owners(self, keys: list[str]) -> list[int]:
-        ranges = self.http("GET", "/admin/placement")["ranges"]
-        shards = {slot: one["shard"] for one in ranges for slot in range(one["first"], one["last"] + 1)}
-        return [shards[slot_of(key)] for key in keys]
-
     def write_keys(self, count: int) -> list[str]:
         """Each key gets its name as its value."""
         keys = [f"user:{number}" for number in range(count)]
@@ -117,11 +110,6 @@ class Session:
         return rate
 
 
-def slot_of(key: str) -> int:
-    """For a key without a hash tag."""
-    return binascii.crc_hqx(key.encode(), 0) % SLOTS
-
-
 def hot_key(session: Session) -> None:
     def listed() -> int:
         return len(session.http("GET", "/admin/hot-keys")["hot_keys"])
@@ -148,7 +136,7 @@ def hot_key(session: Session) -> None:
 def consistent_hash(session: Session) -> None:
     say(f"A key hashes to one of {SLOTS:,} slots, and a ring assigns the slots to shards. Writing 10,000 keys.")
     keys = session.write_keys(10_000)
-    before = session.owners(keys)
+    before = session.cluster.owners(keys)
     for key, shard in zip(keys[:3], before, strict=False):
         show(f"{key} -> slot {slot_of(key)} -> shard {shard}")
     session.cli("shard list")
@@ -159,7 +147,7 @@ def consistent_hash(session: Session) -> None:
     show(f"the migrations took {time.monotonic() - began:.1f} s")
     session.cli("shard list")
     say("Comparing each key's shard with its shard before, and reading the keys back.")
-    moved = sum(old != new for old, new in zip(before, session.owners(keys), strict=True))
+    moved = sum(old != new for old, new in zip(before, session.cluster.owners(keys), strict=True))
     modulo = sum(slot_of(key) % SHARDS != slot_of(key) % (SHARDS + 1) for key in keys)
     show(f"{moved / len(keys):.1%} of the keys moved; the new shard's even share is {1 / (SHARDS + 1):.1%}")
     show(f"a hash modulo the number of shards would have moved {modulo / len(keys):.1%}")
@@ -184,7 +172,7 @@ def replication(session: Session) -> None:
     show(f"written: {json.dumps(write(1))}")
     for node in NODES:
         show(f"node {node}:  {json.dumps(session.http('GET', '/cache/greeting', node=node))}")
-    [shard] = session.owners(["greeting"])
+    [shard] = session.cluster.owners(["greeting"])
     leader = group(1)["leader"]
     survivor, other = (node for node in NODES if node != leader)
     say(f"Node {leader} leads this key's shard. Killing it with SIGKILL.")

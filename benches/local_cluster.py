@@ -1,5 +1,6 @@
 """Launches raftcache processes on loopback, for the benchmarks and for the tests in Python."""
 
+import binascii
 import json
 import random
 import socket
@@ -22,6 +23,12 @@ HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PATIENCE_S = 30
 READY_S = 60
 TURN_S = 2
+SLOTS = 16_384
+
+
+def slot_of(key: str) -> int:
+    """For a key without a hash tag."""
+    return binascii.crc_hqx(key.encode(), 0) % SLOTS
 
 
 def unused_ports() -> Iterator[int]:
@@ -96,6 +103,11 @@ class LocalCluster:
     def addresses(self, listener: str) -> str:
         return ",".join(node.address[listener] for node in self.nodes)
 
+    def owners(self, keys: list[str]) -> list[int]:
+        ranges = json.loads(self.nodes[0].request("/admin/placement"))["ranges"]
+        shards = {slot: one["shard"] for one in ranges for slot in range(one["first"], one["last"] + 1)}
+        return [shards[slot_of(key)] for key in keys]
+
     def program(self, node: Node) -> list[str | Path]:
         return [self.binary]
 
@@ -160,11 +172,11 @@ def bench(binary: str, cluster: LocalCluster, *load: str, seconds: int = TURN_S)
 
 
 @contextmanager
-def running(binary: str, settings: Sequence[str] = (), client_flags: Sequence[str] = ()) -> Iterator[LocalCluster]:
-    """Three nodes with durability `memory`, once each of them reaches every shard."""
+def running(binary: str, settings: Sequence[str] = (), client_flags: Sequence[str] = (), count: int = 3) -> Iterator[LocalCluster]:
+    """Nodes with durability `memory`, once each of them reaches every shard."""
     with tempfile.TemporaryDirectory() as data, ExitStack() as stack:
         ports = unused_ports()
-        nodes = [Node(number, ports, Path(data), LISTENERS) for number in (1, 2, 3)]
+        nodes = [Node(number, ports, Path(data), LISTENERS) for number in range(1, count + 1)]
         cluster = LocalCluster(binary, nodes, ["--durability=memory", "--log-filter=error,openraft=off"], isolated=False)
         cluster.client_flags = client_flags
         cluster.settings = {key: value for key, value in (setting.split("=", 1) for setting in settings)}

@@ -52,7 +52,8 @@ def main(binary: str) -> None:
         plain, script = (statistics.median(side) for side in zip(*rounds, strict=True))
         print(f"INCR {plain:.0f}/s, script {script:.0f}/s, ratio {script / plain:.2f}")
         keys = [f"key{n}" for n in range(30)]
-        elsewhere = [key for key in keys if redis(port, "EVAL", "return 1", 2, "hot", key).startswith("CROSSSLOT")]
+        hot, *shards = cluster.owners(["hot", *keys])
+        elsewhere = [key for key, shard in zip(keys, shards, strict=True) if shard != hot]
         assert elsewhere
         for name, runaway in RUNAWAYS.items():
             slowest = max(slowest_write_ms(port, elsewhere, runaway) for _ in range(3))

@@ -208,15 +208,8 @@ fn nemeses(text: &str) -> Result<Several<Nemesis>, String> {
     if text == "all" { Ok(Several(Nemesis::USUAL.to_vec())) } else { several(text) }
 }
 
-/// `all` are those that go together.
 fn workloads(text: &str) -> Result<Several<Kind>, String> {
-    let is_meant: fn(&Kind) -> bool = match text {
-        "all" => |kind| kind.is_usual(),
-        "cross" => |kind| kind.spans_shards(),
-        "all,cross" => |kind| kind.is_usual() || kind.spans_shards(),
-        _ => return several(text),
-    };
-    Ok(Several(Kind::ALL.into_iter().filter(is_meant).collect()))
+    Kind::set_named(text).map_or_else(|| several(text), |set| Ok(Several(set)))
 }
 
 fn duration(text: &str) -> Result<Duration, String> {

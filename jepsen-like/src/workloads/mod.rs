@@ -148,6 +148,14 @@ impl Kind {
         Kind::CrossPop,
     ];
 
+    /// The workloads that `all`, `cross` or `all,cross` stands for.
+    pub fn set_named(name: &str) -> Option<Vec<Kind>> {
+        let (usual, cross) =
+            (matches!(name, "all" | "all,cross"), matches!(name, "cross" | "all,cross"));
+        let is_meant = |kind: &Kind| usual && kind.is_usual() || cross && kind.spans_shards();
+        (usual || cross).then(|| Kind::ALL.into_iter().filter(is_meant).collect())
+    }
+
     /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, `follower` starts a second
     /// one, and the others need level 3.
     pub fn is_usual(self) -> bool {
