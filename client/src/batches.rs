@@ -201,11 +201,11 @@ impl Client {
         known.end(ended.err().as_ref())
     }
 
-    /// Runs a batch as one transaction, or not at all if a watch fails. All keys, including watched ones, must belong
-    /// to one shard: give them one `{hash tag}`.
+    /// Runs a batch as one transaction, or not at all if a watch fails. The keys may belong to any shards. It is
+    /// faster if they share one `{hash tag}`.
     ///
     /// # Errors
-    /// As [`Client::set`]; `cross_shard` if the keys belong to several shards.
+    /// As [`Client::set`]; `cross_shard` if the keys belong to several shards of a cluster below level 3.
     pub async fn atomic(&self, batch: &Batch, watches: &[Watch]) -> Result<Transacted, Error> {
         let steps: Vec<&Step> = batch.steps.iter().collect();
         let watched = watches.first().map(|watch| slot_of(&watch.key));
@@ -232,7 +232,7 @@ impl Client {
         Ok(aborted.unwrap_or_else(|| Transacted::Done(known.end(None))))
     }
 
-    /// Reads many keys. The results are not one snapshot.
+    /// Reads many keys. The results are not one snapshot; those of [`Client::atomic`] are.
     pub async fn multi_get<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -54,7 +54,7 @@ async fn a_script_that_meets_a_limit_leaves_nothing() {
         assert_eq!(call(&client, &["EXISTS", "a"]).await, Ok(0), "{body}");
     }
 
-    // A script without declared keys finds the shard of the key that it uses, and only one.
+    // A script without declared keys finds the shards of the keys that it uses.
     let keys: Vec<String> = (0..20).map(|n| format!("key{n}")).collect();
     for key in &keys {
         assert_eq!(
@@ -63,13 +63,13 @@ async fn a_script_that_meets_a_limit_leaves_nothing() {
         );
     }
     let all = "for n = 0, 19 do redis.pcall('INCR', 'key' .. n) end";
-    assert!(
-        call::<()>(&client, &["EVAL", all, "1", "key0"])
-            .await
-            .unwrap_err()
-            .starts_with("CROSSSLOT")
-    );
-    assert_eq!(call(&client, &["GET", "key0"]).await, Ok(1));
+    let endless = format!("{all} while true do end");
+    let error = call::<()>(&client, &["EVAL", &endless, "1", "key0"]).await.unwrap_err();
+    assert!(error.contains("script_time_max"), "{error}");
+    assert_eq!(call(&client, &["EVAL", all, "1", "key0"]).await, Ok(()));
+    for key in &keys {
+        assert_eq!(call(&client, &["GET", key]).await, Ok(2), "{key}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

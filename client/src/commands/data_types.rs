@@ -176,7 +176,7 @@ impl Client {
         self.typed("BRPOP", key).block(timeout, popped).await
     }
 
-    /// Moves an element to a list of the same shard, and returns it.
+    /// Moves an element to another list, and returns it.
     pub async fn lmove(
         &self,
         key: impl AsRef<[u8]>,

@@ -93,10 +93,10 @@ impl Client {
         self.run(Task::of_all_keys(ask, false), read).await
     }
 
-    /// Removes every key, including locks. Not atomic across shards.
+    /// Removes every key, including locks. Atomic unless the node's `resp.cross_shard` is `per-shard`.
     ///
     /// # Errors
-    /// As [`Client::set`]. Some shards may be empty then and others not.
+    /// As [`Client::set`]. With `per-shard`, some shards may be empty then and others not.
     pub async fn flush(&self) -> Result<(), Error> {
         let ticket = self.ticket()?;
         let ask = Ask::Flush(pb::FlushRequest { request_id: Some(ticket.id()) });

@@ -339,28 +339,21 @@ impl FrontEnd {
             let demand = Demand { operation: &operation, user, address, continues: call.continues };
             shedder.admit(demand, now())?;
         }
-        let (span, trace) = span(kind, sampled, trace);
+        let (log_span, trace) = span(kind, sampled, trace);
         // The reservation for reading the message has ended.
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
         let _spare = (bytes > MESSAGE_BYTES_MAX).then(|| Box::new(self.spare.hold(bytes)));
+        let span = self.span_of(&operation, call.span);
         let (charged, budget) = (budget, budget.clone());
-        let request = Request {
-            operation,
-            request_id,
-            arrived,
-            deadline,
-            extension_s,
-            span: call.span,
-            trace,
-            budget,
-        };
+        let request =
+            Request { operation, request_id, arrived, deadline, extension_s, span, trace, budget };
         let execute = self.service.execute(request);
-        let mut response = if span.is_disabled() {
+        let mut response = if log_span.is_disabled() {
             execute.await?
         } else {
-            let result = execute.instrument(span.clone()).await;
+            let result = execute.instrument(log_span.clone()).await;
             let error = result.as_ref().err().map(tracing::field::display);
-            span.in_scope(|| tracing::debug!(error, "answered"));
+            log_span.in_scope(|| tracing::debug!(error, "answered"));
             result?
         };
         if charged.bytes() > MESSAGE_BYTES_MAX {

@@ -28,6 +28,7 @@ use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
 use raftcache_service::{Multi, Operation, Response};
 
 use crate::access::Authorization;
+use crate::cross_shard::has_several_slots;
 use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::validate::invalid;
 use crate::{acl_commands, publishing, script_commands};
@@ -195,6 +196,9 @@ async fn execute(
         }
         plan => plan,
     };
+    if has_several_slots(plan.steps()) {
+        call.span = front.command_span();
+    }
     let mut steps = Vec::new();
     let (operation, render) = match plan.lower(&mut steps) {
         Lowered::Joined(PendingReply::Ready(reply)) => return Ok(reply),

@@ -8,6 +8,7 @@
 
 pub mod access;
 mod acl_commands;
+mod cross_shard;
 pub mod diagnosis;
 pub mod follow_page;
 pub mod front_end;

@@ -1,6 +1,7 @@
 //! Several operations as one request: split by shard, or one transaction.
 
 use std::iter::repeat;
+use std::mem::discriminant;
 
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
@@ -12,7 +13,7 @@ use raftcache_core::types::{
     ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
 };
 
-use crate::api::{Multi, Response};
+use crate::api::{Multi, Response, ShardSpan};
 use crate::attempts::lacks_space;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::hot_reads::HotRead;
@@ -38,12 +39,18 @@ impl<G: LocalGroup> Shards<G> {
             // Boxed: every pipeline would carry its size.
             return Box::pin(self.atomic(steps, watches, caller, shard_of)).await;
         }
-        let mut refused = Placed::with_capacity(0);
-        let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
         let reads_bytes_max =
             self.options.limits.within(table.request_limits()).reads_reply_size_max;
         let budget = caller.budget.capped_at(reads_bytes_max);
         let caller = Caller { budget, ..caller };
+        if needs_one_order(&table, &steps, &caller) && self.may_span(&caller) {
+            self.limit_steps(hot, &steps)?;
+            let caller = Caller { span: ShardSpan::Whole, ..caller };
+            let results = Box::pin(self.writes(Placed::whole(steps), consistency, &caller)).await;
+            return Ok(Response::Multi(Placed::merge(vec![results])));
+        }
+        let mut refused = Placed::with_capacity(0);
+        let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
         let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot);
         let mut results = match parts.len() {
             1 => vec![run(parts.remove(0)).await],
@@ -172,7 +179,7 @@ impl<G: LocalGroup> Shards<G> {
         let (mut whole, mut left) = (Some(part), Vec::new());
         while let Some(Placed { places, mut items }) = whole.take().or_else(|| left.pop()) {
             let caller = Caller { part: ordinal(places[0], &items[0]), ..caller.clone() };
-            let has_caller_id = caller.request_id.is_some();
+            let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
             let error = if let [at] = places[..] {
                 let result = self.alone(items.remove(0), consistency, caller).await;
                 let error = result.as_ref().err().cloned();
@@ -189,7 +196,7 @@ impl<G: LocalGroup> Shards<G> {
                             && !has_caller_id =>
                     {
                         let mut first = Placed { places, items };
-                        let second = first.split_off(first.places.len() / 2);
+                        let second = first.split_off(middle(&first.items, span));
                         left.extend([second, first]);
                         None
                     }
@@ -247,11 +254,15 @@ impl<G: LocalGroup> Shards<G> {
         consistency: Consistency,
         caller: Caller,
     ) -> Result<ShardAnswer, Error> {
+        let spans = !step.other_keys().is_empty() && self.may_span(&caller);
         let operation = match step {
             TransactionStep::Write(command) => command.into(),
             TransactionStep::Read(query) => ShardOp::Read { query, consistency },
         };
-        match self.run(&Unit::new(operation, caller)?).await? {
+        let unit = Unit::new(operation, caller)?;
+        let answer =
+            if spans { Box::pin(self.run_spanning(&unit)).await } else { self.run(&unit).await };
+        match answer? {
             other @ ShardAnswer::Written(Reply::Transaction(_)) => Err(id_reuse_error(&other)),
             answer => Ok(answer),
         }
@@ -273,9 +284,14 @@ impl<G: LocalGroup> Shards<G> {
             Ok(slot) => slot,
             Err(error) => return Err((error, steps)),
         };
+        // The keys of one step may come apart by a migration.
+        let spans = (caller.span == ShardSpan::Whole
+            || steps.iter().any(|step| !step.other_keys().is_empty()))
+            && self.may_span(&caller);
         let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
         let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
-        let answer = self.run(&unit).await;
+        let answer =
+            if spans { Box::pin(self.run_spanning(&unit)).await } else { self.run(&unit).await };
         let steps = match unit.operation {
             ShardOp::Write(Write { command: Command::Transaction(transaction), .. }) => {
                 transaction.steps
@@ -288,7 +304,14 @@ impl<G: LocalGroup> Shards<G> {
                     all.pop();
                 }
                 if unit.caller.budget.is_waiting() {
-                    all.truncate(first_read_to_repeat(&steps, &all));
+                    let mut end = first_read_to_repeat(&steps, &all);
+                    while spans
+                        && (1..all.len()).contains(&end)
+                        && may_continue_command(&steps, end)
+                    {
+                        end -= 1;
+                    }
+                    all.truncate(end);
                 }
                 Ok((all, steps))
             }
@@ -303,6 +326,38 @@ impl<G: LocalGroup> Shards<G> {
             self.measures.limited("transaction_work");
         }
     }
+}
+
+/// Whether the steps run as one transaction over their shards, instead of shard by shard.
+fn needs_one_order(table: &RoutingTable, steps: &[TransactionStep], caller: &Caller) -> bool {
+    // A caller's retry must take the same way after a migration (INV-6).
+    let are_apart = |a: Slot, b: Slot| {
+        a != b && (caller.request_id.is_some() || table.owner(a) != table.owner(b))
+    };
+    steps.iter().any(|step| {
+        let mut others = step.other_keys().iter().map(|key| slot_of(key));
+        caller.span == ShardSpan::Whole && step.write().is_some()
+            || others.any(|other| step.key().is_some_and(|key| are_apart(slot_of(key), other)))
+    })
+}
+
+/// Where to halve at least two steps. For `Whole` that is between two commands, if any are known to be two.
+fn middle(steps: &[TransactionStep], span: ShardSpan) -> usize {
+    let half = steps.len() / 2;
+    let borders =
+        (1..steps.len()).filter(|at| span == ShardSpan::Whole && !may_continue_command(steps, *at));
+    borders.min_by_key(|at| at.abs_diff(half)).unwrap_or(half)
+}
+
+/// Whether a step and the one before it may be of one command, such as `MSET` or `MGET`.
+fn may_continue_command(steps: &[TransactionStep], at: usize) -> bool {
+    use TransactionStep::{Read, Write};
+    steps[at].call().is_none()
+        && match (&steps[at - 1], &steps[at]) {
+            (Write(a), Write(b)) => discriminant(a) == discriminant(b),
+            (Read(a), Read(b)) => discriminant(a) == discriminant(b),
+            _ => false,
+        }
 }
 
 /// Whether a transaction exceeded the work limit; it had no effect.

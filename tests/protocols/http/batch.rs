@@ -126,10 +126,15 @@ async fn atomic(node: &OneNode) {
     post(unless_it_came()).await.is(412, "precondition_failed");
     let operations: Vec<Value> =
         (0..20).map(|i| json!({ "op": "set", "key": format!("t{i}"), "value": 1 })).collect();
-    let apart = post(json!({ "atomic": true, "operations": operations })).await;
-    apart.is(422, "cross_shard");
-    assert!(apart.json()["detail"].as_str().unwrap().contains("hash tag"));
+    let watches = json!([{ "key": "{t}a", "version": null }]);
+    let stale = json!({ "atomic": true, "watches": watches, "operations": operations });
+    post(stale).await.is(412, "precondition_failed");
     node.http.get("/cache/t0").await.is(404, "not_found");
+    let apart = post(json!({ "atomic": true, "operations": operations })).await;
+    assert_eq!(apart.status, 200, "{apart:?}");
+    for i in 0..20 {
+        assert_eq!(node.http.get(&format!("/cache/t{i}")).await.json()["value"], 1);
+    }
 }
 
 async fn counters(node: &OneNode) {

@@ -101,16 +101,26 @@ async fn other_failures_are_problems(http: &Caller) {
     http.post("/call", &json!({})).await.names("args");
     http.post("/call", &json!({ "args_base64": ["?"] })).await.names("args_base64");
     http.call("POST", "/call", &[], "GET a").await.is(415, "unsupported_media_type");
-    let keys = (0..32).flat_map(|n| [format!("spread:{n}"), "v".to_owned()]);
-    let args: Vec<String> = std::iter::once("MSETNX".to_owned()).chain(keys).collect();
-    post(http, json!(args)).await.is(422, "cross_shard");
     post(http, json!(["EVAL", "while true do end", 0])).await.is(422, "script_stopped");
 }
 
 /// INV-6.
 async fn a_retry_is_applied_once(http: &Caller) {
     let script = json!(["EVAL", "return redis.call('INCR', KEYS[1])", 1, "once"]);
-    let cases = [("a", &script, 1), ("a", &json!(["INCR", "once"]), 2), ("b", &script, 3)];
+    let keys = (0..32).flat_map(|n| [format!("spread:{n}"), "v".to_owned()]);
+    let args: Vec<String> = std::iter::once("MSETNX".to_owned()).chain(keys).collect();
+    let undeclared =
+        "local sum = 0 for n = 1, 32 do sum = sum + redis.call('INCR', 'once' .. n) end return sum";
+    let (spread, undeclared) = (json!(args), json!(["EVAL", undeclared, 0]));
+    let cases = [
+        ("a", &script, 1),
+        ("a", &json!(["INCR", "once"]), 2),
+        ("b", &script, 3),
+        ("a", &spread, 1),
+        ("b", &spread, 0),
+        ("a", &undeclared, 32),
+        ("b", &undeclared, 64),
+    ];
     for (key, args, count) in cases {
         for _ in 0..2 {
             let body = json!({ "args": args }).to_string();

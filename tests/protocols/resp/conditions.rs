@@ -150,13 +150,12 @@ async fn many_keys_are_set_with_one_end_or_none_is() {
         assert_eq!(client.reply().await, reply);
     }
     let many: Vec<String> = (0..16).map(|n| format!("k{n} v")).collect();
-    let crossed = error("CROSSSLOT Keys in request don't hash to the same slot");
-    assert_eq!(client.ask(&format!("MSETEX 16 {}", many.join(" "))).await, crossed);
-    assert_eq!(client.ask("EXISTS k0 k1 k2 k3").await, Reply::Integer(0));
+    assert_eq!(client.ask(&format!("MSETEX 16 {}", many.join(" "))).await, Reply::Integer(1));
+    assert_eq!(client.ask("EXISTS k0 k1 k2 k3").await, Reply::Integer(4));
     assert_eq!(client.ask("MULTI").await, ok());
-    let refused = client.ask("MSETEX 1 {t}a 7").await;
-    assert!(refused.text().starts_with("ERR 'msetex' cannot be part of"), "{refused:?}");
-    assert_eq!(client.ask("DISCARD").await, ok());
+    assert_eq!(client.ask("MSETEX 1 {t}a 7 NX").await.text(), "QUEUED");
+    assert_eq!(client.ask("MSETEX 1 {t}a 7 XX").await.text(), "QUEUED");
+    assert_eq!(client.ask("EXEC").await.items(), [0, 1].map(Reply::Integer));
     cluster_clients_find_its_keys(&mut client).await;
     nodes.stop().await;
 }

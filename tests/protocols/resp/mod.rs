@@ -3,6 +3,7 @@
 mod big_keys;
 pub mod client;
 mod conditions;
+mod cross_shard;
 mod databases;
 mod hash_fields;
 mod large;

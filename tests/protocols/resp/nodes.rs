@@ -73,6 +73,25 @@ impl Nodes {
         Nodes::start(1, |_| {}).await
     }
 
+    /// Nodes with the default number of shards, and the position of one that is not their coordinator.
+    pub async fn six_shards(count: u16) -> (Nodes, usize) {
+        let nodes = Nodes::start(count, |config| {
+            (config.cluster.shards, config.cluster.shard_size_max) = (6, 64 << 20);
+        })
+        .await;
+        let mut coordinator = None;
+        let is_led = || {
+            coordinator = nodes.served.iter().position(|served| {
+                let service = served.node().service();
+                service.leader(ShardId(0)) == Some(service.status().node)
+            });
+            coordinator.is_some()
+        };
+        nodes.until("the lowest shard has a leader", is_led).await;
+        let at = (coordinator.unwrap() + 1) % nodes.served.len();
+        (nodes, at)
+    }
+
     pub async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
         let deadline = now() + FORMS;
         while !holds() {

@@ -114,9 +114,10 @@ async fn a_watched_key_that_was_absent_came_and_went_stops_the_transaction() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_cannot_be_one_is_refused_as_a_whole() {
+async fn a_cluster_clients_transaction_over_shards_is_refused_as_a_whole() {
     let nodes = Nodes::one().await;
     let mut client = nodes.client(0).await;
+    assert_eq!(client.ask("CLIENT REDIRECT MOVED").await, ok());
     let abort = error("EXECABORT Transaction discarded because of previous errors.");
     for bad in ["NOPE", "GET", "DBSIZE", "KEYS *", "HELLO 3"] {
         assert_eq!(client.ask("MULTI").await, ok());
@@ -136,6 +137,9 @@ async fn what_cannot_be_one_is_refused_as_a_whole() {
     }
     let crossed = error("CROSSSLOT Keys in request don't hash to the same slot");
     assert_eq!(client.ask("EXEC").await, crossed);
+    let script = "for n = 0, 15 do redis.call('SET', 'cross' .. n, 1) end";
+    let refused = client.call(&["EVAL", script, "1", "cross0"]).await;
+    assert!(refused.text().starts_with("CROSSSLOT"), "{refused:?}");
     assert_eq!(client.ask("GET cross0").await, Reply::Nil);
     nodes.stop().await;
 }

@@ -12,6 +12,7 @@ const SCENARIOS: &[&str] = &[
     "0> BLPOP q 0 | 1> BRPOP q 0 | RPUSH q x | 0< | RPUSH q y z | 1< | LRANGE q 0 -1",
     "0> BLPOP a b c d 0 | RPUSH c x y | 0< | RPUSH d z | BLPOP a d c 0 | BLPOP a d c 0",
     "0> BLMOVE {q}a {q}b LEFT RIGHT 0 | 1> BRPOPLPUSH {q}b {q}c 0 | RPUSH {q}a x | 0< | 1< | LPOP {q}c",
+    "0> BLMOVE a b LEFT RIGHT 0 | 1> BRPOPLPUSH b c 0 | RPUSH a x | 0< | 1< | LMOVE c d LEFT LEFT | LPOP d",
     "0> BLMPOP 0 3 a b c RIGHT COUNT 2 | RPUSH b x y z | 0< | LLEN b",
     "0> BZPOPMIN a z 0 | 1> BZPOPMAX z 0 | ZADD z 1 x 2.5 y | 0< | 1<",
     "0> BZMPOP 0 2 a z MAX COUNT 5 | ZADD z 1 x 2 y | 0<",

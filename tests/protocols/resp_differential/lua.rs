@@ -141,14 +141,19 @@ fn commands_of(script: &str, calls: &[&str]) -> Vec<Words> {
     .concat()
 }
 
+pub async fn typical_differences(ours: u16, theirs: u16) -> Vec<String> {
+    let mut differ = Vec::new();
+    for (script, calls) in TYPICAL {
+        differ.extend(differences(ours, theirs, &commands_of(script, calls)).await);
+    }
+    differ
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn typical_scripts_are_answered_as_redis_does() {
     let Some(redis) = Redis::start().await else { return };
     let (_node, port) = node().await;
-    let mut differ = Vec::new();
-    for (script, calls) in TYPICAL {
-        differ.extend(differences(port, redis.port, &commands_of(script, calls)).await);
-    }
+    let mut differ = typical_differences(port, redis.port).await;
     // One script a line: where Luau and Lua 5.1 could differ.
     let eval = |script: &str| -> Words { vec!["EVAL".into(), script.into(), "0".into()] };
     let dialect = Vec::from_iter(include_str!("lua_dialect.txt").lines().map(eval));

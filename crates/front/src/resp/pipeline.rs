@@ -3,6 +3,7 @@
 //! The steps of consecutive commands become one request, which the service splits by shard. The steps of one shard
 //! run in order, and in one Raft entry if any of them writes. A command that is its own operation, or must see the
 //! earlier effects (`EXEC`, `WATCH`), waits for the commands before it. Replies keep the order of the commands.
+//! `crate::cross_shard` decides which requests also keep their order over shards.
 
 mod block;
 mod channels;
@@ -10,6 +11,7 @@ mod feed_commands;
 mod flush;
 mod pop_delivery;
 mod request;
+mod scripts;
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -22,13 +24,12 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
+use raftcache_core::redis::lowering::{Lowered, PendingReply};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::row::Row;
-use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{Consistency, TransactionStep};
-use raftcache_service::Response;
+use raftcache_service::ShardSpan;
 
 use super::action::{Action, SessionChange};
 use super::budget::HEAVY_BYTES_MIN;
@@ -38,9 +39,10 @@ use super::shared::Resp;
 use super::transaction::{self, Exec};
 use super::{dispatch, procedure, server};
 use crate::access::Authorization;
+use crate::cross_shard::has_several_slots;
 use crate::front_end::RequestContext;
 use crate::socket::activity::Activity;
-use crate::{access, acl_commands, heavy_polls, publishing, script_commands};
+use crate::{access, acl_commands, heavy_polls};
 
 pub(super) struct Pipeline<'a, O> {
     resp: &'a Resp,
@@ -60,6 +62,10 @@ pub(super) struct Pipeline<'a, O> {
     held: Option<HeldReplyBytes>,
     /// The next request is a later part of an admitted command.
     continues: bool,
+    /// A command in `queue` has steps in several slots.
+    has_split_command: bool,
+    /// Of the next request, unless its sender is a cluster client.
+    span: ShardSpan,
 }
 
 /// The reply to a dispatched command, not yet encoded.
@@ -93,6 +99,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             queue,
             held: None,
             continues: false,
+            has_split_command: false,
+            span: ShardSpan::Needed,
         }
     }
 
@@ -166,6 +174,9 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                     self.flush().await;
                 }
                 PendingReply::Ready(value)
+            }
+            Action::Plan(Plan::Script(script), _) if self.joins_next(&script, requests) => {
+                return Box::pin(self.joined_scripts(script, requests)).await;
             }
             Action::Plan(plan, consistency) => self.plan(plan, consistency).await,
             Action::Block(command, row, args) => {
@@ -322,6 +333,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         while !self.try_join(plan.steps(), consistency) {
             self.flush().await;
         }
+        self.has_split_command |= has_several_slots(plan.steps());
         match plan.lower(&mut self.steps) {
             Lowered::Joined(reply) => reply,
             Lowered::Script(script) => PendingReply::Ready(Box::pin(self.script(script)).await),
@@ -344,36 +356,6 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
                 self.waited = Duration::ZERO;
                 PendingReply::Ready(done)
             }
-        }
-    }
-
-    /// A script runs alone: its limits must not fail other commands, and its retry must not pass them.
-    async fn script(&mut self, mut script: ScriptPlan) -> RespValue {
-        if let Some(refused) = self.wait_for_earlier().await {
-            return refused;
-        }
-        if let Some(tracking) = &mut self.session.tracking {
-            tracking.on_script(&mut script, self.resp.front.service.level());
-        }
-        let limits = self.session.limits;
-        let (context, deadline) =
-            (dispatch::context_under(&limits, self.resp, self.session, true), self.call().deadline);
-        let (service, user) = (&*self.resp.front.service, self.session.login.user());
-        let resolved = {
-            let resolve = pin!(script_commands::resolve(service, script, user, &context, deadline));
-            self.sink.write_during(resolve).await
-        };
-        match resolved {
-            Ok(Plan::Step { step, render }) => {
-                let operation = self.join_steps(vec![step]);
-                let reply = render(self.execute(operation).await.and_then(Response::into_shard));
-                if let Some(tracking) = &self.session.tracking {
-                    tracking.on_script_reply(&reply, service.auth());
-                }
-                self.sink.write_during(publishing::finish_script(service.broker(), reply)).await
-            }
-            Ok(Plan::Reply(reply)) => reply,
-            other => unexpected_reply(other),
         }
     }
 

@@ -8,13 +8,23 @@ use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
+use raftcache_core::types::{Level, NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
 
 use super::session::{Burst, Session};
 use super::shared::Resp;
 
 /// Redis's text where the keys of a command belong to several slots.
 pub(super) const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+#[inline]
+pub(super) fn is_cluster_client(resp: &Resp, session: &Session) -> bool {
+    resp.is_cluster_port || session.is_redirected()
+}
+
+/// Whether the connection's transactions and scripts may use several shards.
+pub(super) fn may_span_shards(resp: &Resp, session: &Session) -> bool {
+    !is_cluster_client(resp, session) && resp.front.service.level() >= Level::THREE
+}
 
 /// For a connection that takes redirects: `CROSSSLOT` if the keys span slots, `MOVED` if another node leads their
 /// slot. Otherwise `None`.
@@ -27,7 +37,7 @@ pub(super) fn check(
     command: &Row,
     args: &[Bytes],
 ) -> Option<RespValue> {
-    if !(resp.is_cluster_port || session.is_redirected()) {
+    if !is_cluster_client(resp, session) {
         return None;
     }
     let may_be_stale = |command: &Row| session.readonly && command.has_flag("readonly");

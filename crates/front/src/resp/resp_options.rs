@@ -20,6 +20,19 @@ pub enum Redirect {
     Forward,
 }
 
+/// Which requests are atomic, although they could be split by shard.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum CrossShardMode {
+    /// `Atomic` in a new cluster, and `PerShard` in an upgraded one.
+    Auto,
+    PerShard,
+    /// Commands on several keys, flushes, and pipelines that write a collection.
+    Atomic,
+    /// Also every other pipeline.
+    Ordered,
+}
+
 section! {
     /// The port for Redis clients: section `resp`.
     #[derive(Copy)]
@@ -28,6 +41,12 @@ section! {
         /// `auto` redirects only [cluster clients](docs/reference/redis.md#choose-a-plain-or-a-cluster-client).
         /// Allowed: `auto`, `moved`, `forward`.
         redirect: Redirect = Redirect::Auto;
+        /// What is atomic over several shards, besides transactions, scripts and commands such as `RENAME`. `per-shard`
+        /// adds nothing, and is the fastest. `atomic` adds `MSET`, `MGET`, `DEL`, `EXISTS` and flushes, in all protocols,
+        /// and keeps the order of pipelines that write a collection. `ordered` keeps the order of all pipelines. `auto`
+        /// is `atomic`, but `per-shard` in a cluster with shards from an older release.
+        /// Allowed: `auto`, `per-shard`, `atomic`, `ordered`.
+        cross_shard: CrossShardMode = CrossShardMode::Auto;
         /// Maximum age of a read after `READONLY`. The bound holds if the nodes' clock rates agree within 0.1 %. A
         /// replica refuses these reads after 10 s without a leader.
         #[serde(with = "time")]

@@ -3,7 +3,7 @@
 //! `WATCH` reads a key's version. `EXEC` sends the queued commands as one atomic request, which is applied only if
 //! every watched key still has its version. Versions only grow, so a key that was changed and changed back counts
 //! as changed, as in Redis. An absent key is watched by the version of the shard's state, which is compared with
-//! the versions of later removals. All keys belong to one shard.
+//! the versions of later removals. A cluster client's keys must belong to one shard.
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;

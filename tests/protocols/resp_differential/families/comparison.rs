@@ -206,7 +206,7 @@ async fn send(
             replies.last().and_then(Reply::array).map(<[Reply]>::to_vec).ok_or(replies)
         }
         Wrapping::Script => {
-            let mut eval: Words = ["EVAL", SCRIPT, "1", "{f}a", protocol].map(Vec::from).into();
+            let mut eval: Words = ["EVAL", SCRIPT, "1", "f:a", protocol].map(Vec::from).into();
             for command in batch {
                 eval.push(command.len().to_string().into());
                 eval.extend(command.iter().cloned());

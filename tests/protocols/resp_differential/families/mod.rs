@@ -19,7 +19,8 @@ use super::commands::NOT_THERE;
 use super::redis::Redis;
 use super::variable;
 use comparison::{Comparison, Wrapping, ends_batch};
-use templates::{KEYS, OTHER_TYPES, Templates};
+pub use templates::KEYS;
+use templates::{OTHER_TYPES, Templates};
 
 /// Elements of a small collection, and of one that has the large form in both servers.
 const SIZES: [usize; 2] = [6, 600];
@@ -125,7 +126,7 @@ async fn round(both: &mut Comparison, templates: &mut Templates, size: usize, wr
     panic!("{missing:?} never succeeded with {size} elements in a {wrapping:?}");
 }
 
-/// One pass over the templates of each family, in each wrapping. All keys have the hash tag `f`.
+/// One pass over the templates of each family, in each wrapping.
 pub async fn compare_briefly(ours: u16, theirs: u16, seed: u64) {
     use sorted_families::{SORTED_SETS, STREAMS};
     use unsorted_families::{HASHES, LISTS, SETS};
@@ -141,7 +142,7 @@ pub async fn compare_briefly(ours: u16, theirs: u16, seed: u64) {
         ] {
             both.reset(&family.setup(SIZES[0])).await;
             let mut commands = templates.pass();
-            commands.retain(|command| can_run(command, wrapping) && has_only_tagged_keys(command));
+            commands.retain(|command| can_run(command, wrapping));
             for batch in commands.split_inclusive(ends_batch).flat_map(|part| part.chunks(together))
             {
                 both.run(batch, wrapping).await;
@@ -149,12 +150,6 @@ pub async fn compare_briefly(ours: u16, theirs: u16, seed: u64) {
             both.run(&family.dumps(), Wrapping::Pipeline).await;
         }
     }
-}
-
-/// A mistake in a command can make any word a key.
-fn has_only_tagged_keys(command: &Words) -> bool {
-    row_of(command)
-        .is_none_or(|row| row.keys_of(&arguments(command)).all(|key| key.starts_with(b"{f}")))
 }
 
 async fn compare(family: &'static Family) {

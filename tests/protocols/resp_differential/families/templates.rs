@@ -9,23 +9,23 @@ use super::Family;
 use crate::resp_differential::client::Words;
 
 /// Three keys of the family's type, then one that is absent at first.
-pub const KEYS: [&str; 4] = ["{f}a", "{f}b", "{f}c", "{f}absent"];
+pub const KEYS: [&str; 4] = ["f:a", "f:b", "f:c", "f:absent"];
 
 /// Creates a key of each type.
 pub const OTHER_TYPES: [&str; 6] = [
-    "SET {f}string 1",
-    "HSET {f}hash m1 1",
-    "RPUSH {f}list m1",
-    "SADD {f}set m1 m2 m3",
-    "ZADD {f}zset 1 m1",
-    "XADD {f}stream 1-1 f v",
+    "SET f:string 1",
+    "HSET f:hash m1 1",
+    "RPUSH f:list m1",
+    "SADD f:set m1 m2 m3",
+    "ZADD f:zset 1 m1",
+    "XADD f:stream 1-1 f v",
 ];
 
 /// The rules of every family. `$long`, `$numbered` and `$binary` are computed.
 #[rustfmt::skip]
 const RULES: &[(&str, &[&str])] = &[
-    ("key", &["{f}a", "{f}a", "{f}a", "{f}b", "{f}b", "{f}b", "{f}c", "{f}c", "{f}absent", "$other_type"]),
-    ("other_type", &["{f}string|{f}hash|{f}list|{f}set|{f}zset|{f}stream"]),
+    ("key", &["f:a", "f:a", "f:a", "f:b", "f:b", "f:b", "f:c", "f:c", "f:absent", "$other_type"]),
+    ("other_type", &["f:string|f:hash|f:list|f:set|f:zset|f:stream"]),
     ("counted", &["1 $key", "2 $key $key", "3 $key $key $key"]),
     ("member", &["m1|m2|m3", "m2|m3|m4", "m4|m5|m6", "m7|m8|m9", "$numbered", "$binary|$long|7|-12|"]),
     ("index", &["0|1|2", "-1|-2|-3", "0|-1", "5|-6|7|-7", "130|-130|599|-600|1000|-1000"]),

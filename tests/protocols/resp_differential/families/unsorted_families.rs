@@ -77,7 +77,7 @@ pub const SETS: Family = Family {
     element: "m#",
     dump: "SMEMBERS $key",
     commands: &[
-        "SADD $key $member+", "SADD {f}absent $index+", "SREM $key $member+", "SMOVE $key $key $member",
+        "SADD $key $member+", "SADD f:absent $index+", "SREM $key $member+", "SMOVE $key $key $member",
         "SPOP $key $count?", "SCARD $key", "SISMEMBER $key $member", "SMISMEMBER $key $member+", "SMEMBERS $key",
         "SRANDMEMBER $key $index?", "SSCAN $key $scan", "SINTER $key+", "SUNION $key+", "SDIFF $key+",
         "SINTERSTORE $key $key+", "SUNIONSTORE $key $key+", "SDIFFSTORE $key $key+", "SINTERCARD $counted $limit?",

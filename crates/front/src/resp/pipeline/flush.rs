@@ -6,7 +6,7 @@
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_core::redis::lowering::missing_result;
 use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
-use raftcache_service::{Multi, Operation, Response, Shedder};
+use raftcache_service::{Multi, Operation, Response, ShardSpan, Shedder};
 
 use super::{Pipeline, QueuedReply};
 use crate::resp::parts::{Part, StepBatch};
@@ -37,6 +37,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
             deadline = deadline.filter(|_| part.continues);
             let (budget, is_alone) = self.budget_of(&part, &work);
             let count = part.steps.len();
+            self.span = match count {
+                1 => ShardSpan::Needed,
+                _ => self.resp.front.pipeline_span(&part.steps, self.has_split_command),
+            };
             let operation = self.join_steps(std::mem::take(&mut part.steps));
             // A command is shed whole or not at all.
             let response = match shed.filter(|_| part.continues) {
@@ -54,7 +58,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 Box::pin(self.prepare_retry(&mut work, (budget, is_alone), &error)).await;
             }
         }
-        self.reads = None;
+        (self.reads, self.has_split_command, self.span) = (None, false, ShardSpan::Needed);
     }
 
     /// The reply budget of a part, and whether its command has the output to itself. One that shares it with other

@@ -7,12 +7,13 @@ use raftcache_base::reply_budget::{ReplyBudget, is_over_budget};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::types::{Error, Reason};
-use raftcache_service::{Operation, Response};
+use raftcache_service::{Operation, Response, ShardSpan};
 
 use super::Pipeline;
 use super::pop_delivery::{deliver, is_blocking};
 use crate::access::Authorization;
 use crate::front_end::RequestContext;
+use crate::resp::redirect::is_cluster_client;
 use crate::resp::reply_sink::ReplySink;
 
 impl<'a, O: ReplySink> Pipeline<'a, O> {
@@ -120,7 +121,11 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             client: None,
             continues: false,
             is_default_deadline: true,
-            span: Default::default(),
+            span: if is_cluster_client(self.resp, self.session) {
+                ShardSpan::Never
+            } else {
+                self.span
+            },
             activity: self.activity,
             authorization: Authorization::default(),
         }

@@ -4,11 +4,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::{Consistency, ShardOp};
-use raftcache_service::{Operation, Request};
+use raftcache_core::cluster::table::ShardPlacement;
+use raftcache_core::types::{Consistency, Generation, Level, SLOTS, ShardId, ShardOp};
+use raftcache_service::{Operation, Request, ShardSpan};
 
 use crate::FrontLimits;
-use crate::resp::tests::{ask, front, session};
+use crate::resp::resp_options::CrossShardMode;
+use crate::resp::tests::{Noting, ask, front, session};
 
 fn freshness(request: &Request) -> Consistency {
     match &request.operation {
@@ -135,4 +137,57 @@ async fn exec_aborts_while_a_key_whose_watch_failed_is_unwatched() {
             ask(&resp, &mut session, &["MULTI", "DEL a", "EXEC"]).await.ends_with("*1\r\n:0\r\n")
         );
     }
+}
+
+/// Two shards at level 3. The keys `a` and `b` are apart.
+fn form_at(service: &Noting, first_level: Level) {
+    let mut placement = ShardPlacement::new(Generation(1), 1 << 20, 7, Vec::new());
+    placement.genesis.level = first_level;
+    let mut table = service.table.lock();
+    table.level = Level::THREE;
+    table.slots = (0..SLOTS).map(|slot| ShardId(slot % 2)).collect();
+    table.shards = [(ShardId(0), placement.clone()), (ShardId(1), placement)].into();
+}
+
+#[tokio::test]
+async fn the_setting_decides_what_is_not_split_by_shard() {
+    use CrossShardMode::{Atomic, Auto, Ordered, PerShard};
+    let pipelines: [&[&str]; 8] = [
+        &["MSET a 1 b 2"],
+        &["GET c", "MGET a b"],
+        &["DEL a b"],
+        &["FLUSHALL"],
+        &["SET a 1", "LPUSH b x"],
+        &["SET a 1", "SET b 2"],
+        &["LLEN a", "GET b"],
+        &["LPUSH b x"],
+    ];
+    for (mode, first_level, whole) in [
+        (PerShard, Level::THREE, 0),
+        (Auto, Level::TWO, 0),
+        (Auto, Level::THREE, 5),
+        (Atomic, Level::TWO, 5),
+        (Ordered, Level::TWO, 7),
+    ] {
+        let mut limits = FrontLimits::default();
+        limits.resp.cross_shard = mode;
+        let (resp, service) = front(limits);
+        form_at(&service, first_level);
+        let mut session = session(&resp);
+        for (at, lines) in pipelines.into_iter().enumerate() {
+            ask(&resp, &mut session, lines).await;
+            let span = service.seen.lock().pop().expect("a request").span;
+            let expected = if at < whole { ShardSpan::Whole } else { ShardSpan::Needed };
+            assert_eq!(span, expected, "{mode:?}, formed at {first_level:?}: {lines:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_consecutive_cross_shard_scripts_share_a_request() {
+    let (resp, service) = front(FrontLimits::default());
+    form_at(&service, Level::THREE);
+    let (apart, local) = ("EVAL return 2 a b", "EVAL return 2 a {a}2");
+    ask(&resp, &mut session(&resp), &[apart, apart, apart, local, local, apart, "GET a"]).await;
+    assert_eq!(Vec::from_iter(service.seen.lock().iter().map(keys)), [3, 1, 1, 1, 1]);
 }
