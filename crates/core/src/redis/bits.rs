@@ -40,8 +40,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("bitop", -4, 5, Level::TWO, bit_op).flags(&["write", "denyoom"])
         .keys(2, -1, 1, &[&["OW", "update"], READ])
         .about("bitmap", "Combine strings bit by bit and store the result")
-        .effect(Strings).cause(Cause::SET)
-        .note("One shard."),
+        .effect(Strings).cause(Cause::SET),
     Row::write("bitfield", -2, 6, Level::TWO, bit_field).flags(&["write", "denyoom"])
         .key(&[&["RW", "access", "update", "variable_flags"]]).access_of_call(access_of_bit_field)
         .makes_length(length_of_bit_field).about("bitmap", "Get, set and increment integers inside a string")

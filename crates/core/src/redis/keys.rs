@@ -18,11 +18,11 @@ use super::{render, steps};
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Row::typed("copy", -3, copy).flags(&["write", "denyoom"]).keys(1, 2, 1, &[&["RO", "access"], &["OW", "update"]])
-        .about("generic", "Copy a key").note("One shard."),
+        .about("generic", "Copy a key"),
     Row::typed("del", -2, del).flags(&["write"]).keys(1, -1, 1, &[&["RM", "delete"]])
         .about("generic", "Delete a key")
         .proof(ChangeProof::Positive).no_proof_if(|args| args.len() > 2)
-        .note("Applied shard by shard. If a shard fails, the error says how many keys were deleted."),
+        .note("Atomic by setting. If only some shards fail, the error says how many keys were deleted."),
     Row::typed("delex", -2, del_ex).flags(&["write", "fast"])
         .key(&[&["RW", "delete", "variable_flags"]]).access_of_call(key_flags_of_delex)
         .about("string", "Delete a key, if its value is this one or another")
@@ -45,11 +45,11 @@ pub(super) const ROWS: &[Row] = &[
         .categories(&[]).subcommands(OBJECT),
     Row::typed("rename", 3, rename).flags(&["write"]).keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "update"]])
         .about("generic", "Rename a key")
-        .note("One shard. The value is copied."),
+        .note("The value is copied."),
     Row::typed("renamenx", 3, rename).flags(&["write", "fast"])
         .keys(1, 2, 1, &[&["RW", "access", "delete"], &["OW", "insert"]])
         .about("generic", "Rename a key, only if the new key does not exist")
-        .note("One shard. The value is copied."),
+        .note("The value is copied."),
     Row::typed("touch", -2, touch).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO"]])
         .about("generic", "Alters the last access time of a key(s). Returns the number of existing keys specified.")
         .note("Goes through the log, because the LRU order is replicated."),

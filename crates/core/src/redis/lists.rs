@@ -78,7 +78,7 @@ pub(super) const ROWS: &[Row] = &[
         .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("lmpop", -4, 208, Level::TWO, lmpop).flags(&["write", "movablekeys"]).counted_keys(1, 1, &[POP])
         .keys_error(multi_pop_keys_error).about("list", "Pop elements from the first non-empty list")
-        .effect(Pops).if_abandoned(PutBackByKey(named_end)).note("One shard."),
+        .effect(Pops).if_abandoned(PutBackByKey(named_end)),
     Row::write("blmpop", -5, 209, Level::TWO, blmpop).flags(&["write", "blocking", "movablekeys"])
         .counted_keys(2, 1, &[POP]).keys_error(multi_pop_keys_error)
         .about("list", "Pop elements from the first non-empty list, or wait for one")
@@ -87,19 +87,19 @@ pub(super) const ROWS: &[Row] = &[
         .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("lmove", 5, 210, Level::TWO, lmove).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move an element between lists")
-        .effect(Moves).if_abandoned(Cancel).note("One shard."),
+        .effect(Moves).if_abandoned(Cancel),
     Row::write("blmove", 6, 211, Level::TWO, lmove).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT]).about("list", "Move an element between lists, or wait for one")
         .effect(Moves).if_abandoned(Cancel).blocking(blocking_move)
-        .note("One shard. See [blocking commands](blocking.md)."),
+        .note("See [blocking commands](blocking.md)."),
     Row::write("rpoplpush", 3, 212, Level::TWO, rpoplpush).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another")
-        .effect(Moves).if_abandoned(Cancel).note("One shard."),
+        .effect(Moves).if_abandoned(Cancel),
     Row::write("brpoplpush", 4, 213, Level::TWO, rpoplpush).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another, or wait for one")
         .effect(Moves).if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List))
-        .note("One shard. See [blocking commands](blocking.md)."),
+        .note("See [blocking commands](blocking.md)."),
     Row::write("lset", 4, 214, Level::TWO, lset).flags(&["write", "denyoom"]).key(&[UPDATE])
         .about("list", "Replace the element at an index")
         .effect(Adds).cause(Cause::LSET),

@@ -20,31 +20,30 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("dbsize", 1, size).flags(&["readonly", "fast"])
         .about("server", "Return the number of keys in the selected database")
         .categories(&["@keyspace"])
-        .note("Counts each shard at a different moment. Not allowed in `MULTI`. Never counts expired keys; Redis does \
+        .note("Alone, it counts each shard at a different moment. Never counts expired keys; Redis does \
             until it removes them."),
     Row::typed("flushall", -1, flush).flags(&["write"])
         .about("server", "Remove all keys from all databases")
         .categories(&["@keyspace", "@dangerous"])
-        .note("Applied shard by shard. `ASYNC` and `SYNC` are equal. Not allowed in `MULTI`."),
+        .note("Atomic by setting. `ASYNC` and `SYNC` are equal."),
     Row::typed("flushdb", -1, flush).flags(&["write"])
         .about("server", "Remove all keys from the current database")
         .categories(&["@keyspace", "@dangerous"])
-        .note("Applied shard by shard. In a shard that also holds other databases, `FLUSHDB` removes its keys one by \
+        .note("Atomic by setting. In a shard that also holds other databases, `FLUSHDB` removes its keys one by \
             one, and the shard waits meanwhile: about a second for 600,000 keys with `make run` on two cores. \
-            `ASYNC` and `SYNC` are equal. Not allowed in `MULTI`."),
+            `ASYNC` and `SYNC` are equal."),
     Row::typed("keys", 2, keys).flags(&["readonly"])
         .about("generic", "Find all keys matching the given pattern")
         .categories(&["@keyspace", "@dangerous"])
-        .note("Not a snapshot: it returns every key that exists during the whole call. The keys are sorted by bytes. \
-            The reply has at most `resp.keys_size_max` (32 MiB). Not allowed in `MULTI`."),
+        .note("Alone, it is no snapshot: it returns every key that exists during the whole call. The keys are sorted by bytes. \
+            The reply has at most `resp.keys_size_max` (32 MiB)."),
     Row::typed("randomkey", 1, random_key).flags(&["readonly"])
         .about("generic", "Return a random key from the keyspace")
-        .note("Returns any key of the cluster. Not allowed in `MULTI`."),
+        .note("Returns any key of the cluster."),
     Row::typed("scan", -2, scan).flags(&["readonly"])
         .about("generic", "Incrementally iterate the keys space")
         .note("Cursors are other numbers than in Redis, and every number is a valid cursor. `COUNT` is capped at \
-            4,096, or at 100 while the node runs another long scan. A pattern has at most 1,024 bytes. Not allowed \
-            in `MULTI`."),
+            4,096, or at 100 while the node runs another long scan. A pattern has at most 1,024 bytes."),
 ];
 
 /// Keys a call of `SCAN` looks at without `COUNT`.

@@ -22,7 +22,7 @@ const EVAL_RO_FLAGS: &[&str] =
 pub(super) const ROWS: &[Row] = &[
     Row::typed("eval", -3, eval).flags(EVAL_FLAGS).counted_keys(2, 1, &[&["RW", "access", "update"]])
         .about("scripting", "Run a Lua script").needs(Level::TWO)
-        .note("One shard. The interpreter is Luau, so the wording of Lua syntax and runtime errors differs. A script \
+        .note("The interpreter is Luau, so the wording of Lua syntax and runtime errors differs. A script \
             that meets a limit has no effect. [Lua scripts](scripts.md) has the limits and all differences."),
     Row::typed("eval_ro", -3, eval).flags(EVAL_RO_FLAGS).counted_keys(2, 1, &[&["RO", "access"]])
         .about("scripting", "Run a Lua script that only reads").needs(Level::TWO)

@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("connection", "Echo the given string"),
     Row::server("exec", 1, Exec).flags(&["noscript", "loading", "stale", "skip_slowlog"])
         .about("transactions", "Execute all commands issued after MULTI")
-        .note("One shard. Refused without any change if it exceeds the [limits](../guide/collections.md#limits) on size, \
+        .note("Refused without any change if it exceeds the [limits](../guide/collections.md#limits) on size, \
             replies or work; a `GET` behind the last write may fail alone instead."),
     Row::server("hello", -1, Hello).flags(&["noscript", "loading", "stale", "fast", "no_auth", "allow_busy"])
         .about("connection", "Handshake with Redis")

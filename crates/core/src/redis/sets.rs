@@ -37,7 +37,7 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Removes).cause(Cause::SREM).proof(ChangeProof::Positive),
     Row::write("smove", 4, 302, Level::TWO, smove).flags(&["write", "fast"]).keys(1, 2, 1, &[POP, INSERT])
         .about("set", "Move a member between sets")
-        .effect(Moves).note("One shard."),
+        .effect(Moves),
     Row::write("spop", -2, 303, Level::TWO, spop).flags(&["write", "fast"]).key(&[POP])
         .about("set", "Pop random members from a set")
         .effect(Pops).cause(Cause::SPOP).if_abandoned(PutBack(PopSource::Set)).note("Picks as `SRANDMEMBER` does."),
@@ -57,23 +57,22 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("sscan", -3, 309, Level::TWO, sscan).flags(&["readonly"]).key(&[READ])
         .about("set", "Read a set page by page").note("As `HSCAN`."),
     Row::read("sinter", -2, 310, Level::TWO, |db, keys, _| combine(db, keys, intersection)).flags(&["readonly"])
-        .keys(1, -1, 1, &[READ]).about("set", "Get the intersection of sets").note("One shard."),
+        .keys(1, -1, 1, &[READ]).about("set", "Get the intersection of sets"),
     Row::read("sunion", -2, 311, Level::TWO, |db, keys, _| combine(db, keys, union)).flags(&["readonly"])
-        .keys(1, -1, 1, &[READ]).about("set", "Get the union of sets").note("One shard."),
+        .keys(1, -1, 1, &[READ]).about("set", "Get the union of sets"),
     Row::read("sdiff", -2, 312, Level::TWO, |db, keys, _| combine(db, keys, difference)).flags(&["readonly"])
-        .keys(1, -1, 1, &[READ]).about("set", "Get the difference of sets").note("One shard."),
+        .keys(1, -1, 1, &[READ]).about("set", "Get the difference of sets"),
     Row::write("sinterstore", -3, 313, Level::TWO, |db, keys, _| store(db, keys, intersection))
         .flags(&["write", "denyoom"]).keys(1, -1, 1, &[UPDATE, READ]).about("set", "Store the intersection of sets")
-        .effect(Stores).cause(Cause::SINTERSTORE).note("One shard."),
+        .effect(Stores).cause(Cause::SINTERSTORE),
     Row::write("sunionstore", -3, 314, Level::TWO, |db, keys, _| store(db, keys, union)).flags(&["write", "denyoom"])
         .keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the union of sets")
-        .effect(Stores).cause(Cause::SUNIONSTORE).note("One shard."),
+        .effect(Stores).cause(Cause::SUNIONSTORE),
     Row::write("sdiffstore", -3, 315, Level::TWO, |db, keys, _| store(db, keys, difference))
         .flags(&["write", "denyoom"]).keys(1, -1, 1, &[OVERWRITE, READ]).about("set", "Store the difference of sets")
-        .effect(Stores).cause(Cause::SDIFFSTORE).note("One shard."),
+        .effect(Stores).cause(Cause::SDIFFSTORE),
     Row::read("sintercard", -3, 316, Level::TWO, sintercard).flags(&["readonly", "movablekeys"])
-        .counted_keys(1, 1, &[READ]).keys_error(sintercard_keys_error).about("set", "Count the intersection of sets")
-        .note("One shard."),
+        .counted_keys(1, 1, &[READ]).keys_error(sintercard_keys_error).about("set", "Count the intersection of sets"),
 ];
 
 /// The set at `key`; empty if the key is absent.

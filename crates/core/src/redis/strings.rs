@@ -39,16 +39,14 @@ pub(super) const ROWS: &[Row] = &[
     Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys to multiple values")
         .proof(ChangeProof::Status)
-        .note("Atomic for keys of one shard, within the limits of `EXEC`. If one of \
+        .note("Atomic by setting, within the limits of `EXEC`. If one of \
             several shards fails, the error says how many keys changed."),
     Row::typed("msetex", -4, mset_ex).flags(&["write", "denyoom", "movablekeys"])
         .counted_keys(1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys with one expiration, optionally only if none or all of them exist")
-        .note("As in Redis 8.4. One shard. Has the limits of `EXEC`, with each key counted twice. Not allowed \
-            in `MULTI`."),
+        .note("As in Redis 8.4. Has the limits of `EXEC`, with each key counted twice."),
     Row::typed("msetnx", -3, mset_nx).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "insert"]])
-        .about("string", "Set multiple keys to multiple values, only if none of the keys exist")
-        .note("One shard. Not allowed in `MULTI`."),
+        .about("string", "Set multiple keys to multiple values, only if none of the keys exist"),
     Row::typed("psetex", 4, set_ex).flags(&["write", "denyoom"]).key(&[&["OW", "update"]])
         .about("string", "Set the value and expiration in milliseconds of a key")
         .proof(ChangeProof::Status),
@@ -345,7 +343,7 @@ fn mget(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, 
     }))
 }
 
-/// `MSET key value [key value ...]`. Atomic within each shard, not across shards.
+/// `MSET key value [key value ...]`.
 fn mset(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let steps = sets(command, args, context)?;
     let count = steps.len();

@@ -398,7 +398,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// The keys of an atomic request belong to several shards. Give them one `{hash tag}`, or send a non-atomic
+    /// The keys of an atomic request belong to several shards, for a cluster client or below level 3.
+    /// Give them one `{hash tag}`, or send a non-atomic
     /// request.
     #[error(
         "keys: an atomic request needs keys of one shard, these belong to {shards}; use a {{hash tag}}"
@@ -445,7 +446,8 @@ reasons! {
         redis: Prefix("TRYAGAIN"),
     }
 
-    /// A script used a key of another shard, and had no effect. Declare its keys, and give them one `{hash tag}`.
+    /// A script of a cluster client, or below level 3, used a key of another shard, and had no effect.
+    /// Declare its keys, and give them one `{hash tag}`.
     #[error("the script used a key of {slot}, which belongs to another shard; it had no effect; use a {{hash tag}}")]
     ForeignKey {
         slot: Slot = Slot(7),

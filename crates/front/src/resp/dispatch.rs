@@ -216,14 +216,23 @@ fn over_limit(settings: RequestLimits, limits: &Limits, refusal: &OverLimit) -> 
     })
 }
 
+/// Whether a command that is its own operation, such as `KEYS` or `MSETNX`, can be a step of a transaction.
+pub(super) fn may_become_step(resp: &Resp, session: &Session, command: &Row) -> bool {
+    command.in_multi
+        && !matches!(command.run, Run::Server(_))
+        && redirect::may_span_shards(resp, session)
+}
+
 /// Queues a command after `MULTI`, or refuses one that cannot be part of a transaction.
 fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Bytes]) -> Action {
     let bytes = args.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
     let plan = command.plan(args, &context(resp, session, command.writes));
+    let runs_alone = matches!(plan, Ok(Plan::Operation { .. } | Plan::Procedure(_)))
+        && !may_become_step(resp, session, command);
     let limits = &session.limits;
     let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
     let refused = match &plan {
-        Ok(Plan::Operation { .. } | Plan::Procedure(_)) => Some(format!(
+        _ if runs_alone => Some(format!(
             "ERR '{}' cannot be part of a transaction here: it is no operation on keys of one shard",
             command.name
         )),

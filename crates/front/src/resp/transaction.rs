@@ -6,11 +6,14 @@
 //! the versions of later removals. A cluster client's keys must belong to one shard.
 
 use bytes::Bytes;
+use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
+use raftcache_core::redis::row::Row;
+use raftcache_core::redis::scripts::as_step;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
@@ -106,7 +109,6 @@ impl Exec {
             let text = "EXECABORT Transaction discarded because of previous errors.";
             return Err(RespValue::error(if queue.is_abandoned { NO_SPARE_MEMORY } else { text }));
         };
-        let limits = session.limits;
         // The user's rights may have changed since the commands were queued.
         let auth = resp.front.service.auth();
         if let Some(denied) =
@@ -119,17 +121,10 @@ impl Exec {
         let (mut messages, mut publishers) = (Vec::new(), Vec::new());
         for (row, args) in queue.requests {
             let action = match dispatch::call(resp, session, row, &args) {
-                Action::Plan(Plan::Script(mut script), consistency) => {
-                    if let Some(tracking) = &mut session.tracking {
-                        tracking.on_script(&mut script, resp.front.service.level());
-                    }
-                    let context = dispatch::context_under(&limits, resp, session, true);
-                    // If the store does not answer, the transaction must not run without its script.
-                    let (service, user) = (&*resp.front.service, session.login.user());
-                    let plan =
-                        script_commands::resolve(service, script, user, &context, deadline).await;
-                    let plan = plan.inspect_err(|_| session.publish_queued());
-                    Action::Plan(plan.map_err(|error| error_reply(&error))?, consistency)
+                Action::Plan(plan, consistency) => {
+                    // The transaction must not run without one of its commands.
+                    let plan = joinable(resp, session, (row, &args), plan, deadline).await;
+                    Action::Plan(plan.inspect_err(|_| session.publish_queued())?, consistency)
                 }
                 Action::PubSub(PubSubAction::Publish(message)) => {
                     messages.push(*message);
@@ -206,6 +201,38 @@ impl Exec {
             }
         }
         RespValue::Array(values)
+    }
+}
+
+/// Turns a plan that would run alone into a step.
+///
+/// # Errors
+/// The store of scripts does not answer, or the step exceeds a limit.
+async fn joinable(
+    resp: &Resp,
+    session: &mut Session,
+    (row, args): (&'static Row, &[Bytes]),
+    plan: Plan,
+    deadline: Instant,
+) -> Result<Plan, RespValue> {
+    let (service, limits) = (&*resp.front.service, session.limits);
+    match plan {
+        Plan::Script(mut script) => {
+            if let Some(tracking) = &mut session.tracking {
+                tracking.on_script(&mut script, service.level());
+            }
+            let context = dispatch::context_under(&limits, resp, session, true);
+            let user = session.login.user();
+            let plan = script_commands::resolve(service, script, user, &context, deadline).await;
+            plan.map_err(|error| error_reply(&error))
+        }
+        Plan::Operation { .. } | Plan::Procedure(_)
+            if dispatch::may_become_step(resp, session, row) =>
+        {
+            let context = dispatch::context_under(&limits, resp, session, true);
+            as_step(row, args, &context, session.login.user().and_then(User::for_scripts))
+        }
+        plan => Ok(plan),
     }
 }
 

@@ -80,12 +80,12 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zdiff", -3, 406, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Difference))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the members that only the first sorted set has").note("One shard."),
+        .about(GROUP, "Get the members that only the first sorted set has"),
     Row::write("zdiffstore", -4, 407, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Difference))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
         .about(GROUP, "Store the members that only the first sorted set has")
-        .effect(Stores).cause(Cause::ZDIFFSTORE).note("One shard."),
+        .effect(Stores).cause(Cause::ZDIFFSTORE),
     Row::write("zincrby", 4, 408, Level::TWO, |db, keys, args| add(db, keys, args, true))
         .flags(&["write", "denyoom", "fast"]).key(&[READ_UPDATE])
         .about(GROUP, "Add to the score of a member")
@@ -93,16 +93,16 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zinter", -3, 409, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Intersection))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the intersection of sorted sets").note("One shard."),
+        .about(GROUP, "Get the intersection of sorted sets"),
     Row::read("zintercard", -3, 410, Level::TWO, algebra::count_common)
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Count the members of an intersection").note("One shard."),
+        .about(GROUP, "Count the members of an intersection"),
     Row::write("zinterstore", -4, 411, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Intersection))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
         .about(GROUP, "Store the intersection of sorted sets")
-        .effect(Stores).cause(Cause::ZINTERSTORE).note("One shard."),
+        .effect(Stores).cause(Cause::ZINTERSTORE),
     Row::read("zlexcount", 4, 412, Level::TWO, |view, keys, args| ranges::count(view, keys, args, RangeBy::Lex))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Count the members in a lexicographical range").note("As `ZRANGEBYLEX`."),
@@ -110,7 +110,7 @@ pub(super) const ROWS: &[Row] = &[
         .flags(&["write", "movablekeys"])
         .counted_keys(1, 1, &[POP]).keys_error(arguments::multi_pop_keys_error)
         .about(GROUP, "Pop members from the first sorted set that has any")
-        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet)).note("One shard."),
+        .effect(Pops).if_abandoned(PutBackByKey(|_| PopSource::SortedSet)),
     Row::read("zmscore", -3, 414, Level::TWO, scores)
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the scores of several members"),
@@ -141,7 +141,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("zrangestore", -5, 421, Level::TWO, ranges::store)
         .flags(&["write", "denyoom"]).keys(1, 2, 1, &[OVERWRITE, READ])
         .about(GROUP, "Store a range of members")
-        .effect(Stores).cause(Cause::ZRANGESTORE).note("One shard."),
+        .effect(Stores).cause(Cause::ZRANGESTORE),
     Row::read("zrank", 3, 422, Level::TWO, |view, keys, args| rank(view, keys, args, Ascending))
         .flags(&["readonly", "fast"]).key(&[READ])
         .about(GROUP, "Get the rank of a member, from the lowest score"),
@@ -187,12 +187,12 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("zunion", -3, 433, Level::TWO, |view, keys, args| algebra::read(view, keys, args, Union))
         .flags(&["readonly", "movablekeys"])
         .counted_keys(1, 1, &[READ]).keys_error(arguments::input_keys_error)
-        .about(GROUP, "Get the union of sorted sets").note("One shard."),
+        .about(GROUP, "Get the union of sorted sets"),
     Row::write("zunionstore", -4, 434, Level::TWO, |db, keys, args| algebra::store(db, keys, args, Union))
         .flags(&["write", "denyoom", "movablekeys"])
         .destination_and_counted_keys(&[OVERWRITE, READ]).keys_error(arguments::input_keys_error)
         .about(GROUP, "Store the union of sorted sets")
-        .effect(Stores).cause(Cause::ZUNIONSTORE).note("One shard."),
+        .effect(Stores).cause(Cause::ZUNIONSTORE),
 ];
 
 /// The options of `ZADD`.

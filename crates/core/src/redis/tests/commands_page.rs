@@ -11,8 +11,8 @@ Each command takes the options of Redis 7.0 and returns the same bytes, except f
 [those of all commands](redis.md#differences-for-all-commands). The cluster must have the command's
 [level](../operate/upgrade.md#levels).
 
-*One shard* means that all keys must belong to one shard, where Redis Cluster requires one slot. Otherwise the reply is
-`CROSSSLOT Keys in request don't hash to the same slot`.
+The keys of a command may belong to any shards. Only a cluster client needs one slot, and otherwise gets `CROSSSLOT`.
+*Atomic by setting* means over all shards, or within each shard if [`resp.cross_shard`](configuration.md#resp) is `per-shard`.
 ";
 
 const UNSUPPORTED: &str = "
