@@ -177,6 +177,8 @@ impl Measures {
                 | Reply::Locked { .. }
                 | Reply::LockHeld { .. }
                 | Reply::NotHeld { .. }
+                | Reply::Vote(_)
+                | Reply::Spanning { .. }
                 | Reply::Resp(_)
                 | Reply::Refused(_) => {}
             }

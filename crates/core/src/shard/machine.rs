@@ -3,6 +3,7 @@
 //! Everything here is a function of the log alone: no clock, no random source, no memory pressure.
 //! Two replicas that applied the same entries hold the same entries, order and sessions (INV-3).
 
+mod anchored_replies;
 mod call_budget;
 mod call_scope;
 mod commands;
@@ -31,6 +32,7 @@ mod scan;
 mod script_batch;
 mod script_host;
 mod script_results;
+mod slot_locks;
 mod step_runner;
 mod store;
 mod trial;
@@ -51,10 +53,12 @@ pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, ScriptsRun};
 pub use work::EarlierGrowth;
 
+use self::anchored_replies::reply_of_one_shard;
 use self::call_budget::CallBudget;
 use self::feed_hooks::MachineFeed;
 use self::trial::Fit;
 use super::assembly::Assembly;
+use super::batch_state::BatchState;
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
@@ -155,6 +159,7 @@ pub struct Machine {
     removals: Removals,
     pub(super) popped: PoppedKeys,
     pub(super) assembly: Assembly,
+    pub(super) batches: BatchState,
     /// The role, and on a follower its position in the source's feed.
     copy: CopyState,
     /// Invariant: the wrapping sum of `of_entry` over all entries.
@@ -205,6 +210,7 @@ impl Machine {
             removals: Removals::new(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
+            batches: BatchState::default(),
             copy: CopyState::default(),
             content_digest: 0,
             order_digest: 0,
@@ -357,10 +363,10 @@ impl Machine {
             let (needed, level) = (write.command.level(), self.level);
             return Reply::Refused(Refusal::LevelTooLow { needed, level });
         }
-        // Migration steps are idempotent, so their replies are not remembered. The sessions that they import get
-        // later versions.
-        let is_step = matches!(write.command, Command::Migrate(_));
-        let may_refuse = self.order.settings().policy.protects_keys() || self.is_follower();
+        // The steps of migrations and batches are idempotent, so their replies are not remembered. The sessions that
+        // they use get later versions.
+        let is_step = matches!(write.command, Command::Migrate(_) | Command::CrossShard(_));
+        let may_refuse = self.charges_staged() || self.prepared().is_some();
         let Some(idempotency_key) = write.request_id.as_ref().filter(|_| !is_step) else {
             if let Some(refusal) = self.check_budget(&write.command) {
                 return Reply::Refused(refusal);
@@ -374,7 +380,7 @@ impl Machine {
         match self.retries.lookup(idempotency_key, &slots, version) {
             RetryStatus::Duplicate(reply) => {
                 reached(Probe::RetryAnswered);
-                return reply;
+                return reply_of_one_shard(reply, &slots);
             }
             RetryStatus::Forgotten => {
                 reached(Probe::ReplyForgotten);

@@ -2,6 +2,8 @@
 //! replies, slot ownership and snapshots.
 
 pub mod assembly;
+pub mod batch_ledger;
+mod batch_state;
 mod bucket_set;
 mod cache_entry;
 pub mod catch_up;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 
 use super::assembly::Assembly;
+use super::batch_state::BatchState;
 use super::eviction::{VictimOrder, tick_of};
 use super::follower::CopyState;
 use super::keyspace::{Entry, EntryId, Keyspace};
@@ -47,6 +48,7 @@ struct PartialMachine {
     removals: Removals,
     popped: PoppedKeys,
     assembly: Assembly,
+    batch_pieces: BytesMut,
     copy: CopyState,
     stagings: BTreeMap<MigrationId, Staging>,
     uploads: Uploads,
@@ -151,6 +153,7 @@ impl PartialMachine {
             removals: Removals::new(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
+            batch_pieces: BytesMut::new(),
             copy: CopyState::default(),
             stagings: BTreeMap::new(),
             uploads: Uploads::default(),
@@ -205,6 +208,10 @@ impl PartialMachine {
             Record::Part(part) => {
                 reached(Probe::PartRestored);
                 self.assembly.push(part);
+                Ok(())
+            }
+            Record::BatchPiece(piece) => {
+                self.batch_pieces.extend_from_slice(&piece);
                 Ok(())
             }
             Record::Follower(item) => self.copy.import(item),
@@ -311,6 +318,7 @@ impl PartialMachine {
         let mut machine = Machine::assemble(config, time, parts)?;
         machine.popped = self.popped;
         machine.assembly = self.assembly;
+        machine.batches = BatchState::import(self.batch_pieces.freeze())?;
         machine.restore_feed_lease(self.feed_lease);
         if machine.digest() != digest {
             return Err(Error::Malformed { what: "snapshot digest" });

@@ -67,8 +67,12 @@ impl RetryMemory {
 
     /// Whether `lookup` would call a write new.
     pub fn is_new(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> bool {
+        self.peek(idempotency_key, slots) == RetryStatus::New
+    }
+
+    /// As `lookup`, without a change.
+    pub fn peek(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> RetryStatus {
         self.of(idempotency_key.origin).peek(idempotency_key, slots, self.age_ms)
-            == RetryStatus::New
     }
 
     /// Remembers the first reply to a write that `lookup` called new.

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::assembly::LoggedPart;
+use super::batch_state::piece_record;
 use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
 use super::popped_keys::PoppedKey;
@@ -185,6 +186,8 @@ pub struct SnapshotWalk {
     pub(super) popped: Vec<PoppedKey>,
     /// The unwritten parts of a large batch.
     pub(super) parts: VecDeque<LoggedPart>,
+    /// The unwritten pieces of `BatchState::export`.
+    pub(super) batch_pieces: VecDeque<Bytes>,
     eviction: EvictionExport,
     /// The record of an active feed lease, until it is written.
     pub(super) feed_lease: Option<Bytes>,
@@ -229,6 +232,7 @@ impl SnapshotWalk {
             follower: VecDeque::new(),
             popped: Vec::new(),
             parts: VecDeque::new(),
+            batch_pieces: VecDeque::new(),
             eviction,
             feed_lease: None,
             finished: false,
@@ -281,11 +285,12 @@ impl SnapshotWalk {
         std::mem::take(&mut self.entries.written)
     }
 
-    /// The next record of the follower's state, the popped keys or the parts.
+    /// The next record of the follower's state, the popped keys, the parts or the batches.
     fn next_exported(&mut self) -> Option<Bytes> {
         let item = self.follower.pop_front().map(|item| follower_record(&item));
         item.or_else(|| self.popped.pop().map(|popped| popped.to_record()))
             .or_else(|| self.parts.pop_front().map(|part| part.to_record()))
+            .or_else(|| self.batch_pieces.pop_front().map(|piece| piece_record(&piece)))
     }
 
     fn write_sessions(&mut self, out: &mut ChunkWriter, bytes_max: usize) {
@@ -363,6 +368,7 @@ impl SnapshotWalk {
             && self.follower.is_empty()
             && self.popped.is_empty()
             && self.parts.is_empty()
+            && self.batch_pieces.is_empty()
             && self.entries.unfinished.is_none();
         self.flushed = flushed;
         Some(out.seal(self.finished))

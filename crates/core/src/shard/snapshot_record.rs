@@ -12,6 +12,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::assembly::{LoggedPart, RECORD_PART};
+use super::batch_state::RECORD_BATCH_PIECE;
 use super::eviction::EvictionRecord;
 use super::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
 use super::ownership::Ownership;
@@ -432,6 +433,7 @@ pub enum Record {
     FeedLease(FeedLease),
     PoppedKey(PoppedKey),
     Part(LoggedPart),
+    BatchPiece(Bytes),
 }
 
 impl Record {
@@ -443,6 +445,7 @@ impl Record {
             Record::Session(..) | Record::Removals(_) | Record::Staging(..) => Level::ONE,
             Record::Staged(_, record) => record.level(),
             Record::ReplyPiece(_) | Record::PoppedKey(_) | Record::Part(_) => Level::THREE,
+            Record::BatchPiece(_) => Level::THREE,
             Record::Eviction(record) => record.settings.level(),
             Record::FeedLease(_)
             | Record::Ghosts(..)
@@ -535,6 +538,7 @@ pub fn get_record(input: &mut Bytes) -> Result<Record, Error> {
             tag => Err(Error::Tag { what: "upload", tag: u64::from(tag) }),
         },
         RECORD_FEED_LEASE => FeedLease::decode(input).map(Record::FeedLease),
+        RECORD_BATCH_PIECE => get_bytes(input, "batches").map(Record::BatchPiece),
         RECORD_PART => LoggedPart::decode(input).map(Record::Part),
         RECORD_POPPED_KEY => PoppedKey::decode(input).map(Record::PoppedKey),
         RECORD_REMOVALS => get_removals(input).map(Record::Removals),

@@ -103,8 +103,14 @@ impl StoredReply {
             StoredReply::Large(_) => STEP_REPLY_BYTES,
             StoredReply::Sets { created, .. } => created.len() * STEP_REPLY_BYTES,
         };
-        if bytes == 0 { 0 } else { bytes + 64 }
+        weight_of(bytes)
     }
+}
+
+/// The weight of a reply with these bytes of values.
+#[inline]
+pub fn weight_of(bytes: usize) -> usize {
+    if bytes == 0 { 0 } else { bytes + 64 }
 }
 
 #[cfg(test)]

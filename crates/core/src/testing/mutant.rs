@@ -96,6 +96,74 @@ pub enum Safeguard {
     ReadsInOrder,
     /// A follower returns its copy of a hot key only if the leader has the same version.
     CopyVersion,
+    /// A shard with a prepared batch grants no hold.
+    NoHoldWhilePrepared,
+    /// A batch takes no request after its first hold was sent.
+    CloseBeforeHold,
+    /// An overlay on a local replica waits until that has applied the held index.
+    LocalReplicaApplied,
+    /// A command over all keys runs only if the held shards own all slots.
+    AllSlotsHeld,
+    /// A shard's log names only its own keys.
+    OwnKeysOnly,
+    /// `Prepare` counts only if nothing but parts followed the held index.
+    HeldIndex,
+    /// A batch also locks the slots that it only read.
+    ReadSlotsLocked,
+    /// A batch locks the anchor of each request.
+    AnchorLocked,
+    /// Writes of a locked slot wait.
+    LockedWritesWait,
+    /// Linearizable reads of a locked slot wait.
+    LockedReadsWait,
+    /// Keys of a locked slot are neither evicted nor reaped.
+    LockedKeysStay,
+    /// A migration's fence waits for the prepared batch.
+    FenceWaits,
+    /// Requests that waited for a batch go before the next hold.
+    WaitersFirst,
+    /// A batch commits only if all participants have prepared it.
+    AllPrepared,
+    /// A repeated `Prepare` is answered with the state of its batch.
+    VoteIsState,
+    /// `Finish` acts only on the batch that it names.
+    FinishNamesBatch,
+    /// `Finish` runs its writes at the log time and wall offset of `Prepare`.
+    PreparedTime,
+    /// No limit refuses a prepared write.
+    FinishNeverRefuses,
+    /// The replies of a batch are remembered under fresh versions, not reserved ones.
+    FreshReplyVersions,
+    /// A request is answered only after every participant has committed.
+    AnswerAfterCommit,
+    /// A silent participant never counts as a "no".
+    NoAbortOnTimeout,
+    /// `Inquire` goes through the log.
+    InquireLogged,
+    /// A shard keeps its last commit with each other shard, not only its very last one.
+    LastCommits,
+    /// After a lost majority, a batch commits if a survivor has committed it.
+    SurvivorDecides,
+    /// A batch is aborted for a lost majority only after all survivors have recorded the loss.
+    LossRecorded,
+    /// A shard that has recorded a loss commits only after a survivor has.
+    CommitWitness,
+    /// A shard votes for no other generation.
+    OwnGeneration,
+    /// An emptied shard is removed only when no batch is prepared with it.
+    RemovalWaits,
+    /// A request is never `Rejected` after its `Prepare` was sent.
+    UnknownAfterPrepare,
+    /// A remembered reply of a batch is returned only through a batch with its shards.
+    RememberedShards,
+    /// A retry that may predate a loss of its anchor is `Unknown`.
+    AnchorLossUnknown,
+    /// The marks of a read over shards are fixed before it reads any.
+    MarksFirst,
+    /// A mark is below the versions that a prepared batch has reserved.
+    MarkExcludesReserved,
+    /// Evictions and expiries count as changes after a mark.
+    MarkRemovals,
 }
 
 /// Always false without the feature `testing`.

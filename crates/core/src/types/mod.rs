@@ -1,5 +1,6 @@
 //! Ids, commands (the log format), replies, errors and limits.
 
+pub mod batch_commit;
 pub mod collection_type;
 pub mod commands;
 pub mod compression;

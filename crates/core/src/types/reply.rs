@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::batch_commit::{BatchVote, ShardMask};
 use super::commands::StopCause;
 use super::commands::fields::{Value, ValueKind};
 use super::deadline::Deadline;
@@ -113,6 +114,10 @@ pub enum Reply {
     },
     /// The reply of a call or a script, which may be a Redis error.
     Resp(PackedResp),
+    /// Of a record of a cross-shard batch. Level 3.
+    Vote(Box<BatchVote>),
+    /// The remembered reply of a cross-shard request. Only a batch with these shards may return it. Level 3.
+    Spanning { shards: ShardMask, reply: Box<Reply> },
 }
 
 /// Size charged for each reply in a transaction. A constant, so that it is the same on every platform.
@@ -135,11 +140,13 @@ impl Reply {
             }
             Reply::Read(answer) => answer.payload_bytes(),
             Reply::Resp(packed) => packed.heap_bytes(),
+            Reply::Spanning { reply, .. } => reply.payload_bytes(),
             Reply::Set { .. }
             | Reply::Deleted { .. }
             | Reply::NotFound
             | Reply::ConditionFailed { .. }
             | Reply::Done
+            | Reply::Vote(_)
             | Reply::Refused(_)
             | Reply::Expires { .. }
             | Reply::Integer { .. }
@@ -172,6 +179,7 @@ impl Reply {
                 }
             }
             Reply::Transaction(replies) => replies.iter_mut().for_each(|reply| reply.detach(below)),
+            Reply::Spanning { reply, .. } => reply.detach(below),
             _ => {}
         }
     }
@@ -242,6 +250,8 @@ pub enum Refusal {
     ReadOnly { source_addrs: Box<str> },
     /// The write exceeds the budget of an ordinary entry. The leader proposes it again in a long one. Level 3.
     NeedsLong,
+    /// The write must wait for the prepared cross-shard batch. Level 3.
+    SlotLocked,
 }
 
 impl Refusal {
@@ -259,6 +269,7 @@ impl Refusal {
             | Refusal::OutOfMemory
             | Refusal::EntryFull
             | Refusal::NeedsLong
+            | Refusal::SlotLocked
             | Refusal::PopRepliesFull
             | Refusal::ReadOnly { .. }
             | Refusal::RunAgain { .. }
@@ -300,6 +311,7 @@ impl From<Refusal> for Error {
             Refusal::ReadOnly { source_addrs } => Reason::ReadOnly { source_addrs: source_addrs.into() },
             Refusal::OutOfMemory => Reason::OutOfMemory,
             Refusal::RunAgain { .. } | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,
+            Refusal::SlotLocked => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
             Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
             Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },

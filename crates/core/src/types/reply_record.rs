@@ -4,6 +4,7 @@
 use super::level::Level;
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::types::batch_commit::{BatchVote, ShardMask};
 use crate::types::commands::StopCause;
 use crate::types::limits::{SCAN_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
 use crate::types::wire::{self, Error};
@@ -13,6 +14,13 @@ use crate::types::{
 };
 
 const WHAT: &str = "reply";
+
+/// Upper bound of the bytes that `put_reply` appends for the reply of a request.
+pub fn reply_bytes_max(reply: &Reply) -> usize {
+    // A step's reply takes up to twice what `payload_bytes` counts for it.
+    let steps = if let Reply::Transaction(replies) = reply { replies.len() } else { 0 };
+    64 + 32 * steps + reply.payload_bytes()
+}
 
 /// Appends a reply.
 pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
@@ -64,6 +72,11 @@ pub fn put_reply(out: &mut BytesMut, reply: &Reply) {
         }
         Reply::NotHeld { current } => put_option(out, current.map(|version| version.0)),
         Reply::Resp(packed) => packed.encode(out),
+        Reply::Vote(vote) => vote.encode(out),
+        Reply::Spanning { shards, reply } => {
+            wire::put_varint(out, shards.0);
+            put_reply(out, reply);
+        }
     }
 }
 
@@ -112,6 +125,9 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::OutOfMemory) => 40,
         Reply::Refused(Refusal::EntryFull) => 42,
         Reply::Refused(Refusal::NeedsLong) => 43,
+        Reply::Refused(Refusal::SlotLocked) => 51,
+        Reply::Vote(_) => 52,
+        Reply::Spanning { .. } => 53,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
         Reply::Refused(Refusal::ReadOnly { .. }) => 50,
     }
@@ -143,6 +159,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::OutOfMemory
         | Refusal::EntryFull
         | Refusal::NeedsLong
+        | Refusal::SlotLocked
         | Refusal::PopRepliesFull
         | Refusal::NoWallTime => {}
         Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
@@ -178,9 +195,24 @@ pub fn get_reply(input: &mut Bytes) -> Result<Reply, Error> {
 
 /// Reads a reply whose tag was read.
 pub fn get_reply_of(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
-    if tag != 23 {
-        return get_plain(tag, input);
+    match tag {
+        23 => get_transaction(input),
+        53 => get_spanning(input),
+        _ => get_plain(tag, input),
     }
+}
+
+#[cold]
+fn get_spanning(input: &mut Bytes) -> Result<Reply, Error> {
+    let shards = ShardMask(wire::get_varint(input, WHAT)?);
+    let reply = match wire::get_u8(input, WHAT)? {
+        23 => get_transaction(input)?,
+        tag => get_plain(tag, input)?,
+    };
+    Ok(Reply::Spanning { shards, reply: Box::new(reply) })
+}
+
+fn get_transaction(input: &mut Bytes) -> Result<Reply, Error> {
     let count = get_count(input, RequestLimits::CEILING.steps)?;
     let mut replies = Vec::with_capacity(count.min(TRANSACTION_OPERATIONS_MAX));
     for _ in 0..count {
@@ -250,6 +282,8 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         50 => Reply::Refused(get_read_only(input)?),
         42 => Reply::Refused(Refusal::EntryFull),
         43 => Reply::Refused(Refusal::NeedsLong),
+        51 => Reply::Refused(Refusal::SlotLocked),
+        52 => Reply::Vote(Box::new(BatchVote::decode(input)?)),
         40 => Reply::Refused(Refusal::OutOfMemory),
         39 => Reply::Refused(Refusal::ScriptStopped {
             cause: StopCause::decode(input)?,

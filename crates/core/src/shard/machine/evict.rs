@@ -111,14 +111,14 @@ impl Machine {
         self.bytes_max.min(self.unspillable_max())
     }
 
-    /// Of incoming migrations and uploads. Their keys do not count yet.
+    /// Of incoming migrations and uploads, whose keys do not count yet, and of the prepared batch.
     pub(super) fn staged_footprint(&self) -> Footprint {
         let migrating: u64 =
             self.stagings.values().map(|staging| staging.unspillable_bytes()).sum();
         Footprint {
             bytes: self.staged_bytes(),
-            keys: 0,
-            unspillable: migrating + self.uploads.bytes(),
+            keys: self.prepared_growth().keys,
+            unspillable: migrating + self.uploads.bytes() + self.prepared_growth().unspillable,
         }
     }
 
@@ -207,6 +207,7 @@ impl Machine {
         assert!(
             self.footprint().plus(added).fits(needed)
                 || self.keys() == 0
+                || self.prepared().is_some()
                 || self.is_follower()
                 || self.eviction().policy.protects_keys(),
             "eviction keeps the limit"
@@ -243,28 +244,35 @@ impl Machine {
     }
 
     /// Frees one entry other than `spared`: an expired one if there is any, else the policy's victim. False if all are
-    /// protected.
+    /// protected or locked.
     pub(super) fn evict_one(&mut self, spared: Option<EntryId>) -> bool {
         if self.is_follower() {
             return false;
         }
-        if let Some(id) = self.deadlines.first_due(self.log_time_ms) {
+        if let Some(id) = self.next_to_reap() {
             self.remove_expired(id);
             return true;
         }
+        let victim = match self.prepared().is_some() {
+            true => self.unlocked_victim(spared),
+            false => self.next_victim(spared),
+        };
+        let Some(id) = victim else { return false };
+        self.evictions += 1;
+        self.lasting_evictions += u64::from(self.keyspace.get(id).deadline_ms == NEVER);
+        self.remove_for(id, Some(Cause::EVICTED));
+        true
+    }
+
+    #[inline]
+    pub(super) fn next_victim(&mut self, spared: Option<EntryId>) -> Option<EntryId> {
         let mut requeues = 0;
-        while let Some(step) = self.order.step(&self.keyspace, &self.deadlines, spared, requeues) {
-            match step {
+        loop {
+            match self.order.step(&self.keyspace, &self.deadlines, spared, requeues)? {
                 EvictionStep::Requeue(id, grade) => self.requeue(id, grade),
-                EvictionStep::Evict(id) => {
-                    self.evictions += 1;
-                    self.lasting_evictions += u64::from(self.keyspace.get(id).deadline_ms == NEVER);
-                    self.remove_for(id, Some(Cause::EVICTED));
-                    return true;
-                }
+                EvictionStep::Evict(id) => return Some(id),
             }
             requeues += 1;
         }
-        false
     }
 }

@@ -27,6 +27,9 @@ impl Machine {
 
     /// Refuses a slot that is not served here: for now if its owner is about to be decided, else for good.
     fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
+        if self.refuses_locked(slot) {
+            return Err(Refusal::SlotLocked);
+        }
         if self.ownership.owned().contains(slot) {
             return if self.is_incomplete(slot) { Err(self.not_owner()) } else { Ok(()) };
         }

@@ -36,7 +36,7 @@ fn reply_bytes_max(command: &Command) -> Option<usize> {
 }
 
 impl Machine {
-    fn large_replies_bytes_max(&self) -> usize {
+    pub(super) fn large_replies_bytes_max(&self) -> usize {
         self.request_limits().reply_bytes / BUDGET_SHARE
     }
 
@@ -52,7 +52,16 @@ impl Machine {
     }
 
     pub(super) fn admit_large_reply(&self, origin: Origin) -> Result<(), Refusal> {
-        let fits = self.retries.held_large_bytes(origin) <= self.large_replies_bytes_max();
+        self.admit_large_beside(origin, self.reserved_replies(origin).large_bytes)
+    }
+
+    pub(super) fn admit_large_beside(
+        &self,
+        origin: Origin,
+        reserved: usize,
+    ) -> Result<(), Refusal> {
+        let fits =
+            self.retries.held_large_bytes(origin) + reserved <= self.large_replies_bytes_max();
         if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
     }
 

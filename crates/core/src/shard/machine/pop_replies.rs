@@ -13,8 +13,13 @@ use crate::types::{Command, IdempotencyKey, Level, MigrationId, Origin, Refusal,
 impl Machine {
     /// Admits a pop while the largest reply still fits, so that nobody has to predict its size.
     pub(super) fn admit_pop(&self, origin: Origin) -> Result<(), Refusal> {
+        self.admit_pop_beside(origin, self.reserved_replies(origin).pinned_bytes)
+    }
+
+    pub(super) fn admit_pop_beside(&self, origin: Origin, reserved: usize) -> Result<(), Refusal> {
         let staged = self.stagings.values().map(|staging| pinned_bytes(staging.sessions(), origin));
-        let fits = self.retries.pins_fit(origin, staged.sum(), POP_REPLIES_BYTES_MAX);
+        let fits =
+            self.retries.pins_fit(origin, reserved + staged.sum::<usize>(), POP_REPLIES_BYTES_MAX);
         if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
     }
 
@@ -26,6 +31,9 @@ impl Machine {
         reply: &Reply,
     ) -> Result<(), Refusal> {
         self.check_writable(writes)?;
+        if self.lacks_victims() && writes.iter().any(Command::may_increase_size) {
+            return Err(Refusal::SlotLocked);
+        }
         let Some(origin) = origin else { return Ok(()) };
         if self.is_large_reply(origin, reply) {
             self.admit_large_reply(origin)?;
@@ -51,7 +59,7 @@ impl Machine {
     /// Whether a migration can be sealed: `Own` cannot refuse. The replies of other incoming migrations count too.
     pub(super) fn staged_pop_replies_fit(&self, migration: MigrationId) -> bool {
         let fit = |origin| {
-            let mut bytes = 0;
+            let mut bytes = self.reserved_replies(origin).pinned_bytes;
             for (id, staging) in &self.stagings {
                 let whole = staging.sessions().iter().filter(|(.., one)| one.fragment.is_empty());
                 bytes += match join_fragments(staging.sessions()) {

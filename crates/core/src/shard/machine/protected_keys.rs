@@ -110,6 +110,7 @@ impl Machine {
         self.bytes() + if self.charges_staged() { self.staged_bytes() } else { 0 }
     }
 
+    #[inline]
     pub(super) fn charges_staged(&self) -> bool {
         self.eviction().policy.protects_keys() || self.is_follower()
     }
@@ -137,10 +138,16 @@ impl Machine {
         }
     }
 
-    /// As `execute`, under a policy that protects keys, or on a follower.
+    /// As `execute`, under a policy that protects keys, on a follower, or beside a prepared batch.
     #[inline(never)]
     pub(super) fn execute_if_fits(&mut self, write: &Write, version: u64) -> Reply {
         let command = &write.command;
+        if self.locks_write(command) {
+            return Reply::Refused(Refusal::SlotLocked);
+        }
+        if !self.charges_staged() || matches!(command, Command::CrossShard(_)) {
+            return self.execute(command, version);
+        }
         if self.is_follower() {
             let writable = self.check_writable(std::slice::from_ref(command));
             return writable.map_or_else(Reply::Refused, |()| self.execute(command, version));

@@ -361,9 +361,11 @@ impl Machine {
         self.keyspace.bytes()
     }
 
-    /// Logical bytes received from other shards and not served yet. See `charged_bytes`.
+    /// Logical bytes received from other shards, or prepared, and not served yet. See `charged_bytes`.
     pub fn staged_bytes(&self) -> u64 {
-        self.stagings.values().map(|staging| staging.bytes()).sum::<u64>() + self.uploads.bytes()
+        self.stagings.values().map(|staging| staging.bytes()).sum::<u64>()
+            + self.uploads.bytes()
+            + self.prepared_growth().bytes
     }
 
     /// Whether slots are migrating here.
@@ -421,7 +423,7 @@ impl Machine {
             self.feed.lease.fold_into(fold(&[
                 of_level_1,
                 self.level.0.into(),
-                self.order.digest(),
+                self.order.digest().wrapping_add(self.batches.digest()),
                 self.copy.digest(self.uploads.digest()).wrapping_add(self.assembly.digest()),
             ]))
         }

@@ -17,7 +17,7 @@ use super::Machine;
 use crate::shard::ownership::SlotState;
 use crate::shard::session::{Session, Slots};
 use crate::shard::staging::StagedSession;
-use crate::types::{Command, MigrationId, Origin, Slot, SlotSet, Write};
+use crate::types::{Command, IdempotencyKey, MigrationId, Origin, Slot, SlotSet, Write};
 
 /// The upper 32 bits of a marker's id. The migration and the horizons of nodes and of callers follow, 32 bits each.
 const MARKER_TAG: u128 = 0x686f_727a;
@@ -98,28 +98,42 @@ impl Machine {
     /// Every entry before them must be applied (INV-6). One in flight could bring the reply to a request, the next
     /// drop it, and with a lowered age the retry would count as new.
     pub fn limit_retry_ages(&self, writes: &mut [Write]) {
-        let accepted = self.accepted_ages();
         let mut markers = None;
         for Write { request_id, command } in writes {
-            let Some(idempotency_key) = request_id else { continue };
-            let Some(age_ms_max) = idempotency_key.age_ms_max else { continue };
-            let accepted_ms = accepted.of(idempotency_key.origin);
-            if age_ms_max <= accepted_ms || matches!(command, Command::Migrate(_)) {
-                continue;
+            if let Some(id) = request_id
+                && !matches!(command, Command::Migrate(_))
+            {
+                self.limit_age(id, || Slots::of(command), &mut markers);
             }
-            let slots = Slots::of(command);
-            // Its session answers it, whatever its age.
-            if self.retries.may_have_applied(idempotency_key, &slots) {
-                continue;
-            }
-            let markers = markers.get_or_insert_with(|| self.markers());
-            let horizons = match slots {
-                Slots::All => self.horizons(self.ownership.owned().iter(), markers),
-                slots => self.horizons(slots.as_slice().iter().copied(), markers),
-            };
-            if age_ms_max <= horizons.of(idempotency_key.origin) {
-                idempotency_key.age_ms_max = Some(accepted_ms);
-            }
+        }
+    }
+
+    /// The same for one request of a cross-shard batch.
+    pub(super) fn with_limited_age(&self, mut id: IdempotencyKey, slots: &Slots) -> IdempotencyKey {
+        self.limit_age(&mut id, || slots.clone(), &mut None);
+        id
+    }
+
+    fn limit_age(
+        &self,
+        id: &mut IdempotencyKey,
+        slots: impl FnOnce() -> Slots,
+        markers: &mut Option<Markers>,
+    ) {
+        let accepted_ms = self.accepted_ages().of(id.origin);
+        let Some(age_ms_max) = id.age_ms_max.filter(|ms| *ms > accepted_ms) else { return };
+        let slots = slots();
+        // Its session answers it, whatever its age.
+        if self.retries.may_have_applied(id, &slots) {
+            return;
+        }
+        let markers = markers.get_or_insert_with(|| self.markers());
+        let horizons = match slots {
+            Slots::All => self.horizons(self.ownership.owned().iter(), markers),
+            slots => self.horizons(slots.as_slice().iter().copied(), markers),
+        };
+        if age_ms_max <= horizons.of(id.origin) {
+            id.age_ms_max = Some(accepted_ms);
         }
     }
 

@@ -124,7 +124,10 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         keys: impl IntoIterator<Item = &'k Bytes>,
     ) -> Result<(), Refusal> {
         let loaded = keys.into_iter().try_for_each(|key| self.overlay.load(self.shell, key));
-        loaded.map_err(|_| self.shell.with_machine(|shard| shard.not_owner()))
+        loaded.map_err(|refusal| match refusal {
+            Refusal::SlotLocked => refusal,
+            _ => self.shell.with_machine(|shard| shard.not_owner()),
+        })
     }
 
     fn transaction(

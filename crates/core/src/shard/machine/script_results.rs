@@ -4,10 +4,11 @@
 //! but parts has followed the state that they ran on, and none of them was applied before.
 
 use super::Machine;
+use super::anchored_replies::reply_of_one_shard;
 use crate::redis::pops::is_pop;
 use crate::shard::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Command, Refusal, Reply, ScriptResult, Write};
+use crate::types::{Command, Level, Refusal, Reply, ScriptResult, Write};
 
 const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
 
@@ -24,7 +25,7 @@ fn has_no_effect(result: &ScriptResult) -> bool {
 }
 
 impl Machine {
-    /// Applies the results at the start of an entry's writes, and returns their number.
+    /// Applies the results or the `Prepare` at the start of an entry's writes, and returns their number.
     #[inline]
     pub(super) fn apply_scripts(
         &mut self,
@@ -32,8 +33,14 @@ impl Machine {
         writes: &[Write],
         replies: &mut Vec<Reply>,
     ) -> usize {
-        match writes.first().and_then(result_of) {
-            Some((write, _)) if write.command.level() <= self.level => {
+        match writes.first().map(|write| &write.command) {
+            Some(Command::CrossShard(record))
+                if self.level >= Level::THREE && record.body().is_some() =>
+            {
+                replies.push(self.apply_record(record, Some(index)));
+                1
+            }
+            Some(command @ Command::ScriptResult(_)) if command.level() <= self.level => {
                 self.apply_results(index, writes, replies)
             }
             _ => 0,
@@ -64,7 +71,7 @@ impl Machine {
         let status = id.map_or(RetryStatus::New, |id| self.retries.lookup(id, &slots, version));
         if !is_valid || has_no_effect(result) {
             return match status {
-                RetryStatus::Duplicate(reply) => reply,
+                RetryStatus::Duplicate(reply) => reply_of_one_shard(reply, &slots),
                 RetryStatus::Forgotten => Reply::Refused(Refusal::SessionExpired),
                 RetryStatus::New if is_valid => result.reply.clone(),
                 RetryStatus::New => RUN_AGAIN,

@@ -201,7 +201,7 @@ impl Machine {
             return;
         }
         for _ in 0..step {
-            let Some(id) = self.deadlines.first_due(self.log_time_ms) else { break };
+            let Some(id) = self.next_to_reap() else { break };
             self.remove_expired(id);
         }
     }

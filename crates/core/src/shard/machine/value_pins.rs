@@ -99,6 +99,13 @@ impl<'a> ValuePins<'a> {
             Command::ScriptResult(result) => {
                 result.writes.iter().for_each(|command| self.add_command(command));
             }
+            Command::CrossShard(record) => {
+                let machine = self.machine;
+                let body = record.body().or(machine.prepared().map(|prepare| &prepare.body));
+                for write in body.into_iter().flat_map(|body| body.writes()) {
+                    self.add_command(&write.command);
+                }
+            }
             Command::Migrate(migrate) if matches!(migrate.step, MigrationStep::Own) => {
                 self.arriving
                     .extend(self.machine.stagings.get(&migrate.migration).map(Arc::as_ref));

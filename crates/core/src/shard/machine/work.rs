@@ -258,6 +258,7 @@ impl Machine {
                 reply.map_or(0, |reply| with(EXTRA_BYTES_MAX + 2 * reply.bytes()))
             }
             Command::Migrate(_) => 0,
+            Command::CrossShard(record) => record.body().map_or(0, |body| body.growth_bytes),
             Command::RestorePiece(restore) => self.growth_of_piece(restore),
             Command::Call(call) => {
                 let added = self.growth_to(call.keys.first(), call.length_max as u64);

@@ -7,6 +7,7 @@
 //! A new Redis command needs nothing here: it is a row in `redis`, and is logged as a [`Call`].
 
 mod acknowledge;
+mod batch_record;
 mod body;
 mod calls;
 mod counters;
@@ -32,6 +33,9 @@ mod transaction;
 pub use acknowledge::Acknowledge;
 use std::sync::Arc;
 
+pub use batch_record::{
+    AnchoredReply, BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
+};
 use bytes::{BufMut, Bytes, BytesMut};
 pub use calls::{Call, CallEffect, CallOrigin};
 pub use counters::{Increment, IncrementFloat};
@@ -52,6 +56,7 @@ pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
 pub use transaction::{Transaction, TransactionStep, Watch, level_of};
 
+use self::batch_record::BATCH_TAG;
 use self::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
 use self::scripts::RESULT_TAG as SCRIPT_RESULT;
@@ -274,6 +279,8 @@ commands! {
         Replicate(Replicate) = 43, Outcome;
         /// Take back a pop whose reply reached nobody.
         PutBack(Box<PutBack>) = 50, Outcome;
+        /// A step in the commit of a cross-shard batch.
+        CrossShard(Box<BatchRecord>) = BATCH_TAG, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -350,7 +357,7 @@ impl Command {
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
-            Command::PutBack(_) => Level::THREE,
+            Command::PutBack(_) | Command::CrossShard(_) => Level::THREE,
             Command::Flush(flush) => flush.target.level(),
             Command::Migrate(_)
             | Command::SetLimit(_)
@@ -382,6 +389,7 @@ impl Command {
             | Command::Flush(_) => false,
             // It returns what a pop has freed, and no limit may refuse that.
             Command::PutBack(_) => false,
+            Command::CrossShard(record) => record.body().is_some_and(|body| body.growth_bytes > 0),
             Command::Script(script) => !script.read_only,
             Command::Call(call) => call.effect.may_increase_size(),
             Command::Migrate(migrate) => {

@@ -61,14 +61,15 @@ kinds! {
     SetRole = "set_role",
     Replicate = "replicate",
     PutBack = "put_back",
+    CrossShard = "cross_shard",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, Migrate, PutBack, RaiseVersions, RecordFeed, Replicate, ScriptResult,
-            SetEviction, SetLevel, SetLimit, SetRole, Tick,
+            Acknowledge, CrossShard, Migrate, PutBack, RaiseVersions, RecordFeed, Replicate,
+            ScriptResult, SetEviction, SetLevel, SetLimit, SetRole, Tick,
         };
         !matches!(
             self,
@@ -80,6 +81,7 @@ impl OperationKind {
                 | ScriptResult
                 | Acknowledge
                 | PutBack
+                | CrossShard
                 | RecordFeed
                 | SetRole
                 | Replicate

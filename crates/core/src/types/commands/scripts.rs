@@ -18,7 +18,7 @@ use crate::types::compression::Codec;
 use crate::types::limits::{
     KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, USER_NAME_BYTES_MAX, VALUE_BYTES_MAX,
 };
-use crate::types::reply_record::{get_reply, get_slot, put_reply};
+use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::script::{ScriptSha, ScriptSource};
 use crate::types::wire::{self, get_u8, get_varint, put_bytes, put_varint};
 use crate::types::{Database, Error, Reply, SLOTS, Slot};
@@ -242,12 +242,7 @@ impl CommandBody for ScriptResult {
 
     fn encoded_bytes(&self) -> usize {
         let writes: usize = self.writes.iter().map(Command::encoded_bytes).sum();
-        // A step's reply takes up to twice what `payload_bytes` counts for it.
-        let reply = match &self.reply {
-            Reply::Transaction(replies) => 64 + 32 * replies.len(),
-            _ => 64,
-        };
-        OVERHEAD_BYTES + 2 * self.slots.len() + writes + reply + self.reply.payload_bytes()
+        OVERHEAD_BYTES + 2 * self.slots.len() + writes + reply_bytes_max(&self.reply)
     }
 
     fn encode(&self, out: &mut BytesMut) {

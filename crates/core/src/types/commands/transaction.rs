@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::batch_record::BATCH_TAG;
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
 use super::large_shape::STEPS_CEILING;
@@ -300,7 +301,7 @@ impl CommandBody for Transaction {
 /// input must not control the recursion depth.
 pub(super) fn decode_unnested(input: &mut Bytes) -> Result<Command, wire::Error> {
     match input.first() {
-        Some(tag @ (&TAG | &RESULT_TAG)) => {
+        Some(tag @ (&TAG | &RESULT_TAG | &BATCH_TAG)) => {
             Err(wire::Error::Tag { what: "command", tag: u64::from(*tag) })
         }
         _ => Command::decode(input),

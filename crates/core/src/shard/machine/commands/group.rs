@@ -53,12 +53,7 @@ impl Machine {
     ///
     /// Refused while other slots are fenced: their entries would have to be kept key by key.
     pub(super) fn flush(&mut self, flush: &Flush, version: u64) -> Reply {
-        let is_fenced =
-            self.ownership.moves().any(|(_, slot_state)| slot_state == SlotState::Fenced);
-        if !self.ownership.owned().contains_all(&flush.slots) || is_fenced {
-            return Reply::Refused(self.not_owner());
-        }
-        if flush.target == FlushTarget::Unspecified && !self.keyspace.holds_only(Database::ZERO) {
+        if !self.may_flush(flush) {
             return Reply::Refused(self.not_owner());
         }
         self.record_flush(flush);
@@ -95,6 +90,13 @@ impl Machine {
             None => self.garbage.sources.push(source),
         }
         Reply::Done
+    }
+
+    pub(in crate::shard::machine) fn may_flush(&self, flush: &Flush) -> bool {
+        self.ownership.owned().contains_all(&flush.slots)
+            && self.ownership.moves().all(|(_, slot_state)| slot_state != SlotState::Fenced)
+            && (flush.target != FlushTarget::Unspecified
+                || self.keyspace.holds_only(Database::ZERO))
     }
 
     /// Removes key by key, in linear time. It serves one database among several, and a flush of all shards that

@@ -64,6 +64,9 @@ impl Machine {
 
     /// The limit that one more lock of `added` bytes would exceed, if any.
     fn exceeded_lock_limit(&self, lock: &Lock, added: u64) -> Option<u64> {
+        if self.batches.is_committing {
+            return None;
+        }
         let (locks, bytes) = self.keyspace.locks();
         let bytes_max = self.memory_bytes_max() / LOCKS_BYTES_SHARE;
         if locks >= lock.locks_max as usize {

@@ -1,6 +1,7 @@
 //! Applies commands, one module per family. Each is a function of the machine and the log entry. It checks its
 //! precondition here, at apply, and changes the machine only through `store`.
 
+mod batch_record;
 mod call_runner;
 mod counters;
 mod expiry;
@@ -68,6 +69,7 @@ impl Machine {
             Command::RecordFeed(record) => self.record_feed(*record),
             Command::SetRole(role) => self.set_role(role, version),
             Command::Replicate(replicate) => self.replicate(replicate),
+            Command::CrossShard(record) => self.apply_record(record, None),
             Command::KillScript => Reply::NotFound,
         }
     }
@@ -104,6 +106,7 @@ impl Machine {
             // The leader counts the work of scripts while they run.
             Command::Script(_)
             | Command::ScriptResult(_)
+            | Command::CrossShard(_)
             | Command::KillScript
             | Command::Lock(_)
             | Command::Renew(_)

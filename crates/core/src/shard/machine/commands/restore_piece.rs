@@ -111,6 +111,7 @@ impl Machine {
             .plus(self.staged_footprint())
             .saturating_sub(Footprint::in_memory(self.charged_upload_bytes(key), 0));
         if self.eviction().policy.protects_keys()
+            && !self.batches.is_committing
             && !self.protected().plus(added).fits(self.footprint_max())
         {
             return Err(Refusal::OutOfMemory);

@@ -114,6 +114,7 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
         // A follower lists no slot that it is copying.
         self.shell.with_machine(|shard| match is_alone(shard) {
             true if shard.has_incomplete(shard.ownership.owned()) => Err(shard.not_owner()),
+            true if shard.prepared().is_some() => Err(Refusal::SlotLocked),
             true => Ok(Some(0..=u32::MAX)),
             false => Ok(None),
         })

@@ -1,0 +1,145 @@
+//! The locks of a prepared batch (INV-9). Until its `Finish`, nothing changes the keys of its slots or the rules that its
+//! writes run under.
+//!
+//! Apply refuses such a change with `SlotLocked`. Reads ignore locks: the leader makes linearizable ones wait.
+
+use std::sync::Arc;
+
+use super::Machine;
+use super::evict::Footprint;
+use crate::shard::eviction::{Grade, Links};
+use crate::shard::keyspace::EntryId;
+use crate::shard::session::Slots;
+use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::commands::Prepare;
+use crate::types::slot::slot_of;
+use crate::types::{Command, MigrationStep, Query, ShardId, Slot, Version};
+
+/// Locked entries that one search for an expired entry or a victim passes over.
+const SKIPS_MAX: usize = 64;
+/// Without a victim, writes go on until the shard exceeds its limits by one part in this many.
+const EXCESS_SHARE: u64 = 16;
+
+impl Machine {
+    /// The batch that waits for its `Finish`.
+    #[inline]
+    pub fn prepared(&self) -> Option<&Arc<Prepare>> {
+        self.batches.prepared.as_ref().map(|prepared| &prepared.prepare)
+    }
+
+    /// The participants of that batch which the shard has recorded as lost.
+    pub fn recorded_losses(&self) -> &[ShardId] {
+        self.batches.ledger.losses()
+    }
+
+    #[inline]
+    pub fn is_locked(&self, slot: Slot) -> bool {
+        self.batches.prepared.as_ref().is_some_and(|prepared| prepared.locked.contains(slot))
+    }
+
+    #[inline]
+    pub(super) fn refuses_locked(&self, slot: Slot) -> bool {
+        self.is_locked(slot) && !is_disabled(Safeguard::LockedWritesWait)
+    }
+
+    /// Whether a linearizable read must wait for the prepared batch.
+    pub fn locks_query(&self, query: &Query) -> bool {
+        let Some(prepared) = &self.batches.prepared else { return false };
+        match query {
+            _ if is_disabled(Safeguard::LockedReadsWait) => false,
+            Query::Scan(scan) => prepared.locked.intersects(&scan.slots),
+            Query::Size(size) => prepared.locked.intersects(&size.slots),
+            _ => query.keys().any(|key| prepared.locked.contains(slot_of(key))),
+        }
+    }
+
+    /// Whether a write must wait for the prepared batch. A script may also meet a lock with an undeclared key.
+    pub fn locks_write(&self, command: &Command) -> bool {
+        let Some(prepared) = &self.batches.prepared else { return false };
+        match command {
+            Command::Flush(flush) => prepared.locked.intersects(&flush.slots),
+            // Of any slots: a fence would refuse a prepared flush.
+            Command::Migrate(migrate) => {
+                matches!(migrate.step, MigrationStep::Fence)
+                    && self.ownership.slot_state(migrate.migration).is_none()
+                    && !is_disabled(Safeguard::FenceWaits)
+            }
+            Command::SetLimit(limit) => limit.bytes_max < self.bytes_max,
+            Command::SetLevel(set) => set.level > self.level,
+            Command::SetEviction(_) | Command::SetRole(_) => true,
+            // On a follower cluster batches only read, and its shards are not in step anyway.
+            Command::CrossShard(_) | Command::Replicate(_) => false,
+            _ if is_disabled(Safeguard::LockedWritesWait) => false,
+            _ => {
+                Slots::any_in(command, &prepared.locked)
+                    || (self.lacks_victims() && command.may_increase_size())
+            }
+        }
+    }
+
+    /// Whether locks may have kept a shard that evicts far above its limits (INV-8).
+    pub(super) fn lacks_victims(&self) -> bool {
+        let limit = self.footprint_max();
+        let allowed = limit.zip(limit, |limit, _| limit.saturating_add(limit / EXCESS_SHARE));
+        self.prepared().is_some() && !self.footprint().fits(allowed) && !self.charges_staged()
+    }
+
+    /// The last version before any reserved ones: every change that is not applied yet gets a higher one.
+    #[inline]
+    pub fn settled_version(&self) -> Version {
+        match &self.batches.prepared {
+            Some(prepared) if !is_disabled(Safeguard::MarkExcludesReserved) => {
+                Version(prepared.settled_version)
+            }
+            _ => self.version(),
+        }
+    }
+
+    /// The last version below all later changes of this key.
+    pub fn version_for(&self, key: &[u8]) -> Version {
+        if self.is_locked(slot_of(key)) { self.settled_version() } else { self.version() }
+    }
+
+    /// What the prepared writes will add.
+    pub(super) fn prepared_growth(&self) -> Footprint {
+        let of =
+            |one: &Arc<Prepare>| Footprint::in_memory(one.body.growth_bytes, one.body.growth_keys);
+        self.prepared().map(of).unwrap_or_default()
+    }
+
+    fn is_entry_locked(&self, id: EntryId) -> bool {
+        self.is_locked(slot_of(self.keyspace.get(id).key()))
+            && !is_disabled(Safeguard::LockedKeysStay)
+    }
+
+    /// The next expired entry to remove. A locked one may have been alive when its batch ran.
+    #[inline]
+    pub(super) fn next_to_reap(&self) -> Option<EntryId> {
+        let first = self.deadlines.first_due(self.log_time_ms)?;
+        if self.prepared().is_none() { Some(first) } else { self.unlocked_due() }
+    }
+
+    #[cold]
+    fn unlocked_due(&self) -> Option<EntryId> {
+        self.deadlines.due(self.log_time_ms).take(SKIPS_MAX).find(|id| !self.is_entry_locked(*id))
+    }
+
+    /// The policy's victim among the unlocked entries. Locked ones are queued again, so that the next search gets further.
+    #[cold]
+    pub(super) fn unlocked_victim(&mut self, spared: Option<EntryId>) -> Option<EntryId> {
+        let mut skipped = None;
+        for _ in 0..SKIPS_MAX {
+            let id = self.next_victim(spared)?;
+            if !self.is_entry_locked(id) {
+                return Some(id);
+            }
+            if skipped.replace(id) == Some(id) {
+                break;
+            }
+            self.requeue(id, Grade::of(self.keyspace.link(id).mark));
+        }
+        // A policy that goes by deadline or by rank names the same entries again.
+        let mut nearest = self.deadlines.values().take(SKIPS_MAX);
+        nearest.find(|id| Some(*id) != spared && !self.is_entry_locked(*id))
+    }
+}

@@ -1,0 +1,281 @@
+//! The log records of a cross-shard batch (docs/adr/0038-cross-shard.md). Each is answered with the shard's vote.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::Command;
+use super::body::CommandBody;
+use super::fields::{get_bool, get_count, get_option, put_option};
+use super::transaction::decode_unnested;
+use crate::types::batch_commit::{
+    BatchDecision, BatchId, Participant, get_participants, get_shards, get_u128, put_participants,
+    put_shards,
+};
+use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
+use crate::types::wire::{Error, get_u8, get_varint, put_varint};
+use crate::types::{IdempotencyKey, Origin, Reply, RequestId, SLOTS, ShardId, Slot, SlotSet};
+
+/// Tag of these records among the commands.
+pub(super) const BATCH_TAG: u8 = 51;
+const WHAT: &str = "record of a cross-shard batch";
+/// Bounds the fixed fields of a record, a body or a reply.
+const FIXED_BYTES: usize = 80;
+/// Far above any shard's limits, so that sums cannot overflow.
+const GROWTH_MAX: u64 = 1 << 48;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BatchRecord {
+    /// It counts only as the first write of its entry.
+    Prepare(Arc<Prepare>),
+    /// Its entry takes the index that a late `Prepare` needs. A prepared shard records the lost participants.
+    Inquire {
+        batch: BatchId,
+        lost: Vec<ShardId>,
+    },
+    Finish {
+        batch: BatchId,
+        decision: BatchDecision,
+    },
+}
+
+/// One shard's part of a batch. With a single participant it commits at once.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Prepare {
+    pub batch: BatchId,
+    pub participants: Vec<Participant>,
+    pub body: PrepareBody,
+}
+
+/// What the requests of a batch did on one shard's overlay.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PrepareBody {
+    /// The held index. Only parts may come between that and the entry.
+    pub after_index: u64,
+    /// The overlay's clock. The entry must lead to the same.
+    pub log_time_ms: u64,
+    pub wall_offset_ms: Option<i64>,
+    /// The last version that the overlay assigned.
+    pub last_version: u64,
+    /// The slots that were read or written, and the anchors.
+    pub slots: SlotSet,
+    /// Logical bytes and keys that the writes add.
+    pub growth_bytes: u64,
+    pub growth_keys: u64,
+    /// The writes exceed the budget of an ordinary entry.
+    pub is_long: bool,
+    pub requests: Vec<PreparedRequest>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PreparedRequest {
+    pub writes: Vec<PreparedWrite>,
+    /// Only at the shard of the request's anchor.
+    pub reply: Option<AnchoredReply>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PreparedWrite {
+    /// The version that it had on the overlay, which a reply may name.
+    pub version: u64,
+    /// A flush, or a command with keys.
+    pub command: Command,
+}
+
+/// The reply that a shard remembers at the commit.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AnchoredReply {
+    pub id: IdempotencyKey,
+    pub anchor: Slot,
+    /// All declared slots, as a retry on a single shard names them.
+    pub slots: Vec<Slot>,
+    /// The request removed elements, on any shard.
+    pub is_pop: bool,
+    pub reply: Reply,
+}
+
+impl BatchRecord {
+    /// `None` unless it is a `Prepare`.
+    pub fn body(&self) -> Option<&PrepareBody> {
+        if let BatchRecord::Prepare(prepare) = self { Some(&prepare.body) } else { None }
+    }
+}
+
+impl From<BatchRecord> for Command {
+    fn from(record: BatchRecord) -> Self {
+        Command::CrossShard(Box::new(record))
+    }
+}
+
+impl CommandBody for BatchRecord {
+    fn key(&self) -> Option<&Bytes> {
+        None
+    }
+
+    fn value_bytes(&self) -> usize {
+        let Some(body) = self.body() else { return 0 };
+        let replies: usize = body.replies().map(|one| one.reply.payload_bytes()).sum();
+        replies + body.writes().map(|write| write.command.payload_bytes()).sum::<usize>()
+    }
+
+    fn encoded_bytes(&self) -> usize {
+        FIXED_BYTES
+            + match self {
+                BatchRecord::Prepare(one) => 8 * one.participants.len() + one.body.encoded_bytes(),
+                BatchRecord::Inquire { lost, .. } => 3 * lost.len(),
+                BatchRecord::Finish { .. } => 0,
+            }
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        match self {
+            BatchRecord::Prepare(prepare) => {
+                out.put_u8(1);
+                prepare.encode(out);
+            }
+            BatchRecord::Inquire { batch, lost } => {
+                out.put_u8(2);
+                batch.encode(out);
+                put_shards(out, lost);
+            }
+            BatchRecord::Finish { batch, decision } => {
+                out.put_u8(3);
+                batch.encode(out);
+                decision.encode(out);
+            }
+        }
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        Ok(match get_u8(input, WHAT)? {
+            1 => BatchRecord::Prepare(Arc::new(Prepare::decode(input)?)),
+            2 => BatchRecord::Inquire { batch: BatchId::decode(input)?, lost: get_shards(input)? },
+            3 => BatchRecord::Finish {
+                batch: BatchId::decode(input)?,
+                decision: BatchDecision::decode(input)?,
+            },
+            tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+        })
+    }
+}
+
+impl Prepare {
+    pub fn encode(&self, out: &mut BytesMut) {
+        self.batch.encode(out);
+        put_participants(out, &self.participants);
+        self.body.encode(out);
+    }
+
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        Ok(Prepare {
+            batch: BatchId::decode(input)?,
+            participants: get_participants(input)?,
+            body: PrepareBody::decode(input)?,
+        })
+    }
+}
+
+impl PrepareBody {
+    pub fn writes(&self) -> impl Iterator<Item = &PreparedWrite> {
+        self.requests.iter().flat_map(|request| &request.writes)
+    }
+
+    pub fn replies(&self) -> impl Iterator<Item = &AnchoredReply> {
+        self.requests.iter().filter_map(|request| request.reply.as_ref())
+    }
+
+    /// Upper bound of the encoded size.
+    pub fn encoded_bytes(&self) -> usize {
+        let writes: usize = self.writes().map(|write| 10 + write.command.encoded_bytes()).sum();
+        let of_reply =
+            |one: &AnchoredReply| FIXED_BYTES + 2 * one.slots.len() + reply_bytes_max(&one.reply);
+        let replies: usize = self.replies().map(of_reply).sum();
+        FIXED_BYTES + self.slots.encoded_bytes() + 6 * self.requests.len() + writes + replies
+    }
+
+    pub fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.after_index);
+        put_varint(out, self.log_time_ms);
+        put_option(out, self.wall_offset_ms.map(i64::cast_unsigned));
+        put_varint(out, self.last_version);
+        self.slots.encode(out);
+        put_varint(out, self.growth_bytes);
+        put_varint(out, self.growth_keys);
+        out.put_u8(self.is_long.into());
+        put_varint(out, self.requests.len() as u64);
+        self.requests.iter().for_each(|request| request.encode(out));
+    }
+
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        Ok(PrepareBody {
+            after_index: get_varint(input, WHAT)?,
+            log_time_ms: get_varint(input, WHAT)?,
+            wall_offset_ms: get_option(input, WHAT)?.map(u64::cast_signed),
+            last_version: get_varint(input, WHAT)?,
+            slots: SlotSet::decode(input)?,
+            growth_bytes: get_varint(input, WHAT)?.min(GROWTH_MAX),
+            growth_keys: get_varint(input, WHAT)?.min(GROWTH_MAX),
+            is_long: get_bool(input, WHAT)?,
+            requests: (0..get_varint(input, WHAT)?)
+                .map(|_| PreparedRequest::decode(input))
+                .collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+impl PreparedRequest {
+    fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.writes.len() as u64);
+        for write in &self.writes {
+            put_varint(out, write.version);
+            write.command.encode(out);
+        }
+        out.put_u8(self.reply.is_some().into());
+        if let Some(reply) = &self.reply {
+            reply.encode(out);
+        }
+    }
+
+    fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let mut writes = Vec::new();
+        for _ in 0..get_varint(input, WHAT)? {
+            let version = get_varint(input, WHAT)?;
+            writes.push(PreparedWrite { version, command: decode_unnested(input)? });
+        }
+        let reply = get_bool(input, WHAT)?.then(|| AnchoredReply::decode(input)).transpose()?;
+        Ok(PreparedRequest { writes, reply })
+    }
+}
+
+impl AnchoredReply {
+    pub fn encode(&self, out: &mut BytesMut) {
+        let IdempotencyKey { id, part, origin, age_ms_max } = self.id;
+        out.put_u128_le(id.session);
+        put_varint(out, id.sequence);
+        put_varint(out, part.into());
+        out.put_u8((origin == Origin::Caller).into());
+        put_option(out, age_ms_max);
+        put_varint(out, self.anchor.0.into());
+        put_varint(out, self.slots.len() as u64);
+        self.slots.iter().for_each(|slot| put_varint(out, slot.0.into()));
+        out.put_u8(self.is_pop.into());
+        put_reply(out, &self.reply);
+    }
+
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let id = IdempotencyKey {
+            id: RequestId { session: get_u128(input)?, sequence: get_varint(input, WHAT)? },
+            part: get_count(input, WHAT, u16::MAX.into())? as u16,
+            origin: if get_bool(input, WHAT)? { Origin::Caller } else { Origin::Node },
+            age_ms_max: get_option(input, WHAT)?,
+        };
+        let anchor = get_slot(input)?;
+        let count = get_count(input, WHAT, SLOTS.into())?;
+        let slots = (0..count).map(|_| get_slot(input)).collect::<Result<_, _>>()?;
+        let is_pop = get_bool(input, WHAT)?;
+        let mut reply = get_reply(input)?;
+        // The reply is remembered, and must not keep the bytes of all writes alive.
+        reply.detach(usize::MAX);
+        Ok(AnchoredReply { id, anchor, slots, is_pop, reply })
+    }
+}
