@@ -6,6 +6,7 @@ use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_controller::Controller;
 use raftcache_core::types::{GroupId, NodeId};
 use raftcache_front::metrics::status_counters;
+use raftcache_raft::cross_shard;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::{NodeStatus, Registry, SharedService};
 
@@ -40,6 +41,7 @@ impl Handler for PeerHandler {
             | FrameKind::Applied
             | FrameKind::Snapshot => self.raft(from, group, kind, payload),
             FrameKind::Forward => self.service.handle_forward(from, group, payload),
+            FrameKind::CrossShard => cross_shard::serve(self.registry.get(group), group, payload),
             FrameKind::Hello
             | FrameKind::Control
             | FrameKind::Table

@@ -43,6 +43,8 @@ pub(crate) struct AppendPipeline<'s, S, M> {
     /// Until then a commit index waits for entries to travel with. openraft would send it alone, which doubles the
     /// frames; followers need it only for stale reads. Reused, because a new timer can cost a system call.
     commit_due: Pin<Box<Sleep>>,
+    /// The follower can apply this index with what was sent.
+    commit_sent: u64,
     pause: Option<AppendPause>,
     skips_pause: bool,
 }
@@ -62,6 +64,7 @@ where
             matched: None,
             idle_after: None,
             commit_due: Box::pin(sleep_until(now())),
+            commit_sent: 0,
             pause: None,
             skips_pause: false,
         }
@@ -106,6 +109,7 @@ where
     fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(prev);
+        self.commit_sent = request.leader_commit.min(last).map_or(0, |id| id.index);
         // Heartbeats, and commit indices that waited, need no wait after them.
         self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
         if self.idle_after.is_some() {
@@ -140,7 +144,9 @@ where
     async fn wait_for_entries(&mut self, sent: u64) -> Option<AppendOutcome> {
         let log = &self.network.context.log;
         let entries = pin!(log.reaches_past(sent));
-        let more = select(entries, self.commit_due.as_mut());
+        let hurried =
+            pin!(self.network.context.spares.hurried(self.network.node, self.commit_sent));
+        let more = select(entries, select(self.commit_due.as_mut(), hurried));
         if self.in_flight.is_empty() {
             more.await;
             return None;
@@ -157,8 +163,9 @@ where
             if let Ok(Some(sent)) = timeout_at(pause.check_at, self.in_flight.next()).await {
                 return Some(sent);
             }
-            sleep_until(pause.check_at).await;
-            if !self.network.context.spares.extend(pause) {
+            let spares = &self.network.context.spares;
+            let hurried = spares.hurried(self.network.node, self.commit_sent);
+            if timeout_at(pause.check_at, hurried).await.is_ok() || !spares.extend(pause) {
                 self.skips_pause = pause.ends_in_contest;
                 self.pause = None;
             }

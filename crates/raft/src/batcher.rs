@@ -7,6 +7,9 @@
 //! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
 
 mod callers;
+mod decide;
+mod holds;
+mod inbox;
 pub(crate) mod limit;
 mod long_units;
 mod part_writer;
@@ -14,6 +17,7 @@ mod retry_horizon;
 mod script_entry;
 mod take;
 mod ticks;
+mod turns;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -38,10 +42,13 @@ use raftcache_core::types::{Batch, Command, Error, Reason, Reply, SetLimit, Writ
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::callers::{Callers, UnitReplies, UnitSender};
+use self::inbox::{Delivery, MESSAGES_MAX};
 use self::limit::{Decision, LimitGate, QuotaLink};
 pub(crate) use self::long_units::EntryForm;
 use self::part_writer::PartWriter;
 use self::take::Taken;
+use self::turns::Turns;
+use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
 use crate::log_clock::Stamp;
 use crate::metrics::RaftMetrics;
@@ -51,8 +58,6 @@ use crate::state_machine::Applied;
 use crate::touches::Touches;
 use crate::types::term_of;
 
-/// Turns of the scheduler an entry waits at most for operations that are about to be queued.
-const GATHER_TURNS_MAX: usize = 4;
 /// Name of this queue's delay limit in refusals.
 const DELAY: &str = "milliseconds of queueing at the shard";
 /// Name of its length limit.
@@ -82,6 +87,8 @@ struct QueuedUnit {
 #[derive(Debug)]
 pub struct BatchQueue {
     tx: mpsc::Sender<QueuedUnit>,
+    inbox: mpsc::Sender<Box<Delivery>>,
+    pub(crate) link: Arc<BatchLink>,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
     /// Operations admitted while there is a standing queue; `usize::MAX` otherwise.
@@ -230,6 +237,8 @@ pub struct Batcher {
     touches: Arc<Touches>,
     metrics: RaftMetrics,
     rx: mpsc::Receiver<QueuedUnit>,
+    inbox: mpsc::Receiver<Box<Delivery>>,
+    turns: Turns,
     queued: Arc<AtomicUsize>,
     queued_bytes: Arc<AtomicUsize>,
     capacity: Arc<AtomicUsize>,
@@ -263,6 +272,7 @@ impl Batcher {
     ) -> (BatchQueue, Batcher) {
         let settings = replica.settings();
         let (tx, rx) = mpsc::channel(settings.queue_operations_max);
+        let (inbox_tx, inbox) = mpsc::channel(MESSAGES_MAX);
         let queued = Arc::new(AtomicUsize::new(0));
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let capacity = Arc::new(AtomicUsize::new(usize::MAX));
@@ -274,6 +284,8 @@ impl Batcher {
         let parts = Arc::new(PartWriter::new(replica.clone(), metrics.batch_bytes.clone()));
         let queue = BatchQueue {
             tx,
+            inbox: inbox_tx,
+            link: Arc::default(),
             queued: Arc::clone(&queued),
             queued_bytes: Arc::clone(&queued_bytes),
             capacity: Arc::clone(&capacity),
@@ -293,6 +305,8 @@ impl Batcher {
             touches,
             metrics: metrics.clone(),
             rx,
+            inbox,
+            turns: Turns::new(Arc::clone(&queue.link)),
             queued,
             queued_bytes,
             capacity,
@@ -338,7 +352,8 @@ impl Batcher {
                 self.gather().await;
             }
             let decision = if can_propose { self.decide() } else { Decision::Wait };
-            let mut needs_stamp = matches!(decision, Decision::Propose(_) | Decision::Resize(_));
+            let mut needs_stamp =
+                matches!(decision, Decision::Propose(_) | Decision::Resize(_) | Decision::Hold);
             if needs_stamp && self.propose_next(decision).await {
                 continue;
             }
@@ -350,6 +365,8 @@ impl Batcher {
                 Some((result, callers, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     self.answer(result, callers, proposed);
                 }
+                Some(delivery) = self.inbox.recv() => self.receive(*delivery),
+                () = self.turns.link.readers_left.notified(), if self.turns.has_holds() => {}
                 taken = self.rx.recv_many(&mut buffer, BATCH_WRITES_MAX), if gather => {
                     if taken == 0 {
                         return;
@@ -369,39 +386,6 @@ impl Batcher {
                 }
                 () = self.tick.notified() => self.propose_tick().await,
                 () = self.gate.changed(decision, &self.replica), if can_propose => {}
-            }
-        }
-    }
-
-    /// Decides the next proposal. A replica that does not lead refuses its backlog in `propose_next`.
-    fn decide(&mut self) -> Decision {
-        let Some(term) = self.replica.leader_term() else {
-            self.gate.stand_by();
-            return if self.backlog.is_empty() { Decision::Wait } else { Decision::Propose(0) };
-        };
-        self.replica.with_applied(|machine, applied_term, applied| {
-            let replays = (applied_term != term).then_some(applied);
-            let decision = self.gate.check(machine, replays, &mut self.backlog);
-            let in_flight = self.in_flight.len();
-            let decision =
-                script_entry::wait_if_needed(decision, &self.backlog, in_flight, replays);
-            retry_horizon::wait_if_needed(decision, machine, &self.backlog, in_flight, replays)
-        })
-    }
-
-    /// Yields to the tasks that are ready, for as long as that brings more operations: on a
-    /// busy node an entry carries more, on an idle one this comes back at once.
-    async fn gather(&mut self) {
-        for _ in 0..GATHER_TURNS_MAX {
-            let before = self.backlog.len();
-            tokio::task::yield_now().await;
-            while self.backlog.len() < BATCH_WRITES_MAX
-                && let Ok(next) = self.rx.try_recv()
-            {
-                self.backlog.push_back(next);
-            }
-            if self.backlog.len() == before {
-                return;
             }
         }
     }
@@ -443,6 +427,7 @@ impl Batcher {
                 self.propose_own(stamp, vec![limit], Vec::new()).await;
             }
             Decision::Propose(units) => self.propose_units(stamp, units).await,
+            Decision::Hold => Box::pin(self.hold(stamp)).await,
             Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
         }
         true

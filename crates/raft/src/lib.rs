@@ -12,6 +12,7 @@ mod batcher;
 mod cache_machine;
 pub mod cluster_machine;
 pub mod controller_group;
+pub mod cross_shard;
 mod deferred_drop;
 pub mod delay;
 mod digests;

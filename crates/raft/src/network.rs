@@ -289,7 +289,7 @@ impl<M: StateMachine> RaftNetworkFactory<TypeConfig> for NetworkFactory<M> {
 /// One replica of a peer.
 pub struct PeerNetwork<M> {
     pub(crate) context: NetworkContext,
-    node: NodeId,
+    pub(crate) node: NodeId,
     pub(crate) target: ReplicaId,
     follower: Arc<FollowerLock>,
     machine: PhantomData<fn() -> M>,

@@ -3,27 +3,29 @@
 mod cold_values;
 mod fills;
 mod leaving;
+mod locked_reads;
+mod participant;
+mod read_ticks;
 mod recording;
 mod script_writes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prometheus::IntCounterVec;
-use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::shard::keyspace::hash_key;
-use raftcache_core::shard::machine::{Due, Machine, MachineConfig, TTL_LAG_MS_MAX};
+use raftcache_core::shard::machine::{Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
-    Answer, Command, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply,
-    SetEviction, ShardRole, Write,
+    Answer, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, SetEviction,
+    ShardRole, Write,
 };
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -31,9 +33,11 @@ use tokio_util::task::TaskTracker;
 
 pub use self::leaving::Leaving;
 use self::leaving::Throttle;
+use self::locked_reads::{ReadWait, refuse_locked};
 use crate::barrier::Barrier;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
 use crate::batcher::{BatchQueue, Batcher};
+use crate::cross_shard::recovery;
 use crate::fill_tokens::FillTokens;
 use crate::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
 use crate::late_answers::LateAnswers;
@@ -45,8 +49,6 @@ use crate::touches::{ReadReports, Touches};
 /// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond
 /// `TTL_LAG_MS_MAX` the read waits for the tick.
 const TIME_SHOWN_BEHIND_MS: u64 = TTL_LAG_MS_MAX / 2;
-/// At most one tick entry in this time, however many reads meet a due key.
-const TICK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where a task of a group is to panic.
 #[cfg(test)]
@@ -170,7 +172,16 @@ impl ShardGroup {
             cancel,
             tasks,
         };
-        Ok(ShardGroup { inner: Arc::new(inner) })
+        Ok(ShardGroup { inner: Arc::new(inner) }.recovering_batches())
+    }
+
+    fn recovering_batches(self) -> Self {
+        let (stop, link) = (self.inner.cancel.clone(), Arc::clone(&self.inner.queue.link));
+        self.inner.tasks.spawn(task::inherited("batch recovery", async move {
+            let recover = || recovery::run(&link);
+            stop.run_until_cancelled(task::restarted("batch recovery", recover)).await;
+        }));
+        self
     }
 
     /// Panics of its tasks on request.
@@ -276,8 +287,13 @@ impl ShardGroup {
         if seen == Level::MAX {
             return Ok(());
         }
-        let needed = writes.iter().map(|write| write.command.level()).max().unwrap_or_default();
-        if needed <= seen {
+        self.require_level(
+            writes.iter().map(|write| write.command.level()).max().unwrap_or_default(),
+        )
+    }
+
+    fn require_level(&self, needed: Level) -> Result<(), Error> {
+        if needed <= Level(self.inner.seen_level.load(Ordering::Relaxed)) {
             return Ok(());
         }
         let level = self.inner.replica.figure(Machine::level, |summary| summary.level);
@@ -431,6 +447,7 @@ impl ShardGroup {
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         let began_ms = self.log_time_ms(deadline).await?;
+        let mut _turn = None;
         loop {
             if self.inner.replica.is_busy() {
                 self.machine_free(deadline).await?;
@@ -438,22 +455,31 @@ impl ShardGroup {
             match self.read_machine(queries, late, began_ms) {
                 Ok(found) => return Ok(found),
                 // Boxed: every read would carry its size.
-                Err(Due(due_ms)) => Box::pin(self.tick(due_ms, deadline)).await?,
+                Err(ReadWait::Tick(due_ms)) => Box::pin(self.tick(due_ms, deadline)).await?,
+                Err(ReadWait::Unlock) => _turn = Some(self.wait_for_unlock(deadline).await?),
             }
         }
     }
 
-    /// Reads the applied state; `Due` if a tick must decide a key first.
+    /// Reads the applied state. All linearizable and lease reads of queries end here.
     fn read_machine(
         &self,
         queries: &[Query],
         late: &mut LateAnswers,
         began_ms: u64,
-    ) -> Result<(Vec<Answer>, Freshness), Due> {
+    ) -> Result<(Vec<Answer>, Freshness), ReadWait> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, term, index| {
-            let answers =
+            let is_locked =
+                machine.prepared().is_some() && queries.iter().any(|query| machine.locks_query(query));
+            if is_locked && self.waits_for_locks(machine) {
+                return Err(ReadWait::Unlock);
+            }
+            let mut answers =
                 machine.read_all_lazily(queries, began_ms, |keys| self.touch(keys), &mut late.list)?;
+            if is_locked {
+                refuse_locked(machine, queries, &mut answers, late);
+            }
             let shows_time = |answer: &Answer| matches!(answer, Answer::Meta(Some(meta)) if meta.ttl_ms.is_some());
             if machine.log_time_ms() + TIME_SHOWN_BEHIND_MS < began_ms && answers.iter().any(shows_time) {
                 // Before a read has to wait for it.
@@ -461,51 +487,6 @@ impl ShardGroup {
             }
             Ok((answers, Freshness { term, index, age_ms: 0, version: machine.version() }))
         })
-    }
-
-    /// Log time by the leader's clock now, milliseconds. Just after an election it waits until a majority has reported
-    /// its clocks.
-    async fn log_time_ms(&self, deadline: Instant) -> Result<u64, Error> {
-        let replica = &self.inner.replica;
-        loop {
-            let term = self.check_leader()?;
-            if let Some(now_ms) = replica.clock().now_ms(term) {
-                return Ok(now_ms);
-            }
-            if tokio::time::timeout_at(deadline, replica.clock().changed()).await.is_err() {
-                return Err(late());
-            }
-        }
-    }
-
-    /// Makes log time reach `due_ms`, which the leader's clock has passed. At most one tick in
-    /// `TICK_INTERVAL`, shared by all that wait.
-    async fn tick(&self, due_ms: u64, deadline: Instant) -> Result<(), Error> {
-        let inner = &self.inner;
-        let ticked = tokio::time::timeout_at(deadline, inner.ticked.lock()).await;
-        let mut ticked = ticked.map_err(|_| late())?;
-        if inner.replica.figure(Machine::log_time_ms, |summary| summary.log_time_ms) >= due_ms {
-            return Ok(());
-        }
-        if let Some(last) = *ticked {
-            tokio::time::sleep_until((last + TICK_INTERVAL).min(deadline)).await;
-        }
-        *ticked = Some(now());
-        let tick = Write { request_id: None, command: Command::Tick };
-        match inner.queue.write(vec![tick], deadline).await {
-            Ok(_) => {
-                reached(Probe::TickForRead);
-                Ok(())
-            }
-            // The read changed nothing: whatever became of the tick, the read itself is rejected.
-            Err(error) => Err(match error.reason {
-                Reason::NotLeader { .. }
-                | Reason::NoQuorum { .. }
-                | Reason::ResourceExhausted { .. }
-                | Reason::Stopping => error,
-                reason => Reason::ReadFailed { detail: format!("expiry tick: {reason}") }.into(),
-            }),
-        }
     }
 
     /// The caller took `age_ms` before the read, so the state can only be fresher. A second sample could exceed the

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
+use tokio::sync::Notify;
 
 use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
@@ -38,6 +39,9 @@ pub(crate) struct Spares {
     matched: Mutex<BTreeMap<ReplicaId, LogId>>,
     /// The last term whose leadership was handed over.
     handed_over: AtomicU64,
+    /// The node that waits for a commit index, and that index. A torn pair only costs a frame or a delay.
+    urgent: (AtomicU64, AtomicU64),
+    hurried: Notify,
 }
 
 /// A time in which one follower gets no entries.
@@ -57,8 +61,29 @@ impl Spares {
     pub(crate) fn new(key: LogKey, log: LogStore, clock: Arc<LogClock>) -> Self {
         let is_shard = key.group != GroupId::CONTROLLER;
         let lag_us = if is_shard { SHARD_LAG_US } else { CONTROLLER_LAG_US };
-        let (matched, handed_over) = Default::default();
-        Spares { own: key.replica, lag_us, log, clock, matched, handed_over }
+        let (matched, handed_over, urgent, hurried) = Default::default();
+        Spares { own: key.replica, lag_us, log, clock, matched, handed_over, urgent, hurried }
+    }
+
+    pub(crate) fn hurry(&self, node: NodeId, index: u64) {
+        self.urgent.0.store(node.0, Ordering::SeqCst);
+        self.urgent.1.store(index, Ordering::SeqCst);
+        self.hurried.notify_waiters();
+    }
+
+    /// Waits until `node` needs a commit index above `sent`. It misses the group's first `hurry`, so that a group without
+    /// cross-shard batches registers no waiter.
+    pub(crate) async fn hurried(&self, node: NodeId, sent: u64) {
+        while self.urgent.1.load(Ordering::SeqCst) > 0 {
+            let hurried = self.hurried.notified();
+            if self.urgent.0.load(Ordering::SeqCst) == node.0
+                && self.urgent.1.load(Ordering::SeqCst) > sent
+            {
+                return;
+            }
+            hurried.await;
+        }
+        std::future::pending().await
     }
 
     pub(crate) fn lag_max(&self) -> Duration {

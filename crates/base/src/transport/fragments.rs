@@ -34,13 +34,15 @@ pub(super) struct Splitter {
 }
 
 impl Splitter {
-    /// Whether `frame` must go through this queue. Forwarded operations are independent of each other.
+    /// Whether `frame` must go through this queue. Forwarded operations are independent of each other, and the
+    /// renewals of a hold must pass its large messages.
     #[inline]
     pub(super) fn takes(&self, frame: &Frame) -> bool {
         let precedes = |queued: &Frame| {
             (queued.group, queued.kind) == (frame.group, frame.kind)
                 && frame.status == Status::Request
                 && frame.kind != FrameKind::Forward.tag()
+                && frame.kind != FrameKind::CrossShard.tag()
         };
         frame.is_large() || self.queue.iter().any(precedes)
     }

@@ -89,6 +89,8 @@ pub enum FrameKind {
     LowSpace = 31,
     /// The sender's replica of the group is doing long work. Sent from level 3 on.
     LongWork = 32,
+    /// A step of a cross-shard batch, for a participant's leader. Sent from level 3 on.
+    CrossShard = 33,
 }
 
 impl FrameKind {
@@ -121,6 +123,7 @@ impl FrameKind {
             30 => FrameKind::Relay,
             31 => FrameKind::LowSpace,
             32 => FrameKind::LongWork,
+            33 => FrameKind::CrossShard,
             _ => return None,
         })
     }

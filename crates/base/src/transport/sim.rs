@@ -237,7 +237,10 @@ impl SimNetwork {
 
 impl NetworkState {
     fn copy_after(&mut self, from: NodeId, to: NodeId, kind: FrameKind) -> Option<Duration> {
-        let forwarded = matches!(kind, FrameKind::Forward | FrameKind::Control | FrameKind::Relay);
+        let forwarded = matches!(
+            kind,
+            FrameKind::Forward | FrameKind::CrossShard | FrameKind::Control | FrameKind::Relay
+        );
         let later = self.duplicates.as_ref().filter(|_| !forwarded)?;
         Some(self.random.get_mut(&(from, to))?.duration(later))
     }

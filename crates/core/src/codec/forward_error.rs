@@ -71,7 +71,7 @@ const FIELD_GENERIC: &str = "request";
 const LIMIT_GENERIC: &str = "a limit of the serving node";
 
 /// Appends an error.
-pub(super) fn put_error(out: &mut BytesMut, error: &Failure) {
+pub fn put_error(out: &mut BytesMut, error: &Failure) {
     match error.retry_after {
         None => out.put_u8(0),
         Some(after) => {
@@ -83,7 +83,7 @@ pub(super) fn put_error(out: &mut BytesMut, error: &Failure) {
 }
 
 /// Reads an error.
-pub(super) fn get_error(input: &mut Bytes) -> Result<Failure, Error> {
+pub fn get_error(input: &mut Bytes) -> Result<Failure, Error> {
     const WHAT: &str = "forward.retry_after";
     let retry_after = match wire::get_u8(input, WHAT)? {
         0 => None,

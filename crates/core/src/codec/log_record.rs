@@ -94,7 +94,7 @@ pub fn decode_batch(mut bytes: Bytes) -> Result<Batch, Error> {
     Ok(Batch { stamp_ms, clock, touches, writes })
 }
 
-fn put_clock(out: &mut BytesMut, clock: &ClockUpdate) {
+pub fn put_clock(out: &mut BytesMut, clock: &ClockUpdate) {
     let flag = |is_set: bool, flag: u8| if is_set { flag } else { 0 };
     out.put_u8(
         flag(clock.wall_offset_unknown, CLOCK_OFFSET_UNKNOWN)
@@ -109,7 +109,7 @@ fn put_clock(out: &mut BytesMut, clock: &ClockUpdate) {
     }
 }
 
-fn get_clock(input: &mut Bytes) -> Result<ClockUpdate, Error> {
+pub fn get_clock(input: &mut Bytes) -> Result<ClockUpdate, Error> {
     let flags = get_u8(input, "clock")?;
     if flags & !CLOCK != 0 {
         return Err(Error::Tag { what: "clock", tag: flags.into() });

@@ -3,7 +3,7 @@
 pub mod cluster_record;
 pub mod feed_frames;
 pub mod forward;
-mod forward_error;
+pub mod forward_error;
 pub mod forward_timing;
 pub mod log_record;
 pub mod part_record;

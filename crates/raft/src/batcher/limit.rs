@@ -85,6 +85,8 @@ pub(super) enum Decision {
     Propose(usize),
     /// Propose this limit, alone.
     Resize(u64),
+    /// Grant the next hold to a cross-shard batch.
+    Hold,
     /// Wait for a write, an answer or another plan.
     Wait,
     /// The same, at most until then.
@@ -233,7 +235,7 @@ impl LimitGate {
             // The unit of a caller that left is not proposed.
             unit.growth = match unit.form {
                 _ if unit.reply.is_closed() => 0,
-                EntryForm::Run { growth, .. } => growth,
+                EntryForm::Run { growth, .. } | EntryForm::Quota { growth } => growth,
                 _ => machine.growth(&unit.writes),
             };
             bytes += unit.growth;
@@ -258,10 +260,11 @@ impl LimitGate {
         }
         let hold = *self.hold.get_or_insert_with(|| Hold { until: now() + HOLD_MAX, quota });
         let of_node = |unit: &QueuedUnit| {
-            !unit.writes.iter().any(|Write { command, .. }| {
-                command.kind().is_client_operation()
-                    || matches!(command, Command::Replicate(_) | Command::PutBack(_))
-            })
+            !matches!(unit.form, EntryForm::Quota { .. })
+                && !unit.writes.iter().any(|Write { command, .. }| {
+                    command.kind().is_client_operation()
+                        || matches!(command, Command::Replicate(_) | Command::PutBack(_))
+                })
         };
         match backlog.iter().position(of_node).and_then(|at| backlog.remove(at)) {
             Some(unit) => {
@@ -289,7 +292,7 @@ impl LimitGate {
         }
     }
 
-    /// One slow script has held up the backlog. That wait was no overload.
+    /// A slow script or a cross-shard batch has held up the backlog. That wait was no overload.
     pub(super) fn excuse_delay(&mut self) {
         self.released_at = now();
     }
@@ -361,8 +364,8 @@ fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -
     let limit = machine.bytes_max();
     // A new leader may still have a table from before the cache grew.
     let is_outdated = plan.step < machine.eviction().shard_bytes / QUOTA_STEPS;
-    // Apply does not lower the limit while slots migrate in.
-    let keeps = match machine.is_staging() || is_outdated {
+    // Apply does not lower the limit while slots migrate in, or are locked.
+    let keeps = match machine.is_staging() || machine.prepared().is_some() || is_outdated {
         true => limit,
         false => limit.min(machine.bytes().next_multiple_of(plan.step)),
     };

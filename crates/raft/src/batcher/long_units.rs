@@ -26,6 +26,10 @@ pub(crate) enum EntryForm {
     /// An ordinary entry. The caller has reserved the assembly, which the results of its scripts may use.
     Reserved,
     Long,
+    /// A tick that waits until the shard has quota for so many more logical bytes.
+    Quota {
+        growth: u64,
+    },
     /// The caller has logged the commands as parts with this checksum.
     Run {
         checksum: u64,
@@ -46,7 +50,9 @@ impl EntryForm {
 
     pub(super) fn encode(self, batch: &Batch) -> bytes::Bytes {
         match self {
-            EntryForm::Shared | EntryForm::Reserved => encode_batch(batch),
+            EntryForm::Shared | EntryForm::Reserved | EntryForm::Quota { .. } => {
+                encode_batch(batch)
+            }
             EntryForm::Long => ShardEntry::Long(batch.clone()).encode(),
             EntryForm::Run { checksum, .. } => ShardEntry::run_of(batch, checksum).encode(),
         }

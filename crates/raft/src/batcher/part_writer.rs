@@ -3,6 +3,7 @@
 //! A part changes nothing that a request can see. So parts bypass the batcher, whose entries pass between them, and
 //! every failure here is `Rejected` (INV-5).
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use raftcache_core::shard::assembly::checksum_with;
 use raftcache_core::shard::machine::{EarlierGrowth, Machine};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{Command, Error, Level, RequestLimits, TransactionStep, Write};
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::long_work::{ASSEMBLY_SHARES, LongWorkGuard, PartBudget};
 use crate::replica::Replica;
@@ -32,7 +33,7 @@ const NEVER_CLOSED: &str = "the semaphore is never closed";
 pub(super) struct PartWriter {
     replica: Replica<Machine>,
     /// One permit, held from the first part until the run entry is proposed. Waiters get it in order.
-    assembly: Semaphore,
+    assembly: Arc<Semaphore>,
     waiting: Semaphore,
     batch_bytes: IntCounter,
 }
@@ -46,7 +47,7 @@ pub(super) struct WrittenParts<'a> {
 
 impl PartWriter {
     pub(super) fn new(replica: Replica<Machine>, batch_bytes: IntCounter) -> Self {
-        let (assembly, waiting) = (Semaphore::new(1), Semaphore::new(WAITING_UNITS_MAX));
+        let (assembly, waiting) = (Arc::new(Semaphore::new(1)), Semaphore::new(WAITING_UNITS_MAX));
         PartWriter { replica, assembly, waiting, batch_bytes }
     }
 
@@ -58,16 +59,18 @@ impl PartWriter {
         self.assembly.available_permits() == 0
     }
 
-    pub(super) fn try_reserve(&self) -> Option<SemaphorePermit<'_>> {
-        self.assembly.try_acquire().ok()
+    pub(super) fn try_reserve(&self) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.assembly).try_acquire_owned().ok()
     }
 
     /// Reserves the assembly. Callers get it in the order of their first polls.
-    pub(super) async fn reserve(&self) -> Result<SemaphorePermit<'_>, Error> {
+    pub(super) async fn reserve(&self) -> Result<OwnedSemaphorePermit, Error> {
         let full = |_| Error::exhausted(super::QUEUED_WRITES, WAITING_UNITS_MAX);
         let _waiting = self.waiting.try_acquire().map_err(full)?;
         // A task that has spent tokio's budget would yield before it has a place.
-        Ok(tokio::task::unconstrained(self.assembly.acquire()).await.expect(NEVER_CLOSED))
+        Ok(tokio::task::unconstrained(Arc::clone(&self.assembly).acquire_owned())
+            .await
+            .expect(NEVER_CLOSED))
     }
 
     /// The shard's request limits; `None` if its level has no parts.

@@ -11,7 +11,9 @@ use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{ScriptBatch, ScriptMessages};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::{Batch, Command, Error, Reason, Refusal, Reply, Write, positions};
+use raftcache_core::types::{
+    Batch, Command, Error, Reason, Refusal, Reply, RequestLimits, Write, positions,
+};
 
 use super::limit::Decision;
 use super::part_writer::limits_with_parts;
@@ -108,24 +110,11 @@ impl Batcher {
         let is_large = needs_parts(logged_bytes, positions(&writes))
             && (form.has_assembly() || writes.iter().any(is_large_result));
         if is_large && let Some(limits) = self.replica.with_machine(limits_with_parts) {
-            let parts = Arc::clone(&self.parts);
-            let reserved = parts.try_reserve();
+            let reserved = self.parts.try_reserve();
             if reserved.is_some() || form.has_assembly() {
-                let written = tokio::select! {
-                    biased;
-                    () = callers.all_left() => Err(Error::from(Reason::DeadlineBeforePropose)),
-                    written = parts.write(writes, logged_bytes, limits) => written,
-                };
-                self.gate.excuse_delay();
-                match written {
-                    Ok((writes, written)) => {
-                        // The entry has passed the gate.
-                        let form = EntryForm::Run { checksum: written.checksum, growth: 0 };
-                        self.propose(stamp, (writes, form), touches, callers).await;
-                    }
-                    Err(error) => self.drop_entry(callers, &error),
-                }
-                return;
+                return self
+                    .propose_in_parts(stamp, (writes, logged_bytes), limits, touches, callers)
+                    .await;
             }
             postpone_large_result(&mut writes);
             // The results before it had not filled their entry.
@@ -133,6 +122,32 @@ impl Batcher {
         }
         let form = if is_long { EntryForm::Long } else { form };
         self.propose(stamp, (writes, form), touches, callers).await;
+    }
+
+    /// Logs `writes` as parts, and proposes their run entry. The assembly must be reserved.
+    pub(super) async fn propose_in_parts(
+        &mut self,
+        stamp: Stamp,
+        (writes, logged_bytes): (Vec<Write>, usize),
+        limits: RequestLimits,
+        touches: Vec<u32>,
+        mut callers: Callers,
+    ) {
+        let parts = Arc::clone(&self.parts);
+        let written = tokio::select! {
+            biased;
+            () = callers.all_left() => Err(Error::from(Reason::DeadlineBeforePropose)),
+            written = parts.write(writes, logged_bytes, limits) => written,
+        };
+        self.gate.excuse_delay();
+        match written {
+            Ok((writes, written)) => {
+                // The entry has passed the gate.
+                let form = EntryForm::Run { checksum: written.checksum, growth: 0 };
+                self.propose(stamp, (writes, form), touches, callers).await;
+            }
+            Err(error) => self.drop_entry(callers, &error),
+        }
     }
 
     fn drop_entry(&mut self, callers: Callers, error: &Error) {

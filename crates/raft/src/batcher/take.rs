@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use raftcache_core::types::limits::BATCH_WORK_BYTES_MAX;
 use raftcache_core::types::{Error, Write};
 
+use super::turns::record_of;
 use super::{Batcher, Callers, EntryForm, QueuedUnit, is_tick};
 
 /// The units of one entry.
@@ -35,7 +36,8 @@ impl Batcher {
             (units_left, allowed) = (units_left.saturating_sub(1), allowed - 1);
             self.queued.fetch_sub(next.positions, Ordering::Relaxed);
             self.queued_bytes.fetch_sub(next.bytes, Ordering::Relaxed);
-            let verdict = match is_tick(&next.writes) || next.form.has_assembly() {
+            let is_own = is_tick(&next.writes) || record_of(&next).is_some();
+            let verdict = match is_own || next.form.has_assembly() {
                 true => Ok(()),
                 false => self.delay.take(self.gate.delayed_since(next.queued_at), next.positions),
             };
@@ -79,6 +81,7 @@ impl Batcher {
 
     /// Refuses the backlog, none of which was proposed.
     pub(super) fn refuse_all(&mut self, error: &Error) {
+        self.turns.stand_by(&mut self.backlog, error);
         for next in self.backlog.drain(..) {
             self.queued.fetch_sub(next.positions, Ordering::Relaxed);
             self.queued_bytes.fetch_sub(next.bytes, Ordering::Relaxed);

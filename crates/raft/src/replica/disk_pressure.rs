@@ -40,7 +40,7 @@ pub(super) enum SpaceNeed {
 }
 
 impl SpaceNeed {
-    fn of(Write { command, .. }: &Write) -> Self {
+    fn of(command: &Command) -> Self {
         match command {
             Command::Flush(_) => SpaceNeed::Least,
             _ if command.may_increase_size() => SpaceNeed::Data,
@@ -236,8 +236,15 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether these writes may be proposed here as far as the disk is concerned.
     pub(crate) fn check_disk_pressure(&self, writes: &[Write]) -> Result<(), Error> {
+        self.check_disk_for(writes.iter().map(|write| &write.command))
+    }
+
+    pub(crate) fn check_disk_for<'a>(
+        &self,
+        commands: impl Iterator<Item = &'a Command>,
+    ) -> Result<(), Error> {
         self.check_disk_growth().or_else(|_| {
-            self.check_space(writes.iter().map(SpaceNeed::of).max().unwrap_or(SpaceNeed::Least))
+            self.check_space(commands.map(SpaceNeed::of).max().unwrap_or(SpaceNeed::Least))
         })
     }
 

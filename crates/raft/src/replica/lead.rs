@@ -8,7 +8,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::linearizable_read::Linearizer;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::testing::probe::{Probe, reached};
-use raftcache_core::types::{Error, Reason, ReplicaId};
+use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 
 use super::{Replica, StateMachine, internal};
 use crate::state_machine::Applied;
@@ -55,6 +55,13 @@ impl<M: StateMachine> Replica<M> {
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(result) => self.conclude(result).map(|(_, applied)| applied),
             Err(_) => Err(Reason::DeadlineAfterPropose.into()),
+        }
+    }
+
+    /// Sends the replica on `node` its entries and the commit index up to `index` without the usual delay.
+    pub(crate) fn hurry(&self, node: NodeId, index: u64) {
+        if node != self.inner.node {
+            self.inner.context.spares.hurry(node, index);
         }
     }
 

@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::trace::{self, Stage};
-use raftcache_core::shard::machine::{Due, Refillable, Refilled};
+use raftcache_core::shard::machine::{Refillable, Refilled};
 use raftcache_core::shard::tiered::StoredValue;
 use raftcache_core::testing::probe::{Probe, reached};
-use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Write};
+use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Refusal, Write};
 use tokio::time::sleep_until;
 
 use super::ShardGroup;
+use super::locked_reads::ReadWait;
 use crate::fill_tokens::{Acquired, FillWaiter};
 use crate::runtime::draw;
 
@@ -70,6 +71,7 @@ impl ShardGroup {
         let until = (began + Duration::from_millis(request.wait_ms)).min(deadline - margin);
         // Excludes 0, which has no logarithm.
         let chance = 1.0 - draw::<f64>();
+        let mut turn = None;
         let (mut fill_answer, late) = loop {
             let mut late = None;
             let now_ms = self.log_time_ms(deadline).await?;
@@ -79,10 +81,12 @@ impl ShardGroup {
             }
             let term = self.check_leader()?;
             match self.try_get_or_fill(request, term, now_ms, chance, now() < until, &mut late) {
-                Err(Due(due_ms)) => self.tick(due_ms, deadline).await?,
+                Err(ReadWait::Tick(due_ms)) => self.tick(due_ms, deadline).await?,
+                Err(ReadWait::Unlock) => turn = Some(self.wait_for_unlock(deadline).await?),
                 Ok(Err(error)) => return Err(error),
                 Ok(Ok(FillStep::Answer(fill_answer))) => break (fill_answer, late),
                 Ok(Ok(FillStep::Wait(mut waiter, token_end))) => {
+                    drop(turn.take());
                     // If the leadership was lost since the attempt, no fill would wake this waiter.
                     let leader = self.leader();
                     self.check_leader()?;
@@ -98,6 +102,7 @@ impl ShardGroup {
                 }
             }
         };
+        drop(turn);
         if let Some(value) = late
             && let FillAnswer::Hit(found)
             | FillAnswer::Stale { found, .. }
@@ -126,11 +131,15 @@ impl ShardGroup {
         chance: f64,
         may_wait: bool,
         late: &mut Option<StoredValue>,
-    ) -> Result<Result<FillStep, Error>, Due> {
+    ) -> Result<Result<FillStep, Error>, ReadWait> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, _, _| {
-            if let Some(refusal) = machine.refuse_key_read(&request.key) {
-                return Ok(Err(refusal.into()));
+            match machine.refuse_key_read(&request.key) {
+                Some(Refusal::SlotLocked) if self.waits_for_locks(machine) => {
+                    return Err(ReadWait::Unlock);
+                }
+                Some(refusal) => return Ok(Err(refusal.into())),
+                None => {}
             }
             let (refillable, stored) = machine.refillable_lazily(&request.key, now_ms)?;
             *late = stored;
@@ -183,7 +192,10 @@ impl ShardGroup {
             let Command::Fill(fill) = &mut write.command else { continue };
             fill.since = self.inner.replica.with_machine(|machine| {
                 let at = (machine.hash_of(&fill.key), &fill.key[..]);
-                self.inner.fill_tokens.is_valid(at, term, fill.token).then(|| machine.version())
+                self.inner
+                    .fill_tokens
+                    .is_valid(at, term, fill.token)
+                    .then(|| machine.version_for(&fill.key))
             });
         }
     }

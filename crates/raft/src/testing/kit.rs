@@ -76,6 +76,9 @@ impl Handler for NodeHandler {
             let group = group.ok_or_else(|| PeerRefusal("no such group".to_owned()))?;
             match kind {
                 FrameKind::Forward => serve_reads(&group, payload).await,
+                FrameKind::CrossShard => {
+                    crate::cross_shard::serve(Some(group), GROUP, payload).await
+                }
                 _ => group.replica().handle(from, kind, payload).await,
             }
         })

@@ -1,0 +1,73 @@
+//! Decides the batcher's next action.
+
+use raftcache_core::types::limits::BATCH_WRITES_MAX;
+
+use super::limit::Decision;
+use super::{Batcher, retry_horizon, script_entry};
+
+/// Turns of the scheduler an entry waits at most for operations that are about to be queued.
+const GATHER_TURNS_MAX: usize = 4;
+
+impl Batcher {
+    /// A replica that does not lead refuses its backlog in `propose_next`.
+    pub(super) fn decide(&mut self) -> Decision {
+        // With a steady backlog, the batcher's loop may never wait for messages.
+        while !self.inbox.is_empty()
+            && let Ok(delivery) = self.inbox.try_recv()
+        {
+            self.receive(*delivery);
+        }
+        let Some(term) = self.replica.leader_term() else {
+            self.gate.stand_by();
+            if self.turns.is_active {
+                self.turns.stand_by(&mut self.backlog, &self.replica.not_leader());
+            }
+            return if self.backlog.is_empty() { Decision::Wait } else { Decision::Propose(0) };
+        };
+        // A hold must not pass writes that have waited in the channel.
+        while self.turns.has_holds()
+            && let Ok(next) = self.rx.try_recv()
+        {
+            self.backlog.push_back(next);
+        }
+        self.replica.with_applied(|machine, applied_term, applied| {
+            let replays = (applied_term != term).then_some(applied);
+            let in_flight = self.in_flight.len();
+            let has_batches = self.turns.is_active || machine.prepared().is_some();
+            if has_batches {
+                if replays.is_some() {
+                    return Decision::WaitForApply(applied);
+                }
+                if !self.turns.arrange(machine, &mut self.backlog, &mut self.gate, in_flight) {
+                    return Decision::Wait;
+                }
+            }
+            let decision = self.gate.check(machine, replays, &mut self.backlog);
+            let backlog = &self.backlog;
+            let decision = script_entry::wait_if_needed(decision, backlog, in_flight, replays);
+            let decision =
+                retry_horizon::wait_if_needed(decision, machine, backlog, in_flight, replays);
+            match has_batches {
+                true => self.turns.choose(decision, machine, backlog, in_flight),
+                false => decision,
+            }
+        })
+    }
+
+    /// Yields to the tasks that are ready, for as long as that brings more operations: on a
+    /// busy node an entry carries more, on an idle one this comes back at once.
+    pub(super) async fn gather(&mut self) {
+        for _ in 0..GATHER_TURNS_MAX {
+            let before = self.backlog.len();
+            tokio::task::yield_now().await;
+            while self.backlog.len() < BATCH_WRITES_MAX
+                && let Ok(next) = self.rx.try_recv()
+            {
+                self.backlog.push_back(next);
+            }
+            if self.backlog.len() == before {
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! Lets cross-shard batches and a shard's own requests take turns.
+//!
+//! Writes to locked slots are parked, and follow `Finish` in its entry. The next hold waits for the requests that the
+//! last batch delayed, but not for newer ones. So neither side starves.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::batch_commit::BatchId;
+use raftcache_core::types::commands::BatchRecord;
+use raftcache_core::types::{Command, Error, Write};
+
+use super::inbox::{MESSAGES_MAX, WaitingHold};
+use super::limit::{Decision, LimitGate};
+use super::{EntryForm, QUEUED_WRITES, QueuedUnit};
+use crate::cross_shard::Response;
+use crate::cross_shard::link::{BatchLink, LOCK_WAIT_MAX, LockedBatch};
+
+/// A repeated `Hold` of so many recent batches is refused.
+const HELD_BATCHES_MAX: usize = 16;
+
+pub(super) struct Turns {
+    pub(super) link: Arc<BatchLink>,
+    /// While this is false and no batch is prepared, the batcher skips this module.
+    pub(super) is_active: bool,
+    /// Units that wait for `Finish`. They still count as queued.
+    parked: VecDeque<QueuedUnit>,
+    holds: VecDeque<WaitingHold>,
+    held_batches: VecDeque<BatchId>,
+    /// The `Prepare` in flight, and how long its coordinator may be silent.
+    preparing: Option<(BatchId, Duration)>,
+    /// The batch in `BatchLink::locked`.
+    locked: Option<BatchId>,
+    /// When the last hold or lock ended.
+    released_at: Instant,
+}
+
+pub(super) fn record_of(unit: &QueuedUnit) -> Option<&BatchRecord> {
+    match &unit.writes[..] {
+        [Write { command: Command::CrossShard(record), .. }] => Some(&**record),
+        _ => None,
+    }
+}
+
+impl Turns {
+    pub(super) fn new(link: Arc<BatchLink>) -> Self {
+        Turns {
+            link,
+            is_active: false,
+            parked: VecDeque::new(),
+            holds: VecDeque::new(),
+            held_batches: VecDeque::new(),
+            preparing: None,
+            locked: None,
+            released_at: now(),
+        }
+    }
+
+    pub(super) fn add_hold(&mut self, hold: WaitingHold) {
+        self.is_active = true;
+        self.holds.retain(|hold| !hold.responder.is_closed());
+        match self.holds.len() < MESSAGES_MAX {
+            true => self.holds.push_back(hold),
+            false => hold.responder.respond(Err(Error::exhausted(QUEUED_WRITES, MESSAGES_MAX))),
+        }
+    }
+
+    pub(super) fn has_holds(&self) -> bool {
+        !self.holds.is_empty()
+    }
+
+    /// A second hold of a batch would have an empty overlay and another stamp, perhaps at the same index.
+    pub(super) fn next_hold(&mut self) -> Option<WaitingHold> {
+        let hold = self.holds.pop_front()?;
+        if self.held_batches.contains(&hold.request.batch) {
+            hold.responder.respond(Ok(Response::Lapsed));
+            return None;
+        }
+        self.refuse_further_holds(hold.request.batch);
+        Some(hold)
+    }
+
+    pub(super) fn refuse_further_holds(&mut self, batch: BatchId) {
+        self.held_batches.truncate(HELD_BATCHES_MAX - 1);
+        self.held_batches.push_front(batch);
+    }
+
+    pub(super) fn on_released(&mut self, gate: &mut LimitGate) {
+        self.released_at = now();
+        gate.excuse_delay();
+    }
+
+    pub(super) fn on_preparing(&mut self, batch: BatchId, lapse: Duration) {
+        (self.preparing, self.is_active) = (Some((batch, lapse)), true);
+    }
+
+    /// The replica does not lead. The caller refuses the backlog.
+    pub(super) fn stand_by(&mut self, backlog: &mut VecDeque<QueuedUnit>, error: &Error) {
+        self.unpark(backlog);
+        self.holds.drain(..).for_each(|hold| hold.responder.respond(Err(error.clone())));
+        self.link.locked.send_replace(None);
+        (self.preparing, self.locked, self.is_active) = (None, None, false);
+    }
+
+    /// Leaves in the backlog what may be proposed now. False while the locks of a `Prepare` in flight are unknown.
+    pub(super) fn arrange(
+        &mut self,
+        machine: &Machine,
+        backlog: &mut VecDeque<QueuedUnit>,
+        gate: &mut LimitGate,
+        in_flight: usize,
+    ) -> bool {
+        if self.preparing.is_some() && in_flight > 0 {
+            return false;
+        }
+        self.publish_lock(machine, gate);
+        let is_finishing = machine.prepared().is_some_and(|prepare| {
+            let mut is_finishing = false;
+            for unit in backlog.iter_mut() {
+                if matches!(record_of(unit), Some(BatchRecord::Finish { batch, .. }) if *batch == prepare.batch) {
+                    is_finishing = true;
+                    if prepare.body.is_long {
+                        unit.form = EntryForm::Long;
+                    }
+                }
+            }
+            is_finishing
+        });
+        let waits = self.link.waits_until(machine).is_some();
+        if (is_finishing || !waits) && !self.parked.is_empty() {
+            self.unpark(backlog);
+            gate.excuse_delay();
+        }
+        if waits {
+            // A script may use any slot, and runs before the other writes of its entry.
+            let (parked, free): (VecDeque<_>, VecDeque<_>) = backlog.drain(..).partition(|unit| {
+                let is_locked = |write: &Write| machine.locks_write(&write.command);
+                unit.has_scripts || !is_finishing && unit.writes.iter().any(is_locked)
+            });
+            self.parked.extend(parked);
+            *backlog = free;
+        }
+        true
+    }
+
+    fn publish_lock(&mut self, machine: &Machine, gate: &mut LimitGate) {
+        let (prepared, proposed) = (machine.prepared(), self.preparing.take());
+        let batch = prepared.map(|prepare| prepare.batch);
+        if std::mem::replace(&mut self.locked, batch) == batch {
+            return;
+        }
+        // The batch of an earlier leader is recovered at once.
+        let lapse = proposed.filter(|own| Some(own.0) == batch).map_or(Duration::ZERO, |own| own.1);
+        let since = now();
+        self.link.locked.send_replace(prepared.map(|prepare| LockedBatch {
+            prepare: Arc::clone(prepare),
+            since,
+            silent: Vec::new(),
+            recover_at: since + lapse,
+        }));
+        self.on_released(gate);
+    }
+
+    /// Returns the parked units to the backlog, behind its records and before newer units.
+    fn unpark(&mut self, backlog: &mut VecDeque<QueuedUnit>) {
+        let mut newer = backlog.split_off(backlog.iter().map_while(record_of).count());
+        backlog.append(&mut self.parked);
+        backlog.append(&mut newer);
+    }
+
+    /// Chooses between the next hold and `usual`, the decision for the arranged backlog.
+    pub(super) fn choose(
+        &mut self,
+        usual: Decision,
+        machine: &Machine,
+        backlog: &VecDeque<QueuedUnit>,
+        in_flight: usize,
+    ) -> Decision {
+        self.holds.retain(|hold| !hold.responder.is_closed());
+        self.is_active = self.locked.is_some() || self.has_holds();
+        let ignores_lock = self.has_holds() && is_disabled(Safeguard::NoHoldWhilePrepared);
+        if self.locked.is_some() && !ignores_lock {
+            if let Some(until) = self.link.waits_until(machine) {
+                return at_most_until(usual, until);
+            }
+            self.holds.drain(..).for_each(|hold| hold.responder.respond(Ok(Response::Blocked)));
+            // The lock may have become overdue since `arrange`.
+            return if self.parked.is_empty() { usual } else { at_most_until(usual, now()) };
+        }
+        if !self.has_holds() {
+            return usual;
+        }
+        let is_fair = !is_disabled(Safeguard::WaitersFirst);
+        let readers_until = self.released_at + LOCK_WAIT_MAX;
+        let has_waited = |unit: &QueuedUnit| is_fair && unit.queued_at <= self.released_at;
+        match usual {
+            Decision::Resize(_) => usual,
+            Decision::Propose(units) if backlog.iter().take(units).any(has_waited) => usual,
+            _ if is_fair && self.link.has_readers() && now() < readers_until => {
+                at_most_until(usual, readers_until)
+            }
+            _ if in_flight > 0 => Decision::Wait,
+            _ => Decision::Hold,
+        }
+    }
+}
+
+fn at_most_until(decision: Decision, until: Instant) -> Decision {
+    match decision {
+        Decision::Wait => Decision::WaitUntil(until),
+        Decision::WaitUntil(other) => Decision::WaitUntil(other.min(until)),
+        other => other,
+    }
+}

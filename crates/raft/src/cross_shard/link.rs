@@ -1,0 +1,80 @@
+//! The state that a shard's batcher shares with its readers and its recovery task.
+
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::watch;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::types::commands::Prepare;
+use raftcache_core::types::{Generation, ShardId};
+use tokio::sync::Notify;
+
+use super::Participants;
+
+/// How long requests wait for a lock once its recovery is due. Then they are refused, and their senders retry: a
+/// forwarded frame also carries requests for free slots.
+pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// A prepared batch, as its shard's leader sees it.
+#[derive(Clone, Debug)]
+pub struct LockedBatch {
+    pub prepare: Arc<Prepare>,
+    /// When this leader first saw it.
+    pub since: Instant,
+    /// The participants that did not vote in the last round of recovery.
+    pub silent: Vec<ShardId>,
+    pub(crate) recover_at: Instant,
+}
+
+impl LockedBatch {
+    pub(crate) fn overdue_at(&self) -> Instant {
+        self.recover_at + LOCK_WAIT_MAX
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct BatchLink {
+    pub(crate) generation: OnceLock<Generation>,
+    pub(crate) participants: OnceLock<Weak<dyn Participants>>,
+    /// `None` unless this replica leads. It lags the machine, so it only decides how long to wait.
+    pub(crate) locked: watch::Sender<Option<LockedBatch>>,
+    /// So many further holds reserve the assembly first, because a large `Prepare` found it taken.
+    pub(crate) reserving_holds: AtomicU8,
+    readers: AtomicUsize,
+    pub(crate) readers_left: Notify,
+}
+
+/// Delays the next hold, so that a read that waited for a lock finds its slots free.
+pub(crate) struct ReaderTurn<'a>(&'a BatchLink);
+
+impl Drop for ReaderTurn<'_> {
+    fn drop(&mut self) {
+        if self.0.readers.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.0.readers_left.notify_one();
+        }
+    }
+}
+
+impl BatchLink {
+    pub(crate) fn reader_turn(&self) -> ReaderTurn<'_> {
+        self.readers.fetch_add(1, Ordering::AcqRel);
+        ReaderTurn(self)
+    }
+
+    pub(crate) fn has_readers(&self) -> bool {
+        self.readers.load(Ordering::Acquire) > 0
+    }
+
+    /// Until when requests wait for the machine's locks; `None` if it has none, or they are overdue.
+    pub(crate) fn waits_until(&self, machine: &Machine) -> Option<Instant> {
+        let (batch, at) = (machine.prepared()?.batch, now());
+        match &*self.locked.borrow() {
+            Some(locked) if locked.prepare.batch == batch => {
+                Some(locked.overdue_at()).filter(|until| at < *until)
+            }
+            _ => Some(at + LOCK_WAIT_MAX),
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The messages to a participant's leader, and their frames (`FrameKind::CrossShard`, level 3).
+//!
+//! ```text
+//! message  = timeout in ms varint | tag u8 | batch | other fields; a list fills the rest of the frame
+//! response = 0 | error  or  tag u8 | fields
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use raftcache_core::codec::forward_error::{get_error, put_error};
+use raftcache_core::codec::log_record::{get_clock, put_clock};
+use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote};
+use raftcache_core::types::commands::{BatchRecord, Prepare};
+use raftcache_core::types::wire::{self, get_u8, get_u32, get_varint, put_varint};
+use raftcache_core::types::{ClockUpdate, Command, Error, Generation, NodeId, ShardId};
+
+const WHAT: &str = "cross-shard frame";
+
+/// Asks a leader to stop proposing. A batch gets at most one hold from a leader.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct HoldRequest {
+    pub batch: BatchId,
+    /// Its replica gets the held index at once.
+    pub coordinator: NodeId,
+    /// The coordinator's longest silence, during the hold and after `Prepare`.
+    pub lapse_ms: u32,
+    /// Logical bytes that the batch is expected to add. The hold first waits for that quota, as a write does.
+    pub growth: u64,
+}
+
+/// The state of a held shard, and the stamp of its `Prepare`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Held {
+    pub generation: Generation,
+    pub term: u64,
+    pub index: u64,
+    pub stamp_ms: u64,
+    pub clock: ClockUpdate,
+}
+
+/// All but `Overlay` may be repeated. A `generation` is that of the receiver.
+#[derive(Clone, Debug)]
+pub enum Message {
+    Hold(HoldRequest),
+    Renew(BatchId),
+    Release(BatchId),
+    Overlay(BatchId, OverlayRequest),
+    Prepare { prepare: Arc<Prepare>, touches: Vec<u32> },
+    Inquire { generation: Generation, batch: BatchId, lost: Vec<ShardId> },
+    Finish { generation: Generation, batch: BatchId, decision: BatchDecision },
+}
+
+#[derive(Clone, Debug)]
+pub enum Response {
+    Held(Held),
+    /// To `Renew` and `Release`.
+    Done,
+    /// The batch has no hold here. This is no vote: an earlier `Prepare` may have ended the hold.
+    Lapsed,
+    /// To `Hold`: another batch is prepared here, and is overdue.
+    Blocked,
+    Overlay(OverlayAnswer),
+    Vote(BatchVote),
+}
+
+impl Message {
+    pub fn batch(&self) -> BatchId {
+        match self {
+            Message::Hold(HoldRequest { batch, .. })
+            | Message::Renew(batch)
+            | Message::Release(batch)
+            | Message::Overlay(batch, _)
+            | Message::Inquire { batch, .. }
+            | Message::Finish { batch, .. } => *batch,
+            Message::Prepare { prepare, .. } => prepare.batch,
+        }
+    }
+
+    pub fn encode(&self, timeout: Duration) -> Bytes {
+        let mut frame = BytesMut::new();
+        let out = &mut frame;
+        put_varint(out, millis(timeout));
+        let mut begin = |tag: u8| {
+            out.put_u8(tag);
+            self.batch().encode(out);
+        };
+        match self {
+            Message::Hold(request) => {
+                begin(1);
+                put_varint(out, request.coordinator.0);
+                out.put_u32_le(request.lapse_ms);
+                put_varint(out, request.growth);
+            }
+            Message::Renew(_) => begin(2),
+            Message::Release(_) => begin(3),
+            Message::Overlay(_, request) => {
+                begin(4);
+                request.encode(out);
+            }
+            Message::Prepare { prepare, touches } => {
+                begin(5);
+                Command::from(BatchRecord::Prepare(Arc::clone(prepare))).encode(out);
+                touches.iter().for_each(|hash| out.put_u32_le(*hash));
+            }
+            Message::Inquire { generation, lost, .. } => {
+                begin(6);
+                out.put_u32_le(generation.0);
+                lost.iter().for_each(|shard| out.put_u32_le(shard.0.into()));
+            }
+            Message::Finish { generation, decision, .. } => {
+                begin(7);
+                out.put_u32_le(generation.0);
+                decision.encode(out);
+            }
+        }
+        frame.freeze()
+    }
+
+    /// Also returns the sender's timeout.
+    pub fn decode(mut payload: Bytes) -> Result<(Message, Duration), wire::Error> {
+        let input = &mut payload;
+        let timeout = Duration::from_millis(get_varint(input, WHAT)?);
+        let (tag, batch) = (get_u8(input, WHAT)?, BatchId::decode(input)?);
+        let message = match tag {
+            1 => Message::Hold(HoldRequest {
+                batch,
+                coordinator: NodeId(get_varint(input, WHAT)?),
+                lapse_ms: get_u32(input, WHAT)?,
+                growth: get_varint(input, WHAT)?,
+            }),
+            2 => Message::Renew(batch),
+            3 => Message::Release(batch),
+            4 => Message::Overlay(batch, OverlayRequest::decode(input)?),
+            5 => Message::Prepare { prepare: get_prepare(input)?, touches: get_rest(input)? },
+            6 => {
+                let generation = Generation(get_u32(input, WHAT)?);
+                let lost = get_rest(input)?.into_iter().map(|id| id.try_into().ok().map(ShardId));
+                let lost: Option<Vec<ShardId>> = lost.collect();
+                let lost = lost.ok_or(wire::Error::Malformed { what: WHAT })?;
+                Message::Inquire { generation, batch, lost }
+            }
+            7 => {
+                let generation = Generation(get_u32(input, WHAT)?);
+                Message::Finish { generation, batch, decision: BatchDecision::decode(input)? }
+            }
+            tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
+        };
+        wire::finish(input, WHAT)?;
+        Ok((message, timeout))
+    }
+}
+
+fn get_prepare(input: &mut Bytes) -> Result<Arc<Prepare>, wire::Error> {
+    if let Command::CrossShard(record) = Command::decode(input)?
+        && let BatchRecord::Prepare(prepare) = *record
+    {
+        return Ok(prepare);
+    }
+    Err(wire::Error::Malformed { what: WHAT })
+}
+
+fn get_rest(input: &mut Bytes) -> Result<Vec<u32>, wire::Error> {
+    (0..input.len() / 4).map(|_| get_u32(input, WHAT)).collect()
+}
+
+impl Response {
+    pub fn encode(result: &Result<Response, Error>) -> Bytes {
+        let mut frame = BytesMut::new();
+        let out = &mut frame;
+        match result {
+            Err(error) => {
+                out.put_u8(0);
+                put_error(out, error);
+            }
+            Ok(Response::Held(held)) => {
+                out.put_u8(1);
+                out.put_u32_le(held.generation.0);
+                put_varint(out, held.term);
+                put_varint(out, held.index);
+                put_varint(out, held.stamp_ms);
+                put_clock(out, &held.clock);
+            }
+            Ok(Response::Done) => out.put_u8(2),
+            Ok(Response::Lapsed) => out.put_u8(3),
+            Ok(Response::Blocked) => out.put_u8(4),
+            Ok(Response::Overlay(answer)) => {
+                out.put_u8(5);
+                answer.encode(out);
+            }
+            Ok(Response::Vote(vote)) => {
+                out.put_u8(6);
+                vote.encode(out);
+            }
+        }
+        frame.freeze()
+    }
+
+    pub fn decode(mut payload: Bytes) -> Result<Result<Response, Error>, wire::Error> {
+        let input = &mut payload;
+        let result = match get_u8(input, WHAT)? {
+            0 => Err(get_error(input)?),
+            1 => Ok(Response::Held(Held {
+                generation: Generation(get_u32(input, WHAT)?),
+                term: get_varint(input, WHAT)?,
+                index: get_varint(input, WHAT)?,
+                stamp_ms: get_varint(input, WHAT)?,
+                clock: get_clock(input)?,
+            })),
+            2 => Ok(Response::Done),
+            3 => Ok(Response::Lapsed),
+            4 => Ok(Response::Blocked),
+            5 => Ok(Response::Overlay(OverlayAnswer::decode(input)?)),
+            6 => Ok(Response::Vote(BatchVote::decode(input)?)),
+            tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
+        };
+        wire::finish(input, WHAT)?;
+        Ok(result)
+    }
+}

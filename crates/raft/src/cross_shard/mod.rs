@@ -1,0 +1,17 @@
+//! A shard's part in batches over several shards (INV-9).
+//!
+//! A `Message` reaches the leader's batcher through `ShardGroup::participate`. `batcher::holds` stops the shard while
+//! the coordinator runs requests, and proposes `Prepare`. `batcher::turns` parks writes until `Finish`, and
+//! `shard_group::locked_reads` delays reads. `recovery` finishes a batch whose coordinator is silent.
+
+pub(crate) mod link;
+mod message;
+mod overlay;
+mod peer_calls;
+pub(crate) mod recovery;
+
+pub use self::link::LockedBatch;
+pub use self::message::{Held, HoldRequest, Message, Response};
+pub use self::overlay::LocalOverlay;
+pub use self::peer_calls::{call, serve};
+pub use self::recovery::Participants;

@@ -1,0 +1,157 @@
+//! Finishes a prepared batch whose coordinator is silent. Only votes decide; a time-out never aborts (INV-9).
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::batch_commit::{
+    BatchDecision, BatchVote, Participant, decide, known_losses,
+};
+use raftcache_core::types::commands::Prepare;
+use raftcache_core::types::{Error, ShardId};
+use tokio::time::{sleep, sleep_until};
+
+use super::link::{BatchLink, LockedBatch};
+use super::{Message, Response};
+
+/// The timeout of a round doubles, so that a slow participant is heard at last. The pause is an eighth of it.
+const ROUND_MIN: Duration = Duration::from_millis(500);
+const ROUND_MAX: Duration = Duration::from_secs(4);
+
+/// A node's way to the leaders of all shards.
+pub trait Participants: Send + Sync {
+    /// Ends by `deadline`.
+    fn send(
+        &self,
+        shard: ShardId,
+        message: Message,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Response, Error>>;
+
+    fn table(&self) -> Arc<RoutingTable>;
+}
+
+/// Recovers each batch that stays prepared while this replica leads. Runs until it is dropped.
+pub(crate) async fn run(link: &BatchLink) {
+    let mut seen = link.locked.subscribe();
+    loop {
+        let locked: Option<LockedBatch> = seen.borrow_and_update().clone();
+        let batch = locked.as_ref().map(|locked| locked.prepare.batch);
+        let is_other =
+            |next: &Option<LockedBatch>| next.as_ref().map(|next| next.prepare.batch) != batch;
+        tokio::select! {
+            biased;
+            // `link` holds the sender.
+            () = async { drop(seen.wait_for(is_other).await) } => {}
+            () = recover(link, locked) => {}
+        }
+    }
+}
+
+async fn recover(link: &BatchLink, locked: Option<LockedBatch>) {
+    let Some(LockedBatch { prepare, recover_at, .. }) = locked else {
+        return std::future::pending().await;
+    };
+    sleep_until(recover_at).await;
+    let mut recovery = Recovery { prepare, lost: Vec::new(), timeout: ROUND_MIN };
+    loop {
+        if let Some(peers) = link.participants.get().and_then(Weak::upgrade) {
+            let silent = recovery.round(&*peers).await;
+            link.locked.send_modify(|locked| {
+                if let Some(locked) = locked
+                    && locked.prepare.batch == recovery.prepare.batch
+                {
+                    locked.silent = silent;
+                }
+            });
+        }
+        sleep(recovery.timeout / 8).await;
+        recovery.timeout = ROUND_MAX.min(2 * recovery.timeout);
+    }
+}
+
+struct Recovery {
+    prepare: Arc<Prepare>,
+    /// The participants whose generations have ended, by this node's table or by a vote. Sorted.
+    lost: Vec<ShardId>,
+    timeout: Duration,
+}
+
+type PendingVotes<'a> = FuturesUnordered<BoxFuture<'a, (usize, Option<BatchVote>)>>;
+
+impl Recovery {
+    /// Inquires, and finishes the batch if the votes decide it. Otherwise returns the silent participants.
+    async fn round(&mut self, peers: &dyn Participants) -> Vec<ShardId> {
+        let (batch, table) = (self.prepare.batch, peers.table());
+        let participants = self.prepare.participants.iter();
+        let mut votes = Vec::from_iter(participants.clone().map(|one| (one.shard, None)));
+        let ended = participants.filter(|one| has_ended(&table, &self.prepare, one));
+        self.lost.extend(ended.map(|one| one.shard));
+        self.lost.sort_unstable();
+        self.lost.dedup();
+        let mut pending = self.ask_survivors(peers, &|one| Message::Inquire {
+            generation: one.generation,
+            batch,
+            lost: self.lost.clone(),
+        });
+        let mut decision = is_disabled(Safeguard::NoAbortOnTimeout).then_some(BatchDecision::Abort);
+        while decision.is_none()
+            && let Some((at, vote)) = pending.next().await
+        {
+            votes[at].1 = vote;
+            decision = decide(&votes, &self.lost);
+        }
+        drop(pending);
+        self.lost = known_losses(&votes, &self.lost);
+        tracing::debug!(?batch, ?votes, lost = ?self.lost, ?decision, "recovering a batch");
+        let Some(decision) = decision else {
+            votes.retain(|(shard, vote)| vote.is_none() && !self.lost.contains(shard));
+            return votes.into_iter().map(|(shard, _)| shard).collect();
+        };
+        let mut pending = self.ask_survivors(peers, &|one| Message::Finish {
+            generation: one.generation,
+            batch,
+            decision,
+        });
+        // A shard that stays prepared runs its own next round.
+        while pending.next().await.is_some() {}
+        Vec::new()
+    }
+
+    /// Each vote comes with its participant's position.
+    fn ask_survivors<'a>(
+        &self,
+        peers: &'a dyn Participants,
+        message: &dyn Fn(&Participant) -> Message,
+    ) -> PendingVotes<'a> {
+        let (pending, deadline) = (PendingVotes::new(), now() + self.timeout);
+        let participants = self.prepare.participants.iter().enumerate();
+        for (at, one) in participants.filter(|(_, one)| !self.lost.contains(&one.shard)) {
+            let (shard, sent) = (one.shard, peers.send(one.shard, message(one), deadline));
+            pending.push(Box::pin(async move {
+                match sent.await {
+                    Ok(Response::Vote(vote)) => (at, Some(vote)),
+                    other => {
+                        tracing::debug!(shard = shard.0, ?other, "a participant did not vote");
+                        (at, None)
+                    }
+                }
+            }));
+        }
+        pending
+    }
+}
+
+/// A table from before the batch may not know a new shard yet, so it proves no removal.
+fn has_ended(table: &RoutingTable, prepare: &Prepare, participant: &Participant) -> bool {
+    table.epoch >= prepare.epoch
+        && table
+            .shards
+            .get(&participant.shard)
+            .is_none_or(|now| now.generation > participant.generation)
+}

@@ -1,0 +1,122 @@
+//! The group as a participant of cross-shard batches (`cross_shard`).
+
+use std::sync::Weak;
+
+use futures_util::future::BoxFuture;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::shard::machine::Machine;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{Command, Error, Generation, Level, Reason};
+use tokio::time::timeout_at;
+
+use super::{ShardGroup, late};
+use crate::batcher::EntryForm;
+use crate::cross_shard::{Held, LocalOverlay, LockedBatch, Message, Participants, Response};
+
+impl ShardGroup {
+    /// Lets the group take part in batches, and recover them. `generation` is the one that this replica belongs to.
+    pub fn set_participants(&self, generation: Generation, participants: Weak<dyn Participants>) {
+        let link = &self.inner.queue.link;
+        link.participants.get_or_init(|| participants);
+        link.generation.get_or_init(|| generation);
+    }
+
+    /// The prepared batch, if this replica leads. Never waits for the machine.
+    pub fn locked_batch(&self) -> Option<LockedBatch> {
+        self.inner.queue.link.locked.borrow().clone()
+    }
+
+    /// Serves a message of a coordinator or of a recovery. Votes come from this leader's apply. Ends by `deadline`.
+    ///
+    /// # Errors
+    /// As `write`, and `NotReady` if the message is for another generation. An error is no vote.
+    pub fn participate(
+        &self,
+        message: Message,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Response, Error>> {
+        let group = self.clone();
+        Box::pin(async move {
+            group.check_leader()?;
+            let generation = group.check_generation(group.addressee(&message)?)?;
+            group.require_level(Level::THREE)?;
+            if let Message::Hold(request) = &message {
+                group.wait_for_quota(request.growth, deadline).await?;
+            }
+            #[cfg(any(test, feature = "testing"))]
+            if let Some(response) = group.unlogged_vote(&message) {
+                return Ok(response);
+            }
+            group.inner.queue.deliver(message, generation, deadline).await
+        })
+    }
+
+    /// An overlay on this replica, once it has applied the held index.
+    ///
+    /// # Errors
+    /// The replica is of another generation, or is still behind at `deadline`.
+    pub fn local_overlay(
+        &self,
+        held: &Held,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<LocalOverlay, Error>> {
+        let (group, held) = (self.clone(), *held);
+        Box::pin(async move {
+            group.check_generation(Some(held.generation))?;
+            let replica = group.replica();
+            if !is_disabled(Safeguard::LocalReplicaApplied) {
+                let applied = replica.applied_past(held.index.saturating_sub(1));
+                timeout_at(deadline, applied).await.map_err(|_| late())?;
+            }
+            replica.check_running()?;
+            Ok(LocalOverlay::new(replica.clone(), &held))
+        })
+    }
+
+    /// The generation that a logged message is meant for.
+    fn addressee(&self, message: &Message) -> Result<Option<Generation>, Error> {
+        Ok(match message {
+            Message::Inquire { generation, .. } | Message::Finish { generation, .. } => {
+                Some(*generation)
+            }
+            Message::Prepare { prepare, .. } => {
+                let shard = self.replica().key().group.shard();
+                let own = prepare.participants.iter().find(|one| Some(one.shard) == shard);
+                Some(own.ok_or(Reason::NotReady)?.generation)
+            }
+            Message::Hold(_) | Message::Renew(_) | Message::Release(_) | Message::Overlay(..) => {
+                None
+            }
+        })
+    }
+
+    /// A new generation never votes for an old one (INV-7): its "no" could abort a committed batch.
+    fn check_generation(&self, named: Option<Generation>) -> Result<Generation, Error> {
+        let own = self.inner.queue.link.generation.get().copied();
+        let is_meant = named.is_none() || named == own || is_disabled(Safeguard::OwnGeneration);
+        own.filter(|_| is_meant).ok_or_else(|| Reason::NotReady.into())
+    }
+
+    /// A shard does not evict while the cluster has free memory, and its limit cannot change during a hold.
+    async fn wait_for_quota(&self, growth: u64, deadline: Instant) -> Result<(), Error> {
+        let fits = |machine: &Machine| {
+            growth <= machine.bytes_max().saturating_sub(machine.charged_bytes())
+        };
+        if growth > 0
+            && self.quota().may_grow()
+            && self.replica().try_with_machine(fits) != Some(true)
+        {
+            let (tick, form) = (vec![Command::Tick.into()], EntryForm::Quota { growth });
+            self.inner.queue.enqueue(tick, false, form, deadline).await?;
+        }
+        Ok(())
+    }
+
+    /// The bug that `Safeguard::InquireLogged` prevents: a "no" that does not stop a late `Prepare`.
+    #[cfg(any(test, feature = "testing"))]
+    fn unlogged_vote(&self, message: &Message) -> Option<Response> {
+        let Message::Inquire { batch, .. } = message else { return None };
+        let vote = |machine: &Machine| Response::Vote(machine.vote_on(*batch));
+        is_disabled(Safeguard::InquireLogged).then(|| self.replica().try_with_machine(vote))?
+    }
+}
