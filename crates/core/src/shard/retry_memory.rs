@@ -92,11 +92,11 @@ impl RetryMemory {
         &mut self,
         idempotency_key: &IdempotencyKey,
         slots: Slots,
-        reply: &Reply,
+        (reply, pop_version): (&Reply, u64),
         version: u64,
     ) {
         let now = WriteStamp { version, age_ms: self.age_ms };
-        let reply = (reply, StoredReply::of_pop(reply, version));
+        let reply = (reply, StoredReply::of_pop(reply, pop_version));
         self.of_mut(idempotency_key.origin).remember_as(idempotency_key, slots, reply, now);
     }
 

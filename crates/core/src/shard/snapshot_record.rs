@@ -4,9 +4,8 @@
 //! magic u32 | format u8 | tag u64 | sequence u32 | last u8 | records | crc32c u32
 //! ```
 //!
-//! little-endian. The tag is the hash of the header, the same in all chunks of one snapshot; the
-//! sequence counts from 0; so a missing, swapped or foreign chunk is seen. The records of chunk 0
-//! begin with the header. Append only.
+//! little-endian. The tag is the hash of the header, the same in all chunks of one snapshot; the sequence counts from 0;
+//! so a missing, swapped or foreign chunk is seen. The records of chunk 0 begin with the header. Append only.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;

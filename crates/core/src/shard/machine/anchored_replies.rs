@@ -11,7 +11,7 @@ use crate::types::batch_commit::ShardMask;
 use crate::types::commands::{AnchoredReply, PreparedRequest};
 use crate::types::limits::TRANSACTION_REPLY_BYTES_MAX;
 use crate::types::reply::STEP_REPLY_BYTES;
-use crate::types::{IdempotencyKey, Origin, Refusal, Reply};
+use crate::types::{CallEffect, Command, IdempotencyKey, Origin, Refusal, Reply};
 
 /// What replies will take of the two budgets of their origin.
 #[derive(Default)]
@@ -83,10 +83,26 @@ impl Machine {
             .unwrap_or_default()
     }
 
+    /// The one version under which all pops of a committed request are put back. If the request deleted a key between two
+    /// of its pops, it is below the second, so that the first stays deleted (INV-4).
+    fn pop_version(&self, request: &PreparedRequest) -> u64 {
+        let mut version = request.writes.last().map_or(0, |write| write.version);
+        for write in &request.writes {
+            if let Command::Call(call) = &write.command
+                && call.effect == CallEffect::Pops
+                && let Some(popped) = call.keys.first().and_then(|key| self.popped.get(key))
+                && popped.first_version > write.version
+            {
+                version = version.min(popped.first_version - 1);
+            }
+        }
+        version
+    }
+
     pub(super) fn remember_anchored(&mut self, prepared: &PreparedBatch) {
-        let participants = &prepared.prepare.participants;
-        let shards = ShardMask::of(participants);
-        for anchored in prepared.prepare.body.replies() {
+        let shards = ShardMask::of(&prepared.prepare.participants);
+        for request in &prepared.prepare.body.requests {
+            let Some(anchored) = &request.reply else { continue };
             // Sessions must be used in the order of their versions, and other writes have passed the reserved ones.
             let version = match is_disabled(Safeguard::FreshReplyVersions) {
                 true => prepared.prepare.body.last_version,
@@ -99,15 +115,22 @@ impl Machine {
                 continue;
             }
             let mut reply = anchored.reply.clone();
-            if participants.len() > 1 && !matches!(reply, Reply::Spanning { .. }) {
+            if !matches!(reply, Reply::Spanning { .. }) {
                 reply = Reply::Spanning { shards, reply: Box::new(reply) };
             }
+            let pop_version =
+                (anchored.is_pop && id.origin == Origin::Node).then(|| self.pop_version(request));
             if self.is_large_reply(id.origin, &reply) {
-                let large = LargeReply::new(&reply, id.origin, anchored.is_pop, None);
+                let large = LargeReply::new(&reply, id.origin, anchored.is_pop, pop_version);
                 let bytes_max = self.large_replies_bytes_max();
                 self.retries.remember_large(&id, slots, (large, bytes_max), version);
             } else {
-                self.retries.remember(&id, slots, &reply, version);
+                match pop_version {
+                    Some(popped) => {
+                        self.retries.remember_pop(&id, slots, (&reply, popped), version)
+                    }
+                    None => self.retries.remember(&id, slots, &reply, version),
+                }
                 if anchored.is_pop {
                     self.retries.pin(&id);
                 }

@@ -50,7 +50,7 @@ impl Machine {
         version: u64,
     ) {
         match self.level >= Level::THREE && id.origin == Origin::Node && is_revocable(command) {
-            true => self.retries.remember_pop(id, slots, reply, version),
+            true => self.retries.remember_pop(id, slots, (reply, version), version),
             false => self.retries.remember(id, slots, reply, version),
         }
         self.retries.pin(id);

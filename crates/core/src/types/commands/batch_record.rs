@@ -14,7 +14,9 @@ use crate::types::batch_commit::{
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
-use crate::types::{IdempotencyKey, Origin, Reply, RequestId, SLOTS, ShardId, Slot, SlotSet};
+use crate::types::{
+    IdempotencyKey, Origin, Reply, RequestId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet,
+};
 
 /// Tag of these records among the commands.
 pub(super) const BATCH_TAG: u8 = 51;
@@ -44,6 +46,8 @@ pub enum BatchRecord {
 pub struct Prepare {
     pub batch: BatchId,
     pub participants: Vec<Participant>,
+    /// Of a routing table that has all participants. An older table cannot tell that one is lost.
+    pub epoch: RoutingEpoch,
     pub body: PrepareBody,
 }
 
@@ -70,7 +74,7 @@ pub struct PrepareBody {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PreparedRequest {
     pub writes: Vec<PreparedWrite>,
-    /// Only at the shard of the request's anchor.
+    /// At the shard of the request's anchor. Pops that can be put back have an anchor on each of their shards.
     pub reply: Option<AnchoredReply>,
 }
 
@@ -163,6 +167,7 @@ impl Prepare {
     pub fn encode(&self, out: &mut BytesMut) {
         self.batch.encode(out);
         put_participants(out, &self.participants);
+        put_varint(out, self.epoch.0);
         self.body.encode(out);
     }
 
@@ -170,6 +175,7 @@ impl Prepare {
         Ok(Prepare {
             batch: BatchId::decode(input)?,
             participants: get_participants(input)?,
+            epoch: RoutingEpoch(get_varint(input, WHAT)?),
             body: PrepareBody::decode(input)?,
         })
     }

@@ -33,7 +33,7 @@ impl Machine {
     }
 
     fn prepare_batch(&mut self, prepare: &Arc<Prepare>, index: Option<u64>) -> BatchVote {
-        let Prepare { batch, participants, body } = &**prepare;
+        let Prepare { batch, participants, body, .. } = &**prepare;
         let objection = self.objection(body, index);
         if let Err(vote) = self.batches.ledger.prepare(*batch, participants, objection) {
             return vote;

@@ -41,6 +41,11 @@ impl Machine {
             }
             _ => return Reply::NotFound,
         };
+        // The steps of a cross-shard request have no consecutive versions.
+        let (reply, versions_per_step) = match reply {
+            Reply::Spanning { reply, .. } => (*reply, 0),
+            reply => (reply, 1),
+        };
         let replies = match &reply {
             Reply::Transaction(replies) => &replies[..],
             one => std::slice::from_ref(one),
@@ -50,7 +55,8 @@ impl Machine {
         for pop in put_back.pops.iter().rev() {
             let Some(Reply::Resp(packed)) = replies.get(pop.index) else { continue };
             let Some(inverse) = inverse_of(*pop, &put_back.key, packed.unpack()) else { continue };
-            if !self.undo_pop(inverse, version.saturating_add(pop.index as u64)) {
+            if !self.undo_pop(inverse, version.saturating_add(versions_per_step * pop.index as u64))
+            {
                 return Reply::ConditionFailed { current: None };
             }
             outcome = Reply::Done;
