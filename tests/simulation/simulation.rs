@@ -14,6 +14,7 @@ mod capacity;
 mod choose;
 mod client;
 mod cluster;
+mod commit_model;
 mod control;
 mod counters;
 mod cut_links;

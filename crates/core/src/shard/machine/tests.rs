@@ -20,6 +20,7 @@ mod long_strings;
 pub(crate) mod model;
 mod pinned_replies;
 pub(crate) mod policies;
+mod prepared_batches;
 mod put_backs;
 pub(crate) mod recency;
 pub(crate) mod retries;

@@ -1,5 +1,6 @@
 //! The recording side of the change feed.
 
+mod batch_groups;
 mod event_names;
 mod fences;
 mod replays;

@@ -1,0 +1,234 @@
+//! The states and steps of the model. No message is ever consumed, so each may be lost, late or repeated. Anyone may
+//! decide by any votes that were ever given, which covers rival and dying coordinators.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftcache_core::shard::batch_ledger::{BatchLedger, decide};
+use raftcache_core::testing::mutant::{Safeguard, disable, is_disabled};
+use raftcache_core::types::batch_commit::{
+    BatchDecision, BatchId, BatchVote, NoCause, Participant,
+};
+use raftcache_core::types::{Generation, ShardId};
+use stateright::{Model, Property};
+
+pub const ATOMIC: &str = "a batch commits on all surviving shards or on none";
+pub const SERIAL: &str = "a batch commits on the state that it read";
+const FREED: &str = "one round of recovery frees all locks";
+pub const COMMITTED: &str = "all batches commit";
+
+const NO: BatchVote = BatchVote::No(NoCause::NotPrepared);
+
+#[derive(Clone, Copy, Debug)]
+pub struct Commits {
+    /// The participants of each batch.
+    pub batches: &'static [&'static [usize]],
+    /// The shards that may lose their majority.
+    pub losable: &'static [usize],
+    pub without: Option<Safeguard>,
+}
+
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
+pub struct Shard {
+    ledger: BatchLedger,
+    /// For each batch that got a hold, the number of commits that it read.
+    read: BTreeMap<usize, usize>,
+    /// The batches whose held index is still the last one.
+    held: BTreeSet<usize>,
+    commits: Vec<usize>,
+    votes: BTreeSet<(usize, BatchVote)>,
+    is_lost: bool,
+}
+
+/// What happens to a shard. The number is that of a batch.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Event {
+    Hold(usize),
+    Prepare(usize),
+    Inquire(usize, Vec<ShardId>),
+    Finish(usize, BatchDecision),
+    Lose,
+}
+
+fn id(batch: usize) -> BatchId {
+    BatchId { seed: 0, counter: batch as u64 }
+}
+
+fn shard_id(at: usize) -> ShardId {
+    ShardId(at as u16)
+}
+
+impl Commits {
+    fn apply(&self, shard: &mut Shard, event: &Event) {
+        let (batch, vote) = match *event {
+            Event::Hold(batch) => {
+                shard.read.insert(batch, shard.commits.len());
+                shard.held.insert(batch);
+                return;
+            }
+            Event::Lose => {
+                // Its votes are still on their way.
+                let Shard { read, votes, .. } = std::mem::take(shard);
+                *shard = Shard { read, votes, is_lost: true, ..Shard::default() };
+                return;
+            }
+            Event::Prepare(batch) => {
+                let named =
+                    |at: &usize| Participant { shard: shard_id(*at), generation: Generation(1) };
+                let participants = Vec::from_iter(self.batches[batch].iter().map(named));
+                let follows = shard.held.contains(&batch) || is_disabled(Safeguard::HeldIndex);
+                let objection = (!follows).then_some(NoCause::Overtaken);
+                (batch, shard.ledger.prepare(id(batch), &participants, objection).err())
+            }
+            Event::Inquire(batch, ref lost) => {
+                shard.ledger.record_losses(id(batch), lost);
+                (batch, None)
+            }
+            Event::Finish(batch, decision) => {
+                let prepared = shard.ledger.undecided();
+                if shard.ledger.finish(id(batch), decision) && decision != BatchDecision::Abort {
+                    shard.commits.extend(prepared.map(|id| id.counter as usize));
+                }
+                (batch, None)
+            }
+        };
+        if !(matches!(event, Event::Inquire(..)) && is_disabled(Safeguard::InquireLogged)) {
+            shard.held.clear();
+        }
+        let vote = vote.unwrap_or_else(|| shard.ledger.vote(id(batch)));
+        shard.votes.insert((batch, if matches!(vote, BatchVote::No(_)) { NO } else { vote }));
+    }
+
+    /// The losses that a routing table may show. The last has all.
+    fn views(&self, shards: &[Shard], batch: usize) -> Vec<Vec<ShardId>> {
+        let mut views: Vec<Vec<ShardId>> = vec![Vec::new()];
+        for &at in self.batches[batch].iter().filter(|at| shards[**at].is_lost) {
+            for mut view in views.clone() {
+                view.push(shard_id(at));
+                views.push(view);
+            }
+        }
+        views
+    }
+
+    /// Every decision that anyone may have reached.
+    fn decisions(&self, shards: &[Shard], batch: usize) -> BTreeSet<BatchDecision> {
+        let mut ballots: Vec<Vec<(ShardId, Option<BatchVote>)>> = vec![Vec::new()];
+        let silence = is_disabled(Safeguard::NoAbortOnTimeout).then_some(NO);
+        for &at in self.batches[batch] {
+            let given = shards[at].votes.iter().filter(|(of, _)| *of == batch);
+            let earlier = std::mem::take(&mut ballots);
+            for vote in given.map(|(_, vote)| Some(vote.clone())).chain([silence.clone()]) {
+                for mut ballot in earlier.clone() {
+                    ballot.push((shard_id(at), vote.clone()));
+                    ballots.push(ballot);
+                }
+            }
+        }
+        let mut decisions = BTreeSet::new();
+        for lost in self.views(shards, batch) {
+            decisions.extend(ballots.iter().filter_map(|votes| decide(votes, &lost)));
+        }
+        decisions
+    }
+
+    fn survivors(&self, shards: &[Shard], batch: usize) -> Vec<usize> {
+        self.batches[batch].iter().copied().filter(|at| !shards[*at].is_lost).collect()
+    }
+
+    fn is_atomic(&self, shards: &[Shard], batch: usize) -> bool {
+        let survivors = self.survivors(shards, batch);
+        let has_committed = |at: &usize| shards[*at].commits.contains(&batch);
+        !survivors.iter().any(has_committed)
+            || survivors
+                .iter()
+                .all(|at| has_committed(at) || shards[*at].ledger.undecided() == Some(id(batch)))
+    }
+
+    fn recovers(&self, mut shards: Vec<Shard>) -> bool {
+        for (batch, participants) in self.batches.iter().enumerate() {
+            let lost = self.views(&shards, batch).pop().expect("one view has no loss");
+            let mut votes = Vec::new();
+            for &at in *participants {
+                let Shard { ledger, is_lost, .. } = &mut shards[at];
+                ledger.record_losses(id(batch), &lost);
+                votes.push((shard_id(at), (!*is_lost).then(|| ledger.vote(id(batch)))));
+            }
+            let Some(decision) = decide(&votes, &lost) else { return false };
+            for &at in *participants {
+                shards[at].ledger.finish(id(batch), decision);
+            }
+        }
+        shards.iter().all(|shard| shard.ledger.undecided().is_none())
+    }
+}
+
+impl Model for Commits {
+    type State = Vec<Shard>;
+    type Action = (usize, Event);
+
+    fn init_states(&self) -> Vec<Self::State> {
+        let last = self.batches.concat().into_iter().max().expect("a batch has participants");
+        vec![vec![Shard::default(); last + 1]]
+    }
+
+    fn actions(&self, shards: &Self::State, actions: &mut Vec<Self::Action>) {
+        // The checker has its own thread.
+        let _out = self.without.map(disable);
+        let losable = self.losable.iter().filter(|at| !shards[**at].is_lost);
+        actions.extend(losable.map(|at| (*at, Event::Lose)));
+        for (batch, participants) in self.batches.iter().enumerate() {
+            if let Some(&at) =
+                participants.iter().find(|at| !shards[**at].read.contains_key(&batch))
+            {
+                if !shards[at].is_lost && shards[at].ledger.undecided().is_none() {
+                    actions.push((at, Event::Hold(batch)));
+                }
+                continue;
+            }
+            let mut events = vec![Event::Prepare(batch)];
+            events.extend(
+                self.views(shards, batch).into_iter().map(|lost| Event::Inquire(batch, lost)),
+            );
+            events.extend(
+                self.decisions(shards, batch).into_iter().map(|one| Event::Finish(batch, one)),
+            );
+            for &at in *participants {
+                if !shards[at].is_lost || is_disabled(Safeguard::OwnGeneration) {
+                    actions.extend(events.iter().map(|event| (at, event.clone())));
+                }
+            }
+        }
+    }
+
+    fn next_state(&self, shards: &Self::State, (at, event): Self::Action) -> Option<Self::State> {
+        let (_out, mut shard) = (self.without.map(disable), shards[at].clone());
+        self.apply(&mut shard, &event);
+        (shard != shards[at]).then(|| {
+            let mut next = shards.clone();
+            next[at] = shard;
+            next
+        })
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::<Self>::always(ATOMIC, |model, shards| {
+                (0..model.batches.len()).all(|batch| model.is_atomic(shards, batch))
+            }),
+            Property::<Self>::always(SERIAL, |_, shards| {
+                shards.iter().all(|shard| {
+                    shard
+                        .commits
+                        .iter()
+                        .enumerate()
+                        .all(|(before, batch)| shard.read[batch] == before)
+                })
+            }),
+            Property::<Self>::always(FREED, |model, shards| model.recovers(shards.clone())),
+            Property::<Self>::sometimes(COMMITTED, |model, shards| {
+                let commits: usize = shards.iter().map(|shard| shard.commits.len()).sum();
+                commits == model.batches.concat().len()
+            }),
+        ]
+    }
+}
