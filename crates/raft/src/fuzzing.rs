@@ -1,5 +1,5 @@
-//! Entry points for `tests/protocols/fuzz.rs`: the parsers of appends and their responses, votes, snapshot frames, and stored log
-//! ids and entries.
+//! Entry points for `tests/protocols/fuzz.rs`: the parsers of appends and their responses, votes, snapshot and cross-shard
+//! frames, and stored log ids and entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,6 +10,7 @@ use openraft::raft::{
 };
 use raftcache_core::types::{NodeId, ReplicaId};
 
+use crate::cross_shard::{Message, Response};
 use crate::frame_codec::{
     AnswerExtras, AppendExtras, LeaderLogTime, LifeClock, decode, decode_append,
     decode_append_response, encode, encode_append, encode_append_response,
@@ -83,6 +84,8 @@ pub fn sound() -> Vec<Vec<u8>> {
         (7, encode_vote(&vote)),
         (8, encode_log_id(&log_id(4, 300))),
         (9, encode_meta(&meta)),
+        (10, Message::Renew(Default::default()).encode(Default::default())),
+        (11, Response::encode(&Ok(Response::Done))),
     ];
     let (estimate_us, promise_ms) = (Some(9), 750);
     let answered =
@@ -133,7 +136,7 @@ fn append(body: Bytes) -> bool {
 pub fn take(input: &[u8]) -> bool {
     let Some((kind, body)) = input.split_first() else { return false };
     let body = Bytes::copy_from_slice(body);
-    match kind % 10 {
+    match kind % 12 {
         0 => append(body),
         1 => {
             let get = |bytes| decode_append_response(bytes).ok();
@@ -157,6 +160,14 @@ pub fn take(input: &[u8]) -> bool {
         8 => {
             let get = |bytes| decode_log_id(bytes).ok();
             round_trips(get(body), encode_log_id, get)
+        }
+        10 => {
+            let get = |bytes| Message::decode(bytes).ok();
+            round_trips(get(body), |(message, timeout)| message.encode(*timeout), get)
+        }
+        11 => {
+            let get = |bytes| Response::decode(bytes).ok();
+            round_trips(get(body), Response::encode, get)
         }
         _ => rare::<SnapshotMeta>(&body),
     }

@@ -2,6 +2,7 @@
 
 pub(crate) mod cold_snapshots;
 pub(crate) mod commands;
+mod cross_shard;
 pub(crate) mod fills;
 pub(crate) mod groups;
 pub(crate) mod large_units;

@@ -168,7 +168,7 @@ impl Batcher {
 }
 
 fn commands_of(prepare: &Prepare) -> impl Iterator<Item = &Command> {
-    prepare.body.requests.iter().flat_map(|request| &request.writes).map(|write| &write.command)
+    prepare.body.writes().map(|write| &write.command)
 }
 
 async fn ask(

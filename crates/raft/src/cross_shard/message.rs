@@ -1,7 +1,7 @@
 //! The messages to a participant's leader, and their frames (`FrameKind::CrossShard`, level 3).
 //!
 //! ```text
-//! message  = timeout in ms varint | tag u8 | batch | other fields; a list fills the rest of the frame
+//! message  = timeout in ms varint | tag u8 | batch | other fields; touches fill the rest of the frame
 //! response = 0 | error  or  tag u8 | fields
 //! ```
 
@@ -13,10 +13,12 @@ use raftcache_core::codec::forward_error::{get_error, put_error};
 use raftcache_core::codec::log_record::{get_clock, put_clock};
 use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote};
-use raftcache_core::types::commands::{BatchRecord, Prepare};
+use raftcache_core::types::batch_commit::{
+    BatchDecision, BatchId, BatchVote, get_shards, put_shards,
+};
+use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::wire::{self, get_u8, get_u32, get_varint, put_varint};
-use raftcache_core::types::{ClockUpdate, Command, Error, Generation, NodeId, ShardId};
+use raftcache_core::types::{ClockUpdate, Error, Generation, NodeId, ShardId};
 
 const WHAT: &str = "cross-shard frame";
 
@@ -103,13 +105,13 @@ impl Message {
             }
             Message::Prepare { prepare, touches } => {
                 begin(5);
-                Command::from(BatchRecord::Prepare(Arc::clone(prepare))).encode(out);
+                prepare.encode(out);
                 touches.iter().for_each(|hash| out.put_u32_le(*hash));
             }
             Message::Inquire { generation, lost, .. } => {
                 begin(6);
                 out.put_u32_le(generation.0);
-                lost.iter().for_each(|shard| out.put_u32_le(shard.0.into()));
+                put_shards(out, lost);
             }
             Message::Finish { generation, decision, .. } => {
                 begin(7);
@@ -135,13 +137,13 @@ impl Message {
             2 => Message::Renew(batch),
             3 => Message::Release(batch),
             4 => Message::Overlay(batch, OverlayRequest::decode(input)?),
-            5 => Message::Prepare { prepare: get_prepare(input)?, touches: get_rest(input)? },
+            5 => Message::Prepare {
+                prepare: Arc::new(Prepare::decode(input)?),
+                touches: get_rest(input)?,
+            },
             6 => {
                 let generation = Generation(get_u32(input, WHAT)?);
-                let lost = get_rest(input)?.into_iter().map(|id| id.try_into().ok().map(ShardId));
-                let lost: Option<Vec<ShardId>> = lost.collect();
-                let lost = lost.ok_or(wire::Error::Malformed { what: WHAT })?;
-                Message::Inquire { generation, batch, lost }
+                Message::Inquire { generation, batch, lost: get_shards(input)? }
             }
             7 => {
                 let generation = Generation(get_u32(input, WHAT)?);
@@ -152,15 +154,6 @@ impl Message {
         wire::finish(input, WHAT)?;
         Ok((message, timeout))
     }
-}
-
-fn get_prepare(input: &mut Bytes) -> Result<Arc<Prepare>, wire::Error> {
-    if let Command::CrossShard(record) = Command::decode(input)?
-        && let BatchRecord::Prepare(prepare) = *record
-    {
-        return Ok(prepare);
-    }
-    Err(wire::Error::Malformed { what: WHAT })
 }
 
 fn get_rest(input: &mut Bytes) -> Result<Vec<u32>, wire::Error> {

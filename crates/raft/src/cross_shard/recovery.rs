@@ -8,10 +8,9 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::batch_ledger::{decide, known_losses};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::batch_commit::{
-    BatchDecision, BatchVote, Participant, decide, known_losses,
-};
+use raftcache_core::types::batch_commit::{BatchDecision, BatchVote, Participant};
 use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::{Error, ShardId};
 use tokio::time::{sleep, sleep_until};
@@ -77,7 +76,7 @@ async fn recover(link: &BatchLink, locked: Option<LockedBatch>) {
 
 struct Recovery {
     prepare: Arc<Prepare>,
-    /// The participants whose generations have ended, by this node's table or by a vote. Sorted.
+    /// The participants whose generations have ended, by this node's table or by a vote.
     lost: Vec<ShardId>,
     timeout: Duration,
 }

@@ -7,6 +7,7 @@ use raftcache_base::trace::{self, Stage};
 use raftcache_core::shard::machine::{Refillable, Refilled};
 use raftcache_core::shard::tiered::StoredValue;
 use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Error, FillAnswer, GetOrFill, Reason, Refusal, Write};
 use tokio::time::sleep_until;
 
@@ -134,12 +135,14 @@ impl ShardGroup {
     ) -> Result<Result<FillStep, Error>, ReadWait> {
         let inner = &self.inner;
         inner.replica.with_applied(|machine, _, _| {
-            match machine.refuse_key_read(&request.key) {
-                Some(Refusal::SlotLocked) if self.waits_for_locks(machine) => {
-                    return Err(ReadWait::Unlock);
-                }
-                Some(refusal) => return Ok(Err(refusal.into())),
-                None => {}
+            if let Some(refusal) = machine.refuse_key_read(&request.key) {
+                return Ok(Err(refusal.into()));
+            }
+            if machine.prepared().is_some() && machine.is_locked(slot_of(&request.key)) {
+                return match self.waits_for_locks(machine) {
+                    true => Err(ReadWait::Unlock),
+                    false => Ok(Err(Refusal::SlotLocked.into())),
+                };
             }
             let (refillable, stored) = machine.refillable_lazily(&request.key, now_ms)?;
             *late = stored;
