@@ -32,6 +32,12 @@ impl Machine {
         }))
     }
 
+    /// For tests: the vote without a log entry.
+    #[cfg(feature = "testing")]
+    pub fn vote_on(&self, batch: BatchId) -> BatchVote {
+        self.batches.ledger.vote(batch)
+    }
+
     fn prepare_batch(&mut self, prepare: &Arc<Prepare>, index: Option<u64>) -> BatchVote {
         let Prepare { batch, participants, body, .. } = &**prepare;
         let objection = self.objection(body, index);
