@@ -105,9 +105,10 @@ impl Machine {
     }
 
     /// Logical bytes beside which a write must fit, to cause no eviction and no refusal. Where keys are protected,
-    /// staged ones count: `Own` can neither refuse nor evict them.
+    /// staged ones count: `Own` can neither refuse nor evict them. Prepared ones always count.
     pub fn charged_bytes(&self) -> u64 {
-        self.bytes() + if self.charges_staged() { self.staged_bytes() } else { 0 }
+        self.bytes()
+            + if self.charges_staged() { self.staged_bytes() } else { self.prepared_growth().bytes }
     }
 
     #[inline]

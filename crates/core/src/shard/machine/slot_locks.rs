@@ -101,6 +101,7 @@ impl Machine {
     }
 
     /// What the prepared writes will add.
+    #[inline]
     pub(super) fn prepared_growth(&self) -> Footprint {
         let of =
             |one: &Arc<Prepare>| Footprint::in_memory(one.body.growth_bytes, one.body.growth_keys);
