@@ -27,8 +27,8 @@ pub(super) struct PreparedBatch {
     pub(super) settled_version: u64,
     /// The limit that the overlay had. A new lock lowers that of the shard.
     pub(super) collection_bytes_max: u64,
-    /// Few batches stay long enough to meet a digest.
-    digest: OnceLock<u64>,
+    /// The encoded `prepare` and its hash. Few batches stay long enough to need them.
+    encoded: OnceLock<(Bytes, u64)>,
 }
 
 impl PreparedBatch {
@@ -37,7 +37,7 @@ impl PreparedBatch {
         settled_version: u64,
         collection_bytes_max: u64,
     ) -> Box<Self> {
-        let (body, digest) = (&prepare.body, OnceLock::new());
+        let (body, encoded) = (&prepare.body, OnceLock::new());
         let mut locked = body.slots.clone();
         if is_disabled(Safeguard::ReadSlotsLocked) {
             let keys = body.writes().flat_map(|write| write.command.keys());
@@ -49,23 +49,27 @@ impl PreparedBatch {
                 false => locked.insert(reply.anchor),
             }
         }
-        Box::new(PreparedBatch { prepare, locked, settled_version, collection_bytes_max, digest })
+        Box::new(PreparedBatch { prepare, locked, settled_version, collection_bytes_max, encoded })
     }
 
-    fn encode(&self, out: &mut BytesMut) {
-        out.reserve(self.prepare.body.encoded_bytes());
-        self.prepare.encode(out);
-        put_varint(out, self.settled_version);
-        put_varint(out, self.collection_bytes_max);
+    /// Keeps the bytes that `prepare` was decoded from. Its values share them, and a snapshot then copies nothing under the
+    /// machine's lock.
+    pub(super) fn keep_encoded(&self, bytes: Bytes) {
+        self.encoded.get_or_init(|| with_hash(bytes));
     }
 
-    fn digest(&self) -> u64 {
-        *self.digest.get_or_init(|| {
+    fn encoded(&self) -> &(Bytes, u64) {
+        self.encoded.get_or_init(|| {
             let mut out = BytesMut::new();
-            self.encode(&mut out);
-            xxh3_64(&out)
+            self.prepare.encode(&mut out);
+            with_hash(out.freeze())
         })
     }
+}
+
+fn with_hash(bytes: Bytes) -> (Bytes, u64) {
+    let hash = xxh3_64(&bytes);
+    (bytes, hash)
 }
 
 #[derive(Debug, Default)]
@@ -78,29 +82,33 @@ pub(super) struct BatchState {
 }
 
 impl BatchState {
-    /// `None` before the first batch, so that levels 1 and 2 keep their bytes.
-    fn encoded_ledger(&self) -> Option<BytesMut> {
+    /// All but the `Prepare`. `None` before the first batch, so that levels 1 and 2 keep their bytes.
+    fn encoded_head(&self) -> Option<Bytes> {
         (self.ledger != BatchLedger::default()).then(|| {
             let mut out = BytesMut::new();
             self.ledger.encode(&mut out);
-            out
+            if let Some(prepared) = &self.prepared {
+                put_varint(&mut out, prepared.settled_version);
+                put_varint(&mut out, prepared.collection_bytes_max);
+            }
+            out.freeze()
         })
     }
 
     /// 0 before the first batch.
     pub(super) fn digest(&self) -> u64 {
-        let prepared = self.prepared.as_ref().map_or(0, |prepared| prepared.digest());
-        self.encoded_ledger().map_or(0, |ledger| fold(&[xxh3_64(&ledger), prepared]))
+        let prepared = self.prepared.as_ref().map_or(0, |prepared| prepared.encoded().1);
+        self.encoded_head().map_or(0, |head| fold(&[xxh3_64(&head), prepared]))
     }
 
     /// The encoded state, in pieces for `piece_record`.
     pub(super) fn export(&self) -> VecDeque<Bytes> {
-        let Some(mut out) = self.encoded_ledger() else { return VecDeque::new() };
+        let mut pieces = VecDeque::from_iter(self.encoded_head());
         if let Some(prepared) = &self.prepared {
-            prepared.encode(&mut out);
+            let all = &prepared.encoded().0;
+            pieces.extend(all.chunks(TRANSFER_PAGE_BYTES).map(|piece| all.slice_ref(piece)));
         }
-        let all = out.freeze();
-        all.chunks(TRANSFER_PAGE_BYTES).map(|piece| all.slice_ref(piece)).collect()
+        pieces
     }
 
     /// Reads the joined pieces.
@@ -110,9 +118,12 @@ impl BatchState {
             state.ledger = BatchLedger::decode(input)?;
         }
         if state.ledger.undecided().is_some() {
-            let prepare = Arc::new(Prepare::decode(input)?);
             let (version, bytes_max) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
-            state.prepared = Some(PreparedBatch::new(prepare, version, bytes_max));
+            let encoded = input.clone();
+            let prepared =
+                PreparedBatch::new(Arc::new(Prepare::decode(input)?), version, bytes_max);
+            prepared.keep_encoded(encoded);
+            state.prepared = Some(prepared);
         }
         finish(input, WHAT).map(|()| state)
     }

@@ -4,6 +4,7 @@ use super::Machine;
 use crate::shard::assembly::{Assembly, LoggedPart};
 use crate::shard::tiered::PinnedValue;
 use crate::testing::probe::{Probe, reached};
+use crate::types::commands::BatchRecord;
 use crate::types::shard_entry::{ShardEntry, with_commands};
 use crate::types::{Batch, Refusal, Reply, wire};
 
@@ -49,10 +50,15 @@ impl Machine {
         replies: &mut Vec<Reply>,
     ) -> Result<(), wire::Error> {
         if let Some(commands) = self.assembly.take_joined(checksum) {
+            let may_prepare = head.writes.len() == 1 && self.prepared().is_none();
+            let encoded = BatchRecord::encoded_prepare(&commands).filter(|_| may_prepare);
             let batch = with_commands(head, commands)?;
             reached(Probe::PartsRun);
             self.as_long(|machine| machine.apply_at(index, &batch, replies));
             self.assembly = Assembly::default();
+            if let (Some(prepared), Some(encoded)) = (&self.batches.prepared, encoded) {
+                prepared.keep_encoded(encoded);
+            }
         } else {
             let refused = Reply::Refused(Refusal::RunAgain { growth: 0 });
             replies.extend(head.writes.drain(..).map(|_| refused.clone()));

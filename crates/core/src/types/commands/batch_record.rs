@@ -99,6 +99,11 @@ pub struct AnchoredReply {
 }
 
 impl BatchRecord {
+    /// The bytes of `Prepare::encode`, if this encoded command has them.
+    pub fn encoded_prepare(command: &Bytes) -> Option<Bytes> {
+        command.starts_with(&[BATCH_TAG, 1]).then(|| command.slice(2..))
+    }
+
     /// `None` unless it is a `Prepare`.
     pub fn body(&self) -> Option<&PrepareBody> {
         if let BatchRecord::Prepare(prepare) = self { Some(&prepare.body) } else { None }

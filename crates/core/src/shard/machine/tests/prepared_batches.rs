@@ -154,10 +154,18 @@ fn a_recorded_loss_outlasts_a_snapshot_and_an_abort_leaves_nothing() {
 }
 
 #[test]
-fn a_lone_participant_commits_at_once_also_behind_its_parts() {
-    let (machine, mut replies) = (&mut shard(&[]), Vec::new());
+fn a_lone_participant_commits_at_once() {
+    let machine = &mut shard(&[]);
     let mut batch = batch_of(machine, &["set a 1"]);
-    batch.participants.pop();
+    batch.participants.truncate(1);
+    assert_eq!(vote_at(machine, HELD + 1, &at(0, vec![record_of(&batch)])), BatchVote::Committed);
+    assert_eq!((value_of(machine, "a").as_deref(), machine.prepared()), (Some("1"), None));
+}
+
+#[test]
+fn a_batch_is_prepared_behind_its_parts() {
+    let (machine, mut replies) = (&mut shard(&[]), Vec::new());
+    let batch = batch_of(machine, &["set a 1"]);
     let entry = at(0, vec![record_of(&batch)]);
     let bytes = encode_commands(&entry.writes);
     let run = ShardEntry::run_of(&entry, checksum_with(0, &bytes));
@@ -165,8 +173,8 @@ fn a_lone_participant_commits_at_once_also_behind_its_parts() {
         .apply_entry(HELD + 1, ShardEntry::Part { is_first: true, bytes }, &mut replies)
         .unwrap();
     machine.apply_entry(HELD + 2, run, &mut replies).unwrap();
-    assert_eq!(replies, [Reply::Vote(Box::new(BatchVote::Committed))]);
-    assert_eq!((value_of(machine, "a").as_deref(), machine.prepared()), (Some("1"), None));
+    assert_eq!(replies, [Reply::Vote(Box::new(PREPARED))]);
+    assert_eq!(restored(machine).prepared(), Some(&Arc::new(batch)));
 }
 
 #[test]
