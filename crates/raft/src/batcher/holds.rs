@@ -1,9 +1,10 @@
 //! A hold: the batcher proposes nothing while a coordinator runs requests on the shard's state, and then proposes their
 //! `Prepare`. Safety does not rest on it, because apply checks that nothing but parts followed the held index.
 //!
-//! `Inquire` waits behind a hold like any write. So another participant's recovery cannot abort a batch whose
+//! `Inquire` waits behind its own batch's hold. So another participant's recovery cannot abort a batch whose
 //! coordinator is only slow, or whose parts are still being logged here.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use raftcache_base::runtime::heavy;
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{Machine, OverlayAnswer, OverlayRequest};
-use raftcache_core::types::batch_commit::BatchId;
+use raftcache_core::types::batch_commit::{BatchId, BatchVote};
 use raftcache_core::types::commands::{BatchRecord, Prepare};
 use raftcache_core::types::{Command, Error, Write};
 use tokio::sync::OwnedSemaphorePermit;
@@ -106,13 +107,30 @@ impl Batcher {
                     if delivery.message.batch() == hold.batch && !is_inquiry {
                         return Some(delivery);
                     }
-                    self.receive(delivery);
+                    if self.receive_beside(hold.batch, delivery).is_break() {
+                        return None;
+                    }
                 }
                 unit = self.rx.recv(), if !is_awaited => self.backlog.push_back(unit?),
                 _ = self.replica.leader_changed(Some(leader)) => return None,
                 () = sleep_until(lapses_at) => return None,
             }
         }
+    }
+
+    /// Takes a message beside the hold of `held`. The recovery of another batch must not wait: the coordinator may keep
+    /// this hold until that batch has freed another shard.
+    fn receive_beside(&mut self, held: BatchId, delivery: Delivery) -> ControlFlow<()> {
+        let batch = delivery.message.batch();
+        let is_inquiry = matches!(delivery.message, Message::Inquire { .. });
+        if (is_inquiry || matches!(delivery.message, Message::Finish { .. }))
+            && self.replica.with_machine(|machine| machine.vote_on(batch)) == BatchVote::Committed
+        {
+            delivery.responder.respond(Ok(Response::Vote(BatchVote::Committed)));
+            return ControlFlow::Continue(());
+        }
+        self.receive(delivery);
+        if is_inquiry && batch != held { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
     async fn propose_prepare(

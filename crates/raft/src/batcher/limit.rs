@@ -231,11 +231,6 @@ impl LimitGate {
         holds: bool,
     ) -> usize {
         let mut bytes = machine.charged_bytes() + self.in_flight.iter().sum::<u64>();
-        if let Some(prepare) = machine.prepared() {
-            // Only some policies charge it.
-            bytes += (machine.bytes() + prepare.body.growth_bytes)
-                .saturating_sub(machine.charged_bytes());
-        }
         for (at, unit) in backlog.iter_mut().enumerate() {
             // The unit of a caller that left is not proposed.
             unit.growth = match unit.form {

@@ -265,6 +265,19 @@ async fn the_coordinators_replica_gets_the_held_index_without_the_delay_of_a_spa
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_recovery_of_another_batch_does_not_wait_for_a_hold() {
+    let committed = Shard::prepared().await;
+    committed.commit_later().await;
+    for (shard, has_committed) in [(committed, true), (Shard::start().await, false)] {
+        shard.hold(2, shard.node).await;
+        let vote = timeout(LAPSE / 2, shard.vote(inquiry(GENERATION))).await.unwrap();
+        assert_eq!(vote == BatchVote::Committed, has_committed);
+        let renewed = shard.send(Message::Renew(batch(2))).await;
+        assert_eq!(matches!(renewed, Ok(Response::Done)), has_committed, "a no is logged");
+    }
+}
+
 /// INV-7.
 #[tokio::test(start_paused = true)]
 async fn without_own_generation_a_new_generation_votes_for_the_old_one() {

@@ -32,8 +32,7 @@ impl Machine {
         }))
     }
 
-    /// For tests: the vote without a log entry.
-    #[cfg(feature = "testing")]
+    /// The vote without a log entry. Only `Committed` is final.
     pub fn vote_on(&self, batch: BatchId) -> BatchVote {
         self.batches.ledger.vote(batch)
     }
