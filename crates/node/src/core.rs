@@ -18,6 +18,7 @@ use raftcache_controller::{Controller, ControllerSettings, Driver, MoveAlarm, Re
 use raftcache_core::cluster::table::NodeInfo;
 use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use raftcache_front::front_handle::Shutdown;
+use raftcache_front::resp::sentinel::{Sentinel, SentinelMonitor};
 use raftcache_raft::heartbeat::Heartbeats;
 use raftcache_raft::long_work::LongWork;
 use raftcache_raft::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
@@ -269,6 +270,11 @@ impl Node {
         Arc::clone(&self.handler)
     }
 
+    pub(crate) fn sentinel_monitor(&self, address: String) -> SentinelMonitor {
+        let sentinel = Arc::clone(&self.host.sentinel);
+        SentinelMonitor { sentinel, transport: self.host.relay.clone(), address }
+    }
+
     /// The node's view of the cluster.
     pub fn controller(&self) -> &Controller {
         &self.controller
@@ -481,6 +487,7 @@ async fn make_host(
         node,
         transport: Arc::clone(&environment.transport),
         relay: RelayTransport::new(node, Arc::clone(&environment.transport)),
+        sentinel: Arc::new(Sentinel::new(&config.sentinel)),
         peer_space: Default::default(),
         heartbeats,
         long_work: LongWork::default(),

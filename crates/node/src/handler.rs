@@ -53,6 +53,9 @@ impl Handler for PeerHandler {
                 Box::pin(async move { controller.handle(from, kind, payload).await })
             }
             FrameKind::Relay => self.host.relay.serve(self, from, group, payload),
+            FrameKind::Sentinel => {
+                Box::pin(std::future::ready(self.host.sentinel.receive(from, &payload)))
+            }
             FrameKind::LowSpace => {
                 Box::pin(std::future::ready(self.host.peer_space.receive(from, payload)))
             }

@@ -42,6 +42,7 @@ pub struct Host {
     pub(crate) transport: SharedTransport,
     /// The transport of the service and the controller.
     pub(crate) relay: Arc<RelayTransport>,
+    pub(crate) sentinel: Arc<raftcache_front::resp::sentinel::Sentinel>,
     pub(crate) peer_space: crate::peer_space::PeerSpace,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) send_rate: SendRate,

@@ -96,12 +96,13 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
         ClientPort::new(port.listen()?, protocol, security.certificates.as_ref(), &metrics)
             .context(NO_THREAD)
     };
+    let sentinel = Some(node.sentinel_monitor(config.advertised().resp));
     let ports = || {
         let cluster = resp_cluster.map(|port| open(port, ClientProtocol::Resp)).transpose()?;
         anyhow::Ok((
             open(grpc, ClientProtocol::Grpc)?,
             open(http, ClientProtocol::Http)?,
-            RespListeners { plain: open(resp, ClientProtocol::Resp)?, cluster },
+            RespListeners { plain: open(resp, ClientProtocol::Resp)?, cluster, sentinel },
             peers.secured(Arc::clone(&security)).context(NO_THREAD)?,
         ))
     };

@@ -16,11 +16,13 @@ use raftcache_test_support::process::until;
 use serde_json::json;
 
 use crate::http::{browsers, readme};
+use crate::resp::client::{Client, Reply};
 
 /// nginx; stopped when this is dropped.
 struct Nginx {
     child: Child,
     addr: String,
+    resp_addr: String,
     _dir: tempfile::TempDir,
 }
 
@@ -34,15 +36,21 @@ impl Nginx {
             raftcache_test_support::skip::missing("nginx");
             return None;
         };
+        if !std::path::Path::new("/usr/lib/nginx/modules/ngx_stream_module.so").exists() {
+            raftcache_test_support::skip::missing("libnginx-mod-stream");
+            return None;
+        }
         let dir = tempfile::tempdir().unwrap();
-        let addr = format!("127.0.0.1:{}", free_ports(1, 1)[0]);
+        let free = free_ports(2, 1);
+        let [addr, resp_addr] = [free[0], free[1]].map(|port| format!("127.0.0.1:{port}"));
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/nginx.conf");
         let mut text = std::fs::read_to_string(path).unwrap();
-        let ports = ["127.0.0.1:8081", "127.0.0.1:8083", "127.0.0.1:8085"];
-        let nodes = cluster.members.iter().map(|member| member.http.as_str());
-        for (from, to) in ports.into_iter().zip(nodes).chain([("127.0.0.1:8000", addr.as_str())]) {
-            assert_eq!(text.matches(from).count(), 1, "{from}");
-            text = text.replace(from, to);
+        let ports = [8081, 7001, 8083, 7002, 8085, 7003, 8000, 6380];
+        let nodes = cluster.members.iter().flat_map(|member| [&member.http, &member.resp]);
+        for (port, to) in ports.into_iter().zip(nodes.chain([&addr, &resp_addr])) {
+            let from = format!("127.0.0.1:{port}");
+            assert_eq!(text.matches(&from).count(), 1, "{from}");
+            text = text.replace(&from, to);
         }
         let config = dir.path().join("nginx.conf");
         std::fs::write(&config, text.replace("worker_processes auto", "worker_processes 2"))
@@ -52,7 +60,7 @@ impl Nginx {
             .args(["-p", &prefix, "-c", config.to_str().unwrap(), "-g", "daemon off;"])
             .spawn()
             .unwrap();
-        Some(Nginx { child, addr, _dir: dir })
+        Some(Nginx { child, addr, resp_addr, _dir: dir })
     }
 }
 
@@ -93,6 +101,10 @@ async fn nginx_balances_and_sends_again_only_what_is_safe() {
     }
     judge(&http, &counters).await;
     with_a_dead_node(&http).await;
+    for count in 1..=6 {
+        let mut client = Client::connect(&nginx.resp_addr).await;
+        assert_eq!(client.ask("INCR connections").await, Reply::Integer(count));
+    }
 }
 
 /// A key of the longest length, slashes, and the node's own word on what is too large.

@@ -12,5 +12,6 @@ mod limits;
 mod maxmemory;
 pub mod nodes;
 mod routing;
+mod sentinel;
 mod session;
 mod transactions;

@@ -7,7 +7,7 @@ use crate::resp_differential::client::{Client, words};
 use crate::resp_differential::redis::Redis;
 use crate::resp_differential::reply::Reply;
 
-/// Younger than Redis 7.0, or ours alone.
+/// Younger than Redis 7.0, of its Sentinel, or ours alone.
 pub(super) const NOT_THERE: &[&str] = &[
     "client|no-touch",
     "client|redirect",
@@ -18,6 +18,14 @@ pub(super) const NOT_THERE: &[&str] = &[
     "hgetdel",
     "msetex",
     "script|show",
+    "sentinel",
+    "sentinel|get-master-addr-by-name",
+    "sentinel|help",
+    "sentinel|master",
+    "sentinel|masters",
+    "sentinel|replicas",
+    "sentinel|sentinels",
+    "sentinel|slaves",
 ];
 
 /// Command lines for `COMMAND GETKEYS`.

@@ -83,6 +83,8 @@ pub enum FrameKind {
     FollowSecret = 22,
     /// Read a replica's change feed. Sent from level 2 on.
     Feed = 23,
+    /// The sender's readiness and plain Redis port, for Sentinel clients. Sent from level 3 on.
+    Sentinel = 29,
     /// Another frame, on its way around a broken link. Sent from level 3 on.
     Relay = 30,
     /// The sender's disk is nearly full. Sent from level 3 on.
@@ -120,6 +122,7 @@ impl FrameKind {
             21 => FrameKind::Census,
             22 => FrameKind::FollowSecret,
             23 => FrameKind::Feed,
+            29 => FrameKind::Sentinel,
             30 => FrameKind::Relay,
             31 => FrameKind::LowSpace,
             32 => FrameKind::LongWork,

@@ -34,6 +34,7 @@ pub enum ServerCommand {
     Reset,
     Role,
     Select,
+    Sentinel,
     SlowLog,
     Subscribe(ChannelKind),
     Time,
@@ -131,6 +132,10 @@ pub(super) const ROWS: &[Row] = &[
         .about("connection", "Change the selected database for the current connection")
         .note("Databases 0 to 15. All but 0 need cluster level 2. They share the memory limits. gRPC and HTTP see \
             database 0."),
+    Row::server("sentinel", -2, Sentinel)
+        .about("connection", "A container for the commands of Sentinel clients")
+        .categories(&[]).subcommands(SENTINEL)
+        .note("Every node is also a [Sentinel](redis.md#use-sentinel)."),
     Row::server("slowlog", -2, SlowLog)
         .about("server", "A container for slow log commands")
         .subcommands(SLOWLOG)
@@ -328,6 +333,24 @@ const LATENCY: &[Row] = &[
     Row::server("latency|reset", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Without effect: the latency monitor is off")
         .note("Finds no events: the latency monitor is always off."),
+];
+
+#[rustfmt::skip]
+const SENTINEL: &[Row] = &[
+    Row::server("sentinel|get-master-addr-by-name", 3, Sentinel).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Return the address of the node that clients should use").not_in_multi().needs(Level::THREE),
+    Row::server("sentinel|help", 2, Help).flags(&["loading", "stale"])
+        .about("connection", "Show helpful text about the different subcommands"),
+    Row::server("sentinel|master", 3, Sentinel).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Describe that node").not_in_multi().needs(Level::THREE),
+    Row::server("sentinel|masters", 2, Sentinel).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Describe that node under each configured name").not_in_multi().needs(Level::THREE),
+    Row::server("sentinel|replicas", 3, Sentinel).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Return no replicas: every node takes writes").not_in_multi().needs(Level::THREE),
+    Row::server("sentinel|sentinels", 3, Sentinel).flags(&["noscript", "loading", "stale"])
+        .about("connection", "List the other nodes").not_in_multi().needs(Level::THREE),
+    Row::server("sentinel|slaves", 3, Sentinel).flags(&["noscript", "loading", "stale"])
+        .about("connection", "The same as REPLICAS").not_in_multi().needs(Level::THREE),
 ];
 
 #[rustfmt::skip]

@@ -37,6 +37,11 @@ pub const PUBSUB_BYTES_DEFAULT: usize = 128 * 1024 * 1024;
 const _: () = assert!(VALUE_BYTES_MAX + PUBLISH_FRAME_BYTES < FRAME_BYTES_MAX);
 const _: () = assert!(CENSUS_BYTES_MAX + 2 * CHANNEL_BYTES_MAX < FRAME_BYTES_MAX);
 
+/// Master names that a node remembers from its clients, for `+switch-master`.
+pub const SENTINEL_NAMES_MAX: usize = 64;
+/// Longest such name, bytes.
+pub const SENTINEL_NAME_BYTES_MAX: usize = 1024;
+
 /// Longest name of a user, bytes.
 pub const USER_NAME_BYTES_MAX: usize = 128;
 /// Passwords of one user.

@@ -299,6 +299,17 @@ impl Clients {
         (others.len(), !own_client.is_empty())
     }
 
+    /// Closes the connections to a port, except those that have sent `READONLY`. Returns their number.
+    pub(super) fn close_writers(&self, port: u16) -> usize {
+        let mut clients = self.matching(&Filter::default());
+        clients.retain(|client| {
+            client.endpoints.local.is_some_and(|local| local.port() == port)
+                && !client.state.lock().readonly
+        });
+        clients.iter().for_each(|client| client.closing.cancel());
+        clients.len()
+    }
+
     /// Clients that wait in a blocking command or for the end of a pause.
     pub(super) fn blocked(&self) -> usize {
         let waiting = self.by_id.lock().values().filter(|client| client.is_waiting()).count();

@@ -26,6 +26,7 @@ mod reply_sink;
 mod reset_probe;
 pub mod resp_options;
 pub mod resp_server;
+pub mod sentinel;
 mod server;
 mod session;
 mod shared;

@@ -148,7 +148,11 @@ pub(super) fn own_slots(resp: &Resp) -> SlotSet {
 /// Where Redis clients reach a node. An IPv6 address has no brackets, as Redis prints it: what
 /// follows the last colon is the port.
 pub(super) fn address(info: &NodeInfo) -> Option<(&str, u16)> {
-    let (host, port) = info.resp_addr.rsplit_once(':')?;
+    split_address(&info.resp_addr)
+}
+
+pub(super) fn split_address(address: &str) -> Option<(&str, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
     Some((host, port.parse().ok()?))
 }

@@ -51,6 +51,9 @@ section! {
         /// replica refuses these reads after 10 s without a leader.
         #[serde(with = "time")]
         readonly_staleness: Duration = time::secs(5), time::ms(1)..=time::secs(600);
+        /// `listen.resp` presents one Redis without cluster support, in `INFO`, `HELLO` and `CLUSTER`. For clients that
+        /// detect a cluster by themselves. Cluster clients then need `listen.resp_cluster`.
+        standalone: bool = false;
         /// Enables `DEBUG SLEEP`, for tests.
         debug_commands: bool = false;
         /// These keys limit one Redis command. A command above one of the first three limits gets an error, and the

@@ -16,6 +16,7 @@ use super::budget::BufferBudget;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::connection::RespConnection;
+use super::sentinel::SentinelMonitor;
 use super::shared::Resp;
 use crate::front_end::FrontEnd;
 use crate::front_handle::quiet_after;
@@ -29,11 +30,13 @@ pub struct RespListeners {
     pub plain: ClientPort,
     /// `listen.resp_cluster`.
     pub cluster: Option<ClientPort>,
+    /// Without it, `SENTINEL` names no master.
+    pub sentinel: Option<SentinelMonitor>,
 }
 
 impl From<TcpListener> for RespListeners {
     fn from(plain: TcpListener) -> Self {
-        RespListeners { plain: plain.into(), cluster: None }
+        RespListeners { plain: plain.into(), cluster: None, sentinel: None }
     }
 }
 
@@ -48,7 +51,9 @@ pub fn serve_resp(
     metrics: &Arc<Metrics>,
     cancel: CancellationToken,
 ) -> FrontHandle {
-    let RespListeners { plain, cluster } = listeners;
+    let RespListeners { plain, cluster, sentinel: monitor } = listeners;
+    let sentinel =
+        monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
     let quiet = quiet_after(&cancel, &limits);
     let clients = Arc::<Clients>::default();
     let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
@@ -60,6 +65,7 @@ pub fn serve_resp(
             clients: Arc::clone(&clients),
             budget: Arc::clone(&budget),
             relay: Arc::clone(&relay),
+            sentinel: Arc::clone(&sentinel),
             metrics: Arc::clone(metrics),
             clock: Arc::new(SystemClock),
             port: port.socket.local_addr().map_or(0, |address| address.port()),
@@ -68,6 +74,7 @@ pub fn serve_resp(
         })
     };
     let resp = state_of(&plain, false);
+    let monitor = monitor.map(|monitor| monitor.run(Arc::clone(&resp)));
     let plain =
         Listener::new(plain, "resp", None, limits.clients, metrics, quiet.clone()).keeping_quiet();
     let cluster = cluster.map(|socket| (state_of(&socket, true), plain.sharing_limits(socket)));
@@ -75,6 +82,7 @@ pub fn serve_resp(
     spawn("resp front end", async move {
         let connections = TaskTracker::new();
         drop(spawn("resp change relay", connections.track_future(relay.serve(service, cancel))));
+        drop(monitor.map(|run| spawn("sentinel monitor", connections.track_future(run))));
         let mut accepting = Vec::new();
         for (resp, listener) in ports {
             accepting.push(accept(resp, listener, &connections, &quiet));

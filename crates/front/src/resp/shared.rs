@@ -10,6 +10,7 @@ use tokio_util::sync::CancellationToken;
 use super::budget::BufferBudget;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
+use super::sentinel::Sentinel;
 use crate::front_end::FrontEnd;
 
 pub(super) struct Resp {
@@ -18,10 +19,23 @@ pub(super) struct Resp {
     pub(super) clients: Arc<Clients>,
     pub(super) budget: Arc<BufferBudget>,
     pub(super) relay: Arc<ChangeRelay>,
+    pub(super) sentinel: Arc<Sentinel>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) clock: SharedClock,
     pub(super) port: u16,
     /// The port is `listen.resp_cluster`, where the node acts as a master of Redis Cluster.
     pub(super) is_cluster_port: bool,
     pub(super) cancel: CancellationToken,
+}
+
+impl Resp {
+    /// Whether this port presents a Redis without cluster support.
+    pub(super) fn is_standalone(&self) -> bool {
+        self.front.limits.resp.standalone && !self.is_cluster_port
+    }
+
+    /// As `INFO` and `HELLO` name it.
+    pub(super) fn mode(&self) -> &'static str {
+        if self.is_standalone() { "standalone" } else { "cluster" }
+    }
 }

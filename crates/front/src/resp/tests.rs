@@ -117,6 +117,7 @@ pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
         front: FrontEnd::new("resp", service.clone(), limits, &metrics),
         node: NodeId(1),
         clients: Arc::default(),
+        sentinel: Arc::default(),
         budget: BufferBudget::new(limits.resp.buffers_size_max, &metrics),
         relay: ChangeRelay::new(limits.resp.pubsub_size_max, &metrics),
         metrics,

@@ -20,6 +20,7 @@ use raftcache_front::front_handle::Shutdown;
 use raftcache_front::front_limits::ClientLimits;
 use raftcache_front::http::http_options::HttpOptions;
 use raftcache_front::resp::resp_options::RespOptions;
+use raftcache_front::resp::sentinel::SentinelOptions;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_service::feed::FeedLimits;
 use raftcache_service::{AdmissionLimits, ForwardLimits};
@@ -74,6 +75,8 @@ pub struct Config {
     pub http: HttpOptions,
     /// These keys configure the [Redis protocol](docs/reference/redis.md).
     pub resp: RespOptions,
+    /// See [Sentinel](docs/reference/redis.md#use-sentinel).
+    pub sentinel: SentinelOptions,
     /// At startup, the node caps other limits at a share of `memory.process_max`, and logs each change. Their
     /// descriptions give the shares.
     pub memory: Memory,
@@ -192,7 +195,8 @@ pub struct Addresses {
     pub grpc: String,
     /// HTTP address for operators. Allowed: host:port.
     pub http: String,
-    /// Address in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set. Allowed: host:port.
+    /// Address for Sentinel clients. Also in `CLUSTER SLOTS` and `MOVED`, unless `listen.resp_cluster` is set.
+    /// Allowed: host:port.
     pub resp: String,
     /// Address in `CLUSTER SLOTS` and `MOVED`. Needs `listen.resp_cluster`. Allowed: host:port.
     pub resp_cluster: String,

@@ -75,7 +75,7 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
     vec![
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
-        ("cluster-enabled", "yes".to_owned()),
+        ("cluster-enabled", if resp.is_standalone() { "no" } else { "yes" }.to_owned()),
         ("databases", DATABASES.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
         ("latency-tracking", "yes".to_owned()),

@@ -71,7 +71,12 @@ pub(super) fn set_readonly(readonly: bool) -> Action {
 }
 
 /// `HELLO [version [AUTH user password] [SETNAME name]]`. After an error, protocol and name are unchanged.
-pub(super) fn hello(session: &mut Session, args: &[Bytes], role: &'static str) -> Action {
+pub(super) fn hello(
+    session: &mut Session,
+    args: &[Bytes],
+    mode: &'static str,
+    role: &'static str,
+) -> Action {
     let mut protocol = session.protocol;
     if let Some(version) = args.get(1) {
         protocol = match parse_i64(version) {
@@ -105,15 +110,20 @@ pub(super) fn hello(session: &mut Session, args: &[Bytes], role: &'static str) -
     match credentials {
         Some(credentials) => Action::LogIn(
             credentials,
-            Box::new(move |session| greet(session, protocol, name, role)),
+            Box::new(move |session| greet(session, protocol, name, (mode, role))),
         ),
         None => Action::Reply(
-            session.login.refusal().unwrap_or_else(|| greet(session, protocol, name, role)),
+            session.login.refusal().unwrap_or_else(|| greet(session, protocol, name, (mode, role))),
         ),
     }
 }
 
-fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>, role: &str) -> RespValue {
+fn greet(
+    session: &mut Session,
+    protocol: Protocol,
+    name: Option<Bytes>,
+    (mode, role): (&str, &str),
+) -> RespValue {
     if let Some(name) = &name
         && let error @ RespValue::Error(_) = set_name(session, name)
     {
@@ -132,7 +142,7 @@ fn greet(session: &mut Session, protocol: Protocol, name: Option<Bytes>, role: &
         pair("version", RespValue::text(version)),
         pair("proto", RespValue::Integer(protocol.number())),
         pair("id", RespValue::Integer(id)),
-        pair("mode", RespValue::text("cluster")),
+        pair("mode", RespValue::text(mode)),
         pair("role", RespValue::text(role)),
         pair("modules", RespValue::Array(Vec::new())),
     ])

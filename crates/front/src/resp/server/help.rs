@@ -19,6 +19,7 @@ fn lines(container: &str) -> Option<&'static [&'static str]> {
         "config" => CONFIG,
         "latency" => LATENCY,
         "pubsub" => PUBSUB,
+        "sentinel" => SENTINEL,
         "slowlog" => SLOWLOG,
         _ => return None,
     })
@@ -189,6 +190,22 @@ const PUBSUB: &[&str] = &[
     "    Count the subscribers of each sharded channel.",
 ];
 
+const SENTINEL: &[&str] = &[
+    "SENTINEL <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    "GET-MASTER-ADDR-BY-NAME <name>",
+    "    Return the address of the node that clients should use.",
+    "MASTER <name>",
+    "    Describe that node.",
+    "MASTERS",
+    "    Describe that node under each configured name.",
+    "REPLICAS <name>",
+    "    Return no replicas: every node takes writes.",
+    "SENTINELS <name>",
+    "    List the other nodes.",
+    "SLAVES <name>",
+    "    The same as REPLICAS.",
+];
+
 #[cfg(test)]
 mod tests {
     use raftcache_core::redis::command_table;
@@ -197,7 +214,7 @@ mod tests {
 
     #[test]
     fn each_subcommand_is_named_and_no_other() {
-        for container in ["client", "cluster", "command", "config", "pubsub"] {
+        for container in ["client", "cluster", "command", "config", "pubsub", "sentinel"] {
             let named: Vec<String> = lines(container)
                 .expect("it has help")
                 .iter()

@@ -93,7 +93,7 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus) -> Fields {
             ])
         }),
         "commandstats" => command_stats(resp),
-        "cluster" => named([("cluster_enabled", "1".to_owned())]),
+        "cluster" => named([("cluster_enabled", u8::from(!resp.is_standalone()).to_string())]),
         _ => keyspace(status),
     }
 }
@@ -106,7 +106,7 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
     let uptime_s = resp.clients.uptime_ms() / 1_000;
     named([
         ("redis_version", REDIS_VERSION.to_owned()),
-        ("redis_mode", "cluster".to_owned()),
+        ("redis_mode", resp.mode().to_owned()),
         ("raftcache_version", status.version.clone()),
         ("os", std::env::consts::OS.to_owned()),
         ("arch_bits", usize::BITS.to_string()),

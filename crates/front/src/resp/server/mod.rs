@@ -11,6 +11,7 @@ mod info;
 mod latency;
 mod maxmemory;
 mod replication_role;
+mod sentinel;
 mod slowlog;
 mod time;
 
@@ -39,9 +40,12 @@ pub(super) fn run(
         ServerCommand::Echo => {
             Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
         }
-        ServerCommand::Hello => {
-            hello::hello(session, &args, replication_role::hello_role(&resp.front.table()))
-        }
+        ServerCommand::Hello => hello::hello(
+            session,
+            &args,
+            resp.mode(),
+            replication_role::hello_role(&resp.front.table()),
+        ),
         ServerCommand::Role => {
             Action::Reply(replication_role::role(&resp.front.service.status(), &resp.front.table()))
         }
@@ -81,6 +85,10 @@ pub(super) fn run(
         }
         ServerCommand::PubSub => Action::PubSub(PubSubAction::Inspect(args)),
         ServerCommand::Client => client::run(resp, session, command, &args),
+        ServerCommand::Sentinel => Action::Reply(sentinel::run(resp, command, &args)),
+        ServerCommand::Cluster if resp.is_standalone() => {
+            Action::error("ERR This instance has cluster support disabled")
+        }
         ServerCommand::Cluster => cluster::run(resp, session, command, &args),
         ServerCommand::Command => Action::Reply(command::run(command, &args)),
         ServerCommand::Config => config::run(resp, session, command, &args),

@@ -1,0 +1,121 @@
+//! The task that sends this node's report, and tells Sentinel clients when to move.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::transport::{FrameKind, SharedTransport};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::pubsub::ChannelMessage;
+use raftcache_core::types::{GroupId, Level};
+
+use super::report::{Fitness, SentinelReport};
+use super::{Sentinel, choose_master, live_reports};
+use crate::resp::redirect::split_address;
+use crate::resp::shared::Resp;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+/// While the cluster has no Sentinel clients.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Connects a node's `Sentinel` to the other nodes.
+#[derive(Debug)]
+pub struct SentinelMonitor {
+    pub sentinel: Arc<Sentinel>,
+    pub transport: SharedTransport,
+    /// `advertise.resp`.
+    pub address: String,
+}
+
+impl SentinelMonitor {
+    /// Runs until the front end closes. `resp` is the plain port.
+    pub(in crate::resp) async fn run(self, resp: Arc<Resp>) {
+        let (mut master, mut had_quorum) = (None::<String>, false);
+        while !resp.cancel.is_cancelled() {
+            let table = resp.front.table();
+            let report = self.report(&resp, &table);
+            self.sentinel.record(resp.node, report.clone());
+            let has_quorum = report.fitness != Fitness::NoQuorum;
+            if report.is_used && had_quorum && !has_quorum {
+                // Such a client asks again only when it reconnects, and its connection looks like any other.
+                let closed = resp.clients.close_writers(resp.port);
+                tracing::warn!(
+                    closed,
+                    "no quorum: closed connections, so that Sentinel clients move"
+                );
+            }
+            had_quorum = has_quorum;
+            let reports = live_reports(&resp);
+            if let Some(node) = choose_master(resp.node, &reports, &table) {
+                let new = format!("{} {}", reports[&node].host, reports[&node].port);
+                if let Some(old) =
+                    master.replace(new.clone()).filter(|old| *old != new && report.is_used)
+                {
+                    self.publish_switch(&resp, &old, &new).await;
+                }
+            }
+            let is_idle = !report.is_used && report.fitness == Fitness::Ready;
+            let next = now() + if is_idle { IDLE_INTERVAL } else { INTERVAL };
+            let pause = async {
+                if table.level >= Level::THREE {
+                    self.send(&resp, &table, report.encode(), next).await;
+                }
+                tokio::time::sleep_until(next).await;
+            };
+            resp.cancel.run_until_cancelled(pause).await;
+        }
+    }
+
+    fn report(&self, resp: &Resp, table: &RoutingTable) -> SentinelReport {
+        let service = &resp.front.service;
+        let served = table.shards.keys().filter(|shard| service.has_quorum(**shard)).count();
+        // If most nodes are on this side, no other side serves the missing shards' clients better.
+        let is_in_majority = || 2 * live_reports(resp).len() > table.nodes.len();
+        let fitness = match served {
+            _ if service.is_ready() => Fitness::Ready,
+            0 => Fitness::NoQuorum,
+            _ if served == table.shards.len() || is_in_majority() => Fitness::NotReady,
+            _ => Fitness::NoQuorum,
+        };
+        let (host, port) = split_address(&self.address).unwrap_or_default();
+        SentinelReport {
+            fitness,
+            is_used: self.sentinel.is_used.load(Ordering::Relaxed),
+            host: host.to_owned(),
+            port: if port == 0 { resp.port } else { port },
+        }
+    }
+
+    async fn send(&self, resp: &Resp, table: &RoutingTable, frame: Bytes, deadline: Instant) {
+        let (group, mut calls) = (GroupId::CONTROLLER, Vec::new());
+        for peer in table.nodes.keys().filter(|peer| **peer != resp.node) {
+            calls.push(self.transport.call(
+                *peer,
+                group,
+                FrameKind::Sentinel,
+                frame.clone(),
+                deadline,
+            ));
+        }
+        // A peer that misses this report gets the next.
+        drop(tokio::time::timeout_at(deadline, join_all(calls)).await);
+    }
+
+    /// Each node tells its own subscribers, as each Sentinel does.
+    async fn publish_switch(&self, resp: &Resp, old: &str, new: &str) {
+        let Some(broker) = resp.front.service.broker() else { return };
+        let mut names = self.sentinel.listed_names.clone();
+        names.extend(self.sentinel.asked_names.lock().iter().cloned());
+        let message = |name: Bytes| ChannelMessage {
+            is_sharded: false,
+            channel: Bytes::from_static(b"+switch-master"),
+            payload: [&name[..], old.as_bytes(), new.as_bytes()].join(&b' ').into(),
+            retry_id: None,
+        };
+        let messages = Vec::from_iter(names.into_iter().map(message));
+        broker.publish_here(&messages, |_, _| true).await;
+    }
+}

@@ -1,0 +1,61 @@
+//! The payload of `FrameKind::Sentinel`. The routing table has neither a node's readiness nor, beside a cluster port, its
+//! plain port.
+
+use bytes::Bytes;
+
+/// How well a node can serve clients, the worst first. The numbers go over the wire.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum Fitness {
+    NoQuorum = 0,
+    NotReady = 1,
+    Ready = 2,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(in crate::resp) struct SentinelReport {
+    pub(super) fitness: Fitness,
+    /// The node knows that the cluster has Sentinel clients.
+    pub(super) is_used: bool,
+    /// Of `advertise.resp`.
+    pub(in crate::resp) host: String,
+    pub(in crate::resp) port: u16,
+}
+
+impl SentinelReport {
+    pub(super) fn encode(&self) -> Bytes {
+        let [low, high] = self.port.to_le_bytes();
+        let head = [self.fitness as u8, u8::from(self.is_used), low, high];
+        [&head[..], self.host.as_bytes()].concat().into()
+    }
+
+    pub(super) fn decode(frame: &[u8]) -> Option<Self> {
+        let [fitness, is_used, low, high, host @ ..] = frame else { return None };
+        let all = [Fitness::NoQuorum, Fitness::NotReady, Fitness::Ready];
+        Some(SentinelReport {
+            fitness: *all.get(usize::from(*fitness))?,
+            is_used: *is_used != 0,
+            host: std::str::from_utf8(host).ok()?.to_owned(),
+            port: u16::from_le_bytes([*low, *high]),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_bytes() {
+        let report = SentinelReport {
+            fitness: Fitness::Ready,
+            is_used: true,
+            host: "h".to_owned(),
+            port: 259,
+        };
+        assert_eq!(report.encode()[..], [2, 1, 3, 1, b'h']);
+        assert_eq!(SentinelReport::decode(&report.encode()), Some(report));
+        for malformed in [&[2, 1, 3][..], &[3, 1, 3, 1], &[2, 1, 3, 1, 0xff]] {
+            assert_eq!(SentinelReport::decode(malformed), None);
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The cluster as one Redis with Sentinels. `tests/libraries` has real clients, and kills.
+
+use std::time::Duration;
+
+use raftcache_test_support::ports::free_ports;
+use raftcache_test_support::process::until;
+
+use crate::resp::client::{Client, Reply, bulk, error, ok};
+use crate::resp::nodes::Nodes;
+
+const ASK: &str = "SENTINEL get-master-addr-by-name any";
+
+fn cluster_port() -> Option<std::net::SocketAddr> {
+    format!("127.0.0.1:{}", free_ports(1, 1)[0]).parse().ok()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standalone_mode_hides_the_cluster_on_the_plain_port_only() {
+    let nodes = Nodes::start(1, |config| {
+        config.resp.standalone = true;
+        config.listen.resp_cluster = cluster_port();
+    })
+    .await;
+    let mut plain = nodes.client(0).await;
+    let mut cluster = Client::connect(&nodes.listen[0].resp_cluster.unwrap().to_string()).await;
+    for (client, mode, flag, word) in
+        [(&mut plain, "standalone", 0, "no"), (&mut cluster, "cluster", 1, "yes")]
+    {
+        let info = client.ask("INFO").await;
+        assert!(info.text().contains(&format!("redis_mode:{mode}")), "{info:?}");
+        assert!(info.text().contains(&format!("cluster_enabled:{flag}")), "{info:?}");
+        assert!(client.ask("HELLO").await.items().contains(&bulk(mode)));
+        assert_eq!(client.ask("CONFIG GET cluster-enabled").await.items()[1], bulk(word));
+    }
+    assert!(cluster.ask("CLUSTER NODES").await.text().contains("myself"));
+    assert_eq!(
+        plain.ask("CLUSTER NODES").await,
+        error("ERR This instance has cluster support disabled")
+    );
+    assert_eq!(plain.ask("MGET a b").await.items(), [Reply::Nil, Reply::Nil]);
+    nodes.stop().await;
+}
+
+/// Waits until all running nodes name the plain port of one of them. Returns its position.
+async fn agreed_master(nodes: &Nodes) -> usize {
+    until("all name one master", Duration::from_secs(60), async || {
+        let mut named = Vec::new();
+        for at in 0..nodes.resp.len() {
+            let Reply::Many(_, parts) = nodes.client(at).await.ask(ASK).await else { return None };
+            named.push(Vec::from_iter(parts.iter().map(Reply::text)).join(":"));
+        }
+        nodes.resp.iter().position(|address| named.iter().all(|one| one == address))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clients_are_moved_off_a_master_that_stops_or_loses_its_quorum() {
+    let mut nodes = Nodes::start(3, |config| {
+        config.cluster.shards = 6;
+        config.listen.resp_cluster = cluster_port();
+    })
+    .await;
+    let mut listeners = Vec::new();
+    for at in 0..3 {
+        let mut client = nodes.client(at).await;
+        until("it knows the others", Duration::from_secs(60), async || {
+            (nodes.client(at).await.ask("SENTINEL sentinels any").await.items().len() == 2)
+                .then_some(())
+        })
+        .await;
+        client.ask("SUBSCRIBE +switch-master").await;
+        listeners.push(client);
+    }
+    let first = agreed_master(&nodes).await;
+    let mut client = nodes.client(first).await;
+    assert_eq!(client.ask("SET k v").await, ok());
+    assert_eq!(client.ask("SENTINEL masters").await.items()[0].items()[1], bulk("mymaster"));
+    assert_eq!(client.ask("SENTINEL master any").await.items()[1], bulk("any"));
+    assert_eq!(client.ask("SENTINEL replicas any").await.items(), []);
+
+    drop((client, listeners.remove(first), nodes.resp.remove(first)));
+    nodes.served.remove(first).stop_with_all().await.unwrap();
+    let second = agreed_master(&nodes).await;
+    let address = nodes.resp[second].replace(':', " ");
+    let is_switch = |text: &str| text.starts_with("any 127.0.0.1 ") && text.ends_with(&address);
+    for listener in &mut listeners {
+        while !is_switch(listener.reply().await.items()[2].text()) {}
+    }
+
+    let (mut writer, mut reader) = (nodes.client(second).await, nodes.client(second).await);
+    assert_eq!(writer.ask("ROLE").await.items()[0], bulk("master"));
+    assert_eq!(reader.ask("READONLY").await, ok());
+    nodes.served.remove(1 - second).stop_with_all().await.unwrap();
+    assert_eq!(writer.rest().await, "");
+    assert_eq!(reader.ask(ASK).await, Reply::Nil);
+    assert_eq!(reader.ask("SENTINEL masters").await.items(), []);
+    nodes.stop().await;
+}
