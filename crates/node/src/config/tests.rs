@@ -369,6 +369,7 @@ fn keys_added_since() -> Vec<&'static str> {
         "shutdown.heal_timeout",
         "shutdown.quiet",
         "resp.pubsub_size_max",
+        "resp.cross_shard",
         "resp.standalone",
         "sentinel.master_names",
         "slowlog.entries_max",

@@ -7,7 +7,7 @@ mod monitor;
 mod report;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -51,6 +51,8 @@ pub struct Sentinel {
     asked_names: Mutex<VecDeque<Bytes>>,
     /// This node's own is among them.
     reports: Mutex<BTreeMap<NodeId, (SentinelReport, Instant)>>,
+    /// Host and port of the last announced master, and of those that clients were given since.
+    named_masters: Mutex<BTreeSet<String>>,
     /// A client has sent `SENTINEL` to some node.
     is_used: AtomicBool,
 }
@@ -77,8 +79,9 @@ impl Sentinel {
         self.reports.lock().insert(node, (report, now()));
     }
 
-    /// Remembers the name in a client's command, for `+switch-master`.
-    pub(super) fn on_command(&self, name: Option<&Bytes>) {
+    /// Remembers the name in a client's command and the master in its reply, for `+switch-master`.
+    pub(super) fn on_command(&self, name: Option<&Bytes>, master: Option<&SentinelReport>) {
+        self.named_masters.lock().extend(master.map(SentinelReport::host_and_port));
         self.is_used.store(true, Ordering::Relaxed);
         let Some(name) = name else { return };
         if name.len() > SENTINEL_NAME_BYTES_MAX || self.listed_names.contains(name) {
@@ -151,7 +154,7 @@ mod tests {
         assert_eq!(sentinel.listed_names, ["a", "b"]);
         let others = ["a".to_owned(), "7".to_owned(), "x".repeat(SENTINEL_NAME_BYTES_MAX + 1)];
         for name in (0..=SENTINEL_NAMES_MAX).map(|n| n.to_string()).chain(others) {
-            sentinel.on_command(Some(&Bytes::from(name)));
+            sentinel.on_command(Some(&Bytes::from(name)), None);
         }
         let names = sentinel.asked_names.lock();
         assert_eq!(names.len(), SENTINEL_NAMES_MAX);

@@ -33,7 +33,7 @@ pub struct SentinelMonitor {
 impl SentinelMonitor {
     /// Runs until the front end closes. `resp` is the plain port.
     pub(in crate::resp) async fn run(self, resp: Arc<Resp>) {
-        let (mut master, mut had_quorum) = (None::<String>, false);
+        let mut had_quorum = false;
         while !resp.cancel.is_cancelled() {
             let table = resp.front.table();
             let report = self.report(&resp, &table);
@@ -50,11 +50,15 @@ impl SentinelMonitor {
             had_quorum = has_quorum;
             let reports = live_reports(&resp);
             if let Some(node) = choose_master(resp.node, &reports, &table) {
-                let new = format!("{} {}", reports[&node].host, reports[&node].port);
-                if let Some(old) =
-                    master.replace(new.clone()).filter(|old| *old != new && report.is_used)
-                {
-                    self.publish_switch(&resp, &old, &new).await;
+                let new = reports[&node].host_and_port();
+                let named = std::mem::replace(
+                    &mut *self.sentinel.named_masters.lock(),
+                    [new.clone()].into(),
+                );
+                for old in named {
+                    if old != new && report.is_used {
+                        self.publish_switch(&resp, &old, &new).await;
+                    }
                 }
             }
             let is_idle = !report.is_used && report.fitness == Fitness::Ready;

@@ -22,6 +22,11 @@ pub(in crate::resp) struct SentinelReport {
 }
 
 impl SentinelReport {
+    /// As in `+switch-master`.
+    pub(super) fn host_and_port(&self) -> String {
+        format!("{} {}", self.host, self.port)
+    }
+
     pub(super) fn encode(&self) -> Bytes {
         let [low, high] = self.port.to_le_bytes();
         let head = [self.fitness as u8, u8::from(self.is_used), low, high];

@@ -12,8 +12,9 @@ pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
     if let Err(error) = resp.front.service.level().allows(Level::THREE) {
         return error_reply(&error);
     }
-    resp.sentinel.on_command(args.get(2));
     let (table, reports) = (resp.front.table(), live_reports(resp));
+    let master = choose_master(resp.node, &reports, &table);
+    resp.sentinel.on_command(args.get(2), master.map(|node| &reports[&node]));
     let run_id = |node: NodeId| format!("{:040x}", node.0);
     let describe = |node: NodeId, name: Bytes, flags: &str| {
         let mut fields = vec![
@@ -37,7 +38,7 @@ pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
         );
         RespValue::Map(map)
     };
-    match (command.name, choose_master(resp.node, &reports, &table)) {
+    match (command.name, master) {
         ("sentinel|get-master-addr-by-name", Some(node)) => RespValue::Array(vec![
             RespValue::text(reports[&node].host.clone()),
             RespValue::text(reports[&node].port.to_string()),
