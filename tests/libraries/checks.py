@@ -17,12 +17,14 @@ from itertools import chain
 from pathlib import Path
 
 import django.conf
+import django.core.cache.backends.redis
 import dogpile.cache
 import httpx
 import limits
 import pottery
 import redis
 import redis.asyncio
+import redis_lock
 import redlock
 import slowapi
 import throttled
@@ -95,7 +97,7 @@ def admission(keys, hit):
         equal(sum(race(lambda _, key=key: hit(key), STEPS)), LIMIT)
 
 
-def redis_lock(target, keys):
+def redis_py_lock(target, keys):
     client = redis.Redis.from_url(target.url())
 
     @contextmanager
@@ -146,6 +148,20 @@ def pottery_redlock(target, keys):
     masters = {redis.Redis.from_url(target.url())}
     options = {"auto_release_time": LOCK_TTL_S, "context_manager_timeout": PATIENCE_S, "raise_on_redis_errors": True}
     exclusion(target, keys, lambda name: pottery.Redlock(key=name, masters=masters, **options))
+
+
+def python_redis_lock(target, keys):
+    client = redis.Redis.from_url(target.url())
+    exclusion(target, keys, lambda name: redis_lock.Lock(client, name, expire=LOCK_TTL_S))
+
+
+def django_set_many(target, keys):
+    cache = django.core.cache.backends.redis.RedisCache(target.url(), {})
+    for key in keys:
+        values = {f"{key}:{number}": number for number in range(20)}
+        cache.set_many(values)
+        equal(cache.get_many(values), values)
+        time.sleep(PAUSE_S)
 
 
 def django_lock(target, keys):
@@ -227,8 +243,7 @@ def throttle(target, algorithm):
 
 def throttled_strings(algorithm, target, keys):
     limiter = throttle(target, algorithm)
-    # The sliding window has two keys, which the hash tag keeps in one shard.
-    admission(keys, lambda key: not limiter.limit(f"{{{key}}}").limited)
+    admission(keys, lambda key: not limiter.limit(key).limited)
 
 
 def require(what, command, env=None):
@@ -258,6 +273,36 @@ def php_sessions(target, keys):
         equal(sorted(race(partial(request, key))), list(range(4, 4 + THREADS)))
 
 
+def rounds_of_program(command, keys, env=None):
+    """The program reads a key from each line, and answers "ok"."""
+    with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:
+        for key in keys:
+            print(key, file=program.stdin, flush=True)
+            equal(program.stdout.readline().strip(), "ok")
+    equal(program.returncode, 0)
+
+
+def paced(keys):
+    for key in keys:
+        yield key
+        time.sleep(PAUSE_S)
+
+
+def php_framework(name, package, target, keys):
+    require(f"php with {package}", ["php", "-r", f"require '{package}/autoload.php'; new Redis();"])
+    rounds_of_program(["php", HERE / "frameworks.php", name, *target.address.split(":")], paced(keys))
+
+
+def sidekiq_rounds(keys, **variables):
+    require("Sidekiq", ["sidekiq", "--version"])
+    command = ["sidekiq", "--require", HERE.resolve() / "sidekiq_worker.rb", "--concurrency", "2"]
+    rounds_of_program(command, keys, os.environ | variables)
+
+
+def sidekiq(target, keys):
+    sidekiq_rounds(paced(keys), REDIS_URL=f"redis://{target.address}")
+
+
 def node_redis(mode, target, keys):
     # For a Node.js that is not Debian's, beside Debian's node-redis.
     env = os.environ | {"NODE_PATH": os.pathsep.join(filter(None, [os.getenv("NODE_PATH"), "/usr/share/nodejs"]))}
@@ -265,20 +310,17 @@ def node_redis(mode, target, keys):
     address = target.address if mode == "plain" else target.cluster_address
     if not address:
         raise Skip("no --redis-cluster")
-    command = ["node", HERE / "node-redis.js", mode, f"redis://{address}"]
-    with subprocess.Popen(command, env=env, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as node:
-        for key in keys:
-            print(key, file=node.stdin, flush=True)
-            equal(node.stdout.readline().strip(), "ok")
-    equal(node.returncode, 0)
+    rounds_of_program(["node", HERE / "node-redis.js", mode, f"redis://{address}"], keys, env)
 
 
 # By "package: use", as in docs/reference/libraries.md.
 CHECKS = {
-    "redis: Lock": redis_lock,
+    "redis: Lock": redis_py_lock,
     "redis: asyncio Lock": redis_lock_async,
     "redlock-py: lock": redlock_py,
     "pottery: Redlock": pottery_redlock,
+    "python-redis-lock: Lock": python_redis_lock,
+    "Django: set_many": django_set_many,
     "django-redis: lock": django_lock,
     "django-redis: incr": django_incr,
     "dogpile.cache: distributed lock": dogpile_lock,
@@ -290,6 +332,9 @@ CHECKS = {
     "throttled-py: sliding window": partial(throttled_strings, "sliding_window"),
     "throttled-py: GCRA": partial(throttled_strings, "gcra"),
     "phpredis: sessions with locking": php_sessions,
+    "Laravel: queue and cache": partial(php_framework, "laravel", "Illuminate/Queue"),
+    "Symfony: tag-aware cache": partial(php_framework, "symfony", "Symfony/Component/Cache"),
+    "Sidekiq: jobs and heartbeat": sidekiq,
     "node-redis: createClient": partial(node_redis, "plain"),
     "node-redis: createCluster": partial(node_redis, "cluster"),
 }

@@ -21,6 +21,7 @@ import caching
 import checks
 import probes
 import queues
+import sentinels
 import sizes
 from checks import Skip, node_redis
 from cluster import Cluster
@@ -33,9 +34,9 @@ SHARDS = (1, 6)
 REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
 # Their versions are those of the machine.
-DEBIAN_PACKAGES = ("phpredis", "node-redis")
+DEBIAN_PACKAGES = ("phpredis", "node-redis", "Laravel", "Symfony", "Sidekiq")
 BULK_ROW = "bullmq: addBulk"
-ROWS = [*CHECKS, *probes.PROBES, BULK_ROW]
+ROWS = [*CHECKS, *probes.PROBES, BULK_ROW, *sentinels.USES]
 
 
 @dataclass
@@ -106,7 +107,7 @@ class Worker(threading.Thread):
 
 def run_libraries(report, target, selected, cluster=None, kills=0):
     for name in filter(selected, probes.PROBES):
-        report.run(target.label, name, lambda name=name: probes.run(name, target, fresh_key()))
+        report.run(target.label, name, partial(probes.PROBES[name], target, fresh_key()))
     stop = threading.Event()
     workers = [Worker(report, target, name, stop) for name in filter(selected, CHECKS)]
     try:
@@ -180,6 +181,9 @@ def run_clusters(report, binary, selected, kills):
         for cluster in clusters[: len(SHARDS)] if selected(BULK_ROW) else []:
             target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
             report.run(target.label, BULK_ROW, lambda target=target: queues.bulk(target))
+        for name in filter(selected, sentinels.USES):
+            cluster = clusters[len(SHARDS) - 1]
+            report.run(f"shards={cluster.shards}", name, partial(sentinels.run, name, cluster, fresh_key))
     finally:
         queues.stop_workers()
         for cluster in clusters:
@@ -192,9 +196,9 @@ def run_clusters(report, binary, selected, kills):
 
 def run_many_jobs(report, binary, selected, count):
     with tempfile.TemporaryDirectory(prefix="raftcache-jobs-") as root:
-        cluster = Cluster(binary, 1, unused_ports(), Path(root, "cluster"))
+        cluster = Cluster(binary, max(SHARDS), unused_ports(), Path(root, "cluster"))
         cluster.settings["cluster.eviction"] = "noeviction"
-        target = Target("shards=1", cluster.entry.address["resp"], None, 1)
+        target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
         try:
             cluster.start()
             for name in filter(selected, queues.APPS):
@@ -204,12 +208,10 @@ def run_many_jobs(report, binary, selected, count):
 
 
 def run_sizes(report, binary, selected, scale):
-    """Each use runs on six shards if it can. With a `scale`, leaders are killed meanwhile."""
+    """Each use runs on six shards. With a `scale`, leaders are killed meanwhile."""
     root, ports = Path(tempfile.mkdtemp(prefix="raftcache-sizes-")), unused_ports()
-    for shards in SHARDS:
-        names = [name for name in filter(selected, sizes.USES) if (name in sizes.ONE_SHARD) == (shards == 1)]
-        if not names:
-            continue
+    shards = max(SHARDS)
+    if names := list(filter(selected, sizes.USES)):
         cluster = Cluster(binary, shards, ports, root / f"shards{shards}")
         del cluster.defaults["clients.deadline_default"]
         target = Target(f"shards={shards}", cluster.entry.address["resp"], None, shards)
@@ -232,12 +234,12 @@ def check_page():
     for line in PAGE.read_text().splitlines():
         cells = [cell.strip().replace("`", "") for cell in line.strip("|").split("|")]
         if len(cells) == 5 and cells[1][0].isdigit():
-            found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[4] == "needs one shard")
+            found[f"{cells[0]}: {cells[2]}"] = (None if cells[0] in DEBIAN_PACKAGES else cells[1], cells[4].startswith("works"))
     expected = {}
     for name in ROWS:
         package = name.split(":")[0]
         version = None if package in DEBIAN_PACKAGES else importlib.metadata.version(package)
-        expected[name] = (version, package == "rq" or probes.needs_one_shard(name))
+        expected[name] = (version, True)
     assert found == expected, f"these rows differ: {sorted(found.items() ^ expected.items(), key=str)}"
 
 

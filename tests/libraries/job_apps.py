@@ -29,9 +29,8 @@ class Celery:
     def __init__(self, url, name):
         import celery
 
-        url, prefix = url.split("?")[0], {"global_keyprefix": name}
+        url = url.split("?")[0]
         self.app = celery.Celery(name, broker=url, backend=url, set_as_current=False)
-        self.app.conf.update(broker_transport_options=prefix, result_backend_transport_options=prefix, task_acks_late=True)
         self.task = self.app.task(job, name="job", shared=False)
         self.text = self.app.task(text, name="text", shared=False)
         self.length = self.app.task(length, name="length", shared=False)
@@ -39,6 +38,11 @@ class Celery:
     def enqueue(self, *args):
         result = self.task.delay(*args)
         return lambda: result.get(PATIENCE_S)
+
+    def chord(self, count, size):
+        import celery
+
+        return celery.chord([self.text.s(size) for _ in range(count)], app=self.app)(self.length.s()).get(4 * PATIENCE_S)
 
     def work(self):
         self.app.worker_main(["worker", "--concurrency=2"])
@@ -77,12 +81,12 @@ class Huey:
 
 
 class Dramatiq:
-    def __init__(self, url, name):
+    def __init__(self, url, _name):
         import dramatiq.brokers.redis
         import dramatiq.results.backends
 
-        self.broker = dramatiq.brokers.redis.RedisBroker(url=url, namespace=name)
-        self.results = dramatiq.results.backends.RedisBackend(url=url, namespace=name)
+        self.broker = dramatiq.brokers.redis.RedisBroker(url=url)
+        self.results = dramatiq.results.backends.RedisBackend(url=url)
         self.broker.add_middleware(dramatiq.results.Results(backend=self.results))
         self.actor = dramatiq.actor(job, broker=self.broker, store_results=True)
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import io
-import logging
 from functools import partial
 
 import aiocache.lock
@@ -14,11 +13,9 @@ import flask_caching
 import flask_limiter
 import flask_session
 import redis
-import redis_lock
 import requests
 import requests_cache
 import sherlock
-import throttled.exceptions
 import urllib3
 from checks import LIMIT, equal
 from django.core.cache.backends.redis import RedisCache
@@ -30,15 +27,7 @@ def client(target):
 
 def django_cache(target, key):
     cache = RedisCache(target.url(), {})
-    cache.set_many({f"{{{key}}}a": 1, f"{{{key}}}b": [2]})
-    equal(cache.get_many([f"{{{key}}}a", f"{{{key}}}b"]), {f"{{{key}}}a": 1, f"{{{key}}}b": [2]})
     equal([cache.add(key, 1), cache.add(key, 5), cache.incr(key), cache.delete(key)], [True, False, 2, True])
-
-
-def django_set_many(target, key):
-    cache, values = RedisCache(target.url(), {}), {f"{key}:{number}": number for number in range(20)}
-    cache.set_many(values)
-    equal(cache.get_many(values), values)
 
 
 def cachelib_cache(target, key):
@@ -113,11 +102,6 @@ def sherlock_lock(target, key):
     two_locks(*(sherlock.RedisLock(key, client=client(target)) for _ in range(2)))
 
 
-def python_redis_lock(target, key):
-    logging.getLogger("redis_lock").setLevel(logging.ERROR)
-    two_locks(*(redis_lock.Lock(client(target), key, expire=60) for _ in range(2)))
-
-
 class Origin(requests.adapters.HTTPAdapter):
     """Answers every request without a network."""
 
@@ -132,18 +116,8 @@ def cached_requests(target, key):
     equal([session.get("http://origin.invalid/").from_cache for _ in range(2)], [False, True])
 
 
-def python_redis_lock_untagged(target, key):
-    for number in range(20):
-        python_redis_lock(target, f"{key}:{number}")
-
-
 def throttled_bucket(algorithm, target, key):
     equal(checks.throttle(target, algorithm).limit(key).state.remaining, LIMIT - 1)
-
-
-def throttled_untagged(target, key):
-    limiter = checks.throttle(target, "sliding_window")
-    equal([limiter.limit(f"{key}:{number}").limited for number in range(20)], [False] * 20)
 
 
 def blocking(probe):
@@ -153,7 +127,6 @@ def blocking(probe):
 # By "package: use", as in docs/reference/libraries.md.
 PROBES = {
     "Django: RedisCache": django_cache,
-    "Django: set_many without a hash tag": django_set_many,
     "cachelib: RedisCache": cachelib_cache,
     "Flask-Caching: cached view": flask_cached_view,
     "Flask-Session: sessions": flask_sessions,
@@ -161,33 +134,7 @@ PROBES = {
     "aiocache: cache and locks": blocking(aiocache_lock),
     "cashews: counter and lock": blocking(cashews_lock),
     "sherlock: RedisLock": sherlock_lock,
-    "throttled-py: sliding window without a hash tag": throttled_untagged,
     "throttled-py: token bucket": partial(throttled_bucket, "token_bucket"),
     "throttled-py: leaking bucket": partial(throttled_bucket, "leaking_bucket"),
-    "python-redis-lock: Lock": lambda target, key: python_redis_lock(target, f"{{{key}}}"),
-    "python-redis-lock: Lock without a hash tag": python_redis_lock_untagged,
     "requests-cache: CachedSession": cached_requests,
 }
-
-
-def refusal(call):
-    try:
-        call()
-    except redis.ResponseError as error:
-        return error
-    except throttled.exceptions.StoreUnavailableError as error:
-        return error.__cause__
-    raise AssertionError("the library works now: update PROBES and docs/reference/libraries.md")
-
-
-def needs_one_shard(name):
-    return name.endswith("without a hash tag")
-
-
-def run(name, target, key):
-    call = partial(PROBES[name], target, key)
-    if needs_one_shard(name) and (target.shards or 1) > 1:
-        error = refusal(call)
-        assert isinstance(error, redis.exceptions.ClusterCrossSlotError) or "CROSSSLOT" in str(error), repr(error)
-    else:
-        call()

@@ -20,7 +20,7 @@ from pathlib import Path
 import redis
 import socketio
 import werkzeug.serving
-from checks import HERE, PAUSE_S, Skip, equal
+from checks import HERE, PAUSE_S, equal
 from job_apps import APPS, BullMq
 
 from benches.local_cluster import PATIENCE_S
@@ -57,23 +57,21 @@ def running_worker(library, url, name):
 
 @contextmanager
 def working(library, target):
-    """Starts a worker. Yields a function that enqueues a token, and one that counts the runs of each token."""
+    """Starts a worker. Yields its producer, a function that enqueues a token, and one that counts the runs of each token."""
     name = f"jobs{uuid.uuid4().hex}"
-    if (target.shards or 1) > 1:
-        name = f"{{{name}}}"
     with tempfile.NamedTemporaryFile() as ledger, running_worker(library, target.url(), name) as app:
-        yield partial(app.enqueue, ledger.name), lambda: Counter(Path(ledger.name).read_text().split())
+        yield app, partial(app.enqueue, ledger.name), lambda: Counter(Path(ledger.name).read_text().split())
 
 
 def jobs(library, target, keys):
-    if library == "rq" and (target.shards or 1) > 1:
-        raise Skip("rq needs one shard")
     enqueued = Counter()
-    with working(library, target) as (enqueue, runs):
+    with working(library, target) as (app, enqueue, runs):
         for key in keys:
             tokens = [f"{key}-{number}" for number in range(JOBS_A_ROUND)]
             results = [enqueue(token) for token in tokens]
             equal([result() for result in results], [token.upper() for token in tokens])
+            if library == "celery":
+                equal(app.chord(2, 10), 20)
             enqueued.update(tokens)
             time.sleep(PAUSE_S)
         equal(runs(), enqueued)
@@ -81,7 +79,7 @@ def jobs(library, target, keys):
 
 def bulk(target):
     """One MULTI holds a script of 23 KB and nine keys for each job."""
-    app = BullMq(target.url(), f"{{bulk{uuid.uuid4().hex}}}")
+    app = BullMq(target.url(), f"bulk{uuid.uuid4().hex}")
     added = app.run(app.queue.addBulk([{"name": "job", "data": {"number": number}} for number in range(BULK_JOBS)]))
     equal(len({job.id for job in added}), BULK_JOBS)
     equal(app.run(app.queue.getJobCountByTypes("waiting")), BULK_JOBS)
@@ -90,7 +88,7 @@ def bulk(target):
 def many_jobs(library, target, cluster, count):
     """Kills one leader after the other until `count` jobs have run. The clients' own node stays up."""
     tokens = [f"job-{number}" for number in range(count)]
-    with working(library, target) as (enqueue, runs), ThreadPoolExecutor(1) as pool:
+    with working(library, target) as (_, enqueue, runs), ThreadPoolExecutor(1) as pool:
 
         def produce():
             for token in tokens:

@@ -11,7 +11,6 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from itertools import cycle
 
 import bullmq
-import celery
 import redis
 import rq
 from checks import HERE, equal, require
@@ -27,10 +26,6 @@ def url(target):
     return f"redis://{target.address}"
 
 
-def tagged(target, key):
-    return f"{{{key}}}" if (target.shards or 1) > 1 else key
-
-
 def prints_each_number(count, *command):
     done = subprocess.run([*command, str(count)], capture_output=True, text=True, timeout=30 * PATIENCE_S, check=False)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr
@@ -40,7 +35,7 @@ def prints_each_number(count, *command):
 
 def laravel(target, key, scale):
     require("php with Laravel", ["php", "-r", "require 'Illuminate/Queue/autoload.php'; new Redis();"])
-    prints_each_number(2_000 * scale, "php", HERE / "laravel.php", *target.address.split(":"), tagged(target, key))
+    prints_each_number(2_000 * scale, "php", HERE / "laravel.php", *target.address.split(":"), key)
 
 
 def sidekiq(target, key, scale):
@@ -50,7 +45,7 @@ def sidekiq(target, key, scale):
 
 def bullmq_removal(target, key, scale):
     """The last job's script removes all but 100 of the completed jobs."""
-    name, options, count, runs = tagged(target, key), {"connection": url(target)}, 2_000 * scale, []
+    name, options, count, runs = f"{{{key}}}", {"connection": url(target)}, 2_000 * scale, []
 
     async def process(job, _):
         runs.append(job.data)
@@ -86,16 +81,15 @@ def rq_many(target, key, scale):
 
 def django_many(target, key, scale):
     cache = RedisCache(url(target), {})
-    values = {f"{tagged(target, key)}:{number}": os.urandom(100) for number in range(600 * scale)}
+    values = {f"{key}:{number}": os.urandom(100) for number in range(600 * scale)}
     equal(cache.set_many(values), [])
     assert cache.get_many(values) == values
 
 
 def celery_results(target, key, scale):
-    with running_worker("celery", url(target), tagged(target, key)) as app:
+    with running_worker("celery", url(target), key) as app:
         assert app.text.delay(800_000 * scale).get(4 * PATIENCE_S) == "x" * (800_000 * scale)
-        chord = celery.chord([app.text.s(10_000) for _ in range(100 * scale)], app=app.app)
-        equal(chord(app.length.s()).get(4 * PATIENCE_S), 1_000_000 * scale)
+        equal(app.chord(100 * scale, 10_000), 1_000_000 * scale)
 
 
 def wordpress_options(target, key, scale):
@@ -177,5 +171,3 @@ USES = {
     "size: ZREMRANGEBYSCORE": trim,
     "size: maxmemory": maxmemory,
 }
-# Their transactions name keys that take no hash tag.
-ONE_SHARD = ("size: Sidekiq", "size: rq")
