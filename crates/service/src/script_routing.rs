@@ -110,6 +110,7 @@ mod tests {
             database: Database::ZERO,
             read_only: false,
             reports_reads: true,
+            may_span: false,
             settings: Default::default(),
             user: None,
             growth: 0,

@@ -82,6 +82,7 @@ impl Rights {
             | Command::RaiseVersions(_)
             | Command::Acknowledge(_)
             | Command::PutBack(_)
+            | Command::PutValue(_)
             | Command::CrossShard(_)
             | Command::RecordFeed(_)
             | Command::SetRole(_)

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::blocking_command::BlockingFn;
 use super::cause::Cause;
 use super::error_reply::error_reply;
+use super::key_calls::KeyCallsFn;
 use super::parse::key;
 use super::plan::{Context, Plan};
 use super::pops::IfAbandoned;
@@ -192,6 +193,8 @@ pub struct CallRow {
     pub cause: Option<Cause>,
     pub(super) if_abandoned: IfAbandoned,
     pub(super) blocking: Option<BlockingFn>,
+    /// See `Row::key_calls`.
+    pub(super) key_calls: Option<KeyCallsFn>,
     /// See `Row::makes_length`.
     pub(super) length: Option<fn(&[Bytes]) -> u64>,
 }
@@ -206,6 +209,7 @@ impl CallRow {
             cause: None,
             if_abandoned: IfAbandoned::Finish,
             blocking: None,
+            key_calls: None,
             length: None,
         }
     }

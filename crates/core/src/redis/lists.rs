@@ -14,6 +14,7 @@ use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, number, optional, total_bytes};
+use super::key_calls::{RunOnKey, on_key};
 use super::parse::{is, parse_i64, syntax_error};
 use super::pops::IfAbandoned::{Cancel, PutBack, PutBackByKey};
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, UPDATE};
@@ -87,18 +88,22 @@ pub(super) const ROWS: &[Row] = &[
         .note("Can [wait](blocking.md) on keys of several shards."),
     Row::write("lmove", 5, 210, Level::TWO, lmove).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move an element between lists")
-        .effect(Moves).if_abandoned(Cancel),
+        .effect(Moves).key_calls(move_by_keys)
+        .if_abandoned(Cancel),
     Row::write("blmove", 6, 211, Level::TWO, lmove).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT]).about("list", "Move an element between lists, or wait for one")
-        .effect(Moves).if_abandoned(Cancel).blocking(blocking_move)
+        .effect(Moves).key_calls(move_by_keys)
+        .if_abandoned(Cancel).blocking(blocking_move)
         .note("See [blocking commands](blocking.md)."),
     Row::write("rpoplpush", 3, 212, Level::TWO, rpoplpush).flags(&["write", "denyoom"]).keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another")
-        .effect(Moves).if_abandoned(Cancel),
+        .effect(Moves).key_calls(move_by_keys)
+        .if_abandoned(Cancel),
     Row::write("brpoplpush", 4, 213, Level::TWO, rpoplpush).flags(&["write", "denyoom", "blocking"])
         .keys(1, 2, 1, &[POP, INSERT])
         .about("list", "Move the tail of a list to the head of another, or wait for one")
-        .effect(Moves).if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List))
+        .effect(Moves).key_calls(move_by_keys)
+        .if_abandoned(Cancel).blocking(|call| BlockingCommand::of_move(call, Awaited::List))
         .note("See [blocking commands](blocking.md)."),
     Row::write("lset", 4, 214, Level::TWO, lset).flags(&["write", "denyoom"]).key(&[UPDATE])
         .about("list", "Replace the element at an index")
@@ -334,6 +339,23 @@ fn move_element(
         update(db, source, &mut |list| from.remove(list, 1))?;
     }
     Ok(RespValue::Bulk(element))
+}
+
+/// `move_element` between two shards.
+fn move_by_keys(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, RespValue> {
+    let (from, to, timeout) = match &call.args[..] {
+        [from, to, rest @ ..] => (ListEnd::parse(from)?, ListEnd::parse(to)?, rest.first()),
+        rest => (Right, Left, rest.first()),
+    };
+    if let Some(timeout) = timeout {
+        timeout_seconds(timeout)?;
+    }
+    let (index, pop) = if from == Left { ("0", "lpop") } else { ("-1", "rpop") };
+    let RespValue::Bulk(element) = run(on_key(call, "lindex", 0, &[index.into()]))? else {
+        return Ok(RespValue::Null);
+    };
+    run(on_key(call, if to == Left { "lpush" } else { "rpush" }, 1, &[element]))?;
+    run(on_key(call, pop, 0, &[]))
 }
 
 /// The rank that an index names, which counts from the end if it is negative. `None` outside the list.

@@ -16,6 +16,7 @@ mod elements;
 pub mod error_reply;
 mod expiry;
 mod hashes;
+pub mod key_calls;
 mod keys;
 mod lists;
 pub mod lowering;

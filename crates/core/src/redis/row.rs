@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::blocking_command::BlockingFn;
 use super::call::{self, CallFn, CallRow, ReadFn, WriteFn};
 use super::cause::Cause;
+use super::key_calls::KeyCallsFn;
 use super::parse::{is, parse_i64, printable, syntax_error};
 use super::plan::{Context, Plan};
 use super::pops::IfAbandoned;
@@ -269,6 +270,11 @@ impl Row {
     /// For a call with the flag `blocking`.
     pub(super) const fn blocking(self, form: BlockingFn) -> Self {
         Row { run: Run::Call(CallRow { blocking: Some(form), ..self.call() }), ..self }
+    }
+
+    /// The call as calls on single keys, if its keys span shards. Pops and reads of streams have a default.
+    pub(super) const fn key_calls(self, form: KeyCallsFn) -> Self {
+        Row { run: Run::Call(CallRow { key_calls: Some(form), ..self.call() }), ..self }
     }
 
     const fn call(&self) -> CallRow {

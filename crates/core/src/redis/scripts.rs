@@ -7,7 +7,7 @@ use super::parse::{is, key, parse_i64};
 use super::plan::{Context, Plan};
 use super::render;
 use super::row::Row;
-use crate::types::commands::ScriptSettings;
+use crate::types::commands::{ScriptSettings, ScriptUser};
 use crate::types::database::key_in_slot;
 use crate::types::request::{Operation, Response};
 use crate::types::script::{ScriptSha, ScriptSource};
@@ -83,6 +83,21 @@ pub fn run(script: Box<Script>, context: &Context<'_>) -> Result<Plan, RespValue
     Plan::checked(TransactionStep::Write(Command::Script(script)), render::resp, context)
 }
 
+/// A command that has no steps, such as `KEYS` or `MSETNX`, as one step of a transaction. It runs as in a script.
+///
+/// # Errors
+/// If its arguments exceed a limit.
+pub fn as_step(
+    row: &Row,
+    args: &[Bytes],
+    context: &Context<'_>,
+    user: Option<ScriptUser>,
+) -> Result<Plan, RespValue> {
+    let keys = row.keys_of(args).map(|arg| key(arg, context)).collect::<Result<_, _>>()?;
+    let source = ScriptSource { sha: ScriptSha::COMMAND, text: Bytes::new() };
+    run(Box::new(Script { user, ..routed_by(keys, row, source, args, context) }), context)
+}
+
 /// `EVAL script numkeys [key ...] [arg ...]`, `EVAL_RO`.
 fn eval(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let script = script(row, source(&args[1], context)?, args, context)?;
@@ -119,24 +134,35 @@ fn script(
     })?;
     // Libraries pass an empty key as a placeholder. It is an error only when a command uses it.
     let keys = declared.iter().filter(|arg| !arg.is_empty()).map(|arg| key(arg, context));
-    let mut keys = keys.collect::<Result<Vec<Bytes>, RespValue>>()?;
+    let keys = keys.collect::<Result<Vec<Bytes>, RespValue>>()?;
+    Ok(Box::new(Script { key_count, ..routed_by(keys, row, source, rest, context) }))
+}
+
+fn routed_by(
+    mut keys: Vec<Bytes>,
+    row: &Row,
+    source: ScriptSource,
+    args: &[Bytes],
+    context: &Context<'_>,
+) -> Script {
     let is_keyless = keys.is_empty();
     if is_keyless {
         keys.push(key_in_slot(Slot(0)));
     }
-    Ok(Box::new(Script {
+    Script {
         source,
         keys,
         is_keyless,
-        args: rest.to_vec(),
-        key_count,
+        args: args.to_vec(),
+        key_count: 0,
         database: context.database,
         read_only: row.has_flag("readonly"),
         reports_reads: false,
+        may_span: false,
         settings: ScriptSettings::default(),
         user: None,
         growth: 0,
-    }))
+    }
 }
 
 /// `SCRIPT LOAD script`.

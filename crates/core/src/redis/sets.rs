@@ -8,6 +8,7 @@ use super::arguments::{
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
+use super::key_calls::{RunOnKey, on_key};
 use super::parse::{is, syntax_error};
 use super::picks;
 use super::pops::IfAbandoned::PutBack;
@@ -16,7 +17,7 @@ use super::row::{ChangeProof, Row};
 use crate::collection::{Collection, CollectionRef, SetMut, SetRef};
 use crate::types::CallEffect::{Adds, Moves, Pops, Removes, Stores};
 use crate::types::commands::PopSource;
-use crate::types::{CollectionType, FlatShape, Level, RespValue};
+use crate::types::{Call, CollectionType, FlatShape, Level, RespValue};
 
 causes! {
     SADD = 34, [("sadd", b's')], Del;
@@ -37,7 +38,7 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Removes).cause(Cause::SREM).proof(ChangeProof::Positive),
     Row::write("smove", 4, 302, Level::TWO, smove).flags(&["write", "fast"]).keys(1, 2, 1, &[POP, INSERT])
         .about("set", "Move a member between sets")
-        .effect(Moves),
+        .effect(Moves).key_calls(smove_by_keys),
     Row::write("spop", -2, 303, Level::TWO, spop).flags(&["write", "fast"]).key(&[POP])
         .about("set", "Pop random members from a set")
         .effect(Pops).cause(Cause::SPOP).if_abandoned(PutBack(PopSource::Set)).note("Picks as `SRANDMEMBER` does."),
@@ -135,6 +136,19 @@ fn smove(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, R
         srem(db, keys, args)?;
     }
     Ok(flag(is_member))
+}
+
+/// `smove` between two shards.
+fn smove_by_keys(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, RespValue> {
+    if run(on_key(call, "scard", 0, &[]))? == number(0) {
+        return Ok(flag(false));
+    }
+    run(on_key(call, "scard", 1, &[]))?;
+    let removed = run(on_key(call, "srem", 0, &call.args))?;
+    if removed == flag(true) {
+        run(on_key(call, "sadd", 1, &call.args))?;
+    }
+    Ok(removed)
 }
 
 /// `SPOP key [count]`.

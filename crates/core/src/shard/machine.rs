@@ -7,6 +7,7 @@ mod anchored_replies;
 mod call_budget;
 mod call_scope;
 mod commands;
+mod cross_shard;
 mod evict;
 mod export;
 mod feed_hooks;
@@ -21,16 +22,19 @@ mod long_transfers;
 mod outgoing;
 mod overdraft;
 mod overlay;
+mod overlay_budget;
 mod paged_strings;
 mod pop_replies;
 mod prefetch;
 mod protected_keys;
 mod read;
 mod refill;
+mod request_steps;
 mod retry_horizon;
 mod scan;
 mod script_batch;
 mod script_host;
+mod script_keys;
 mod script_results;
 mod slot_locks;
 mod step_runner;
@@ -44,13 +48,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use commands::{Garbage, decimal_sum};
+pub use cross_shard::{
+    CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
+    OverlayRequest, ShardEffects, anchor, needs_all_shards,
+};
 pub use export::{ExportLimits, ExportedEntry, ExportedForm};
 pub use key_limits::entry_bytes_max;
 pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;
+pub use overlay::ShardSource;
+pub use protected_keys::declared_keys;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
 pub use refill::{Refillable, Refilled};
-pub use script_batch::{ScriptBatch, ScriptMessages, ScriptOutcome, ScriptShell, ScriptsRun};
+pub use script_batch::{ScriptBatch, ScriptMessages, ScriptsRun};
+pub use script_host::{ScriptOutcome, ScriptShell};
 pub use work::EarlierGrowth;
 
 use self::anchored_replies::reply_of_one_shard;

@@ -252,6 +252,8 @@ pub enum Refusal {
     NeedsLong,
     /// The write must wait for the prepared cross-shard batch. Level 3.
     SlotLocked,
+    /// The request would copy more than this between shards. Level 3.
+    ValuesTooLarge { bytes_max: u64 },
 }
 
 impl Refusal {
@@ -284,6 +286,7 @@ impl Refusal {
             | Refusal::ReplyTooLarge { .. }
             | Refusal::WrongKind
             | Refusal::OutdatedToken
+            | Refusal::ValuesTooLarge { .. }
             | Refusal::ScriptStopped { .. }
             | Refusal::TooMuchWork { .. } => false,
         }
@@ -315,6 +318,12 @@ impl From<Refusal> for Error {
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
             Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
             Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },
+            Refusal::ValuesTooLarge { bytes_max } => Reason::InvalidArgument {
+                field: FIELD_WORK,
+                problem: format!(
+                    "more than {bytes_max} bytes would be copied between shards (limits.request_max); give the keys one {{hash tag}}"
+                ),
+            },
             Refusal::TooMuchWork { bytes, bytes_max } => Reason::InvalidArgument {
                 field: FIELD_WORK,
                 problem: format!(

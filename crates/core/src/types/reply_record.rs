@@ -126,6 +126,7 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::EntryFull) => 42,
         Reply::Refused(Refusal::NeedsLong) => 43,
         Reply::Refused(Refusal::SlotLocked) => 51,
+        Reply::Refused(Refusal::ValuesTooLarge { .. }) => 56,
         Reply::Vote(_) => 52,
         Reply::Spanning { .. } => 53,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
@@ -165,6 +166,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
         Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
+        Refusal::ValuesTooLarge { bytes_max } => wire::put_varint(out, *bytes_max),
         Refusal::ForeignKey { slot } => wire::put_varint(out, (*slot).into()),
         Refusal::ScriptStopped { cause, limit } => {
             out.put_u8(*cause as u8);
@@ -276,6 +278,7 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
             level: Level::decode(number(input)?)?,
         }),
         36 => Reply::Resp(PackedResp::decode(input)?),
+        56 => Reply::Refused(Refusal::ValuesTooLarge { bytes_max: number(input)? }),
         37 => Reply::Refused(Refusal::RunAgain { growth: number(input)? }),
         38 => Reply::Refused(Refusal::ForeignKey { slot: get_slot(input)?.0 }),
         41 => Reply::Refused(Refusal::PopRepliesFull),

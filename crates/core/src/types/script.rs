@@ -11,6 +11,9 @@ use super::RespValue;
 pub struct ScriptSha(pub [u8; 20]);
 
 impl ScriptSha {
+    /// No known text has it. See `Script::is_command`.
+    pub const COMMAND: Self = ScriptSha([0; 20]);
+
     pub fn of(text: &[u8]) -> Self {
         ScriptSha(sha1_smol::Sha1::from(text).digest().bytes())
     }

@@ -207,6 +207,7 @@ mod tests {
             keys: vec![key.into()],
             is_keyless: false,
             reports_reads: false,
+            may_span: false,
             args: vec![key.into()],
             key_count: 1,
             database: Database::ZERO,

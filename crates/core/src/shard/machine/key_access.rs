@@ -3,7 +3,7 @@
 //! No look-up here reaps or touches an entry, so a leader may call them outside apply. `store` changes entries by id.
 
 use super::Machine;
-use crate::shard::keyspace::{Entry, EntryRef};
+use crate::shard::keyspace::{Entry, EntryRef, slot_position, slot_position_last};
 use crate::shard::ownership::SlotState;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::slot::slot_of;
@@ -26,7 +26,7 @@ impl Machine {
     }
 
     /// Refuses a slot that is not served here: for now if its owner is about to be decided, else for good.
-    fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
+    pub(super) fn check_script_slot(&self, slot: Slot) -> Result<(), Refusal> {
         if self.refuses_locked(slot) {
             return Err(Refusal::SlotLocked);
         }
@@ -38,6 +38,15 @@ impl Machine {
                 && self.ownership.moving(migration).is_some_and(|slots| slots.contains(slot))
         });
         Err(if is_undecided { self.not_owner() } else { Refusal::ForeignKey { slot: slot.0 } })
+    }
+
+    /// Refuses a listing of all owned slots while one is locked, or a follower copies it.
+    pub(super) fn check_listable(&self) -> Result<(), Refusal> {
+        match self.has_incomplete(self.ownership.owned()) {
+            true => Err(self.not_owner()),
+            false if self.prepared().is_some() => Err(Refusal::SlotLocked),
+            false => Ok(()),
+        }
     }
 
     /// The entry of a key, even if it has expired.
@@ -71,10 +80,17 @@ impl Machine {
         watch.since.is_some_and(|since| last > since.0)
     }
 
+    /// Without the keys of slots that have left.
     pub(super) fn keys_alive_at(&self, database: Database, log_time_ms: u64) -> usize {
         let due = self.deadlines.due(log_time_ms);
         let due = due.filter(|id| self.keyspace.get(*id).database() == database);
-        self.keyspace.totals(database).keys - due.count()
+        let hidden = self.ownership.hidden();
+        let hidden = hidden
+            .iter()
+            .flat_map(|slot| self.keyspace.walk(slot_position(slot), slot_position_last(slot)));
+        let hidden =
+            hidden.filter(|(_, entry)| entry.database() == database && entry.is_alive(log_time_ms));
+        self.keyspace.totals(database).keys - due.count() - hidden.count()
     }
 
     /// Gives a key its earlier entry, or none. Only for an overlay's own machine.

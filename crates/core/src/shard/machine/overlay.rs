@@ -1,4 +1,4 @@
-//! The private state that a leader's scripts run on.
+//! The private state that a leader's scripts and cross-shard batches run on.
 //!
 //! It is a second machine that starts empty, at the log time of the scripts' entry. A key is copied into it when a
 //! script first uses it; the copy shares a large value. Commands then run through the same code as at apply, so the script
@@ -8,16 +8,29 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::script_batch::ScriptShell;
 use super::value_pins::ValuePins;
 use super::{Machine, MachineConfig};
 use crate::shard::keyspace::{Entry, EntryRef, logical_bytes};
-use crate::shard::tiered::PinnedValue;
+use crate::shard::tiered::{PinnedValue, TieredValue};
 use crate::types::limits::VERSION_IMPORTED_MAX;
-use crate::types::{Batch, Database, MigrationId, Refusal, Scan, SetEviction, SlotSet, Watch};
+use crate::types::{
+    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, Scan, SetEviction,
+    SlotSet,
+};
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
 const VERSIONS_FROM: u64 = VERSION_IMPORTED_MAX + (1 << 48);
+
+/// The shard under an overlay.
+pub trait ShardSource {
+    /// Reads the shard's applied state. If it changes meanwhile, apply refuses the results.
+    fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T;
+
+    /// Reads the stored bytes of a cold value, outside the machine's lock. With `None`, the script is run again later.
+    fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
+        Some(value.read_record())
+    }
+}
 
 pub(super) struct Overlay {
     pub(super) machine: Machine,
@@ -31,6 +44,8 @@ pub(super) struct Overlay {
     pub(super) touches: Vec<u32>,
     /// Whether a loaded key has a tiered value.
     has_tiered: bool,
+    /// The shard's keys in these databases count as absent.
+    flushed: BTreeSet<Database>,
 }
 
 impl Overlay {
@@ -61,6 +76,7 @@ impl Overlay {
             undo: BTreeMap::new(),
             touches: Vec::new(),
             has_tiered: false,
+            flushed: BTreeSet::new(),
         }
     }
 
@@ -93,15 +109,15 @@ impl Overlay {
     ///
     /// # Errors
     /// The shard does not serve the key's slot.
-    pub(super) fn load(&mut self, shell: &impl ScriptShell, key: &Bytes) -> Result<(), Refusal> {
+    pub(super) fn load(&mut self, source: &impl ShardSource, key: &Bytes) -> Result<(), Refusal> {
         if self.loaded.contains(key) {
             return Ok(());
         }
-        let (entry, touch) = shell.with_machine(|shard| shard.copy_for_overlay(key))?;
+        let (entry, touch) = source.with_machine(|shard| shard.copy_for_overlay(key))?;
         self.loaded.insert(key.clone());
         self.loaded_bytes += logical_bytes(key.len());
         self.touches.extend(touch);
-        if let Some(entry) = entry {
+        if let Some(entry) = entry.filter(|_| !self.flushed.contains(&Database::of(key))) {
             self.has_tiered |= entry.view().tiered().is_some();
             // Also one that has expired: a watch must learn of its removal.
             self.machine.insert(&entry.view());
@@ -112,11 +128,11 @@ impl Overlay {
     /// Pins and loads the values that `add` names among the loaded keys.
     ///
     /// # Errors
-    /// The shell cannot load one now.
+    /// The source cannot load one now.
     #[inline]
     pub(super) fn pin_values(
         &self,
-        shell: &impl ScriptShell,
+        source: &impl ShardSource,
         add: impl FnOnce(&mut ValuePins<'_>),
     ) -> Result<Vec<PinnedValue>, Refusal> {
         if !self.has_tiered {
@@ -126,18 +142,21 @@ impl Overlay {
         add(&mut needed);
         needed.note_reads();
         for pin in needed.pins.iter().filter(|pin| !pin.is_loaded()) {
-            pin.fill(shell.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
+            pin.fill(source.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
         }
         Ok(needed.pins)
     }
 
     /// One page of the keys as the scripts see them, and where the next page begins. It loads none of them.
-    pub(super) fn scan(&self, shell: &impl ScriptShell, scan: &Scan) -> (Vec<Bytes>, Option<u32>) {
+    pub(super) fn scan(&self, source: &impl ShardSource, scan: &Scan) -> Keys {
         let page_of = |machine: &Machine, scan: &Scan| {
             let page = machine.scan(scan, 0).expect("nothing is due before log time 0");
             (Vec::from_iter(page.positions.into_iter().zip(page.keys)), page.next)
         };
-        let (mut found, shard_next) = shell.with_machine(|shard| {
+        let (mut found, shard_next) = source.with_machine(|shard| {
+            if self.flushed.contains(&scan.database) {
+                return (Vec::new(), None);
+            }
             let (mut found, next) = page_of(shard, scan);
             found.retain(|(_, key)| {
                 let key = scan.database.stored_key(key.clone());
@@ -149,18 +168,22 @@ impl Overlay {
         let (own, own_next) = page_of(&self.machine, &Scan { last, ..scan.clone() });
         found.retain(|(position, _)| own_next.is_none_or(|next| *position < next));
         found.extend(own);
-        (found.into_iter().map(|(_, key)| key).collect(), own_next.or(shard_next))
+        let (positions, keys) = found.into_iter().unzip();
+        Keys { keys, positions, next: own_next.or(shard_next) }
     }
 
-    /// The live keys of a database as the scripts see them. The shard must own all slots.
-    pub(super) fn size(&self, shell: &impl ScriptShell, database: Database) -> u64 {
+    /// The live keys of a database as the scripts see them.
+    pub(super) fn size(&self, source: &impl ShardSource, database: Database) -> u64 {
         let alive = |machine: &Machine| machine.keys_alive_at(database, self.machine.log_time_ms);
+        if self.flushed.contains(&database) {
+            return alive(&self.machine) as u64;
+        }
         let copied = self.loaded.iter().filter(|key| {
             Database::of(key) == database
-                && shell.with_machine(|shard| self.is_alive_in(shard, key))
+                && source.with_machine(|shard| self.is_alive_in(shard, key))
         });
         // Saturating: the shard may change under the scripts of a deposed leader.
-        (shell.with_machine(alive).saturating_sub(copied.count()) + alive(&self.machine)) as u64
+        (source.with_machine(alive).saturating_sub(copied.count()) + alive(&self.machine)) as u64
     }
 
     /// By the overlay's log time, which is ahead of the shard's.
@@ -168,9 +191,16 @@ impl Overlay {
         shard.entry(key).is_some_and(|entry| entry.is_alive(self.machine.log_time_ms))
     }
 
-    /// Whether a key that was watched as absent may have existed in the shard since.
-    pub(super) fn changed_in_shard(shell: &impl ScriptShell, watch: &Watch) -> bool {
-        shell.with_machine(|shard| shard.changed_since_watch(watch))
+    /// Returns the version of the flush. `roll_back` does not undo it.
+    pub(super) fn flush(&mut self, target: FlushTarget) -> u64 {
+        match target {
+            FlushTarget::Database(database) => self.flushed.extend([database]),
+            FlushTarget::All | FlushTarget::Unspecified => self.flushed.extend(Database::all()),
+        }
+        let version = self.machine.extra_version();
+        self.machine.execute(&Command::Flush(Flush { slots: SlotSet::all(), target }), version);
+        drop(self.machine.take_garbage());
+        version
     }
 
     /// Records the state of a loaded key before a write.

@@ -20,6 +20,7 @@ const REAP_BEFORE_REFUSAL: usize = 64;
 const DRAIN_RESERVE_SHARE: u64 = 16;
 
 /// Counts the protected entries against the limits, over a series of requests.
+#[derive(Clone)]
 pub(super) struct ProtectedBudget {
     policy: EvictionPolicy,
     used: Footprint,
@@ -27,19 +28,20 @@ pub(super) struct ProtectedBudget {
 }
 
 impl ProtectedBudget {
-    /// Charges a request that changes its keys from the first entry of each pair to the second.
+    /// Charges a request that changes its keys from the first entry of each pair to the second. `drains` says that it
+    /// took elements elsewhere.
     ///
     /// # Errors
     /// `OutOfMemory`; nothing is charged.
     pub(super) fn charge<'a>(
         &mut self,
         changes: impl Iterator<Item = [Option<EntryRef<'a>>; 2]>,
+        mut drains: bool,
     ) -> Result<(), Refusal> {
         if !self.policy.protects_keys() {
             return Ok(());
         }
         let (mut all, mut protected) = ([Footprint::default(); 2], [Footprint::default(); 2]);
-        let mut drains = false;
         let changes = changes.inspect(|[old, new]| drains |= elements(*new) < elements(*old));
         for (side, entry) in changes.flat_map(|pair| pair.into_iter().enumerate()) {
             let Some(entry) = entry else { continue };
@@ -80,7 +82,8 @@ fn copies_own_result(command: &Command) -> bool {
     })
 }
 
-fn keys_of(command: &Command) -> impl Iterator<Item = &Bytes> {
+/// The keys of a command, or those of its watches and steps.
+pub fn declared_keys(command: &Command) -> impl Iterator<Item = &Bytes> {
     let of_steps = match command {
         Command::Transaction(transaction) => Some(transaction.keys()),
         _ => None,
@@ -153,7 +156,9 @@ impl Machine {
             let writable = self.check_writable(std::slice::from_ref(command));
             return writable.map_or_else(Reply::Refused, |()| self.execute(command, version));
         }
-        if self.surely_fits(write) || keys_of(command).any(|key| self.not_owned(key).is_some()) {
+        if self.surely_fits(write)
+            || declared_keys(command).any(|key| self.not_owned(key).is_some())
+        {
             return self.execute(command, version);
         }
         self.reap(REAP_BEFORE_REFUSAL);
@@ -163,7 +168,7 @@ impl Machine {
             return self.transaction_owned(transaction, version, Fit::Uncertain);
         }
         // At level 2 a transaction's own trial nests in this one, and both count as work of the entry.
-        let tried = self.trial(keys_of(command), Fit::Uncertain, |copy| {
+        let tried = self.trial(declared_keys(command), Fit::Uncertain, |copy| {
             copy.execute(command, version);
             None
         });
@@ -197,7 +202,7 @@ impl Machine {
             Footprint::in_memory(evictable.map_or(0, |entry| entry.bytes()), 1)
         };
         growth.bytes == 0
-            || keys_of(&write.command)
+            || declared_keys(&write.command)
                 .map(of_key)
                 .fold(used.plus(growth), Footprint::plus)
                 .fits(limit)

@@ -3,71 +3,18 @@
 
 use std::collections::BTreeSet;
 
-use bytes::Bytes;
-
-use super::Machine;
-use super::overlay::Overlay;
-use super::protected_keys::ProtectedBudget;
-use super::script_host::ScriptRun;
-use crate::acl::Denial;
-use crate::redis::pubsub::{ChannelMessage, without_messages};
+use super::overlay::{Overlay, ShardSource};
+use super::overlay_budget::OverlayBudget;
+use super::protected_keys::declared_keys;
+use super::request_steps::RequestSteps;
+use super::script_host::{ScriptOutcome, ScriptRun, ScriptShell, interruption};
+use super::script_keys::{OwnKeys, ShardRules};
+use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::session::Slots;
-use crate::shard::tiered::TieredValue;
-use crate::testing::tiny;
-use crate::types::commands::StopCause;
-use crate::types::limits::{
-    BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, SCRIPT_BUSY_MS,
-};
+use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::Interpreter;
-use crate::types::{
-    Batch, Command, Origin, Refusal, Reply, RequestLimits, Script, ScriptResult, Write,
-};
-
-/// What running scripts needs from outside the core.
-pub trait ScriptShell {
-    /// Reads the shard's applied state. If it changes meanwhile, apply refuses the results.
-    fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T;
-
-    /// Reads the stored bytes of a cold value, outside the machine's lock. With `None`, the script is run again later.
-    fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
-        Some(value.read_record())
-    }
-
-    /// The number of subscribers that would receive a message.
-    fn receivers(&self, message: &ChannelMessage) -> u64 {
-        let _ = message;
-        0
-    }
-
-    /// A monotonic clock, microseconds.
-    fn now_us(&self) -> u64;
-
-    /// Whether `SCRIPT KILL` has ended the current script, which has run this long.
-    fn is_killed(&self, ran_ms: u64) -> bool;
-
-    /// A script has ended.
-    fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64);
-
-    /// A script called a command that its user may not run.
-    fn on_denied(&self, user: &str, denial: &Denial) {
-        let _ = (user, denial);
-    }
-
-    /// The interpreter failed.
-    fn report_fault(&self, detail: &str);
-}
-
-/// How a run ended, for metrics.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ScriptOutcome {
-    Replied,
-    /// It replied with an error, and its writes stay.
-    Failed,
-    /// It used a key that the shard does not serve, waits for quota, or does not fit.
-    Refused,
-    Stopped(StopCause),
-}
+use crate::types::{Batch, Command, Origin, Refusal, Reply, Script, ScriptResult, Write};
 
 /// The scripts of one entry.
 #[derive(Debug)]
@@ -110,15 +57,6 @@ impl ScriptMessages {
     }
 }
 
-/// What the scripts so far have taken of their entry.
-#[derive(Default)]
-struct Spent {
-    writes: usize,
-    bytes: usize,
-    work: usize,
-    growth: u64,
-}
-
 /// Logical bytes that a script is expected to add: its arguments as values, under each of its keys' names.
 pub(super) fn expected_growth(script: &Script) -> u64 {
     if script.read_only {
@@ -134,17 +72,19 @@ fn not_run(after_index: u64, slots: &Slots) -> ScriptResult {
     ScriptResult { after_index, slots: slots.as_slice().to_vec(), writes: Vec::new(), reply }
 }
 
-/// The reply of a script that was killed or ran out of time.
-fn interruption(write: &Write) -> Option<&Reply> {
+fn interruption_of(write: &Write) -> Option<&Refusal> {
     let Command::ScriptResult(result) = &write.command else { return None };
-    let Reply::Refused(Refusal::ScriptStopped { cause, .. }) = &result.reply else { return None };
-    matches!(cause, StopCause::Time | StopCause::Killed).then_some(&result.reply)
+    interruption(&result.reply)
 }
 
 impl ScriptBatch {
     /// Runs the scripts until the entry is full or has taken `SCRIPT_BUSY_MS`. The others, and those that may have been
     /// applied before, get `RunAgain`.
-    pub fn run(&self, shell: &impl ScriptShell, interpreter: &mut dyn Interpreter) -> ScriptsRun {
+    pub fn run(
+        &self,
+        shell: &(impl ShardSource + ScriptShell),
+        interpreter: &mut dyn Interpreter,
+    ) -> ScriptsRun {
         self.run_after(&[], shell, interpreter)
     }
 
@@ -153,20 +93,15 @@ impl ScriptBatch {
     pub fn run_after(
         &self,
         earlier: &[Write],
-        shell: &impl ScriptShell,
+        shell: &(impl ShardSource + ScriptShell),
         interpreter: &mut dyn Interpreter,
     ) -> ScriptsRun {
         let scripts = &self.batch.writes;
-        let (mut overlay, free_bytes, mut protected) = shell.with_machine(|shard| {
-            (
-                Overlay::new(shard, &self.batch),
-                shard.bytes_max.saturating_sub(shard.charged_bytes()),
-                shard.protected_budget(),
-            )
-        });
+        let (mut overlay, mut budget) = shell
+            .with_machine(|shard| (Overlay::new(shard, &self.batch), OverlayBudget::new(shard)));
         // Such an entry extends the locks, which the overlay does not see.
         let mut is_full = self.batch.clock.counted_ms.is_some();
-        let (mut spent, mut ids, began_us) = (Spent::default(), BTreeSet::new(), shell.now_us());
+        let (mut ids, began_us) = (BTreeSet::new(), shell.now_us());
         let (mut writes, mut now_us) = (Vec::with_capacity(scripts.len()), began_us);
         let mut published = ScriptMessages { after_index: self.after_index, replies: Vec::new() };
         for Write { request_id, command } in scripts {
@@ -176,19 +111,21 @@ impl ScriptBatch {
                     && shell.with_machine(|shard| shard.retries.is_new(key, &slots))
             });
             let mut result = not_run(self.after_index, &slots);
-            if let Some(reply) = earlier.get(writes.len()).and_then(interruption) {
-                result.reply = reply.clone();
+            if let Some(refusal) = earlier.get(writes.len()).and_then(interruption_of) {
+                result.reply = Reply::Refused(refusal.clone());
             } else if is_new && !is_full {
                 let mut attempt = Attempt {
                     overlay: &mut overlay,
-                    spent: &mut spent,
-                    protected: &mut protected,
-                    free_bytes,
+                    budget: &mut budget,
                     began_us: now_us,
+                    failed: false,
                     has_attached: false,
                     origin: request_id.map(|key| key.origin),
                 };
-                let outcome = attempt.run(command, shell, interpreter, &mut result);
+                let ran = attempt.run(command, shell, interpreter, &mut result.writes);
+                let outcome = ScriptOutcome::of(&ran, attempt.failed);
+                result.reply =
+                    ran.inspect_err(|_| attempt.overlay.roll_back()).unwrap_or_else(Reply::Refused);
                 if attempt.has_attached {
                     let logged = without_messages(&result.reply);
                     let reply = std::mem::replace(&mut result.reply, logged);
@@ -197,38 +134,23 @@ impl ScriptBatch {
                 let ended_us = shell.now_us();
                 shell.on_finished(outcome, ended_us.saturating_sub(now_us));
                 now_us = ended_us;
-                is_full = spent.fills_entry(&overlay)
+                is_full = budget.fills_entry(&overlay)
                     || now_us.saturating_sub(began_us) >= SCRIPT_BUSY_MS * 1_000;
             }
             writes.push(Write { request_id, command: Command::ScriptResult(Box::new(result)) });
         }
-        let is_long = overlay.machine.is_long() && spent.needs_long();
+        let is_long = overlay.machine.is_long() && budget.needs_long();
         ScriptsRun { writes, touches: overlay.touches, published, is_long }
-    }
-}
-
-impl Spent {
-    fn needs_long(&self) -> bool {
-        self.writes > tiny::or(8 * BATCH_WRITES_MAX, 2)
-            || self.bytes > RequestLimits::SMALL.request_bytes
-            || self.work >= BATCH_WORK_BYTES_MAX
-    }
-
-    fn fills_entry(&self, overlay: &Overlay) -> bool {
-        self.writes >= 4 * BATCH_WRITES_MAX
-            || self.bytes >= BATCH_BYTES_MAX
-            || self.work.max(overlay.loaded_bytes as usize) >= BATCH_WORK_BYTES_MAX
     }
 }
 
 /// One script's turn on the overlay.
 struct Attempt<'a> {
     overlay: &'a mut Overlay,
-    spent: &'a mut Spent,
-    protected: &'a mut ProtectedBudget,
-    /// Logical bytes that the shard can add without eviction.
-    free_bytes: u64,
+    budget: &'a mut OverlayBudget,
     began_us: u64,
+    /// A script returned an error.
+    failed: bool,
     /// The reply carries more than the log gets.
     has_attached: bool,
     /// Of its request id.
@@ -236,56 +158,41 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
+    /// Keeps the writes in the overlay and in `logged`, unless it fails.
     fn run(
         &mut self,
         command: &Command,
-        shell: &impl ScriptShell,
+        shell: &(impl ShardSource + ScriptShell),
         interpreter: &mut dyn Interpreter,
-        result: &mut ScriptResult,
-    ) -> ScriptOutcome {
+        logged: &mut Vec<Command>,
+    ) -> Result<Reply, Refusal> {
         let settings = command.scripts().next().map(|script| script.settings).unwrap_or_default();
-        let mut run = ScriptRun::new(self.overlay, shell, settings, self.began_us);
-        let reply = run.command(command, interpreter);
-        let ScriptRun { writes, bytes, work, failed, has_attached, .. } = run;
-        let admit = |reply: &Reply| {
-            shell.with_machine(|shard| shard.admit_script(self.origin, &writes, reply))
-        };
-        let reply = reply.and_then(|reply| admit(&reply).map(|()| reply));
-        match reply.and_then(|reply| self.check_growth(command).map(|()| reply)) {
-            Ok(reply) => {
-                self.overlay.commit();
-                self.has_attached = has_attached;
-                self.spent.writes += writes.len();
-                self.spent.bytes += bytes + reply.payload_bytes();
-                self.spent.work += work;
-                (result.writes, result.reply) = (writes, reply);
-                if failed { ScriptOutcome::Failed } else { ScriptOutcome::Replied }
+        let request = RequestSteps::new(self.overlay, Some(settings), self.began_us);
+        match declared_keys(command).try_for_each(|key| self.overlay.load(shell, key)) {
+            // These keys routed the request, so the sender must find their owner.
+            Err(Refusal::ForeignKey { .. }) => {
+                return Err(shell.with_machine(|shard| shard.not_owner()));
             }
-            Err(refusal) => {
-                self.overlay.roll_back();
-                let outcome = match refusal {
-                    Refusal::ScriptStopped { cause, .. } => ScriptOutcome::Stopped(cause),
-                    _ => ScriptOutcome::Refused,
-                };
-                result.reply = Reply::Refused(refusal);
-                outcome
-            }
+            loaded => loaded?,
         }
-    }
-
-    /// A shard does not evict while the cluster has free memory: the batcher asks for quota first, by the expected
-    /// growth. So a script that would evict by growing more than that is queued once more, with its real growth.
-    fn check_growth(&mut self, command: &Command) -> Result<(), Refusal> {
-        let growth = self.overlay.growth();
-        let is_expected = || {
-            command.scripts().any(|script| script.growth > 0)
-                || growth <= command.scripts().map(expected_growth).sum()
+        let (rules, may_span) =
+            (ShardRules::of(self.overlay), command.scripts().any(|script| script.may_span));
+        let mut keys = OwnKeys { overlay: self.overlay, source: shell, request, may_span };
+        let mut run = ScriptRun::new(&mut keys, shell, rules, settings, self.began_us);
+        let reply = run.command(command, interpreter)?;
+        let flags = run.into_flags();
+        let RequestSteps { writes, bytes, work, .. } = keys.request;
+        let writes: Vec<Command> = writes.into_iter().map(|write| write.command).collect();
+        shell.with_machine(|shard| shard.admit_script(self.origin, &writes, &reply))?;
+        let expected = match command.scripts().any(|script| script.growth > 0) {
+            true => u64::MAX,
+            false => command.scripts().map(expected_growth).sum(),
         };
-        if self.spent.growth + growth > self.free_bytes && !is_expected() {
-            return Err(Refusal::RunAgain { growth });
-        }
-        self.protected.charge(self.overlay.changes())?;
-        self.spent.growth += growth;
-        Ok(())
+        self.budget.charge_growth(self.overlay, expected, false)?;
+        self.budget.charge_entry(writes.len(), bytes + reply.payload_bytes(), work);
+        self.overlay.commit();
+        (self.failed, self.has_attached) = flags;
+        *logged = writes;
+        Ok(reply)
     }
 }

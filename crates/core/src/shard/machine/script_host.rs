@@ -1,4 +1,4 @@
-//! Runs one script, or one transaction with scripts, on the overlay, and collects its writes.
+//! Runs one script, or one transaction with scripts, on the keys of one shard or of several.
 
 mod key_listing;
 mod script_limits;
@@ -7,11 +7,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::overlay::Overlay;
-use super::script_batch::ScriptShell;
+use super::request_steps::{stopped, unless_too_large, within_shard};
+use super::script_keys::{ScriptKeys, ShardRules};
 use super::step_runner::{AtLimit, run_steps};
-use super::work::ApplyWork;
-use crate::acl::Rights;
+use crate::acl::{Denial, Rights};
 use crate::redis::error_reply::error_reply;
 use crate::redis::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
@@ -20,77 +19,119 @@ use crate::redis::row::{Row, Run};
 use crate::redis::script_reads::ScriptReads;
 use crate::redis::server::ServerCommand;
 use crate::redis::{command_table, parse};
-use crate::shard::digest::fold;
 use crate::text::units::time::millis;
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost, ScriptSource};
 use crate::types::{
-    CallOrigin, Command, Consistency, Database, Error, PackedResp, Reason, Refusal, Reply,
-    RequestLimits, RespValue, Script, ShardAnswer, Transaction, TransactionStep, Version,
+    Command, Consistency, Database, Error, Level, PackedResp, Reason, Refusal, Reply,
+    RequestLimits, RespValue, Script, ShardAnswer, Transaction, TransactionStep,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
 const CALLS_PER_POLL: u32 = 8;
-/// It is also read after a read with more work than this, bytes.
-const WORK_BYTES_PER_POLL: usize = 64 * 1024;
+
+/// What running scripts needs from outside the core.
+pub trait ScriptShell {
+    /// The number of subscribers that would receive a message.
+    fn receivers(&self, message: &ChannelMessage) -> u64 {
+        let _ = message;
+        0
+    }
+
+    /// A monotonic clock, microseconds.
+    fn now_us(&self) -> u64;
+
+    /// Whether `SCRIPT KILL` has ended the current script, which has run this long.
+    fn is_killed(&self, ran_ms: u64) -> bool;
+
+    /// A script has ended.
+    fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64);
+
+    /// A script called a command that its user may not run.
+    fn on_denied(&self, user: &str, denial: &Denial) {
+        let _ = (user, denial);
+    }
+
+    /// The interpreter failed.
+    fn report_fault(&self, detail: &str);
+}
+
+/// How a run ended, for metrics.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ScriptOutcome {
+    Replied,
+    /// It replied with an error, and its writes stay.
+    Failed,
+    /// It used a key that the shard does not serve, waits for quota, or does not fit.
+    Refused,
+    Stopped(StopCause),
+}
+
+impl ScriptOutcome {
+    pub(super) fn of(result: &Result<Reply, Refusal>, failed: bool) -> Self {
+        match result {
+            Ok(_) if failed => ScriptOutcome::Failed,
+            Ok(_) => ScriptOutcome::Replied,
+            Err(Refusal::ScriptStopped { cause, .. }) => ScriptOutcome::Stopped(*cause),
+            Err(_) => ScriptOutcome::Refused,
+        }
+    }
+}
+
+/// The refusal of a script that was killed or ran out of time.
+pub(super) fn interruption(reply: &Reply) -> Option<&Refusal> {
+    let Reply::Refused(refusal @ Refusal::ScriptStopped { cause, .. }) = reply else { return None };
+    matches!(cause, StopCause::Time | StopCause::Killed).then_some(refusal)
+}
 
 /// The state of one request while it runs.
-pub(super) struct ScriptRun<'a, S> {
-    overlay: &'a mut Overlay,
-    shell: &'a S,
+pub(super) struct ScriptRun<'a> {
+    keys: &'a mut dyn ScriptKeys,
+    shell: &'a dyn ScriptShell,
+    level: Level,
+    wall_ms: Option<u64>,
     settings: ScriptSettings,
     budget: RequestLimits,
     database: Database,
     /// The name and rights of the current script's user, if it has restrictions.
     user: Option<(Bytes, Rights)>,
-    /// The shell's clock, and the overlay's loaded bytes, at the start.
+    /// The shell's clock at the start, less `ScriptKeys::waited_us`.
     began_us: u64,
-    began_loaded_bytes: u64,
     calls: u32,
     /// Why the host ended the script.
     halt: Option<Refusal>,
-    pub(super) writes: Vec<Command>,
-    /// Encoded bytes of `writes` before compression.
-    pub(super) bytes: usize,
-    /// Bytes of large values that `writes` touch.
-    pub(super) work: usize,
     /// A script returned an error.
-    pub(super) failed: bool,
+    failed: bool,
     /// Published by the current script. Its reply carries them.
     messages: Vec<ChannelMessage>,
     /// Bytes of the messages of all scripts of the request.
     message_bytes: usize,
     reads: ScriptReads,
     /// A reply carries messages or the keys that were read.
-    pub(super) has_attached: bool,
+    has_attached: bool,
 }
 
-fn stopped(cause: StopCause, limit: usize) -> Refusal {
-    Refusal::ScriptStopped { cause, limit: limit as u64 }
-}
-
-impl<'a, S: ScriptShell> ScriptRun<'a, S> {
+impl<'a> ScriptRun<'a> {
     pub(super) fn new(
-        overlay: &'a mut Overlay,
-        shell: &'a S,
+        keys: &'a mut dyn ScriptKeys,
+        shell: &'a dyn ScriptShell,
+        ShardRules { level, budget, wall_ms }: ShardRules,
         settings: ScriptSettings,
         began_us: u64,
     ) -> Self {
         ScriptRun {
-            began_loaded_bytes: overlay.loaded_bytes,
-            budget: overlay.machine.budget_limits(),
-            settings: script_limits::within_shard(settings, &overlay.machine),
-            overlay,
+            keys,
             shell,
+            level,
+            wall_ms,
+            budget,
+            settings: within_shard(settings, budget),
             database: Database::ZERO,
             user: None,
             began_us,
             calls: 0,
             halt: None,
-            writes: Vec::new(),
-            bytes: 0,
-            work: 0,
             failed: false,
             messages: Vec::new(),
             message_bytes: 0,
@@ -111,23 +152,15 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         match command {
             Command::Transaction(transaction) => self.transaction(transaction, interpreter),
             Command::Script(script) => {
-                self.load_declared(&script.keys)?;
                 self.script(script, &script.source, interpreter, self.budget.reply_bytes)
             }
             _ => Err(stopped(StopCause::Fault, 0)),
         }
     }
 
-    /// Loads the keys that routed the request. If one is not served here, the sender must find its owner.
-    fn load_declared<'k>(
-        &mut self,
-        keys: impl IntoIterator<Item = &'k Bytes>,
-    ) -> Result<(), Refusal> {
-        let loaded = keys.into_iter().try_for_each(|key| self.overlay.load(self.shell, key));
-        loaded.map_err(|refusal| match refusal {
-            Refusal::SlotLocked => refusal,
-            _ => self.shell.with_machine(|shard| shard.not_owner()),
-        })
+    /// Whether a script returned an error, and whether the reply carries more than the log gets.
+    pub(super) fn into_flags(self) -> (bool, bool) {
+        (self.failed, self.has_attached)
     }
 
     fn transaction(
@@ -135,19 +168,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         transaction: &Transaction,
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Refusal> {
-        self.load_declared(transaction.keys())?;
-        for (watch, at) in transaction.watches.iter().zip(0..) {
-            if watch.since.is_some() && Overlay::changed_in_shard(self.shell, watch) {
-                let entry = self.overlay.machine.entry(&watch.key);
-                return Ok(Reply::Aborted {
-                    watch: at,
-                    current: entry.map(|entry| Version(entry.version)),
-                });
-            }
-        }
-        let _pins =
-            self.overlay.pin_values(self.shell, |pins| pins.add_watches(&transaction.watches))?;
-        if let Some(reply) = self.overlay.machine.check_transaction(transaction) {
+        if let Some(reply) = self.keys.check(transaction)? {
             return Ok(reply);
         }
         // Only the first step with a digest needs to have the text.
@@ -195,7 +216,10 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         let read_only = script.read_only;
         let invocation =
             Invocation { source, keys, args, read_only, memory_bytes_max, reply_bytes_max };
-        let result = interpreter.run(invocation, self);
+        let result = match script.is_command() {
+            true => self.call(&script.args, read_only).map_err(|Halted| Abort::Halted),
+            false => interpreter.run(invocation, self),
+        };
         // Whatever the interpreter says: the script cannot catch this.
         if let Some(refusal) = self.halt.take() {
             return Err(refusal);
@@ -222,93 +246,28 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         }
     }
 
-    /// Runs a checked step on the overlay, and keeps it for the log if it is a write that was not refused.
-    fn step(
-        &mut self,
-        mut step: TransactionStep,
-        reply_bytes: &mut usize,
-    ) -> Result<Reply, Refusal> {
-        step.keys().try_for_each(|key| self.load(key))?;
-        let _pins = self.overlay.pin_values(self.shell, |pins| pins.add_step(&step))?;
-        if let Some(call) = step.call_mut() {
-            let seed = fold(&[self.began_us, self.overlay.machine.extra_version()]) as u32;
-            call.origin = CallOrigin::Script { seed };
+    fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {
+        let reply = self.keys.step(step, reply_bytes)?;
+        if self.keys.was_slow() {
+            self.check_time()?;
         }
-        let TransactionStep::Write(command) = &mut step else {
-            // Only the leader runs a read, within the script's time.
-            self.overlay.machine.budget.request_work = 0;
-            let reply = self.overlay.machine.script_step(&step, 0, reply_bytes)?;
-            if self.overlay.machine.budget.request_work > WORK_BYTES_PER_POLL {
-                self.check_time()?;
-            }
-            return Ok(reply);
-        };
-        let plain_bytes = command.encoded_bytes();
-        self.settings.cache.compress(command);
-        let mut work = ApplyWork::default();
-        self.overlay.machine.add_work(command, &mut work);
-        self.work += work.bytes;
-        if self.work > self.budget.work_bytes {
-            return Err(stopped(StopCause::Work, self.budget.work_bytes));
-        }
-        command.keys().for_each(|key| self.overlay.before_write(key));
-        let version = self.overlay.machine.extra_version();
-        let machine = &mut self.overlay.machine;
-        let before = (machine.content_digest, machine.removals.digest());
-        machine.budget.request_work = self.work;
-        let reply = machine.script_step(&step, version, reply_bytes)?;
-        self.work = machine.budget.request_work;
-        let has_effect = match reply {
-            Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. } => false,
-            // A call that failed here must not get a second chance at apply.
-            _ if step.call().is_some() => {
-                before != (machine.content_digest, machine.removals.digest())
-            }
-            _ => true,
-        };
-        if let (TransactionStep::Write(command), true) = (step, has_effect) {
-            self.bytes += plain_bytes;
-            self.writes.push(command);
-        }
-        match (self.writes.len(), self.settings.limits.script_writes_max) {
-            (count, count_max) if count > count_max => Err(stopped(StopCause::Writes, count_max)),
-            _ if self.bytes > self.budget.request_bytes => {
-                Err(stopped(StopCause::WriteBytes, self.budget.request_bytes))
-            }
-            _ => Ok(reply),
-        }
-    }
-
-    /// The keys that a script has used count as its memory.
-    fn load(&mut self, key: &Bytes) -> Result<(), Refusal> {
-        self.overlay.load(self.shell, key)?;
-        let bytes_max = self.settings.limits.script_memory_max;
-        match self.overlay.loaded_bytes - self.began_loaded_bytes > bytes_max as u64 {
-            true => Err(stopped(StopCause::Memory, bytes_max)),
-            false => Ok(()),
-        }
+        Ok(reply)
     }
 
     /// Prepares a script's step as the service prepares a client's, and runs it.
     fn planned_step(
         &mut self,
         mut step: TransactionStep,
-        value_bytes: &mut usize,
     ) -> Result<Result<ShardAnswer, Error>, Refusal> {
         if let Err(error) = self.prepare(&mut step) {
             return Ok(Err(error));
         }
-        let reply = self.step(step, &mut 0)?;
-        *value_bytes += reply.payload_bytes();
-        if *value_bytes > self.settings.limits.script_memory_max {
-            return Err(stopped(StopCause::Memory, self.settings.limits.script_memory_max));
-        }
-        Ok(ShardAnswer::from(reply).into_result())
+        result_within(self.step(step, &mut 0)?, &mut 0, self.settings.limits.script_memory_max)
     }
 
     fn prepare(&self, step: &mut TransactionStep) -> Result<(), Error> {
         let ScriptSettings { limits, cache } = &self.settings;
-        self.overlay.machine.level.allows(step.level())?;
+        self.level.allows(step.level())?;
         match step {
             TransactionStep::Write(command) => {
                 command.stamp(limits, cache);
@@ -323,12 +282,9 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         &mut self,
         Multi { steps, watches, .. }: Multi,
     ) -> Result<Result<Response, Error>, Refusal> {
-        let transaction = Transaction { watches, steps };
-        transaction.keys().try_for_each(|key| self.load(key))?;
-        let _pins =
-            self.overlay.pin_values(self.shell, |pins| pins.add_watches(&transaction.watches))?;
-        if let Some(reply) = self.overlay.machine.check_transaction(&transaction) {
-            let reply = self.overlay.machine.unless_too_large(reply)?;
+        let transaction = Transaction::new(watches, steps);
+        if let Some(reply) = self.keys.check(&transaction)? {
+            let reply = unless_too_large(reply, self.level)?;
             return Ok(ShardAnswer::Written(reply).into_result().map(Response::Shard));
         }
         Ok(Ok(Response::Multi(self.planned_steps(transaction.steps)?)))
@@ -336,10 +292,21 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
 
     fn planned_steps(
         &mut self,
-        steps: Vec<TransactionStep>,
+        mut steps: Vec<TransactionStep>,
     ) -> Result<Vec<Result<ShardAnswer, Error>>, Refusal> {
-        let mut value_bytes = 0;
-        steps.into_iter().map(|step| self.planned_step(step, &mut value_bytes)).collect()
+        let mut results = Vec::with_capacity(steps.len());
+        steps.retain_mut(|step| {
+            results.push(self.prepare(step).map(|()| ShardAnswer::Written(Reply::Done)));
+            matches!(results.last(), Some(Ok(_)))
+        });
+        let (mut value_bytes, bytes_max) = (0, self.settings.limits.script_memory_max);
+        let mut places = results.iter_mut().filter(|result| result.is_ok());
+        self.keys.steps(steps, &mut |reply| {
+            let place = places.next().expect("each prepared step has one reply");
+            *place = result_within(reply, &mut value_bytes, bytes_max)?;
+            Ok(())
+        })?;
+        Ok(results)
     }
 
     /// `redis.call`.
@@ -365,7 +332,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             _ if !row.writes => self.reads.add(row.keys_of(args)),
             _ => {}
         }
-        let (limits, now_ms) = (&self.settings.limits, self.wall_ms().unwrap_or(0));
+        let (limits, now_ms) = (&self.settings.limits, self.wall_ms.unwrap_or(0));
         let context = Context {
             limits,
             now_ms,
@@ -375,7 +342,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         let mut steps = Vec::new();
         let lowered = match row.plan(args, &context).unwrap_or_else(Plan::Reply) {
             // Most commands have one step, which needs no allocation.
-            Plan::Step { step, render } => return self.planned_step(step, &mut 0).map(render),
+            Plan::Step { step, render } => return self.planned_step(step).map(render),
             plan => plan.lower(&mut steps),
         };
         match lowered {
@@ -383,6 +350,13 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
             Lowered::Operation(Operation::Multi(multi), render) => self.atomic(multi).map(render),
             Lowered::Operation(Operation::Scan(request), render) => self.scan(row, request, render),
             Lowered::Operation(Operation::Size { .. }, render) => self.size(row, render),
+            Lowered::Operation(Operation::Flush { database, .. }, render) => {
+                Ok(if self.keys.flush(database)? {
+                    render(Ok(Reply::Done.into()))
+                } else {
+                    not_of_one_shard(row)
+                })
+            }
             Lowered::Procedure(Procedure::Keys { pattern, .. }) => self.keys(row, pattern),
             Lowered::Procedure(Procedure::RandomKey { .. }) => self.random_key(row),
             Lowered::Operation(..) | Lowered::Script(_) => Ok(not_of_one_shard(row)),
@@ -416,7 +390,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
                 }
                 Err(error) => error,
             },
-            (ServerCommand::Time, _) => match self.wall_ms() {
+            (ServerCommand::Time, _) => match self.wall_ms {
                 Some(now_ms) => RespValue::time(now_ms),
                 None => error_reply(&Reason::NoWallTime.into()),
             },
@@ -424,14 +398,9 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         }
     }
 
-    /// The wall time of the entry's stamp.
-    fn wall_ms(&self) -> Option<u64> {
-        let machine = &self.overlay.machine;
-        machine.log_time_ms.checked_add_signed(machine.wall_offset_ms?)
-    }
-
     fn check_time(&self) -> Result<(), Refusal> {
-        let ran_ms = self.shell.now_us().saturating_sub(self.began_us) / 1_000;
+        let ran_ms =
+            self.shell.now_us().saturating_sub(self.began_us + self.keys.waited_us()) / 1_000;
         let limit = millis(self.settings.limits.script_time_max);
         match ran_ms >= limit {
             true => Err(Refusal::ScriptStopped { cause: StopCause::Time, limit }),
@@ -448,7 +417,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
     }
 }
 
-impl<S: ScriptShell> ScriptHost for ScriptRun<'_, S> {
+impl ScriptHost for ScriptRun<'_> {
     fn call(&mut self, args: &[Bytes], read_only: bool) -> Result<RespValue, Halted> {
         self.calls += 1;
         if self.halt.is_some() || self.calls.is_multiple_of(CALLS_PER_POLL) {
@@ -477,6 +446,19 @@ impl<S: ScriptShell> ScriptHost for ScriptRun<'_, S> {
         }
         let result = self.check_time();
         self.halting(result)
+    }
+}
+
+/// The replies of one command count as the script's memory.
+fn result_within(
+    reply: Reply,
+    value_bytes: &mut usize,
+    bytes_max: usize,
+) -> Result<Result<ShardAnswer, Error>, Refusal> {
+    *value_bytes += reply.payload_bytes();
+    match *value_bytes > bytes_max {
+        true => Err(stopped(StopCause::Memory, bytes_max)),
+        false => Ok(ShardAnswer::from(reply).into_result()),
     }
 }
 

@@ -11,6 +11,7 @@ mod element_commands;
 mod feed;
 mod followed_feed;
 mod hash_pops;
+mod held_shards;
 mod large_keys;
 mod large_replies;
 mod layout;

@@ -39,7 +39,7 @@ impl Machine {
         let mut copy = Overlay::for_trial(self, keys);
         let verdict = match (run(&mut copy.machine), fit) {
             (Some(refusal), _) => Err(refusal),
-            (None, Fit::Uncertain) => self.protected_budget().charge(copy.changes()),
+            (None, Fit::Uncertain) => self.protected_budget().charge(copy.changes(), false),
             (None, Fit::Certain) => Ok(()),
         };
         let work = copy.machine.budget.entry_work - self.budget.entry_work;

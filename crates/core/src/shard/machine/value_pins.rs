@@ -41,7 +41,7 @@ impl<'a> ValuePins<'a> {
         ValuePins { machine, arriving, keys, parts: None, bytes, pins }
     }
 
-    fn add_key(&mut self, key: &[u8]) {
+    pub(super) fn add_key(&mut self, key: &[u8]) {
         if self.bytes >= PINNED_BYTES_MAX || self.keys.contains(key) {
             return;
         }
@@ -113,7 +113,7 @@ impl<'a> ValuePins<'a> {
             Command::Replicate(replicate) => self.add_update_part(replicate),
             // The effect of a new deadline carries the value.
             Command::Expire(_) if !self.machine.is_recording() => {}
-            Command::Fill(_) | Command::RestorePiece(_) => {}
+            Command::Fill(_) | Command::RestorePiece(_) | Command::PutValue(_) => {}
             _ => command.keys().for_each(|key| self.add_key(key)),
         }
     }

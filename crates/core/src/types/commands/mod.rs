@@ -24,6 +24,7 @@ mod locks;
 mod migration;
 mod operation_kind;
 mod put_back;
+mod put_value;
 mod restore_piece;
 mod scan;
 mod scripts;
@@ -50,6 +51,7 @@ pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
 pub use operation_kind::OperationKind;
 pub use put_back::{PopSource, PopStep, PutBack};
+pub use put_value::{PutValue, WholeValue};
 pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
@@ -281,6 +283,8 @@ commands! {
         PutBack(Box<PutBack>) = 50, Outcome;
         /// A step in the commit of a cross-shard batch.
         CrossShard(Box<BatchRecord>) = BATCH_TAG, Outcome;
+        /// Store the result of a command whose keys span shards.
+        PutValue(Box<PutValue>) = 56, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -339,6 +343,7 @@ impl Command {
             }
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
             Command::Call(call) => call_level(call),
+            Command::Script(script) if script.is_command() => Level::THREE,
             Command::Script(_)
             | Command::RestorePiece(_)
             | Command::ScriptResult(_)
@@ -357,7 +362,7 @@ impl Command {
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
-            Command::PutBack(_) | Command::CrossShard(_) => Level::THREE,
+            Command::PutBack(_) | Command::CrossShard(_) | Command::PutValue(_) => Level::THREE,
             Command::Flush(flush) => flush.target.level(),
             Command::Migrate(_)
             | Command::SetLimit(_)
@@ -390,6 +395,7 @@ impl Command {
             // It returns what a pop has freed, and no limit may refuse that.
             Command::PutBack(_) => false,
             Command::CrossShard(record) => record.body().is_some_and(|body| body.growth_bytes > 0),
+            Command::PutValue(put) => put.value != WholeValue::Absent,
             Command::Script(script) => !script.read_only,
             Command::Call(call) => call.effect.may_increase_size(),
             Command::Migrate(migrate) => {

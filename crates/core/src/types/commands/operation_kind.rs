@@ -62,14 +62,15 @@ kinds! {
     Replicate = "replicate",
     PutBack = "put_back",
     CrossShard = "cross_shard",
+    PutValue = "put_value",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, CrossShard, Migrate, PutBack, RaiseVersions, RecordFeed, Replicate,
-            ScriptResult, SetEviction, SetLevel, SetLimit, SetRole, Tick,
+            Acknowledge, CrossShard, Migrate, PutBack, PutValue, RaiseVersions, RecordFeed,
+            Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole, Tick,
         };
         !matches!(
             self,
@@ -81,6 +82,7 @@ impl OperationKind {
                 | ScriptResult
                 | Acknowledge
                 | PutBack
+                | PutValue
                 | CrossShard
                 | RecordFeed
                 | SetRole

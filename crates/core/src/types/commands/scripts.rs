@@ -44,11 +44,20 @@ pub struct Script {
     pub read_only: bool,
     /// Its reply names the keys that it has read. Level 3.
     pub reports_reads: bool,
+    /// Its node sends it to the coordinator after `ForeignKey`, so it may list and flush the keys of all shards. Level 3.
+    pub may_span: bool,
     pub settings: ScriptSettings,
     /// `None` if the script may call everything.
     pub user: Option<ScriptUser>,
     /// Logical bytes that it added in an earlier run at this leader, if more than expected; else 0. Not encoded.
     pub growth: u64,
+}
+
+impl Script {
+    /// Whether `args` are one command, which runs without an interpreter. Level 3.
+    pub fn is_command(&self) -> bool {
+        self.source.sha == ScriptSha::COMMAND
+    }
 }
 
 /// The user who runs a script, as the node that took the request knew it.
@@ -67,7 +76,7 @@ pub struct ScriptSettings {
 }
 
 impl ScriptSettings {
-    fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         let limits = &self.limits;
         for size in
             [limits.key_max, limits.value_max, limits.script_memory_max, limits.script_writes_max]
@@ -84,7 +93,7 @@ impl ScriptSettings {
         }
     }
 
-    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+    pub(crate) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         const WHAT: &str = "settings of a script";
         let duration = |input: &mut Bytes| get_varint(input, WHAT).map(Duration::from_millis);
         let limits = Limits {
@@ -160,7 +169,11 @@ impl CommandBody for Script {
         out.put_u8(self.is_keyless.into());
         put_varint(out, self.key_count as u64);
         out.put_u8(self.database.number());
-        out.put_u8(u8::from(self.read_only) | u8::from(self.reports_reads) << 1);
+        out.put_u8(
+            u8::from(self.read_only)
+                | u8::from(self.reports_reads) << 1
+                | u8::from(self.may_span) << 2,
+        );
         self.settings.encode(out);
         out.put_u8(self.user.is_some().into());
         if let Some(user) = &self.user {
@@ -178,7 +191,7 @@ impl CommandBody for Script {
         let is_keyless = get_bool(input, WHAT)?;
         let key_count = get_count(input, WHAT, args.len())?;
         let database = Database::new(get_u8(input, WHAT)?).ok_or_else(malformed)?;
-        let flags @ 0..4 = get_u8(input, WHAT)? else { return Err(malformed()) };
+        let flags @ 0..8 = get_u8(input, WHAT)? else { return Err(malformed()) };
         Ok(Script {
             source: ScriptSource { sha: ScriptSha(sha), text },
             keys,
@@ -188,6 +201,7 @@ impl CommandBody for Script {
             database,
             read_only: flags & 1 != 0,
             reports_reads: flags & 2 != 0,
+            may_span: flags & 4 != 0,
             settings: ScriptSettings::decode(input)?,
             user: match get_bool(input, WHAT)? {
                 true => Some(ScriptUser {

@@ -95,7 +95,7 @@ impl Watch {
         limits.check_condition(&self.condition, self.payload_bytes())
     }
 
-    fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         put_key(out, &self.key);
         match (&self.condition, self.since) {
             (Condition::IfAbsent, None) => out.put_u8(0),
@@ -114,7 +114,7 @@ impl Watch {
         }
     }
 
-    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+    pub(crate) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let key = get_key(input)?;
         Ok(match get_u8(input, "watch")? {
             0 => Watch::of(key, None),
@@ -226,7 +226,7 @@ impl TransactionStep {
         }
     }
 
-    fn encode(&self, out: &mut BytesMut) {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
         assert!(self.key().is_some(), "a step is about one key");
         match self {
             TransactionStep::Write(command) => {
@@ -240,7 +240,7 @@ impl TransactionStep {
         }
     }
 
-    fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+    pub(crate) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let step = match get_u8(input, "step")? {
             1 => TransactionStep::Write(decode_unnested(input)?),
             2 => TransactionStep::Read(Query::decode(input)?),

@@ -45,11 +45,11 @@ impl Machine {
             version,
         });
         let entry = entry.with_shape(Shape::Lock);
-        if self.exceeded_lock_limit(lock, entry.view().bytes()).is_some() {
+        if self.exceeded_lock_limit(lock, (1, entry.view().bytes())).is_some() {
             // Some locks may have expired.
             self.reap(LOCKS_REAPED);
         }
-        if let Some(limit) = self.exceeded_lock_limit(lock, entry.view().bytes()) {
+        if let Some(limit) = self.exceeded_lock_limit(lock, (1, entry.view().bytes())) {
             return Reply::Refused(Refusal::Locks { limit });
         }
         if let Some(refusal) = self.too_large(&lock.key, lock.owner.len()) {
@@ -62,14 +62,18 @@ impl Machine {
         }
     }
 
-    /// The limit that one more lock of `added` bytes would exceed, if any.
-    fn exceeded_lock_limit(&self, lock: &Lock, added: u64) -> Option<u64> {
+    /// The limit that `count` more locks with `added` bytes would exceed, if any.
+    pub(in crate::shard::machine) fn exceeded_lock_limit(
+        &self,
+        lock: &Lock,
+        (count, added): (usize, u64),
+    ) -> Option<u64> {
         if self.batches.is_committing {
             return None;
         }
         let (locks, bytes) = self.keyspace.locks();
         let bytes_max = self.memory_bytes_max() / LOCKS_BYTES_SHARE;
-        if locks >= lock.locks_max as usize {
+        if locks + count > lock.locks_max as usize {
             return Some(lock.locks_max.into());
         }
         (bytes + added > bytes_max).then_some(bytes_max)

@@ -11,6 +11,7 @@ mod keys;
 mod locks;
 mod migration;
 mod put_back;
+mod put_value;
 mod restore_piece;
 mod roles;
 mod slot_copies;
@@ -66,6 +67,7 @@ impl Machine {
             }
             Command::Acknowledge(acknowledge) => self.acknowledge(acknowledge),
             Command::PutBack(put_back) => self.put_back(put_back),
+            Command::PutValue(put) => self.put_value(put, version),
             Command::RecordFeed(record) => self.record_feed(*record),
             Command::SetRole(role) => self.set_role(role, version),
             Command::Replicate(replicate) => self.replicate(replicate),
@@ -100,6 +102,7 @@ impl Machine {
                 self.work_of_copy(copy, work);
                 self.add_put(&copy.key, 0, &copy.condition, work);
             }
+            Command::PutValue(put) => work.touch(put_value::WORK_PER_BYTE * put.value.bytes()),
             Command::Fill(fill) => self.work_of_fill(fill, work),
             Command::Transaction(transaction) => self.add_steps(transaction, work),
             Command::Call(call) => self.work_of_call(call, work),

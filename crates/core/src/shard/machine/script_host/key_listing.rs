@@ -1,4 +1,4 @@
-//! `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE` in a script. They work if no other shard can hold a match.
+//! `KEYS`, `SCAN`, `RANDOMKEY` and `DBSIZE` in a script. They need every shard that can hold a match.
 
 use std::ops::RangeInclusive;
 
@@ -10,17 +10,16 @@ use crate::redis::plan::RenderOperation;
 use crate::redis::row::Row;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{logical_bytes, slot_position, slot_position_last};
-use crate::shard::machine::{Machine, ScriptShell};
 use crate::types::commands::StopCause;
 use crate::types::limits::SCAN_KEYS_MAX;
 use crate::types::request::{Response, ScanRequest};
 use crate::types::slot::{hash_tag, slot_of};
-use crate::types::{Refusal, RespValue, Scan, SlotSet};
+use crate::types::{Keys, Refusal, RespValue, Scan, SlotSet};
 
 /// Keys among which `RANDOMKEY` chooses. A single one would come up as often as the gap before it is wide.
 const RANDOM_AMONG: u32 = 16;
 
-impl<S: ScriptShell> ScriptRun<'_, S> {
+impl ScriptRun<'_> {
     pub(super) fn keys(&mut self, row: &Row, pattern: Option<Bytes>) -> Result<RespValue, Refusal> {
         let Some(mut scan) = self.whole_scan(pattern)? else { return Ok(spans_shards(row)) };
         let (mut found, mut bytes) = (Vec::new(), 0);
@@ -82,11 +81,11 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
         row: &Row,
         render: RenderOperation,
     ) -> Result<RespValue, Refusal> {
-        if !self.shell.with_machine(is_alone) {
+        if !self.keys.use_all_slots()? {
             return Ok(spans_shards(row));
         }
         self.check_time()?;
-        Ok(render(Ok(Response::Size(self.overlay.size(self.shell, self.database)))))
+        Ok(render(Ok(Response::Size(self.keys.size(self.database)?))))
     }
 
     fn whole_scan(&mut self, pattern: Option<Bytes>) -> Result<Option<Scan>, Refusal> {
@@ -108,31 +107,21 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
     ) -> Result<Option<RangeInclusive<u32>>, Refusal> {
         if let Some(prefix) = pattern.and_then(tagged_prefix) {
             let key = self.database.stored_key(prefix);
-            self.load(&key)?;
+            self.keys.use_slot_of(&key)?;
             return Ok(Some(slot_position(slot_of(&key))..=slot_position_last(slot_of(&key))));
         }
-        // A follower lists no slot that it is copying.
-        self.shell.with_machine(|shard| match is_alone(shard) {
-            true if shard.has_incomplete(shard.ownership.owned()) => Err(shard.not_owner()),
-            true if shard.prepared().is_some() => Err(Refusal::SlotLocked),
-            true => Ok(Some(0..=u32::MAX)),
-            false => Ok(None),
-        })
+        Ok(self.keys.use_all_slots()?.then_some(0..=u32::MAX))
     }
 
     /// The keys of one page that the user may read, and where the next page begins.
-    fn page(&self, scan: &Scan) -> Result<(Vec<Bytes>, Option<u32>), Refusal> {
+    fn page(&mut self, scan: &Scan) -> Result<(Vec<Bytes>, Option<u32>), Refusal> {
         self.check_time()?;
-        let (mut keys, next) = self.overlay.scan(self.shell, scan);
+        let Keys { mut keys, next, .. } = self.keys.scan(scan)?;
         if let Some((_, rights)) = &self.user {
             keys.retain(|key| rights.has_key(key, Access::READ));
         }
         Ok((keys, next))
     }
-}
-
-fn is_alone(shard: &Machine) -> bool {
-    shard.ownership.owned().contains_all(&SlotSet::all())
 }
 
 fn spans_shards(row: &Row) -> RespValue {

@@ -4,70 +4,12 @@
 use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
-use crate::redis::TOO_LONG;
-use crate::shard::machine::step_runner::AtLimit;
-use crate::shard::machine::{Machine, ScriptShell};
-use crate::types::commands::{ScriptSettings, StopCause};
+use crate::redis::{TOO_LONG, is_too_long_for_redis};
+use crate::types::commands::StopCause;
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::{Level, Refusal, Reply, RequestLimits, RespValue, TransactionStep};
+use crate::types::{Level, Refusal, RespValue};
 
-/// Fits the settings of the node that took the request to the shard, whose level may still be lower.
-pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> ScriptSettings {
-    // This setting does not travel with a script.
-    settings.limits.request_max = RequestLimits::CEILING.request_bytes;
-    settings.limits = settings.limits.within(overlay.budget_limits());
-    settings
-}
-
-/// Whether Redis gives the same error, so that a script may expect it. A bit offset past its limit has another error.
-fn is_too_long_for_redis(args: &[Bytes]) -> bool {
-    const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
-    let [name, _, offset, value] = args else { return false };
-    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<u64>().ok());
-    name.eq_ignore_ascii_case(b"setrange")
-        && offset.is_some_and(|offset| {
-            offset.saturating_add(value.len() as u64) > REDIS_STRING_BYTES_MAX
-        })
-}
-
-impl Machine {
-    /// As `step`, on the overlay of scripts.
-    ///
-    /// # Errors
-    /// The script must end.
-    pub(super) fn script_step(
-        &mut self,
-        step: &TransactionStep,
-        version: u64,
-        reply_bytes: &mut usize,
-    ) -> Result<Reply, Refusal> {
-        let limits = self.budget_limits();
-        match self.step(step, version, reply_bytes) {
-            Reply::Refused(refusal) if AtLimit::Refuse.stops_at(0, step, &refusal) => {
-                Err(match refusal {
-                    Refusal::TooMuchWork { .. } => stopped(StopCause::Work, limits.work_bytes),
-                    Refusal::ReplyTooLarge { .. } => {
-                        stopped(StopCause::ReplySize, limits.reply_bytes)
-                    }
-                    other => other,
-                })
-            }
-            reply => self.unless_too_large(reply),
-        }
-    }
-
-    /// At level 2, a string that is too long is an error of its command.
-    pub(super) fn unless_too_large(&self, reply: Reply) -> Result<Reply, Refusal> {
-        match reply {
-            Reply::Refused(refusal @ Refusal::TooLarge { .. }) if self.level >= Level::THREE => {
-                Err(refusal)
-            }
-            reply => Ok(reply),
-        }
-    }
-}
-
-impl<S: ScriptShell> ScriptRun<'_, S> {
+impl ScriptRun<'_> {
     /// From level 3 on, ends the script if an edit would have made a string too long.
     pub(super) fn unless_too_long(
         &self,
@@ -75,10 +17,7 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
         reply: RespValue,
     ) -> Result<RespValue, Refusal> {
         let is_too_long = matches!(&reply, RespValue::Error(text) if text.starts_with(TOO_LONG));
-        match is_too_long
-            && !is_too_long_for_redis(args)
-            && self.overlay.machine.level >= Level::THREE
-        {
+        match is_too_long && !is_too_long_for_redis(args) && self.level >= Level::THREE {
             true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
             false => Ok(reply),
         }
@@ -86,7 +25,7 @@ impl<S: ScriptShell> ScriptRun<'_, S> {
 
     /// From level 3 on, ends the script before the command's own check would give it an error.
     pub(super) fn check_argument_sizes(&self, args: &[Bytes]) -> Result<(), Refusal> {
-        if self.overlay.machine.level < Level::THREE {
+        if self.level < Level::THREE {
             return Ok(());
         }
         let value_max = self.settings.limits.value_max;

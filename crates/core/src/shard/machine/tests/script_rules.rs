@@ -10,7 +10,7 @@ use crate::redis::plan::Plan;
 use crate::redis::scripts::ScriptPlan;
 use crate::redis::tests::plan_of;
 use crate::shard::machine::commands::tests::{WALL_MS, get, machine, put, run, set, version};
-use crate::shard::machine::{Machine, ScriptBatch, ScriptOutcome, ScriptShell};
+use crate::shard::machine::{Machine, ScriptBatch, ScriptOutcome, ScriptShell, ShardSource};
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::commands::{ScriptUser, StopCause};
@@ -19,7 +19,7 @@ use crate::types::slot::slot_of;
 use crate::types::*;
 
 /// A script is commands with `;` between them, and replies with all their replies. `LOOP` never ends.
-struct Commands;
+pub(super) struct Commands;
 
 impl Interpreter for Commands {
     fn run(
@@ -42,11 +42,13 @@ impl Interpreter for Commands {
 /// Its clock advances by 10 microseconds at each reading.
 struct TestShell<'a>(&'a Machine, Cell<u64>);
 
-impl ScriptShell for TestShell<'_> {
+impl ShardSource for TestShell<'_> {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         read(self.0)
     }
+}
 
+impl ScriptShell for TestShell<'_> {
     fn now_us(&self) -> u64 {
         self.1.replace(self.1.get() + 10)
     }

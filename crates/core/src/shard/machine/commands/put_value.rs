@@ -1,0 +1,70 @@
+//! `PutValue`: stores a value that was computed from keys of several shards.
+
+use bytes::Bytes;
+
+use crate::collection::{Large, validate_small};
+use crate::redis::cause::Cause;
+use crate::shard::keyspace::{Entry, EntryParts, Shape};
+use crate::shard::machine::Machine;
+use crate::types::commands::{PutValue, WholeValue};
+use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::{Condition, Refusal, Reply, ValueKind, Version};
+
+/// Building a tree costs as much as copying its pages this many times.
+pub(super) const WORK_PER_BYTE: usize = 8;
+
+impl Machine {
+    pub(super) fn put_value(&mut self, put: &PutValue, version: u64) -> Reply {
+        if let Some(refusal) = self.check_key(&put.key) {
+            return Reply::Refused(refusal);
+        }
+        let found = self.find_alive(&put.key);
+        let entry = self.entry_of(&put.key, &put.value, self.deadline_after(put.ttl_ms), version);
+        let is_malformed = entry.is_none() && put.value != WholeValue::Absent;
+        if is_malformed || self.wrong_kind_for(found, &Condition::Always) {
+            return Reply::Refused(Refusal::WrongKind);
+        }
+        self.feed_cause(Cause::from_tag(put.cause).unwrap_or_default());
+        let Some(entry) = entry.filter(|entry| entry.deadline_ms > self.log_time_ms) else {
+            self.note_removal(&put.key, version);
+            found.into_iter().for_each(|id| self.remove(id));
+            return Reply::Done;
+        };
+        self.popped.remove(&put.key);
+        self.evicting_others_after(Some(&put.key[..]), |machine| machine.put(found, &entry.view()));
+        Reply::Set { version: Version(version), created: found.is_none() }
+    }
+
+    /// `None` if the value is absent or malformed.
+    pub(in crate::shard::machine) fn entry_of(
+        &self,
+        key: &[u8],
+        value: &WholeValue,
+        deadline_ms: u64,
+        version: u64,
+    ) -> Option<Entry> {
+        let flat = |value: &[u8], kind| {
+            self.keyspace.make(EntryParts { key, value, kind, deadline_ms, version })
+        };
+        match value {
+            WholeValue::Absent => None,
+            WholeValue::String(value) => {
+                (value.plain_len() <= VALUE_BYTES_MAX).then(|| flat(&value.data, value.kind))
+            }
+            WholeValue::Packed(packed) => {
+                validate_small(packed).ok()?;
+                Some(flat(packed, ValueKind::Bytes).with_shape(Shape::Collection))
+            }
+            WholeValue::Pages(pages) => {
+                let seed = self.keyspace.seed();
+                Some(Entry::of_tree(seed, key, tree_of(pages, seed)?, deadline_ms, version))
+            }
+        }
+    }
+}
+
+fn tree_of(pages: &[Bytes], seed: u64) -> Option<Large> {
+    let mut tree = Large::for_page(pages.first()?, seed).ok()?;
+    let is_complete = pages.iter().try_fold(false, |_, page| tree.absorb(page)).ok()?;
+    (is_complete && tree.view().is_storable()).then_some(tree)
+}

@@ -1,0 +1,321 @@
+//! Runs the requests of a batch in order, and collects what each shard must prepare.
+//!
+//! Every reply waits for the commit, even a refusal: only the commit proves that the overlays showed the current state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::held_keys::HeldKeys;
+use super::overlay_links::{HeldShards, OverlayLinks, RequestUse};
+use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
+use crate::redis::pops::is_revocable;
+use crate::redis::pubsub::without_messages;
+use crate::shard::keyspace::logical_bytes;
+use crate::shard::machine::call_budget::limit_error;
+use crate::shard::machine::protected_keys::declared_keys;
+use crate::shard::machine::script_batch::expected_growth;
+use crate::shard::machine::script_host::{ScriptOutcome, ScriptRun, interruption};
+use crate::shard::machine::script_keys::{ScriptKeys, ShardRules};
+use crate::shard::session::Slots;
+use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::commands::{AnchoredReply, TransactionMode};
+use crate::types::limits::SCRIPT_BUSY_MS;
+use crate::types::script::Interpreter;
+use crate::types::slot::slot_of;
+use crate::types::{
+    CallEffect, Command, Database, FlushTarget, Origin, PackedResp, Refusal, Reply, ShardId, Slot,
+    TransactionStep, Write,
+};
+
+/// The slot that remembers a request's reply.
+pub fn anchor(command: &Command) -> Slot {
+    declared_keys(command).next().map_or(Slot(0), |key| slot_of(key))
+}
+
+/// Whether a request is known to list or flush keys before it runs.
+pub fn needs_all_shards(command: &Command) -> bool {
+    matches!(command, Command::Flush(_))
+        || command.scripts().any(|script| script.is_command() && script.is_keyless)
+}
+
+/// A transaction, a script, a command with keys, or a flush of all slots.
+#[derive(Clone, Debug)]
+pub struct CrossRequest {
+    pub write: Write,
+    /// From `CrossOutcome::NeedsQuota`; else 0.
+    pub growth: u64,
+    /// Its first attempt may be older than a loss of its anchor, so it must not run.
+    pub may_predate_loss: bool,
+}
+
+impl CrossRequest {
+    /// Logical bytes that it is expected to add to one shard, at most.
+    pub fn expected_growth(&self) -> u64 {
+        let of_write = |command: &Command| match command {
+            Command::Script(script) => expected_growth(script),
+            _ if command.may_increase_size() => logical_bytes(command.encoded_bytes()),
+            _ => 0,
+        };
+        self.growth.max(match &self.write.command {
+            Command::Transaction(all) => {
+                all.steps.iter().filter_map(TransactionStep::write).map(of_write).sum()
+            }
+            command => of_write(command),
+        })
+    }
+}
+
+/// All but `Replied` have no effect, and the request is queued again.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum CrossOutcome {
+    /// Valid once all participants have committed. It carries the messages of scripts.
+    Replied(Reply),
+    /// The batch was full, or has the same request id already.
+    NotRun,
+    /// A slot is fenced, or the routing is outdated.
+    NotOwner,
+    Silent(ShardId),
+    /// It adds this many logical bytes to a shard that would have to evict.
+    NeedsQuota(u64),
+}
+
+#[derive(Clone, Debug)]
+pub struct CrossBatch {
+    pub requests: Vec<CrossRequest>,
+    /// The shell's clock before the first hold was sent.
+    pub closed_us: u64,
+}
+
+/// What `CrossBatch::run` gives.
+#[derive(Clone, Debug, Default)]
+pub struct CrossRun {
+    /// One for each request.
+    pub outcomes: Vec<CrossOutcome>,
+    /// The participants.
+    pub shards: BTreeMap<ShardId, ShardEffects>,
+    /// Counts the earlier runs.
+    number: u64,
+}
+
+impl CrossBatch {
+    /// Runs requests until a shard's entry is full, or for `SCRIPT_BUSY_MS`. The run replaces an `earlier` one under the
+    /// same holds. A script that was killed there, or ran out of time, stays stopped.
+    pub fn run(
+        &self,
+        earlier: Option<&CrossRun>,
+        shell: &dyn HeldShards,
+        interpreter: &mut dyn Interpreter,
+    ) -> CrossRun {
+        let number = earlier.map_or(0, |earlier| earlier.number + 1);
+        let mut run = CrossRun { number, ..CrossRun::default() };
+        let mut links = OverlayLinks::new(shell, number, self.closed_us);
+        let (mut ids, began_us) = (BTreeSet::new(), shell.now_us());
+        for (at, request) in self.requests.iter().enumerate() {
+            let id = request.write.request_id;
+            if links.is_full || id.is_some_and(|key| !ids.insert((key.origin, key.id, key.part))) {
+                run.outcomes.push(CrossOutcome::NotRun);
+                continue;
+            }
+            let stop = match earlier.and_then(|earlier| earlier.outcomes.get(at)) {
+                Some(CrossOutcome::Replied(reply)) => interruption(reply),
+                _ => None,
+            };
+            let script = request.write.command.scripts().next().map(|script| script.settings);
+            let checks_edits = script.is_some()
+                || matches!(&request.write.command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
+            links.current =
+                RequestUse { script, checks_edits, seed: shell.now_us(), ..RequestUse::default() };
+            let mut turn = RequestTurn {
+                links: &mut links,
+                shards: &mut run.shards,
+                request,
+                anchors: BTreeMap::new(),
+            };
+            let result = turn.run(stop, interpreter);
+            links.end_request(result.is_ok());
+            run.outcomes.push(match result {
+                Ok(reply) => CrossOutcome::Replied(reply),
+                Err(refusal) => postponed(&links, &refusal).unwrap_or(CrossOutcome::NotOwner),
+            });
+            let ran_us = shell.now_us().saturating_sub(began_us + links.waited_us);
+            links.is_full |= ran_us >= SCRIPT_BUSY_MS * 1_000;
+        }
+        run
+    }
+}
+
+/// `None` if the refusal is the request's reply.
+fn postponed(links: &OverlayLinks<'_>, refusal: &Refusal) -> Option<CrossOutcome> {
+    match (links.current.silent, refusal) {
+        (Some(shard), _) => Some(CrossOutcome::Silent(shard)),
+        (_, Refusal::RunAgain { growth: growth @ 1.. }) => Some(CrossOutcome::NeedsQuota(*growth)),
+        (_, Refusal::NotOwner { .. } | Refusal::ForeignKey { .. } | Refusal::RunAgain { .. }) => {
+            Some(CrossOutcome::NotOwner)
+        }
+        _ => None,
+    }
+}
+
+/// One request on the overlays.
+struct RequestTurn<'a, 'b> {
+    links: &'a mut OverlayLinks<'b>,
+    shards: &'a mut BTreeMap<ShardId, ShardEffects>,
+    request: &'a CrossRequest,
+    /// Where the reply is remembered. It is still empty here.
+    anchors: BTreeMap<ShardId, AnchoredReply>,
+}
+
+impl RequestTurn<'_, '_> {
+    fn run(
+        &mut self,
+        stop: Option<&Refusal>,
+        interpreter: &mut dyn Interpreter,
+    ) -> Result<Reply, Refusal> {
+        let (rules, remembered) = self.open()?;
+        let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
+        if let Some(reply) = remembered.or(lost) {
+            return self.repeat(reply);
+        }
+        let result = match (stop, self.links.current.script.is_some()) {
+            (Some(refusal), _) => Err(refusal.clone()),
+            (None, true) => self.run_scripts(rules, interpreter),
+            (None, false) => {
+                self.run_steps(rules).and_then(|reply| self.admit(Some(&reply)).map(|()| reply))
+            }
+        };
+        let refusal = match result {
+            Err(refusal) if postponed(self.links, &refusal).is_none() => refusal,
+            result => return result,
+        };
+        self.links.end_request(false);
+        self.links.current.has_popped = false;
+        let reply = match &self.request.write.command {
+            // As at apply.
+            Command::Call(call)
+                if refusal.is_over_budget() && call.effect != CallEffect::Strings =>
+            {
+                Reply::Resp(PackedResp::new(&limit_error(refusal, rules.level)))
+            }
+            _ => Reply::Refused(refusal),
+        };
+        self.admit(Some(&reply)).map(|()| reply)
+    }
+
+    /// Uses the anchor, and looks the request id up. A pop is put back key by key, so each of its shards is an anchor.
+    fn open(&mut self) -> Result<(ShardRules, Option<Reply>), Refusal> {
+        let Write { request_id, command } = &self.request.write;
+        let first = anchor(command);
+        let first_shard = self.links.use_slot(first)?;
+        let mut anchors = BTreeMap::from([(first_shard, first)]);
+        if request_id.is_some_and(|id| id.origin == Origin::Node) && is_revocable(command) {
+            for slot in declared_keys(command).map(|key| slot_of(key)) {
+                anchors.entry(self.links.use_slot(slot)?).or_insert(slot);
+            }
+        }
+        let (slots, mut tasks) = (Slots::of(command), Vec::new());
+        for (shard, anchor) in anchors {
+            let slots = slots.as_slice().to_vec();
+            let id = request_id.map(|id| AnchoredReply {
+                id,
+                anchor,
+                slots,
+                is_pop: false,
+                reply: Reply::Done,
+            });
+            self.anchors.extend(id.clone().map(|id| (shard, id)));
+            tasks.push((shard, OverlayTask::Open { slot: anchor, id: id.map(Box::new) }));
+        }
+        let (mut first_rules, mut known) = (None, Vec::new());
+        for (shard, result) in self.links.ask(tasks)? {
+            let TaskResult::Opened { rules, remembered } = result else { return Err(BROKEN) };
+            first_rules = first_rules.or((shard == first_shard).then_some(rules));
+            known.extend(remembered);
+        }
+        // A shard that has forgotten the reply may have put its elements back.
+        let reply = known.into_iter().max_by_key(|reply| matches!(reply, Reply::Refused(_)));
+        Ok((first_rules.ok_or(BROKEN)?, reply))
+    }
+
+    /// INV-9: a commit with the shards of the first run proves that they have all finished it.
+    fn repeat(&mut self, mut remembered: Reply) -> Result<Reply, Refusal> {
+        if let Reply::Spanning { shards, reply } = remembered {
+            for shard in self.links.shell.all_shards() {
+                if shards.contains(shard) && !is_disabled(Safeguard::RememberedShards) {
+                    self.links.current.slots.entry(shard).or_default();
+                }
+            }
+            remembered = *reply;
+        }
+        self.admit(None).map(|()| remembered)
+    }
+
+    fn run_steps(&mut self, rules: ShardRules) -> Result<Reply, Refusal> {
+        let mut keys = HeldKeys { links: self.links, budget: rules.budget };
+        match &self.request.write.command {
+            Command::Transaction(transaction) => match keys.check(transaction)? {
+                Some(reply) => Ok(reply),
+                None => keys.run_all(transaction.steps.clone(), &mut 0).map(Reply::Transaction),
+            },
+            Command::Flush(flush) => {
+                let database = match flush.target {
+                    FlushTarget::All => None,
+                    FlushTarget::Database(database) => Some(database),
+                    FlushTarget::Unspecified => Some(Database::ZERO),
+                };
+                keys.flush(database).map(|_| Reply::Done)
+            }
+            command => keys.step(TransactionStep::Write(command.clone()), &mut 0),
+        }
+    }
+
+    fn run_scripts(
+        &mut self,
+        rules: ShardRules,
+        interpreter: &mut dyn Interpreter,
+    ) -> Result<Reply, Refusal> {
+        let (shell, settings) = (self.links.shell, self.links.current.script.unwrap_or_default());
+        let began_us = shell.now_us().saturating_sub(self.links.waited_us);
+        let mut keys = HeldKeys { links: self.links, budget: rules.budget };
+        let mut run = ScriptRun::new(&mut keys, shell, rules, settings, began_us);
+        let result = run.command(&self.request.write.command, interpreter);
+        let (failed, has_attached) = run.into_flags();
+        let result = result.and_then(|reply| {
+            let logged = has_attached.then(|| without_messages(&reply));
+            self.admit(Some(logged.as_ref().unwrap_or(&reply))).map(|()| reply)
+        });
+        let ran_us = shell.now_us().saturating_sub(began_us + self.links.waited_us);
+        shell.on_finished(ScriptOutcome::of(&result, failed), ran_us);
+        result
+    }
+
+    /// Adds the request to the batch if all its shards admit it.
+    fn admit(&mut self, reply: Option<&Reply>) -> Result<(), Refusal> {
+        let reply =
+            reply.filter(|reply| !matches!(reply, Reply::Refused(why) if why.is_transient()));
+        let is_pop = self.links.current.has_popped;
+        let expected_growth =
+            if self.request.growth > 0 { u64::MAX } else { self.request.expected_growth() };
+        let task = |shard: &ShardId| {
+            let reply = self.anchors.get(shard).zip(reply).map(|(anchor, reply)| {
+                Box::new(AnchoredReply { is_pop, reply: reply.clone(), ..anchor.clone() })
+            });
+            (*shard, OverlayTask::Admit { reply, expected_growth, drains: is_pop })
+        };
+        let tasks = self.links.current.slots.keys().map(task).collect();
+        let mut admitted = Vec::new();
+        for (shard, result) in self.links.ask(tasks)? {
+            let TaskResult::Admitted { effects, is_full } = result else { return Err(BROKEN) };
+            self.links.is_full |= is_full;
+            admitted.push((shard, *effects));
+        }
+        for (shard, ShardEffects { mut body, touches }) in admitted {
+            let all = self.shards.entry(shard).or_default();
+            all.touches.extend(touches);
+            all.body.requests.append(&mut body.requests);
+            all.body.slots.insert_all(&self.links.current.slots[&shard]);
+            std::mem::swap(&mut body.requests, &mut all.body.requests);
+            std::mem::swap(&mut body.slots, &mut all.body.slots);
+            all.body = body;
+        }
+        Ok(())
+    }
+}

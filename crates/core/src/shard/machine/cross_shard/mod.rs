@@ -1,0 +1,27 @@
+//! Runs requests over several shards (INV-9). Nothing here changes replicated state.
+//!
+//! ```text
+//! batch_runner    the coordinator runs a batch, request by request
+//! held_keys       routes the steps of a request to their shards
+//! spanning_step   one step with keys of several shards
+//! overlay_links   the coordinator's exchanges with the overlays
+//! overlay_message, overlay_codec   the same messages for a local overlay and a remote one
+//! held_overlay    the overlay of one held shard
+//! operand         a value on its way to another shard
+//! ```
+
+mod batch_runner;
+mod held_keys;
+mod held_overlay;
+mod operand;
+mod overlay_codec;
+mod overlay_links;
+mod overlay_message;
+mod spanning_step;
+
+pub use batch_runner::{
+    CrossBatch, CrossOutcome, CrossRequest, CrossRun, anchor, needs_all_shards,
+};
+pub use held_overlay::HeldOverlay;
+pub use overlay_links::HeldShards;
+pub use overlay_message::{OverlayAnswer, OverlayRequest, ShardEffects};

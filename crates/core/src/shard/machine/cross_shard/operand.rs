@@ -1,0 +1,104 @@
+//! A key's value on its way to another shard.
+
+use bytes::Bytes;
+
+use crate::collection::Large;
+use crate::redis::cause::Cause;
+use crate::redis::command_table::call_row;
+use crate::shard::keyspace::{Entry, NEVER, Shape};
+use crate::shard::machine::Machine;
+use crate::types::commands::{PutValue, WholeValue};
+use crate::types::limits::TRANSFER_PAGE_BYTES;
+use crate::types::{Command, TransactionStep, Value};
+
+#[derive(Clone, Debug)]
+pub(super) struct KeyOperand {
+    pub(super) key: Bytes,
+    pub(super) value: OperandValue,
+    /// Shards differ in their log time, so no deadline travels.
+    pub(super) ttl_ms: Option<u64>,
+    pub(super) is_lock: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum OperandValue {
+    Copied(WholeValue),
+    /// Within a node, a tree shares its pages.
+    Shared(Large),
+}
+
+impl OperandValue {
+    pub(super) fn to_whole(&self) -> WholeValue {
+        match self {
+            OperandValue::Copied(value) => value.clone(),
+            OperandValue::Shared(tree) => {
+                WholeValue::Pages(tree.pages(TRANSFER_PAGE_BYTES).collect())
+            }
+        }
+    }
+}
+
+impl KeyOperand {
+    /// A tiered value must be pinned.
+    pub(super) fn of(machine: &Machine, key: Bytes) -> Self {
+        let entry = machine.live_entry(&key);
+        let value = match entry.map(|entry| (entry, entry.tree())) {
+            None => OperandValue::Copied(WholeValue::Absent),
+            Some((_, Some(tree))) => OperandValue::Shared(tree.clone().with_refill(None)),
+            Some((entry, None)) => {
+                let data = Bytes::copy_from_slice(&entry.stored_bytes());
+                OperandValue::Copied(match entry.is_collection() {
+                    true => WholeValue::Packed(data),
+                    false => WholeValue::String(Value { data, kind: entry.kind }),
+                })
+            }
+        };
+        let deadline_ms = entry.map(|entry| entry.deadline_ms).filter(|ms| *ms != NEVER);
+        let ttl_ms = deadline_ms.map(|ms| ms - machine.log_time_ms);
+        KeyOperand { key, value, ttl_ms, is_lock: entry.is_some_and(|entry| entry.is_lock()) }
+    }
+
+    /// The size of a copy; an estimate for a tree.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.value {
+            OperandValue::Copied(value) => value.bytes(),
+            OperandValue::Shared(tree) => tree.logical_bytes() as usize,
+        }
+    }
+
+    pub(super) fn copied_bytes(&self) -> usize {
+        if matches!(self.value, OperandValue::Shared(_)) { 0 } else { self.bytes() }
+    }
+
+    /// Gives a scratch machine the key. False if the value is malformed.
+    pub(super) fn insert_into(&self, scratch: &mut Machine) -> bool {
+        let (deadline_ms, version) = (scratch.deadline_after(self.ttl_ms), scratch.extra_version());
+        let entry = match &self.value {
+            OperandValue::Copied(WholeValue::Absent) => return true,
+            OperandValue::Copied(value) => scratch.entry_of(&self.key, value, deadline_ms, version),
+            OperandValue::Shared(tree) => {
+                let seed = scratch.keyspace.seed();
+                Some(Entry::of_tree(seed, &self.key, tree.clone(), deadline_ms, version))
+            }
+        };
+        let entry = entry.map(|entry| match entry.view().shape() {
+            Shape::Plain if self.is_lock => entry.with_shape(Shape::Lock),
+            _ => entry,
+        });
+        scratch.reset_key(&self.key, entry.as_ref());
+        entry.is_some()
+    }
+
+    /// The write that stores this result of `step`.
+    pub(super) fn into_write(self, step: &TransactionStep) -> TransactionStep {
+        let cause = match step.write() {
+            Some(Command::Rename(copy)) if copy.key == self.key => Cause::RENAME_FROM,
+            Some(Command::Rename(_)) => Cause::RENAME_TO,
+            Some(Command::Copy(_)) => Cause::COPY_TO,
+            _ => step.call().and_then(|call| call_row(call.id)?.cause).unwrap_or_default(),
+        };
+        let (value, ttl_ms) = (self.value.to_whole(), self.ttl_ms);
+        let put = PutValue { key: self.key, value, ttl_ms, cause: cause.tag() };
+        TransactionStep::Write(Command::PutValue(Box::new(put)))
+    }
+}

@@ -1,0 +1,265 @@
+//! The messages of a remote overlay as bytes. Level 3; tags are append only.
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::operand::{KeyOperand, OperandValue};
+use super::overlay_message::{
+    OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, ShardEffects, TaskResult,
+};
+use crate::shard::machine::script_keys::ShardRules;
+use crate::types::commands::fields::{
+    get_bool, get_count, get_key, get_option, put_key, put_option,
+};
+use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings, WholeValue};
+use crate::types::reply_record::{get_reply, get_slot, put_reply};
+use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_varint};
+use crate::types::{
+    Database, Level, Query, Reply, RequestLimits, SlotSet, Transaction, TransactionStep, Watch,
+};
+
+const WHAT: &str = "message of an overlay";
+const MALFORMED: Error = Error::Malformed { what: WHAT };
+
+type Decoder<T> = fn(&mut Bytes) -> Result<T, Error>;
+
+fn put_list<T>(out: &mut BytesMut, items: &[T], put: fn(&T, &mut BytesMut)) {
+    put_varint(out, items.len() as u64);
+    items.iter().for_each(|item| put(item, out));
+}
+
+fn get_list<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Vec<T>, Error> {
+    let count_max = input.len();
+    (0..get_count(input, WHAT, count_max)?).map(|_| get(input)).collect()
+}
+
+/// Reads a list of at most one item.
+fn get_optional<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Option<T>, Error> {
+    get_bool(input, WHAT)?.then(|| get(input)).transpose()
+}
+
+fn get_size(input: &mut Bytes) -> Result<usize, Error> {
+    get_count(input, WHAT, RequestLimits::CEILING.work_bytes)
+}
+
+fn get_database(input: &mut Bytes) -> Result<Database, Error> {
+    Database::new(get_u8(input, WHAT)?).ok_or(MALFORMED)
+}
+
+impl OverlayRequest {
+    pub fn encode(&self, out: &mut BytesMut) {
+        put_varint(out, self.run);
+        put_varint(out, self.sequence);
+        put_list(out, self.start.as_slice(), |start, out| {
+            put_list(out, start.script.as_slice(), |settings, out| settings.encode(out));
+            // The settings need a boolean after them.
+            out.put_slice(&[start.keeps_previous.into(), start.checks_edits.into()]);
+            put_varint(out, start.seed);
+        });
+        put_task(out, &self.task);
+    }
+
+    /// # Errors
+    /// If the input is malformed.
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        Ok(OverlayRequest {
+            run: get_varint(input, WHAT)?,
+            sequence: get_varint(input, WHAT)?,
+            start: get_optional(input, |input| {
+                Ok(RequestStart {
+                    script: get_optional(input, ScriptSettings::decode)?.map(Box::new),
+                    keeps_previous: get_bool(input, WHAT)?,
+                    checks_edits: get_bool(input, WHAT)?,
+                    seed: get_varint(input, WHAT)?,
+                })
+            })?,
+            task: get_task(input)?,
+        })
+    }
+}
+
+fn put_task(out: &mut BytesMut, task: &OverlayTask) {
+    match task {
+        OverlayTask::Open { slot, id } => {
+            out.put_u8(1);
+            put_varint(out, slot.0.into());
+            put_list(out, id.as_slice(), |id, out| id.encode(out));
+        }
+        OverlayTask::Steps { transaction, reply_bytes } => {
+            out.put_u8(2);
+            put_list(out, &transaction.watches, Watch::encode);
+            put_list(out, &transaction.steps, TransactionStep::encode);
+            put_varint(out, *reply_bytes as u64);
+        }
+        OverlayTask::Fetch { keys, travel } => {
+            out.put_u8(3);
+            put_list(out, keys, |key, out| put_key(out, key));
+            out.put_u8((*travel).into());
+        }
+        OverlayTask::Compute { step, operands, reply_bytes } => {
+            out.put_u8(4);
+            step.encode(out);
+            put_list(out, operands, put_operand);
+            put_varint(out, *reply_bytes as u64);
+        }
+        OverlayTask::OwnedSlots => out.put_u8(5),
+        OverlayTask::Scan(scan) => {
+            out.put_u8(6);
+            Query::Scan((**scan).clone()).encode(out);
+        }
+        OverlayTask::Size(database) => out.put_slice(&[7, database.number()]),
+        OverlayTask::Flush(database) => {
+            out.put_u8(8);
+            put_list(out, database.as_slice(), |database, out| out.put_u8(database.number()));
+        }
+        OverlayTask::Admit { reply, expected_growth, drains } => {
+            out.put_u8(9);
+            put_list(out, reply.as_slice(), |reply, out| reply.encode(out));
+            put_varint(out, *expected_growth);
+            out.put_u8((*drains).into());
+        }
+    }
+}
+
+fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
+    Ok(match get_u8(input, WHAT)? {
+        1 => OverlayTask::Open {
+            slot: get_slot(input)?,
+            id: get_optional(input, AnchoredReply::decode)?.map(Box::new),
+        },
+        2 => OverlayTask::Steps {
+            transaction: Transaction::new(
+                get_list(input, Watch::decode)?,
+                get_list(input, TransactionStep::decode)?,
+            ),
+            reply_bytes: get_size(input)?,
+        },
+        3 => OverlayTask::Fetch { keys: get_list(input, get_key)?, travel: get_bool(input, WHAT)? },
+        4 => OverlayTask::Compute {
+            step: Box::new(TransactionStep::decode(input)?),
+            operands: get_list(input, get_operand)?,
+            reply_bytes: get_size(input)?,
+        },
+        5 => OverlayTask::OwnedSlots,
+        6 => match Query::decode(input)? {
+            Query::Scan(scan) => OverlayTask::Scan(Box::new(scan)),
+            _ => return Err(MALFORMED),
+        },
+        7 => OverlayTask::Size(get_database(input)?),
+        8 => OverlayTask::Flush(get_optional(input, get_database)?),
+        9 => OverlayTask::Admit {
+            reply: get_optional(input, AnchoredReply::decode)?.map(Box::new),
+            expected_growth: get_varint(input, WHAT)?,
+            drains: get_bool(input, WHAT)?,
+        },
+        tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+    })
+}
+
+impl OverlayAnswer {
+    pub fn encode(&self, out: &mut BytesMut) {
+        match &self.0 {
+            Err(refusal) => {
+                out.put_u8(0);
+                put_reply(out, &Reply::Refused(refusal.clone()));
+            }
+            Ok(TaskResult::Opened { rules, remembered }) => {
+                out.put_u8(1);
+                put_rules(out, rules);
+                put_list(out, remembered.as_slice(), |reply, out| put_reply(out, reply));
+            }
+            Ok(TaskResult::Replied { reply, has_popped }) => {
+                out.put_slice(&[2, (*has_popped).into()]);
+                put_reply(out, reply);
+            }
+            Ok(TaskResult::Operands(operands)) => {
+                out.put_u8(3);
+                put_list(out, operands, put_operand);
+            }
+            Ok(TaskResult::Computed { reply, changed }) => {
+                out.put_u8(4);
+                put_reply(out, reply);
+                put_list(out, changed, put_operand);
+            }
+            Ok(TaskResult::Owned(slots)) => {
+                out.put_u8(5);
+                slots.encode(out);
+            }
+            Ok(TaskResult::Admitted { effects, is_full }) => {
+                out.put_slice(&[6, (*is_full).into()]);
+                effects.body.encode(out);
+                put_list(out, &effects.touches, |hash, out| out.put_u32_le(*hash));
+            }
+        }
+    }
+
+    /// # Errors
+    /// If the input is malformed.
+    pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        Ok(OverlayAnswer(Ok(match get_u8(input, WHAT)? {
+            0 => {
+                let Reply::Refused(refusal) = get_reply(input)? else { return Err(MALFORMED) };
+                return Ok(OverlayAnswer(Err(refusal)));
+            }
+            1 => TaskResult::Opened {
+                rules: get_rules(input)?,
+                remembered: get_optional(input, get_reply)?,
+            },
+            2 => {
+                TaskResult::Replied { has_popped: get_bool(input, WHAT)?, reply: get_reply(input)? }
+            }
+            3 => TaskResult::Operands(get_list(input, get_operand)?),
+            4 => TaskResult::Computed {
+                reply: get_reply(input)?,
+                changed: get_list(input, get_operand)?,
+            },
+            5 => TaskResult::Owned(SlotSet::decode(input)?),
+            6 => TaskResult::Admitted {
+                is_full: get_bool(input, WHAT)?,
+                effects: Box::new(ShardEffects {
+                    body: PrepareBody::decode(input)?,
+                    touches: get_list(input, |input| get_u32(input, WHAT))?,
+                }),
+            },
+            tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
+        })))
+    }
+}
+
+fn put_rules(out: &mut BytesMut, rules: &ShardRules) {
+    put_varint(out, rules.level.0.into());
+    let RequestLimits { value_bytes, request_bytes, reply_bytes, steps, work_bytes } = rules.budget;
+    for size in [value_bytes, request_bytes, reply_bytes, steps, work_bytes] {
+        put_varint(out, size as u64);
+    }
+    put_option(out, rules.wall_ms);
+}
+
+fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
+    Ok(ShardRules {
+        level: Level::decode(get_varint(input, WHAT)?)?,
+        budget: RequestLimits {
+            value_bytes: get_size(input)?,
+            request_bytes: get_size(input)?,
+            reply_bytes: get_size(input)?,
+            steps: get_size(input)?,
+            work_bytes: get_size(input)?,
+        },
+        wall_ms: get_option(input, WHAT)?,
+    })
+}
+
+fn put_operand(operand: &KeyOperand, out: &mut BytesMut) {
+    put_key(out, &operand.key);
+    operand.value.to_whole().encode(out);
+    put_option(out, operand.ttl_ms);
+    out.put_u8(operand.is_lock.into());
+}
+
+fn get_operand(input: &mut Bytes) -> Result<KeyOperand, Error> {
+    Ok(KeyOperand {
+        key: get_key(input)?,
+        value: OperandValue::Copied(WholeValue::decode(input)?),
+        ttl_ms: get_option(input, WHAT)?,
+        is_lock: get_bool(input, WHAT)?,
+    })
+}

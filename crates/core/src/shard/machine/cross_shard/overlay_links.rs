@@ -1,0 +1,165 @@
+//! The coordinator's exchanges with the overlays of one batch. A request is kept or rolled back without a round trip:
+//! the next message to each of its shards says which.
+
+use std::collections::BTreeMap;
+
+use super::overlay_message::{
+    BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
+};
+use crate::shard::machine::script_host::ScriptShell;
+use crate::types::commands::ScriptSettings;
+use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
+
+/// What a batch needs from outside the core. The routing must not change during a run.
+pub trait HeldShards: ScriptShell {
+    fn owner(&self, slot: Slot) -> Option<ShardId>;
+
+    fn all_shards(&self) -> Vec<ShardId>;
+
+    /// Whether the overlay of a held shard is on this node.
+    fn is_local(&self, shard: ShardId) -> bool;
+
+    /// Asks distinct shards in parallel, and blocks for one answer of each. Holds a shard at its first use. `None` if the
+    /// shard is silent or its hold has lapsed.
+    fn ask(&self, requests: Vec<(ShardId, OverlayRequest)>) -> Vec<Option<OverlayAnswer>>;
+}
+
+#[derive(Default)]
+struct OverlayLink {
+    sequence: u64,
+    /// The overlay knows the current request.
+    has_started: bool,
+    keeps_previous: bool,
+    /// The overlay's state is unknown. Its admitted requests can still be prepared.
+    is_broken: bool,
+    /// When its first answer came, by the shell's clock.
+    held_us: u64,
+}
+
+pub(super) struct OverlayLinks<'a> {
+    pub(super) shell: &'a dyn HeldShards,
+    run: u64,
+    closed_us: u64,
+    links: BTreeMap<ShardId, OverlayLink>,
+    /// Time spent waiting for holds.
+    pub(super) waited_us: u64,
+    /// No further request may run.
+    pub(super) is_full: bool,
+    pub(super) current: RequestUse,
+}
+
+/// What the current request has used so far.
+#[derive(Default)]
+pub(super) struct RequestUse {
+    pub(super) script: Option<ScriptSettings>,
+    pub(super) checks_edits: bool,
+    pub(super) seed: u64,
+    /// Its participants, and the slots to lock there.
+    pub(super) slots: BTreeMap<ShardId, SlotSet>,
+    pub(super) has_all_slots: bool,
+    pub(super) has_popped: bool,
+    /// Of the operands of its spanning steps.
+    pub(super) copied_bytes: usize,
+    pub(super) silent: Option<ShardId>,
+}
+
+impl<'a> OverlayLinks<'a> {
+    pub(super) fn new(shell: &'a dyn HeldShards, run: u64, closed_us: u64) -> Self {
+        let (links, current) = Default::default();
+        OverlayLinks { shell, run, closed_us, links, waited_us: 0, is_full: false, current }
+    }
+
+    /// Makes the slot one to lock, and returns its shard.
+    pub(super) fn use_slot(&mut self, slot: Slot) -> Result<ShardId, Refusal> {
+        let shard = self.shell.owner(slot).ok_or(Refusal::ForeignKey { slot: slot.0 })?;
+        self.current.slots.entry(shard).or_default().insert(slot);
+        Ok(shard)
+    }
+
+    pub(super) fn is_held(&self, shard: ShardId) -> bool {
+        self.links.get(&shard).is_some_and(|link| link.sequence > 0)
+    }
+
+    /// Upper bound of how much later this shard took its stamp than any other.
+    pub(super) fn stamp_lead_ms(&self, shard: ShardId) -> u64 {
+        let held_us = self.links.get(&shard).map_or(0, |link| link.held_us);
+        held_us.saturating_sub(self.closed_us).div_ceil(1_000)
+    }
+
+    /// Keeps the current request's writes on all overlays, or rolls them back.
+    pub(super) fn end_request(&mut self, keeps: bool) {
+        for link in self.links.values_mut().filter(|link| link.has_started) {
+            (link.has_started, link.keeps_previous) = (false, keeps);
+        }
+    }
+
+    /// Gives distinct shards a task each, in one round trip.
+    pub(super) fn ask(
+        &mut self,
+        tasks: Vec<(ShardId, OverlayTask)>,
+    ) -> Result<Vec<(ShardId, TaskResult)>, Refusal> {
+        let shards: Vec<ShardId> = tasks.iter().map(|(shard, _)| *shard).collect();
+        let is_broken = |shard: &ShardId| self.links.get(shard).is_some_and(|link| link.is_broken);
+        if let Some(shard) = shards.iter().copied().find(is_broken) {
+            self.current.silent = Some(shard);
+            return Err(BROKEN);
+        }
+        if tasks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let holds = shards.iter().any(|shard| !self.is_held(*shard));
+        let requests =
+            tasks.into_iter().map(|(shard, task)| (shard, self.message(shard, task))).collect();
+        let asked_us = if holds { self.shell.now_us() } else { 0 };
+        let mut answers = self.shell.ask(requests).into_iter();
+        let answered_us = if holds { self.shell.now_us() } else { 0 };
+        self.waited_us += answered_us.saturating_sub(asked_us);
+        let (mut results, mut refused) = (Vec::with_capacity(shards.len()), None);
+        for shard in shards {
+            let link = self.links.entry(shard).or_default();
+            if link.sequence == 1 {
+                link.held_us = answered_us;
+            }
+            match answers.next().flatten().map_or(Err(BROKEN), |answer| answer.0) {
+                Ok(result) => results.push((shard, result)),
+                Err(Refusal::RunAgain { growth: 0 } | Refusal::SlotLocked) => {
+                    (link.is_broken, self.current.silent, refused) =
+                        (true, Some(shard), Some(BROKEN));
+                }
+                // The request cannot lock that slot, so no other refusal can be its reply.
+                Err(moved @ (Refusal::NotOwner { .. } | Refusal::ForeignKey { .. })) => {
+                    refused = Some(moved)
+                }
+                Err(refusal) => refused = refused.or(Some(refusal)),
+            }
+        }
+        refused.map_or(Ok(results), Err)
+    }
+
+    /// As `ask`, for tasks that give a reply.
+    pub(super) fn replies(
+        &mut self,
+        tasks: Vec<(ShardId, OverlayTask)>,
+    ) -> Result<Vec<(ShardId, Reply)>, Refusal> {
+        let results = self.ask(tasks)?.into_iter();
+        let replies = results.map(|(shard, result)| {
+            let TaskResult::Replied { reply, has_popped } = result else { return Err(BROKEN) };
+            self.current.has_popped |= has_popped;
+            Ok((shard, reply))
+        });
+        replies.collect()
+    }
+
+    fn message(&mut self, shard: ShardId, task: OverlayTask) -> OverlayRequest {
+        let link = self.links.entry(shard).or_default();
+        let start = (!link.has_started).then(|| RequestStart {
+            keeps_previous: link.keeps_previous,
+            script: self.current.script.map(Box::new),
+            checks_edits: self.current.checks_edits,
+            seed: self.current.seed,
+        });
+        let sequence = link.sequence;
+        (link.has_started, link.sequence) = (true, sequence + 1);
+        OverlayRequest { run: self.run, sequence, start, task }
+    }
+}

@@ -1,0 +1,130 @@
+//! What the coordinator asks of a held shard's overlay, and the answers.
+
+use bytes::Bytes;
+
+use super::operand::KeyOperand;
+use crate::redis::command_table;
+use crate::shard::machine::script_keys::ShardRules;
+use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings};
+use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
+use crate::types::{Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
+
+/// One message to an overlay. A repeated or overtaken one is refused.
+#[derive(Clone, Debug)]
+pub struct OverlayRequest {
+    /// Counts the runs of the batch. Each has a new overlay.
+    pub(super) run: u64,
+    /// Counts the run's messages to this shard, from 0.
+    pub(super) sequence: u64,
+    /// Set in a request's first message to this shard.
+    pub(super) start: Option<RequestStart>,
+    pub(super) task: OverlayTask,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct RequestStart {
+    /// Otherwise the shard's previous request is rolled back.
+    pub(super) keeps_previous: bool,
+    pub(super) script: Option<Box<ScriptSettings>>,
+    pub(super) checks_edits: bool,
+    pub(super) seed: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) enum OverlayTask {
+    /// Checks that the slot is served, and looks up the request id of a reply that is still empty. Gives `Opened`.
+    Open {
+        slot: Slot,
+        id: Option<Box<AnchoredReply>>,
+    },
+    /// Checks the watches and runs the steps, after replies of `reply_bytes`.
+    Steps {
+        transaction: Transaction,
+        reply_bytes: usize,
+    },
+    /// Gives `Operands`. If they `travel` between nodes, trees are copied too.
+    Fetch {
+        keys: Vec<Bytes>,
+        travel: bool,
+    },
+    /// Runs a step on own keys and these foreign ones. Stores the own results, and gives `Computed`.
+    Compute {
+        step: Box<TransactionStep>,
+        operands: Vec<KeyOperand>,
+        reply_bytes: usize,
+    },
+    /// Gives `Owned`.
+    OwnedSlots,
+    Scan(Box<Scan>),
+    Size(Database),
+    /// It cannot be rolled back, so its request is the last of the batch.
+    Flush(Option<Database>),
+    /// Decides whether the request fits the shard. Gives `Admitted`.
+    Admit {
+        reply: Option<Box<AnchoredReply>>,
+        expected_growth: u64,
+        drains: bool,
+    },
+}
+
+/// The answer to an [`OverlayRequest`].
+#[derive(Clone, Debug)]
+pub struct OverlayAnswer(pub(super) Result<TaskResult, Refusal>);
+
+#[derive(Clone, Debug)]
+pub(super) enum TaskResult {
+    /// `remembered` is `None` for a new id.
+    Opened {
+        rules: ShardRules,
+        remembered: Option<Reply>,
+    },
+    Replied {
+        reply: Reply,
+        has_popped: bool,
+    },
+    Operands(Vec<KeyOperand>),
+    /// With the foreign keys that the step changed.
+    Computed {
+        reply: Reply,
+        changed: Vec<KeyOperand>,
+    },
+    Owned(SlotSet),
+    /// The effects have no slots, only the current request, and the totals of all requests.
+    Admitted {
+        effects: Box<ShardEffects>,
+        is_full: bool,
+    },
+}
+
+/// What a batch does at one shard.
+#[derive(Clone, Debug, Default)]
+pub struct ShardEffects {
+    /// The coordinator adds `after_index`.
+    pub body: PrepareBody,
+    /// Recency hints for the keys that were used.
+    pub touches: Vec<u32>,
+}
+
+/// The refusal of an overlay that cannot go on in this batch.
+pub(super) const BROKEN: Refusal = Refusal::RunAgain { growth: 0 };
+
+impl OverlayRequest {
+    /// Whether the answer may take longer than an ordinary log entry, even without cold values.
+    pub fn is_heavy(&self) -> bool {
+        let is_fast = |id| command_table::row_of(id).is_some_and(|row| row.has_flag("fast"));
+        match &self.task {
+            OverlayTask::Steps { transaction: Transaction { watches, steps, .. }, .. } => {
+                watches.len() + steps.len() > BATCH_WRITES_MAX
+                    || steps.iter().map(TransactionStep::payload_bytes).sum::<usize>()
+                        > BATCH_BYTES_MAX
+                    || steps.iter().filter_map(TransactionStep::call).any(|call| !is_fast(call.id))
+            }
+            OverlayTask::Open { .. } | OverlayTask::OwnedSlots | OverlayTask::Admit { .. } => false,
+            OverlayTask::Fetch { .. }
+            | OverlayTask::Compute { .. }
+            | OverlayTask::Scan(_)
+            | OverlayTask::Size(_)
+            | OverlayTask::Flush(_) => true,
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! Runs one step whose keys span shards. Its row decides how: as calls on single keys (`redis::key_calls`), or on whole
+//! values at the shard of the key that it writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::held_keys::HeldKeys;
+use super::operand::KeyOperand;
+use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
+use crate::redis::command_table::row_of;
+use crate::redis::key_calls::{KeyCallsFn, key_calls_of};
+use crate::shard::machine::script_keys::ScriptKeys;
+use crate::types::slot::slot_of;
+use crate::types::{
+    Answer, Call, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId, TransactionStep,
+};
+
+/// The key that gets the result, else the first.
+fn destination(step: &TransactionStep) -> Option<&Bytes> {
+    if let Some(Command::Copy(copy) | Command::Rename(copy)) = step.write() {
+        return Some(&copy.to);
+    }
+    let row = step.call().and_then(|call| row_of(call.id));
+    let is_written = |at| row.is_some_and(|row| !row.key_access(at).contains(&"RO"));
+    step.keys().enumerate().find(|(at, _)| is_written(*at)).map(|(_, key)| key).or(step.key())
+}
+
+impl HeldKeys<'_, '_> {
+    /// `reply_bytes` are those of the request's earlier steps.
+    pub(super) fn spanning_step(
+        &mut self,
+        step: &TransactionStep,
+        reply_bytes: usize,
+    ) -> Result<Reply, Refusal> {
+        let Some((call, key_calls)) =
+            step.call().and_then(|call| Some((call, key_calls_of(call)?)))
+        else {
+            return self.on_values(step, reply_bytes);
+        };
+        let (packed, is_hit) = self.on_single_keys(call, key_calls, reply_bytes)?;
+        Ok(match step {
+            TransactionStep::Write(_) => Reply::Resp(packed),
+            TransactionStep::Read(_) => Reply::Read(Box::new(Answer::Resp(packed, is_hit))),
+        })
+    }
+
+    /// Also returns whether a read has found its key.
+    fn on_single_keys(
+        &mut self,
+        call: &Call,
+        key_calls: KeyCallsFn,
+        mut reply_bytes: usize,
+    ) -> Result<(PackedResp, bool), Refusal> {
+        let (mut refused, mut is_hit) = (None, false);
+        let result = key_calls(call, &mut |call| match self.on_one_key(call, &mut reply_bytes) {
+            Ok((error @ RespValue::Error(_), _)) => Err(error),
+            Ok((value, has_found)) => {
+                is_hit |= has_found;
+                Ok(value)
+            }
+            Err(refusal) => {
+                refused = Some(refusal);
+                Err(RespValue::Null)
+            }
+        });
+        refused.map_or(Ok((PackedResp::new(&result.unwrap_or_else(|error| error)), is_hit)), Err)
+    }
+
+    fn on_one_key(
+        &mut self,
+        call: Call,
+        reply_bytes: &mut usize,
+    ) -> Result<(RespValue, bool), Refusal> {
+        let step = match row_of(call.id).is_some_and(|row| row.writes) {
+            true => TransactionStep::Write(Command::Call(Arc::new(call))),
+            false => TransactionStep::Read(Query::Call(Arc::new(call))),
+        };
+        match self.step(step, reply_bytes)? {
+            Reply::Resp(packed) => Ok((packed.unpack(), false)),
+            Reply::Read(answer) => match *answer {
+                Answer::Resp(packed, is_hit) => Ok((packed.unpack(), is_hit)),
+                _ => Err(BROKEN),
+            },
+            _ => Err(BROKEN),
+        }
+    }
+
+    fn on_values(&mut self, step: &TransactionStep, reply_bytes: usize) -> Result<Reply, Refusal> {
+        let home = self.links.use_slot(slot_of(destination(step).ok_or(BROKEN)?))?;
+        let operands = self.foreign_operands(step, home)?;
+        let task = OverlayTask::Compute { step: Box::new(step.clone()), operands, reply_bytes };
+        let Some((_, TaskResult::Computed { reply, changed })) =
+            self.links.ask(vec![(home, task)])?.pop()
+        else {
+            return Err(BROKEN);
+        };
+        for result in changed {
+            let write = self.leaving(home, result).into_write(step);
+            if let Reply::Refused(refusal) = self.step(write, &mut 0)? {
+                return Err(refusal);
+            }
+        }
+        Ok(reply)
+    }
+
+    fn foreign_operands(
+        &mut self,
+        step: &TransactionStep,
+        home: ShardId,
+    ) -> Result<Vec<KeyOperand>, Refusal> {
+        let mut by_shard = BTreeMap::<ShardId, Vec<Bytes>>::new();
+        for key in BTreeSet::from_iter(step.keys()) {
+            by_shard.entry(self.links.use_slot(slot_of(key))?).or_default().push(key.clone());
+        }
+        // Only a held shard says where its overlay is.
+        let holds = (by_shard.iter().filter(|(shard, _)| !self.links.is_held(**shard)))
+            .map(|(shard, keys)| (*shard, OverlayTask::Open { slot: slot_of(&keys[0]), id: None }))
+            .collect();
+        self.links.ask(holds)?;
+        by_shard.remove(&home);
+        let shell = self.links.shell;
+        let fetch = |(shard, keys)| {
+            let travel = !(shell.is_local(shard) && shell.is_local(home));
+            (shard, OverlayTask::Fetch { keys, travel })
+        };
+        let mut operands = Vec::new();
+        for (shard, result) in self.links.ask(by_shard.into_iter().map(fetch).collect())? {
+            let TaskResult::Operands(own) = result else { return Err(BROKEN) };
+            operands.extend(own.into_iter().map(|operand| self.leaving(shard, operand)));
+        }
+        let bytes: usize = operands.iter().map(KeyOperand::copied_bytes).sum();
+        self.links.current.copied_bytes += bytes;
+        let bytes_max = match self.budget {
+            budget if bytes > budget.request_bytes => budget.request_bytes,
+            budget if self.links.current.copied_bytes > budget.work_bytes => budget.work_bytes,
+            _ => return Ok(operands),
+        };
+        Err(Refusal::ValuesTooLarge { bytes_max: bytes_max as u64 })
+    }
+
+    /// The next shard may count the time to live from an earlier stamp, and the key must not expire early.
+    fn leaving(&self, shard: ShardId, operand: KeyOperand) -> KeyOperand {
+        let ttl_ms = operand.ttl_ms.map(|ms| ms.saturating_add(self.links.stamp_lead_ms(shard)));
+        KeyOperand { ttl_ms, ..operand }
+    }
+}

@@ -1,0 +1,235 @@
+//! The steps of one request on one overlay, and the writes that they leave for the log.
+
+use bytes::Bytes;
+
+use super::Machine;
+use super::overlay::{Overlay, ShardSource};
+use super::step_runner::AtLimit;
+use super::work::ApplyWork;
+use crate::shard::digest::fold;
+use crate::types::commands::fields::GivenLimits;
+use crate::types::commands::{PreparedWrite, ScriptSettings, StopCause};
+use crate::types::{
+    CallOrigin, Command, Level, Refusal, Reply, RequestLimits, Transaction, TransactionStep,
+    Version,
+};
+
+pub(super) fn stopped(cause: StopCause, limit: usize) -> Refusal {
+    Refusal::ScriptStopped { cause, limit: limit as u64 }
+}
+
+/// Fits the settings of the node that took the request to the shard, whose level may still be lower.
+pub(super) fn within_shard(mut settings: ScriptSettings, budget: RequestLimits) -> ScriptSettings {
+    // This setting does not travel with a script.
+    settings.limits.request_max = RequestLimits::CEILING.request_bytes;
+    // That node has resolved the defaults.
+    settings.limits.given = GivenLimits::of(|_| true);
+    settings.limits = settings.limits.within(budget);
+    settings
+}
+
+/// After an error of any method, the request must be rolled back.
+pub(super) struct RequestSteps {
+    /// Set if the request has a script.
+    script: Option<ScriptSettings>,
+    /// An edit that would make a value too large ends the request, and does not fail alone.
+    pub(super) checks_edits: bool,
+    budget: RequestLimits,
+    /// For random choices.
+    seed: u64,
+    began_loaded_bytes: u64,
+    pub(super) writes: Vec<PreparedWrite>,
+    /// Encoded bytes of `writes` before compression.
+    pub(super) bytes: usize,
+    /// Bytes of large values that `writes` touch.
+    pub(super) work: usize,
+    /// Work that apply does not repeat, bytes. Time bounds a script, so there it is that of the last step.
+    pub(super) read_work: usize,
+}
+
+impl RequestSteps {
+    pub(super) fn new(overlay: &Overlay, script: Option<ScriptSettings>, seed: u64) -> Self {
+        let budget = overlay.machine.budget_limits();
+        RequestSteps {
+            script: script.map(|settings| within_shard(settings, budget)),
+            checks_edits: true,
+            budget,
+            seed,
+            began_loaded_bytes: overlay.loaded_bytes,
+            writes: Vec::new(),
+            bytes: 0,
+            work: 0,
+            read_work: 0,
+        }
+    }
+
+    /// The keys that a script has used count as its memory.
+    pub(super) fn load(
+        &self,
+        overlay: &mut Overlay,
+        source: &impl ShardSource,
+        key: &Bytes,
+    ) -> Result<(), Refusal> {
+        overlay.load(source, key)?;
+        let bytes_max = self.script.as_ref().map_or(usize::MAX, |of| of.limits.script_memory_max);
+        match overlay.loaded_bytes - self.began_loaded_bytes > bytes_max as u64 {
+            true => Err(stopped(StopCause::Memory, bytes_max)),
+            false => Ok(()),
+        }
+    }
+
+    /// The reply of a transaction that is refused or aborted as a whole.
+    pub(super) fn check(
+        &self,
+        overlay: &mut Overlay,
+        source: &impl ShardSource,
+        transaction: &Transaction,
+    ) -> Result<Option<Reply>, Refusal> {
+        transaction.keys().try_for_each(|key| self.load(overlay, source, key))?;
+        for (watch, at) in transaction.watches.iter().zip(0..) {
+            if watch.since.is_some()
+                && source.with_machine(|shard| shard.changed_since_watch(watch))
+            {
+                let current = overlay.machine.entry(&watch.key).map(|entry| Version(entry.version));
+                return Ok(Some(Reply::Aborted { watch: at, current }));
+            }
+        }
+        let _pins = overlay.pin_values(source, |pins| pins.add_watches(&transaction.watches))?;
+        Ok(overlay.machine.check_transaction(transaction))
+    }
+
+    /// Runs a checked step, and keeps it for the log if it is a write that had an effect.
+    pub(super) fn step(
+        &mut self,
+        overlay: &mut Overlay,
+        source: &impl ShardSource,
+        mut step: TransactionStep,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
+        step.keys().try_for_each(|key| self.load(overlay, source, key))?;
+        let _pins = overlay.pin_values(source, |pins| pins.add_step(&step))?;
+        if let Some(call) = step.call_mut() {
+            let seed = fold(&[self.seed, overlay.machine.extra_version()]) as u32;
+            call.origin = CallOrigin::Script { seed };
+        }
+        match step {
+            TransactionStep::Write(command) => self.write(overlay, command, reply_bytes),
+            read => self.unlogged(&mut overlay.machine, &read, 0, reply_bytes),
+        }
+    }
+
+    /// Runs a step that no replica repeats.
+    pub(super) fn unlogged(
+        &mut self,
+        machine: &mut Machine,
+        step: &TransactionStep,
+        version: u64,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
+        machine.budget.request_work = if self.script.is_some() { 0 } else { self.read_work };
+        let reply = self.run(machine, step, version, reply_bytes);
+        self.read_work = machine.budget.request_work;
+        reply
+    }
+
+    fn write(
+        &mut self,
+        overlay: &mut Overlay,
+        mut command: Command,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
+        let plain_bytes = command.encoded_bytes();
+        if let Some(settings) = &self.script {
+            settings.cache.compress(&mut command);
+            self.read_work = 0;
+        }
+        let mut work = ApplyWork::default();
+        overlay.machine.add_work(&command, &mut work);
+        self.work += work.bytes;
+        if self.work > self.budget.work_bytes {
+            let (bytes, bytes_max) = (self.work as u64, self.budget.work_bytes as u64);
+            return Err(self.at_limit(Refusal::TooMuchWork { bytes, bytes_max }));
+        }
+        command.keys().for_each(|key| overlay.before_write(key));
+        let (machine, step) = (&mut overlay.machine, TransactionStep::Write(command));
+        let version = machine.extra_version();
+        let before = (machine.content_digest, machine.removals.digest());
+        machine.budget.request_work = self.work;
+        let reply = self.run(machine, &step, version, reply_bytes)?;
+        self.work = machine.budget.request_work;
+        let has_effect = match reply {
+            Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. } => false,
+            // A call that failed here must not get a second chance at apply.
+            _ if step.call().is_some() => {
+                before != (machine.content_digest, machine.removals.digest())
+            }
+            _ => true,
+        };
+        if let (TransactionStep::Write(command), true) = (step, has_effect) {
+            self.bytes += plain_bytes;
+            self.writes.push(PreparedWrite { version, command });
+        }
+        self.check_writes().map(|()| reply)
+    }
+
+    fn check_writes(&self) -> Result<(), Refusal> {
+        let (count, bytes_max) = (self.writes.len(), self.budget.request_bytes);
+        match self.script.as_ref().map(|settings| settings.limits.script_writes_max) {
+            Some(count_max) if count > count_max => Err(stopped(StopCause::Writes, count_max)),
+            Some(_) if self.bytes > bytes_max => Err(stopped(StopCause::WriteBytes, bytes_max)),
+            // Without their framing, the request's own writes fit.
+            None if self.bytes > bytes_max + count * Command::Tick.encoded_bytes() => {
+                Err(Refusal::ValuesTooLarge { bytes_max: bytes_max as u64 })
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn run(
+        &self,
+        machine: &mut Machine,
+        step: &TransactionStep,
+        version: u64,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
+        let reply = match self.checks_edits {
+            true => machine.atomic_step(step, version, reply_bytes),
+            false => machine.step(step, version, reply_bytes),
+        };
+        let Reply::Refused(refusal) = reply else { return Ok(reply) };
+        let is_script = self.script.is_some();
+        let is_edit = self.checks_edits && step.is_edit() && machine.level >= Level::THREE;
+        // A transaction sets all of its keys or none.
+        let sets = matches!(step.write(), Some(Command::Set(_) | Command::GetSet(_)));
+        match refusal {
+            Refusal::TooLarge { bytes_max, .. }
+                if is_script && is_edit && step.call().is_some() =>
+            {
+                Err(stopped(StopCause::ValueSize, bytes_max as usize))
+            }
+            _ if AtLimit::Refuse.stops_at(0, step, &refusal) => Err(self.at_limit(refusal)),
+            _ if is_script || is_edit || sets => {
+                unless_too_large(Reply::Refused(refusal), machine.level)
+            }
+            _ => Ok(Reply::Refused(refusal)),
+        }
+    }
+
+    /// A script has its own errors for the limits of a request.
+    fn at_limit(&self, refusal: Refusal) -> Refusal {
+        match refusal {
+            _ if self.script.is_none() => refusal,
+            Refusal::TooMuchWork { .. } => stopped(StopCause::Work, self.budget.work_bytes),
+            Refusal::ReplyTooLarge { .. } => stopped(StopCause::ReplySize, self.budget.reply_bytes),
+            other => other,
+        }
+    }
+}
+
+/// At level 2, a string that is too long is an error of its command.
+pub(super) fn unless_too_large(reply: Reply, level: Level) -> Result<Reply, Refusal> {
+    match reply {
+        Reply::Refused(refusal @ Refusal::TooLarge { .. }) if level >= Level::THREE => Err(refusal),
+        reply => Ok(reply),
+    }
+}

@@ -1,0 +1,130 @@
+//! The keys that a script works on: those of its leader's shard, or those of all held shards.
+
+use bytes::Bytes;
+
+use super::overlay::{Overlay, ShardSource};
+use super::request_steps::RequestSteps;
+use crate::types::{
+    Database, Keys, Level, Refusal, Reply, RequestLimits, SLOTS, Scan, Slot, SlotSet, Transaction,
+    TransactionStep,
+};
+
+/// The clock is read after a read with more work than this, bytes.
+const WORK_BYTES_PER_POLL: usize = 64 * 1024;
+
+/// What a request needs to know of its shard, or of its anchor's.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ShardRules {
+    pub(super) level: Level,
+    pub(super) budget: RequestLimits,
+    /// The wall time of the stamp.
+    pub(super) wall_ms: Option<u64>,
+}
+
+impl ShardRules {
+    pub(super) fn of(overlay: &Overlay) -> Self {
+        let machine = &overlay.machine;
+        let wall_ms =
+            machine.wall_offset_ms.and_then(|ms| machine.log_time_ms.checked_add_signed(ms));
+        ShardRules { level: machine.level, budget: machine.budget_limits(), wall_ms }
+    }
+}
+
+/// An error ends the request, which then has no effect.
+pub(super) trait ScriptKeys {
+    /// The reply of a transaction that is refused or aborted as a whole.
+    fn check(&mut self, transaction: &Transaction) -> Result<Option<Reply>, Refusal>;
+
+    fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal>;
+
+    /// Runs the steps of one command, and passes their replies to `take`.
+    fn steps(
+        &mut self,
+        steps: Vec<TransactionStep>,
+        take: &mut dyn FnMut(Reply) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal>;
+
+    /// Whether the last step may have taken long.
+    fn was_slow(&self) -> bool;
+
+    /// Time that does not count as the script's.
+    fn waited_us(&self) -> u64;
+
+    /// Lets `scan` list the slot of this key.
+    fn use_slot_of(&mut self, key: &Bytes) -> Result<(), Refusal>;
+
+    /// Lets `scan` and `size` cover all slots. False if the request must stay within one of several shards.
+    fn use_all_slots(&mut self) -> Result<bool, Refusal>;
+
+    fn scan(&mut self, scan: &Scan) -> Result<Keys, Refusal>;
+
+    fn size(&mut self, database: Database) -> Result<u64, Refusal>;
+
+    /// Empties a database, or all. False if the request must stay within its shard.
+    fn flush(&mut self, database: Option<Database>) -> Result<bool, Refusal>;
+}
+
+/// The keys of the leader's shard. `ForeignKey` sends the request to the coordinator.
+pub(super) struct OwnKeys<'a, S> {
+    pub(super) overlay: &'a mut Overlay,
+    pub(super) source: &'a S,
+    pub(super) request: RequestSteps,
+    /// See `Script::may_span`.
+    pub(super) may_span: bool,
+}
+
+impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
+    fn check(&mut self, transaction: &Transaction) -> Result<Option<Reply>, Refusal> {
+        self.request.check(self.overlay, self.source, transaction)
+    }
+
+    fn step(&mut self, step: TransactionStep, reply_bytes: &mut usize) -> Result<Reply, Refusal> {
+        self.request.step(self.overlay, self.source, step, reply_bytes)
+    }
+
+    fn steps(
+        &mut self,
+        steps: Vec<TransactionStep>,
+        take: &mut dyn FnMut(Reply) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        steps.into_iter().try_for_each(|step| take(self.step(step, &mut 0)?))
+    }
+
+    fn was_slow(&self) -> bool {
+        self.request.read_work > WORK_BYTES_PER_POLL
+    }
+
+    fn waited_us(&self) -> u64 {
+        0
+    }
+
+    fn use_slot_of(&mut self, key: &Bytes) -> Result<(), Refusal> {
+        self.request.load(self.overlay, self.source, key)
+    }
+
+    fn use_all_slots(&mut self) -> Result<bool, Refusal> {
+        self.source.with_machine(|shard| {
+            let owned = shard.ownership.owned();
+            if owned.contains_all(&SlotSet::all()) {
+                return shard.check_listable().map(|()| true);
+            }
+            let foreign = (0..SLOTS).find(|slot| !owned.contains(Slot(*slot)));
+            foreign
+                .filter(|_| self.may_span)
+                .map_or(Ok(false), |slot| Err(Refusal::ForeignKey { slot }))
+        })
+    }
+
+    fn scan(&mut self, scan: &Scan) -> Result<Keys, Refusal> {
+        Ok(self.overlay.scan(self.source, scan))
+    }
+
+    fn size(&mut self, database: Database) -> Result<u64, Refusal> {
+        Ok(self.overlay.size(self.source, database))
+    }
+
+    /// Only a prepared batch can log a flush among other writes.
+    fn flush(&mut self, _: Option<Database>) -> Result<bool, Refusal> {
+        if self.may_span { Err(Refusal::ForeignKey { slot: 0 }) } else { Ok(false) }
+    }
+}
