@@ -47,7 +47,7 @@ use crate::host_roles::ControlHost;
 use crate::memory_guard::MemoryGuard;
 use crate::memory_shares::MemoryShares;
 use crate::node_control::NodeControl;
-use crate::shard_tasks::{announce_long_work, balance_shards};
+use crate::shard_tasks::{announce_long_work, balance_shards, connect_service};
 use crate::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, low_disk,
     memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard,
@@ -223,9 +223,7 @@ impl Node {
             session_seed: environment.session_seed,
         }
         .build();
-        if let Some(broker) = service.broker() {
-            host.broker.get_or_init(|| Arc::clone(broker));
-        }
+        connect_service(&host, &service, &controller);
         let handler = Arc::new(PeerHandler {
             registry,
             service: service.clone(),
@@ -515,6 +513,7 @@ async fn make_host(
         table: std::sync::OnceLock::new(),
         join_state: std::sync::OnceLock::new(),
         broker: std::sync::OnceLock::new(),
+        participants: std::sync::OnceLock::new(),
         log_tier,
         residency: tier.clone().map(|log| {
             let metrics = environment.metrics.of::<StorageMetrics>().tier.clone();

@@ -1,7 +1,7 @@
 //! Runs the replicas that the routing table places on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{MachineConfig, versions_from};
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ShardId};
 use raftcache_raft::controller_group::ControllerGroup;
+use raftcache_raft::cross_shard::Participants;
 use raftcache_raft::heartbeat::Heartbeats;
 use raftcache_raft::log::spill::LogTier;
 use raftcache_raft::long_work::LongWork;
@@ -95,6 +96,8 @@ pub struct Host {
     pub(crate) join_state: OnceLock<watch::Receiver<JoinState>>,
     /// Set once, before the first shard starts.
     pub(crate) broker: OnceLock<Arc<Broker>>,
+    /// For the recovery of cross-shard batches.
+    pub(crate) participants: OnceLock<Weak<dyn Participants>>,
 }
 
 impl Host {
@@ -227,6 +230,9 @@ impl Host {
         }
         if let Some(broker) = self.broker.get() {
             group.set_broker(broker);
+        }
+        if let Some(participants) = self.participants.get() {
+            group.set_participants(start.generation, Weak::clone(participants));
         }
         self.registry.insert(key.group, group);
         Ok(())

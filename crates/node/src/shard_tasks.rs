@@ -49,3 +49,12 @@ pub(crate) fn balance_shards(
         task::spawn("levels", reconcile(ShardSetting::Level)),
     ]
 }
+
+/// Gives replicas what they need of the service, and starts its coordinator. Call it before any replica starts.
+pub(crate) fn connect_service(host: &Host, service: &SharedService, controller: &Controller) {
+    if let Some(broker) = service.broker() {
+        host.broker.get_or_init(|| Arc::clone(broker));
+    }
+    host.participants.get_or_init(|| service.coordinator().participants());
+    service.coordinator().start(controller.table(), host.shard_files.is_simulated());
+}

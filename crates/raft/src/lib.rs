@@ -38,6 +38,7 @@ mod ordered_watch;
 pub mod quorum;
 pub mod replica;
 pub mod runtime;
+pub mod script_context;
 mod script_receivers;
 mod script_runner;
 pub mod send_rate;

@@ -74,6 +74,10 @@ impl ScriptReceivers {
         is_right
     }
 
+    pub(crate) fn is_used(&self) -> bool {
+        self.used_bytes > 0
+    }
+
     pub(crate) fn end_entry(&mut self) {
         self.used_bytes = 0;
         for counts in &mut self.kinds {

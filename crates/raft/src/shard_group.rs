@@ -43,7 +43,8 @@ use crate::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
 use crate::late_answers::LateAnswers;
 use crate::metrics::RaftMetrics;
 use crate::replica::{Chunks, Replica, ReplicaDeps, StartError};
-use crate::script_runner::{ScriptControl, ScriptRunner};
+use crate::script_context::ScriptControl;
+use crate::script_runner::ScriptRunner;
 use crate::touches::{ReadReports, Touches};
 
 /// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond

@@ -3,6 +3,7 @@
 //! A pop is abandoned if its client leaves, or is told `Unknown` and has no request id to retry with. The node then sends
 //! `PutBack` in the background. It keeps the pop's request id in use meanwhile, so the shard keeps the reply.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -103,6 +104,8 @@ pub(crate) struct OpenPop<G: LocalGroup> {
     pub(crate) may_be_applied: bool,
     /// The shard that answered, and the bytes of its reply.
     answered: Option<(ShardId, usize)>,
+    /// The further shards that remember the reply of a cross-shard pop.
+    pub(crate) other_shards: BTreeSet<ShardId>,
 }
 
 impl<G: LocalGroup> OpenPop<G> {
@@ -132,6 +135,7 @@ impl<G: LocalGroup> OpenPop<G> {
             command: write.command.clone(),
             may_be_applied: false,
             answered: None,
+            other_shards: BTreeSet::new(),
         };
         Ok(Some((Box::new(pop), recipient)))
     }
@@ -164,7 +168,9 @@ impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
         if let Some((shard, bytes @ 1..)) = self.answered
             && let Some(service) = self.service.upgrade()
         {
-            service.shards.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
+            for shard in self.other_shards.iter().copied().chain([shard]) {
+                service.shards.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
+            }
         }
     }
 }
@@ -200,7 +206,7 @@ async fn take_back<G: LocalGroup>(
     commands: Vec<PutBack>,
 ) {
     let (shards, deadline) = (&service.shards, now() + Duration::from_millis(PUT_BACK_MS_MAX));
-    let slot = commands.first().map(|command| slot_of(&command.key));
+    let slots = Vec::from_iter(commands.iter().map(|command| slot_of(&command.key)));
     let mut result = PutBackResult::NothingTaken;
     for command in commands {
         result = result.max(match Box::pin(shards.put_back(command, deadline)).await {
@@ -214,8 +220,10 @@ async fn take_back<G: LocalGroup>(
         });
     }
     shards.abandoned.count(result);
-    if let Some(slot) = slot {
-        shards.acknowledger.on_abandoned(&shards.router.table(), issued.id(), slot);
+    let table = shards.router.table();
+    let by_owner = BTreeMap::from_iter(slots.into_iter().map(|slot| (table.owner(slot), slot)));
+    for slot in by_owner.into_values() {
+        shards.acknowledger.on_abandoned(&table, issued.id(), slot);
     }
 }
 

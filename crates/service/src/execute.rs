@@ -2,7 +2,7 @@
 //!
 //! An operation on one key or shard runs as one unit (`shards`): slot of the key -> routing table -> the group's
 //! leader, local or remote -> answer. Failures are retried until the deadline, by the rules of `attempts`. An
-//! operation on several shards is split into units (`multi`, `fan_out`).
+//! operation on several shards is split into units (`multi`, `fan_out`), or is one unit at the coordinator (`cross_shard`).
 //!
 //! **Request ids.** A write that may have been proposed is retried only under a request id, so every forwarded write
 //! has one: its caller's, else one from the node's pool (`request_ids`). Locally proposed writes get one too unless
@@ -53,6 +53,7 @@ use crate::blocking::Waiters;
 use crate::busy_shards::BusyShards;
 use crate::check::{choose_read_mode, compress, stamp_and_check};
 use crate::cluster_control::ClusterControl;
+use crate::cross_shard::{Coordinator, ShardLeaders};
 use crate::deadlines::split_request;
 use crate::feed::{FeedHub, FeedWatch, WatchOptions};
 use crate::forward::{Forwarder, Links};
@@ -123,21 +124,16 @@ impl<G: LocalGroup> Service<G> {
     pub fn new(parts: ServiceParts<G>) -> Self {
         let ServiceParts { node, options, registry, transport, table, epoch_seen, metrics, .. } =
             parts;
-        let control = Arc::clone(&parts.control);
+        let (control, seed) = (Arc::clone(&parts.control), parts.session_seed);
         let scripts = ScriptStore::new(&options.limits, table.clone(), control, &metrics);
-        let hot_keys = HotKeys::new(node, &transport, parts.session_seed, &metrics);
-        let broker = Broker::new(
-            node,
-            &transport,
-            &table,
-            parts.session_seed,
-            options.pubsub_bytes_max,
-            &metrics,
-        );
+        let hot_keys = HotKeys::new(node, &transport, seed, &metrics);
+        let broker =
+            Broker::new(node, &transport, &table, seed, options.pubsub_bytes_max, &metrics);
         let wire = Arc::clone(&transport);
         let router = Arc::new(Router::new(node, registry, wire, table.clone(), epoch_seen));
-        let waiters = Waiters::new(node, router.clone(), &transport, parts.session_seed, &metrics);
+        let waiters = Waiters::new(node, router.clone(), &transport, seed, &metrics);
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
+        let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
         let (learner, busy) = (Arc::clone(&router), Arc::<BusyShards>::default());
         let forwarder = Forwarder::new(Links {
             node,
@@ -152,8 +148,7 @@ impl<G: LocalGroup> Service<G> {
             raft: options.raft.clone(),
             waited_seconds: metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["forward"]),
         });
-        let tracer =
-            Tracer::new(node, &options.tracing, options.slowlog, parts.session_seed, &metrics);
+        let tracer = Tracer::new(node, &options.tracing, options.slowlog, seed, &metrics);
         let inner = Inner {
             admission: Admission::new(
                 options.admission,
@@ -166,8 +161,10 @@ impl<G: LocalGroup> Service<G> {
                 node,
                 router,
                 forwarder,
+                coordinator: Coordinator::new(leaders, &broker, seed, &metrics),
+                spanning_scripts: Default::default(),
                 busy,
-                ids: RequestIds::new(parts.session_seed),
+                ids: RequestIds::new(seed),
                 acknowledger: Acknowledger::new(),
                 abandoned: AbandonedPops::new(&metrics),
                 measures: Measures::new(&metrics),
@@ -197,6 +194,10 @@ impl<G: LocalGroup> Service<G> {
 
     pub fn feed_hub(&self) -> Arc<FeedHub> {
         Arc::clone(&self.inner.feed)
+    }
+
+    pub fn coordinator(&self) -> &Arc<Coordinator> {
+        &self.inner.shards.coordinator
     }
 
     pub fn hot_keys(&self) -> &Arc<HotKeys> {
@@ -258,6 +259,7 @@ impl<G: LocalGroup> Service<G> {
         self.inner.admission.stop();
         self.inner.waiters.shutdown().await;
         self.inner.feed.shutdown().await;
+        self.inner.shards.coordinator.shutdown().await;
         self.inner.shards.abandoned.shutdown().await;
         self.inner.shards.acknowledger.shutdown().await;
         self.inner.shards.forwarder.shutdown().await;
@@ -471,7 +473,7 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     fn execute(&self, mut request: Request) -> impl Future<Output = Result<Response, Error>> {
-        prepare_scripts(|| self.shards.router.table().level, &mut request.operation);
+        prepare_scripts(|| self.shards.router.table().level, request.span, &mut request.operation);
         let Options { limits, cache, .. } = &self.shards.options;
         self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
     }
@@ -515,16 +517,15 @@ impl<G: LocalGroup> Inner<G> {
                 Box::pin(shards.keyless_script(script, caller)).await.map(Response::Shard)
             }
             Operation::Shard(operation) => {
-                if let Err(error) = shards.check_one_shard(&operation) {
-                    let ShardOp::Write(write) = &operation else { return Err(error) };
-                    let first = Box::pin(shards.first_reply(&write.command, &caller)).await?;
-                    return first.map(Response::Shard).ok_or(error);
-                }
+                let spans = shards.spans_shards(&operation);
                 let unit = Unit::new(operation, caller)?;
                 if let Some(hot) = &hot
                     && let Some((read, query)) = shards.mitigate(hot, &unit)?
+                    && !spans
                 {
                     Box::pin(shards.read_in_round(read, query)).await.map(Response::Shard)
+                } else if spans {
+                    Box::pin(shards.run_spanning(&unit)).await.map(Response::Shard)
                 } else {
                     shards.run(&unit).await.map(Response::Shard)
                 }

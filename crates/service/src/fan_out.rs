@@ -16,7 +16,7 @@ use raftcache_core::types::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::{Response, ScanRequest};
+use crate::api::{Response, ScanRequest, ShardSpan};
 use crate::local_group::LocalGroup;
 use crate::router::{Route, RoutingVersion};
 use crate::shards::{Caller, Shards, Unit};
@@ -177,6 +177,11 @@ impl<G: LocalGroup> Shards<G> {
         slots: Option<SlotSet>,
         caller: Caller,
     ) -> Result<Response, Error> {
+        if slots.is_none() && caller.span == ShardSpan::Whole && self.may_span(&caller) {
+            let flush =
+                Flush { slots: SlotSet::all(), target: flush_target(database, Level::THREE) };
+            return self.ask_coordinator(Command::Flush(flush), caller).await.map(Response::Shard);
+        }
         let (mut left, mut flushed, mut errors) =
             (slots.unwrap_or_else(SlotSet::all), 0, Vec::new());
         let mut request_id = caller.request_id;

@@ -18,14 +18,15 @@ use raftcache_core::types::limits::{
     FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
 };
 use raftcache_core::types::{
-    Answer, Error, FillAnswer, GroupId, Level, NodeId, Reason, Reply, RequestLimits, Write, reply,
+    Answer, Error, FillAnswer, GroupId, Level, NodeId, Reason, Reply, RequestLimits, RoutingEpoch,
+    Write, reply,
 };
 use raftcache_raft::late_answers::LateAnswers;
 use raftcache_raft::long_work::LongWorkGuard;
 use tracing::Instrument;
 
 use crate::admission::Admission;
-use crate::forward::LARGE_BYTES;
+use crate::forward::{LARGE_BYTES, coordinating_group};
 use crate::local_group::LocalGroup;
 use crate::reply_sizes;
 use crate::shards::Shards;
@@ -49,7 +50,8 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     group: GroupId,
     payload: Bytes,
 ) -> Result<Bytes, PeerRefusal> {
-    let bytes = payload.len();
+    let (bytes, coordinating) = (payload.len(), coordinating_group(group));
+    let group = coordinating.unwrap_or(group);
     // Counted without waiting: two nodes that forward to each other would wait for each other's reservations.
     let _held = (bytes > LARGE_BYTES).then(|| shards.spare.hold(bytes));
     let request = match bytes > LARGE_BYTES {
@@ -76,16 +78,12 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
         {
             admission.admit_growth()?;
         }
-        let budget_bytes = answer_budget(shards, request.reply_budget_bytes);
-        let served = serve(
-            shards,
-            group,
-            request.operations,
-            received,
-            skips_cold,
-            (deadline, budget_bytes),
-        )
-        .await;
+        if coordinating.is_some() {
+            return Box::pin(submit(shards, group, request.operations, request.epoch, deadline))
+                .await;
+        }
+        let limits = (deadline, answer_budget(shards, request.reply_budget_bytes));
+        let served = serve(shards, group, request.operations, received, skips_cold, limits).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
     });
@@ -107,6 +105,25 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let _working = shards.router.registry().get(group).and_then(|local| local.begin_long_work());
     let frame = Box::pin(heavy::run(move || response.encode())).await;
     Ok(Bytes::from_owner(LargeResponse { frame, _reservation, _working }))
+}
+
+/// Hands the one write of a frame to this node's coordinator.
+async fn submit<G: LocalGroup>(
+    shards: &Shards<G>,
+    group: GroupId,
+    operations: Operations,
+    first_epoch: RoutingEpoch,
+    deadline: Instant,
+) -> Result<Results, Error> {
+    let write = match operations {
+        Operations::Writes(mut writes) if writes.len() == 1 => writes.remove(0),
+        _ => {
+            let problem = "the coordinator takes one write in a frame".to_owned();
+            return Err(Reason::InvalidArgument { field: "operations", problem }.into());
+        }
+    };
+    let reply = shards.coordinator.submit(group, write, first_epoch, deadline).await?;
+    Ok(Results::Writes { replies: vec![reply], deferred: Deferred::default() })
 }
 
 /// Counts against the node's spare memory, and as long work, until it is sent.

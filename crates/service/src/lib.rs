@@ -16,6 +16,7 @@ pub mod busy_shards;
 mod check;
 mod cluster_breaker;
 mod cluster_control;
+mod cross_shard;
 mod deadlines;
 mod eviction_forecast;
 mod execute;
@@ -45,6 +46,7 @@ mod shard_reads;
 mod shard_recovery;
 mod shards;
 mod shedder;
+mod spanning_scripts;
 mod status;
 mod survivor_cache;
 #[cfg(any(test, feature = "testing"))]
@@ -64,6 +66,7 @@ pub use api::{
     ScanRequest, Scripting, ShardSpan,
 };
 pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
+pub use cross_shard::Coordinator;
 pub use eviction_forecast::EvictionChanged;
 pub use execute::{Service, ServiceParts};
 pub use import::{Import, Imported};

@@ -75,6 +75,11 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         None
     }
 
+    /// The Raft group, which takes part in cross-shard batches.
+    fn into_shard_group(self) -> Option<ShardGroup> {
+        None
+    }
+
     /// The error for callers if the group has lacked a quorum for too long to wait; nothing was proposed.
     fn lost_quorum(&self) -> Option<Error> {
         None
@@ -125,6 +130,10 @@ impl LocalGroup for ShardGroup {
 
     fn into_feed_replica(self) -> Option<Box<dyn FeedReplica>> {
         Some(Box::new(self))
+    }
+
+    fn into_shard_group(self) -> Option<ShardGroup> {
+        Some(self)
     }
 
     fn begin_long_work(&self) -> Option<LongWorkGuard> {

@@ -33,11 +33,10 @@ impl<G: LocalGroup> Shards<G> {
     ) -> Result<Response, Error> {
         let Multi { steps, atomic, watches, consistency } = multi;
         let table = self.placed(caller.deadline).await?;
-        let shard_of = |slot: Slot| table.owner(slot).unwrap_or_default();
         if atomic {
             self.limit_steps(hot, &steps)?;
             // Boxed: every pipeline would carry its size.
-            return Box::pin(self.atomic(steps, watches, caller, shard_of)).await;
+            return Box::pin(self.atomic(steps, watches, caller)).await;
         }
         let reads_bytes_max =
             self.options.limits.within(table.request_limits()).reads_reply_size_max;
@@ -67,27 +66,20 @@ impl<G: LocalGroup> Shards<G> {
         mut steps: Vec<TransactionStep>,
         watches: Vec<Watch>,
         caller: Caller,
-        shard_of: impl Fn(Slot) -> ShardId,
     ) -> Result<Response, Error> {
         route_keyless(&mut steps, &watches);
-        let stepped = steps.iter().map(slot_of_step);
-        let targets =
-            steps.iter().flat_map(TransactionStep::other_keys).map(|key| Ok(slot_of(key)));
-        let watched = watches.iter().map(|watch| Ok(slot_of(&watch.key)));
-        let slots = stepped.chain(targets).chain(watched).collect::<Result<Vec<Slot>, Error>>()?;
-        let shards: std::collections::BTreeSet<ShardId> =
-            slots.iter().map(|slot| shard_of(*slot)).collect();
-        let Some(slot) = slots.first() else { return Ok(Response::Multi(Vec::new())) };
+        steps.iter().try_for_each(|step| slot_of_step(step).map(drop))?;
+        let first = steps
+            .first()
+            .and_then(TransactionStep::key)
+            .or(watches.first().map(|watch| &watch.key));
+        let Some(slot) = first.map(|key| slot_of(key)) else {
+            return Ok(Response::Multi(Vec::new()));
+        };
         let count = steps.len();
         let command = Command::Transaction(Transaction { watches, steps });
-        let answer = if shards.len() > 1 {
-            let error = Error::from(Reason::CrossShard { shards: shards.len() as u64 });
-            self.first_reply(&command, &caller).await?.ok_or(error)?
-        } else {
-            let unit = Unit { operation: command.into(), route: Route::Slot(*slot), caller };
-            self.run(&unit).await.inspect_err(|error| self.count_work(error))?
-        };
-        match answer {
+        let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
+        match self.run_spanning(&unit).await.inspect_err(|error| self.count_work(error))? {
             ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
                 Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
             }
@@ -288,6 +280,9 @@ impl<G: LocalGroup> Shards<G> {
         let spans = (caller.span == ShardSpan::Whole
             || steps.iter().any(|step| !step.other_keys().is_empty()))
             && self.may_span(&caller);
+        // INV-6: after a migration, a caller's retry is split by shard, so this attempt must be too.
+        let span = if spans || may_stop { caller.span } else { ShardSpan::Never };
+        let caller = Caller { span, ..caller };
         let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
         let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
         let answer =

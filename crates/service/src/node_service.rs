@@ -12,7 +12,7 @@ use raftcache_raft::shard_group::ShardGroup;
 
 use crate::feed::FeedHub;
 use crate::hot_keys::HotKeys;
-use crate::{Admin, Admission, Registry, Service, ServiceParts};
+use crate::{Admin, Admission, Coordinator, Registry, Service, ServiceParts};
 
 pub type SharedService = Arc<dyn NodeService>;
 
@@ -32,6 +32,8 @@ pub trait NodeService: Admin {
     fn feed_hub(&self) -> Arc<FeedHub>;
 
     fn hot_keys(&self) -> &Arc<HotKeys>;
+
+    fn coordinator(&self) -> &Arc<Coordinator>;
 
     fn admission(&self) -> &Admission;
 
@@ -72,6 +74,10 @@ impl NodeService for Service<ShardGroup> {
 
     fn hot_keys(&self) -> &Arc<HotKeys> {
         Service::hot_keys(self)
+    }
+
+    fn coordinator(&self) -> &Arc<Coordinator> {
+        Service::coordinator(self)
     }
 
     fn admission(&self) -> &Admission {

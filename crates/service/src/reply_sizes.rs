@@ -69,6 +69,14 @@ fn unknown_reply_bytes(write: &Write) -> usize {
     SCRIPT_REPLY_BYTES * write.command.scripts().count() + CALL_REPLY_BYTES * calls.count()
 }
 
+/// The bytes to reserve without a look at the values. A retry gets its reply whatever the budget.
+pub(crate) fn guess(write: &Write) -> usize {
+    match may_be_applied(write) {
+        true => 0,
+        false => unknown_reply_bytes(write) + CALL_REPLY_BYTES * returned_keys(write).count(),
+    }
+}
+
 /// Whether a write returns the value of any key, elements, or the reply of a script.
 pub(crate) fn returns_value(write: &Write) -> bool {
     returned_keys(write).next().is_some() || unknown_reply_bytes(write) > 0

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use raftcache_core::types::database::key_in_slot;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -10,31 +10,43 @@ use raftcache_core::types::{
     Write,
 };
 
-use crate::api::{Operation, Response};
+use crate::api::{Operation, Response, ShardSpan};
 use crate::local_group::LocalGroup;
 use crate::shards::{Caller, Shards, Unit};
 
 /// Fits the scripts of an operation to the cluster's level, before its size is checked.
 #[inline]
-pub(crate) fn prepare_scripts(level: impl Fn() -> Level, operation: &mut Operation) {
+pub(crate) fn prepare_scripts(
+    level: impl Fn() -> Level,
+    span: ShardSpan,
+    operation: &mut Operation,
+) {
     match operation {
-        Operation::Multi(multi) if multi.atomic => prepare_steps(level(), &mut multi.steps),
-        Operation::Shard(ShardOp::Write(Write { command: Command::Script(script), .. }))
-            if script.reports_reads =>
+        Operation::Multi(multi)
+            if multi.atomic
+                || matches!(multi.steps[..], [TransactionStep::Write(Command::Script(_))]) =>
         {
-            script.reports_reads = level() >= Level::THREE;
+            prepare_steps(level(), span, &mut multi.steps)
+        }
+        Operation::Shard(ShardOp::Write(Write { command: Command::Script(script), .. })) => {
+            set_flags(level(), span, script);
         }
         _ => {}
     }
 }
 
+fn set_flags(level: Level, span: ShardSpan, script: &mut Script) {
+    script.reports_reads &= level >= Level::THREE;
+    script.may_span = level >= Level::THREE && span != ShardSpan::Never;
+}
+
 /// A job queue adds hundreds of jobs in one transaction, each with the same long script and the same keys. The text and
 /// the slots travel and count once. An older build needs the text in each step.
-fn prepare_steps(level: Level, steps: &mut [TransactionStep]) {
+fn prepare_steps(level: Level, span: ShardSpan, steps: &mut [TransactionStep]) {
     let (mut texts, mut slots) = (BTreeSet::new(), BTreeSet::new());
     for step in steps {
         let TransactionStep::Write(Command::Script(script)) = step else { continue };
-        script.reports_reads &= level >= Level::THREE;
+        set_flags(level, span, script);
         if level >= Level::THREE && !texts.insert(script.source.sha) {
             script.source.text.clear();
         }
@@ -62,14 +74,15 @@ pub(crate) fn route_keyless(steps: &mut [TransactionStep], watches: &[Watch]) {
 }
 
 impl<G: LocalGroup> Shards<G> {
-    /// Runs a script that declares no key. If it uses a key of another shard it had no effect, and runs there once more.
-    /// Not under a caller's request id: a retry would look for its reply at the first shard (INV-6).
+    /// Runs a script that declares no key. If it uses a key of another shard and may not span shards, it runs there once
+    /// more. Not under a caller's request id: a retry would look for its reply at the first shard (INV-6).
     pub(crate) async fn keyless_script(
         &self,
         mut script: Box<Script>,
         caller: Caller,
     ) -> Result<ShardAnswer, Error> {
-        match self.run(&Unit::new(Command::Script(script.clone()), caller.clone())?).await {
+        match self.run_spanning(&Unit::new(Command::Script(script.clone()), caller.clone())?).await
+        {
             Err(Error { reason: Reason::ForeignKey { slot }, .. })
                 if caller.request_id.is_none() =>
             {
@@ -80,11 +93,19 @@ impl<G: LocalGroup> Shards<G> {
         }
     }
 
-    /// Ends the busy script of every shard.
+    /// Ends the busy script of every shard, and the coordinator's.
     pub(crate) async fn kill_scripts(&self, caller: Caller) -> Result<Response, Error> {
         let table = self.placed(caller.deadline).await?;
         let kill = |shard| self.ask_shard(shard, Command::KillScript.into(), caller.clone());
-        let results = join_all(table.shards.keys().copied().map(kill)).await;
+        let at_coordinator = async {
+            match self.may_span(&Caller::internal(caller.deadline)) {
+                true => Some(self.ask_coordinator(Command::KillScript, caller.clone()).await),
+                false => None,
+            }
+        };
+        let at_shards = join_all(table.shards.keys().copied().map(kill));
+        let (mut results, last) = join(at_shards, at_coordinator).await;
+        results.extend(last);
         if results.contains(&Ok(ShardAnswer::Written(Reply::Done))) {
             return Ok(Reply::Done.into());
         }
@@ -121,7 +142,7 @@ mod tests {
     fn a_transaction_keeps_every_slot_and_below_level_3_every_text() {
         for (level, repeated) in [(Level::TWO, "one"), (Level::THREE, "")] {
             let mut steps = [("one", "a b {a}1"), ("two", "b a c"), ("one", "a b c")].map(step);
-            prepare_steps(level, &mut steps);
+            prepare_steps(level, ShardSpan::Needed, &mut steps);
             for (step, (text, keys)) in
                 steps.iter().zip([("one", "ab"), ("two", "bc"), (repeated, "a")])
             {

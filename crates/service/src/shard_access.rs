@@ -1,4 +1,4 @@
-//! The router as waiters and watches use it, without the type of its groups.
+//! The router as waiters, watches and the coordinator use it, without the type of its groups.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use raftcache_core::cluster::table::{LinearizableReads, RoutingTable};
 use raftcache_core::redis::blocking_command::available;
 use raftcache_core::types::{Answer, Consistency, Error, GroupId, NodeId, Query, Reason, ShardId};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
+use raftcache_raft::shard_group::ShardGroup;
 
 use crate::feed::FeedReplica;
 use crate::local_group::LocalGroup;
@@ -33,6 +34,8 @@ pub(crate) trait ShardAccess: Send + Sync {
     ) -> Result<KeyWatch, Error>;
 
     fn feed_replica(&self, group: GroupId) -> Option<Box<dyn FeedReplica>>;
+
+    fn shard_group(&self, group: GroupId) -> Option<ShardGroup>;
 
     /// Runs readiness queries at the local replica.
     fn read_available<'a>(
@@ -78,6 +81,10 @@ impl<G: LocalGroup> ShardAccess for Router<G> {
 
     fn feed_replica(&self, group: GroupId) -> Option<Box<dyn FeedReplica>> {
         self.registry().get(group)?.into_feed_replica()
+    }
+
+    fn shard_group(&self, group: GroupId) -> Option<ShardGroup> {
+        self.registry().get(group)?.into_shard_group()
     }
 
     fn read_available<'a>(

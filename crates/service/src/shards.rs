@@ -2,6 +2,7 @@
 //! passes.
 
 mod one_shard;
+mod spanning;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use crate::acknowledger::Acknowledger;
 use crate::api::ShardSpan;
 use crate::attempts::{Attempts, RetryDecision, waits_at_leader};
 use crate::busy_shards::BusyShards;
+use crate::cross_shard::Coordinator;
 use crate::forward::Forwarder;
 use crate::hot_keys::mitigator::Mitigator;
 use crate::local_group::LocalGroup;
@@ -31,6 +33,7 @@ use crate::reply_sizes::{self, Reservation};
 use crate::request_ids::{IssuedId, RequestIds};
 use crate::router::{Located, Route, Router, Target};
 use crate::service_options::Options;
+use crate::spanning_scripts::SpanningScripts;
 use crate::status::StatusSource;
 
 /// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
@@ -44,6 +47,8 @@ pub(crate) struct Shards<G> {
     pub(crate) node: NodeId,
     pub(crate) router: Arc<Router<G>>,
     pub(crate) forwarder: Forwarder,
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) spanning_scripts: SpanningScripts,
     pub(crate) busy: Arc<BusyShards>,
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,
@@ -211,6 +216,9 @@ impl<G: LocalGroup> Shards<G> {
             if let Some((pop, client)) = &mut pop {
                 pop.on_failure(client, &error, &run.attempts);
             }
+            if self.leaves_shard(unit, &error) {
+                break;
+            }
             match self.after_failure(&mut run, &at, target, error) {
                 RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
                 RetryDecision::Follow(leader) => run.hint = Some(leader),
@@ -218,6 +226,7 @@ impl<G: LocalGroup> Shards<G> {
             }
             self.measures.retried.inc();
         }
+        Box::pin(self.coordinate(&mut run, &mut pop)).await
     }
 
     fn target(&self, run: &mut Run<'_>, at: &Located<G>) -> Target {

@@ -12,6 +12,7 @@ use crate::runtime::clock::Instant;
 pub enum Stage {
     Queue,
     Route,
+    CrossShard,
     ForwardWait,
     Forward,
     BatchWait,
@@ -27,6 +28,7 @@ pub enum Stage {
 const NAMES: [&str; Stage::Execute as usize + 1] = [
     "queue",
     "route",
+    "cross_shard",
     "forward_wait",
     "forward",
     "batch_wait",

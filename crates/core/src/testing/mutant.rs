@@ -181,7 +181,7 @@ pub const fn fails_early(_: crate::types::ids::NodeId) -> bool {
 #[cfg(any(test, feature = "testing"))]
 pub use switched::{
     DisabledGuard, EARLY_FAILURES_MAX, FailsEarly, disable, early_failures, fail_early,
-    fails_early, is_disabled,
+    fails_early, inherit, is_disabled,
 };
 
 #[cfg(any(test, feature = "testing"))]
@@ -252,6 +252,15 @@ mod switched {
     pub fn disable(which: Safeguard) -> DisabledGuard {
         OUT.set(OUT.get() | bit(which));
         DisabledGuard(which)
+    }
+
+    /// Lets `work` run on another thread without the safeguards that are disabled on this one.
+    pub fn inherit(work: impl FnOnce() + Send) -> impl FnOnce() + Send {
+        let disabled = OUT.get();
+        move || {
+            OUT.set(disabled);
+            work();
+        }
     }
 
     /// Whether a test has disabled the safeguard on this thread.

@@ -119,7 +119,7 @@ async fn a_waiter_on_two_shards_pops_once_and_passes_its_other_turn_on() {
     write(&pair, 1, "RPUSH a x");
     assert_eq!([reply(both).await, reply(younger).await], ["a x", "b y"]);
     assert_eq!(reply(block(&pair, 0, "BLPOP a b 3").await).await, "NullArray");
-    assert_eq!(reply(block(&pair, 0, "BRPOPLPUSH a b 0").await).await, "cross_shard");
+    assert_eq!(reply(block(&pair, 0, "BRPOPLPUSH a b 3").await).await, "NullArray");
     assert_eq!(pops(&pair), 2);
 }
 

@@ -39,7 +39,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WaitOptions {
     pub deadline: Option<Instant>,
-    /// An id has one reply at one shard. So a command under it pops at most once, and its keys need one shard.
+    /// An id has one reply. So a command under it pops at most once, with one operation on all its keys.
     pub request_id: Option<CallerRequestId>,
 }
 
@@ -197,13 +197,18 @@ impl Waiter {
     /// Whether a pop surely had no effect (INV-5), and failed for a change of leader or shard.
     fn may_pass(&self, error: &Error) -> bool {
         match error.reason {
-            Reason::CrossShard { .. } => !self.needs_one_shard(),
+            Reason::CrossShard { .. } => !self.is_indivisible(),
             Reason::ResourceExhausted { .. } | Reason::StorageFailed { .. } => false,
             _ => error.outcome() == Outcome::Rejected && error.retryable(),
         }
     }
 
     fn needs_one_shard(&self) -> bool {
+        self.is_indivisible() && self.waiters.shards.routing_table().level < Level::THREE
+    }
+
+    /// Whether one operation must have all keys.
+    fn is_indivisible(&self) -> bool {
         self.options.request_id.is_some()
             || self.command.all_keys().len() > self.command.wanted.len()
     }

@@ -123,7 +123,7 @@ struct CompletedFrame {
     answer: FrameResult,
 }
 
-type FrameResult = Result<Result<Response, wire::Error>, transport::Error>;
+pub(super) type FrameResult = Result<Result<Response, wire::Error>, transport::Error>;
 
 /// The lanes to one peer.
 pub(super) struct Lanes {
@@ -476,7 +476,9 @@ fn encode(mut request: Request, sent: &mut [Outgoing]) -> Bytes {
     request.encode()
 }
 
-async fn response_of(call: BoxFuture<'static, Result<Bytes, transport::Error>>) -> FrameResult {
+pub(super) async fn response_of(
+    call: BoxFuture<'static, Result<Bytes, transport::Error>>,
+) -> FrameResult {
     let frame = call.await?;
     Ok(match frame.len() > LARGE_BYTES {
         true => Box::pin(heavy::run(move || Response::decode(frame))).await,

@@ -2,6 +2,7 @@
 
 mod lanes;
 mod payload;
+mod to_coordinator;
 mod unanswered_reads;
 
 use std::collections::BTreeMap;
@@ -21,7 +22,7 @@ use raftcache_core::types::{
     Consistency, Error, FillAnswer, GetOrFill, GroupId, NodeId, Query, Reason, ShardAnswer,
     ShardId, ShardOp,
 };
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
@@ -30,6 +31,7 @@ pub(crate) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
 pub(crate) use self::payload::LARGE_BYTES;
 use self::payload::{CounterGuard, Delivered, Outgoing, Payload};
+pub(crate) use self::to_coordinator::coordinating_group;
 pub(crate) use self::unanswered_reads::UnansweredReads;
 use crate::reply_sizes::{self, Reservation};
 use crate::shards::{Caller, StepResult};
@@ -41,6 +43,8 @@ pub(crate) struct Forwarder {
     stop: CancellationToken,
     /// Callers that wait for a fill at other nodes.
     waiting: Arc<AtomicUsize>,
+    /// For the requests at the coordinator.
+    submitted: Semaphore,
     // parking_lot: a look-up in a map, never across an await. A task is started under it.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
@@ -58,6 +62,7 @@ impl Forwarder {
             links: Arc::new(links),
             stop: CancellationToken::new(),
             waiting: Arc::default(),
+            submitted: Semaphore::new(to_coordinator::PERMITS),
             peers: Mutex::default(),
         }
     }

@@ -1,5 +1,6 @@
 //! Metrics of operations, from admission to the reply.
 
+pub mod cross_shard_metrics;
 pub mod feed_metrics;
 pub mod follow_metrics;
 pub mod hot_key_metrics;
@@ -9,6 +10,7 @@ use raftcache_base::metric_set;
 use raftcache_base::metrics::{MetricSet, Metrics, Registrar, Section, WithZeros as _};
 pub use raftcache_raft::metrics::RaftMetrics;
 
+use self::cross_shard_metrics::CrossShardMetrics;
 use self::feed_metrics::FeedMetrics;
 use self::follow_metrics::FollowMetrics;
 use self::hot_key_metrics::HotKeyMetrics;
@@ -67,6 +69,7 @@ metric_set! {
         /// Texts of the cached scripts, at most `limits.scripts_cached_size_max`.
         #[metric(Section::Connections, "bytes")]
         pub scripts_cached_bytes: IntGauge = r.gauge("scripts_cached_bytes", "Bytes of cached script texts");
+        pub cross_shard: CrossShardMetrics = CrossShardMetrics::register(r);
         pub hot_keys: HotKeyMetrics = HotKeyMetrics::register(r);
         pub feed: FeedMetrics = FeedMetrics::register(r);
         pub follow: FollowMetrics = FollowMetrics::register(r);

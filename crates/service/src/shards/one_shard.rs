@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use raftcache_core::shard::session::Slots;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Command, Error, Reason, Sent, ShardAnswer, ShardOp};
+use raftcache_core::types::{Command, Error, Reason, Sent, ShardAnswer, ShardOp, Write};
 
 use super::{Caller, Shards, Unit};
 use crate::local_group::LocalGroup;
@@ -50,15 +50,17 @@ impl<G: LocalGroup> Shards<G> {
         Ok(None)
     }
 
-    /// `one_shard` for the keys of an operation.
+    /// Whether an operation is known to need more than one shard.
     #[inline]
-    pub(crate) fn check_one_shard(&self, operation: &ShardOp) -> Result<(), Error> {
+    pub(crate) fn spans_shards(&self, operation: &ShardOp) -> bool {
         match operation {
-            ShardOp::Write(write) => {
-                self.one_shard(write.command.key(), write.command.other_keys())
+            ShardOp::Write(Write { command, .. }) => {
+                self.one_shard(command.key(), command.other_keys()).is_err()
+                    || matches!(command, Command::Script(_))
+                        && self.spanning_scripts.has_any(command)
             }
-            ShardOp::Read { query, .. } => self.one_shard(query.key(), query.other_keys()),
-            ShardOp::GetOrFill(_) => Ok(()),
+            ShardOp::Read { query, .. } => self.one_shard(query.key(), query.other_keys()).is_err(),
+            ShardOp::GetOrFill(_) => false,
         }
     }
 

@@ -1,0 +1,177 @@
+//! A batch from the queue to its commit.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::{
+    CrossBatch, CrossOutcome, CrossRun, ScriptShell as _, anchor, needs_all_shards,
+};
+use raftcache_core::shard::session::Slots;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::{Command, Error, Reason, Reply, ShardId};
+use tokio::sync::oneshot;
+use tokio::time::timeout_at;
+
+use super::commit::BatchCommit;
+use super::coordinator::{BatchCaller, Coordinator, QueuedRequest};
+use super::holds::BatchHolds;
+use super::runner_thread::RunnerThread;
+
+/// Runs one batch after the other, until it is dropped.
+pub(super) async fn run_batches(coordinator: Arc<Coordinator>, is_simulated: bool) {
+    let mut thread = RunnerThread::new(is_simulated);
+    loop {
+        coordinator.wait_for_requests().await;
+        // Requests that arrived together share a batch.
+        tokio::task::yield_now().await;
+        Box::pin(run_batch(&coordinator, &mut thread)).await;
+    }
+}
+
+async fn run_batch(coordinator: &Arc<Coordinator>, thread: &mut RunnerThread) {
+    let holds = BatchHolds::new(coordinator);
+    let (requests, growths) = close(&holds);
+    if requests.is_empty() {
+        return;
+    }
+    let ran = tokio::select! {
+        biased;
+        ran = hold_and_run(&holds, thread, requests, growths) => ran,
+        never = holds.renew() => match never {},
+    };
+    let Some((requests, run)) = ran else {
+        holds.release(|_| true);
+        return holds.count("not_run");
+    };
+    let replies = keep_replied(&holds, requests, run.outcomes);
+    let timeout = holds.timeout();
+    let Some(commit) = BatchCommit::new(holds, run.shards, replies) else { return };
+    let (on_decided, decided) = oneshot::channel();
+    coordinator.spawn(Box::pin(commit.run(on_decided)));
+    // The next holds travel beside `Finish`. A batch without a decision must not stop the other shards.
+    if timeout_at(timeout, decided).await.is_err() {
+        tracing::debug!("the next cross-shard batch starts before the last is decided");
+    }
+}
+
+/// The requests of a batch, and the expected growth of each shard that they declare. No request may join after a hold
+/// was sent: the stamp would precede it, and its TTL would end early.
+fn close(holds: &BatchHolds) -> (Vec<QueuedRequest>, BTreeMap<ShardId, u64>) {
+    let (mut requests, mut growths) = (Vec::new(), BTreeMap::<ShardId, u64>::new());
+    for queued in holds.coordinator.take() {
+        let shards = declared_shards(&holds.table, &queued.request.write.command);
+        // All are checked, so that their probes run together.
+        let errors = shards.iter().filter_map(|shard| holds.check(*shard).err());
+        if let Some(error) = errors.max_by_key(|error| error.reason != Reason::ScriptNotRun) {
+            queued.caller.answer(Err(error));
+            continue;
+        }
+        let growth = queued.request.expected_growth();
+        shards.into_iter().for_each(|shard| *growths.entry(shard).or_default() += growth);
+        requests.push(queued);
+    }
+    (requests, growths)
+}
+
+fn declared_shards(table: &RoutingTable, command: &Command) -> BTreeSet<ShardId> {
+    if needs_all_shards(command) {
+        return table.shards.keys().copied().collect();
+    }
+    Slots::of(command).as_slice().iter().filter_map(|slot| table.owner(*slot)).collect()
+}
+
+/// `None` if the runner failed; the callers then have their errors.
+async fn hold_and_run(
+    holds: &BatchHolds,
+    thread: &mut RunnerThread,
+    mut queued: Vec<QueuedRequest>,
+    growths: BTreeMap<ShardId, u64>,
+) -> Option<(Vec<QueuedRequest>, CrossRun)> {
+    let coordinator = &holds.coordinator;
+    let closed_us = coordinator.scripts.now_us();
+    let overlays = holds.hold(growths).await;
+    if is_disabled(Safeguard::CloseBeforeHold) {
+        queued.extend(coordinator.take());
+    }
+    // INV-5: a caller that gave up before this line was told `Rejected`.
+    queued.retain(|one| one.caller.claim.send());
+    mark_losses(holds, &mut queued);
+    let deadline = queued.iter().map(|one| one.caller.deadline).max().unwrap_or_else(now);
+    let (requests, callers): (Vec<_>, Vec<BatchCaller>) =
+        queued.into_iter().map(|one| (one.request, one.caller)).unzip();
+    // Long work at any shard extends the default deadlines of requests at the coordinator.
+    let replica = holds.table.shards.keys().find_map(|shard| coordinator.leaders.replica(*shard));
+    let _working = replica.map(|local| local.replica().begin_long_work());
+    match thread.run(holds, CrossBatch { requests, closed_us }, overlays, deadline).await {
+        Ok((batch, run)) => {
+            let pairs = batch.requests.into_iter().zip(callers);
+            Some((pairs.map(|(request, caller)| QueuedRequest { request, caller }).collect(), run))
+        }
+        Err(error) => {
+            holds.log_failure("run", None, &error);
+            callers.into_iter().for_each(|caller| caller.answer(Err(error.clone())));
+            None
+        }
+    }
+}
+
+fn mark_losses(holds: &BatchHolds, queued: &mut [QueuedRequest]) {
+    let (mut losses, at) = (holds.coordinator.losses.lock(), now());
+    losses.on_table(&holds.table, at);
+    for QueuedRequest { request, caller } in queued {
+        if let Some(age_ms_max) = request.write.request_id.and_then(|id| id.age_ms_max) {
+            let first_attempt = (caller.first_epoch, age_ms_max);
+            request.may_predate_loss =
+                losses.may_follow(anchor(&request.write.command), first_attempt, at);
+        }
+    }
+}
+
+/// Returns the requests that wait for the commit. The others had no effect: they are queued again, or their senders retry.
+fn keep_replied(
+    holds: &BatchHolds,
+    requests: Vec<QueuedRequest>,
+    outcomes: Vec<CrossOutcome>,
+) -> Vec<(QueuedRequest, Reply)> {
+    assert_eq!(requests.len(), outcomes.len(), "each request has one outcome");
+    let (mut replied, mut again, mut last_error) = (Vec::new(), Vec::new(), None);
+    for (mut queued, outcome) in requests.into_iter().zip(outcomes) {
+        let (shard, error): (_, Error) = match outcome {
+            CrossOutcome::Replied(reply) => {
+                replied.push((queued, reply));
+                continue;
+            }
+            CrossOutcome::NeedsQuota(growth) if growth > queued.request.growth => {
+                queued.request.growth = growth;
+                again.push(queued);
+                continue;
+            }
+            // Without progress, the sender's pause prevents a busy loop.
+            CrossOutcome::NotRun if !replied.is_empty() => {
+                again.push(queued);
+                continue;
+            }
+            CrossOutcome::NotRun | CrossOutcome::NeedsQuota(_) => {
+                (None, Reason::ScriptNotRun.into())
+            }
+            CrossOutcome::NotOwner => (None, Reason::NotOwner { epoch: holds.table.epoch }.into()),
+            CrossOutcome::Silent(shard) => {
+                (Some(shard), holds.get(shard).err().unwrap_or_else(|| Reason::ScriptNotRun.into()))
+            }
+        };
+        last_error = Some((shard, error.clone()));
+        queued.caller.answer(Err(error));
+    }
+    match last_error {
+        Some((shard, error)) => holds.log_failure("run", shard, &error),
+        None if replied.is_empty() => {
+            let cause = if again.is_empty() { "all callers have left" } else { "needs quota" };
+            holds.log_failure("run", None, &cause);
+        }
+        None => {}
+    }
+    holds.coordinator.requeue(again);
+    replied
+}

@@ -1,0 +1,250 @@
+//! The coordinator's queue and tasks.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::pubsub::Broker;
+use raftcache_base::runtime::claim::Claim;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::{task, watch};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::machine::CrossRequest;
+use raftcache_core::types::batch_commit::BatchId;
+use raftcache_core::types::limits::BATCH_BYTES_MAX;
+use raftcache_core::types::{Command, Error, GroupId, Reason, Reply, RoutingEpoch, Write};
+use raftcache_raft::cross_shard::Participants;
+use raftcache_raft::script_context::ScriptContext;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
+use tokio::time::timeout_at;
+use tokio_util::sync::CancellationToken;
+
+use super::batch::run_batches;
+use super::health::BatchHealth;
+use super::leaders::ShardLeaders;
+use super::losses::AnchorLosses;
+use crate::metrics::ServiceMetrics;
+use crate::metrics::cross_shard_metrics::CrossShardMetrics;
+
+/// Admission bounds the requests that wait. This also bounds those whose callers have left.
+const QUEUED_MAX: usize = 16 * 1024;
+const BATCH_REQUESTS_MAX: usize = 256;
+
+/// Every node has one. It gets requests while the node leads the lowest shard that has a leader.
+pub struct Coordinator {
+    pub(super) leaders: Arc<ShardLeaders>,
+    pub(super) scripts: Arc<ScriptContext>,
+    // parking_lot: no lock is held across an await, or with another.
+    pub(super) health: Mutex<BatchHealth>,
+    pub(super) losses: Mutex<AnchorLosses>,
+    queue: Mutex<VecDeque<QueuedRequest>>,
+    tasks: Mutex<Vec<JoinHandle<Option<()>>>>,
+    queued: Notify,
+    started: OnceLock<()>,
+    stop: CancellationToken,
+    seed: u128,
+    batches: AtomicU64,
+    metrics: Arc<Metrics>,
+}
+
+pub(super) struct QueuedRequest {
+    pub(super) request: CrossRequest,
+    pub(super) caller: BatchCaller,
+}
+
+pub(super) struct BatchCaller {
+    pub(super) deadline: Instant,
+    /// At most the routing epoch at the request's first attempt.
+    pub(super) first_epoch: RoutingEpoch,
+    /// A shard had no space for its last batch, perhaps because of another request.
+    pub(super) runs_alone: bool,
+    pub(super) claim: Claim,
+    reply: oneshot::Sender<Result<Reply, Error>>,
+}
+
+impl BatchCaller {
+    pub(super) fn answer(self, result: Result<Reply, Error>) {
+        // The caller may have left.
+        drop(self.reply.send(result));
+    }
+}
+
+impl Coordinator {
+    /// `seed` differs at each start of each node.
+    pub(crate) fn new(
+        leaders: ShardLeaders,
+        broker: &Arc<Broker>,
+        seed: u128,
+        metrics: &Arc<Metrics>,
+    ) -> Arc<Self> {
+        let scripts = Arc::new(ScriptContext::new((), None, metrics));
+        scripts.set_broker(broker);
+        Arc::new(Coordinator {
+            leaders: Arc::new(leaders),
+            scripts,
+            health: Mutex::default(),
+            losses: Mutex::default(),
+            queue: Mutex::default(),
+            tasks: Mutex::default(),
+            queued: Notify::new(),
+            started: OnceLock::new(),
+            stop: CancellationToken::new(),
+            seed,
+            batches: AtomicU64::new(1),
+            metrics: Arc::clone(metrics),
+        })
+    }
+
+    /// Starts the tasks. Until then the service refuses requests over several shards.
+    pub fn start(
+        self: &Arc<Self>,
+        mut tables: watch::Receiver<Arc<RoutingTable>>,
+        is_simulated: bool,
+    ) {
+        self.started.set(()).expect("a coordinator starts once");
+        let this = Arc::clone(self);
+        let batches = move || run_batches(Arc::clone(&this), is_simulated);
+        self.spawn(Box::pin(task::restarted("coordinator", batches)));
+        let this = Arc::clone(self);
+        self.spawn(Box::pin(async move {
+            loop {
+                let table = Arc::clone(&tables.borrow_and_update());
+                this.losses.lock().on_table(&table, now());
+                if tables.changed().await.is_err() {
+                    return;
+                }
+            }
+        }));
+    }
+
+    pub(crate) fn is_started(&self) -> bool {
+        self.started.get().is_some()
+    }
+
+    /// The way to other shards, for the recovery of batches.
+    pub fn participants(&self) -> Weak<dyn Participants> {
+        Arc::<ShardLeaders>::downgrade(&self.leaders)
+    }
+
+    /// Makes one attempt at a request, which was sent here because this node leads `group`.
+    ///
+    /// # Errors
+    /// `NotLeader` only if it does not. `Unknown` once a `Prepare` may have been logged.
+    pub(crate) async fn submit(
+        &self,
+        group: GroupId,
+        write: Write,
+        first_epoch: RoutingEpoch,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
+        let leader = self.leaders.shards.shard_group(group).and_then(|local| local.leader());
+        if leader != Some(self.leaders.node) {
+            return Err(Reason::NotLeader { group, leader }.into());
+        }
+        if matches!(write.command, Command::KillScript) {
+            return Ok(if self.scripts.kill() { Reply::Done } else { Reply::NotFound });
+        }
+        let ((reply, answer), claim) = (oneshot::channel(), Claim::default());
+        self.push(QueuedRequest {
+            request: CrossRequest { write, growth: 0, may_predate_loss: false },
+            caller: BatchCaller {
+                deadline,
+                first_epoch,
+                runs_alone: false,
+                claim: claim.clone(),
+                reply,
+            },
+        })?;
+        let reason = match timeout_at(deadline, answer).await {
+            Ok(Ok(result)) => return result,
+            Ok(Err(_)) if claim.give_up() => Reason::Stopping,
+            Ok(Err(_)) => Reason::Lost { detail: "the coordinator has stopped".to_owned() },
+            Err(_) if claim.give_up() => Reason::DeadlineBeforePropose,
+            Err(_) => Reason::DeadlineAfterPropose,
+        };
+        Err(reason.into())
+    }
+
+    fn push(&self, request: QueuedRequest) -> Result<(), Error> {
+        let mut queue = self.queue.lock();
+        if self.stop.is_cancelled() {
+            return Err(Reason::Stopping.into());
+        }
+        while queue.front().is_some_and(|first| first.caller.reply.is_closed()) {
+            queue.pop_front();
+        }
+        if queue.len() >= QUEUED_MAX {
+            return Err(Error::exhausted("requests in flight", QUEUED_MAX));
+        }
+        queue.push_back(request);
+        self.queued.notify_one();
+        Ok(())
+    }
+
+    /// Returns requests that had no effect to the head of the queue.
+    pub(super) fn requeue(&self, requests: Vec<QueuedRequest>) {
+        let mut queue = self.queue.lock();
+        for request in requests.into_iter().rev() {
+            queue.push_front(request);
+            self.queued.notify_one();
+        }
+    }
+
+    pub(super) async fn wait_for_requests(&self) {
+        while self.queue.lock().is_empty() {
+            self.queued.notified().await;
+        }
+    }
+
+    /// Dequeues the requests of one batch.
+    pub(super) fn take(&self) -> Vec<QueuedRequest> {
+        let (mut queue, mut taken, mut bytes) = (self.queue.lock(), Vec::<QueuedRequest>::new(), 0);
+        while let Some(next) = queue.pop_front() {
+            if next.caller.reply.is_closed() {
+                continue;
+            }
+            bytes += next.request.write.command.payload_bytes();
+            let is_full = bytes > BATCH_BYTES_MAX || taken.len() == BATCH_REQUESTS_MAX;
+            if taken
+                .first()
+                .is_some_and(|first| is_full || first.caller.runs_alone || next.caller.runs_alone)
+            {
+                queue.push_front(next);
+                break;
+            }
+            taken.push(next);
+        }
+        taken
+    }
+
+    pub(crate) fn next_batch_id(&self) -> BatchId {
+        BatchId { seed: self.seed, counter: self.batches.fetch_add(1, Ordering::Relaxed) }
+    }
+
+    pub(super) fn metrics(&self) -> &CrossShardMetrics {
+        &self.metrics.of::<ServiceMetrics>().cross_shard
+    }
+
+    /// Runs `work` until it ends or the node stops.
+    pub(super) fn spawn(&self, work: BoxFuture<'static, ()>) {
+        let stop = self.stop.clone();
+        let task = task::spawn("coordinator", async move {
+            stop.run_until_cancelled(work).await;
+        });
+        let mut tasks = self.tasks.lock();
+        tasks.retain(|task| !task.is_finished());
+        tasks.push(task);
+    }
+
+    /// Stops the tasks and awaits them. The shards recover an unfinished batch.
+    pub(crate) async fn shutdown(&self) {
+        self.stop.cancel();
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        join_all(tasks).await;
+        self.queue.lock().clear();
+    }
+}

@@ -1,0 +1,246 @@
+//! Runs the requests of a batch on a thread of their own, because a script blocks while it calls another node.
+//!
+//! The thread starts with the first batch. It reads local overlays itself, and leaves all messages to the coordinator's
+//! task. In a simulation that task blocks while the thread runs, so the two take turns in a fixed order.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
+
+use futures_util::future::join_all;
+use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::task;
+use raftcache_core::acl::Denial;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::pubsub::ChannelMessage;
+use raftcache_core::shard::machine::{
+    CrossBatch, CrossRequest, CrossRun, HeldShards, OverlayAnswer, OverlayRequest, ScriptOutcome,
+    ScriptShell,
+};
+use raftcache_core::testing::with_switches;
+use raftcache_core::types::{Error, Reason, ShardId, Slot};
+use raftcache_raft::cross_shard::LocalOverlay;
+use raftcache_raft::script_context::{
+    RERUNS_MAX, ScriptContext, interpreter_failed, script_thread,
+};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+
+use super::holds::BatchHolds;
+
+/// Shards that were asked for a hold, each with its overlay if that is on this node.
+type LocalOverlays = Vec<(ShardId, Option<LocalOverlay>)>;
+type RunnerJob = Box<dyn FnOnce() + Send>;
+
+/// What the thread waits for.
+enum RunnerCall {
+    Hold(BTreeMap<ShardId, u64>, SyncSender<LocalOverlays>),
+    Ask(Vec<(ShardId, OverlayRequest)>, SyncSender<Vec<Option<OverlayAnswer>>>),
+    /// Whether `PUBLISH` has returned a wrong count.
+    NeedsRerun(SyncSender<bool>),
+    /// Without a run after a panic.
+    Done(CrossBatch, Option<CrossRun>),
+}
+
+pub(super) struct RunnerThread {
+    is_simulated: bool,
+    jobs: Option<SyncSender<RunnerJob>>,
+}
+
+impl RunnerThread {
+    pub(super) fn new(is_simulated: bool) -> Self {
+        RunnerThread { is_simulated, jobs: None }
+    }
+
+    /// Runs a batch, and holds the further shards that it reaches.
+    ///
+    /// # Errors
+    /// The thread cannot start, or the runner has panicked. Nothing has changed.
+    pub(super) async fn run(
+        &mut self,
+        holds: &BatchHolds,
+        batch: CrossBatch,
+        overlays: LocalOverlays,
+        deadline: Instant,
+    ) -> Result<(CrossBatch, CrossRun), Error> {
+        let ((sender, mut calls), called) = (sync_channel(1), Arc::new(Notify::new()));
+        let scripts = &holds.coordinator.scripts;
+        let shell = BatchShell {
+            scripts: Arc::clone(scripts),
+            table: Arc::clone(&holds.table),
+            growth: batch.requests.iter().map(CrossRequest::expected_growth).sum(),
+            overlays: RefCell::new(overlays.into_iter().collect()),
+            calls: sender,
+            called: Arc::clone(&called),
+        };
+        self.start(Box::new(with_switches(move || shell.run(batch))))?;
+        loop {
+            // The thread waits for each answer, so no send fails or blocks.
+            let is_delivered = match self.next_call(&mut calls, &called).await {
+                Some(RunnerCall::Hold(shards, to)) => to.send(holds.hold(shards).await).is_ok(),
+                Some(RunnerCall::Ask(requests, to)) => {
+                    let asks =
+                        requests.into_iter().map(|(shard, one)| holds.ask(shard, one, deadline));
+                    to.send(join_all(asks).await).is_ok()
+                }
+                Some(RunnerCall::NeedsRerun(to)) => {
+                    to.send(!scripts.confirm_receivers().await).is_ok()
+                }
+                Some(RunnerCall::Done(batch, Some(run))) => return Ok((batch, run)),
+                Some(RunnerCall::Done(_, None)) | None => false,
+            };
+            if !is_delivered {
+                return Err(interpreter_failed());
+            }
+        }
+    }
+
+    async fn next_call(
+        &self,
+        calls: &mut Receiver<RunnerCall>,
+        called: &Notify,
+    ) -> Option<RunnerCall> {
+        if self.is_simulated {
+            return calls.recv().ok();
+        }
+        loop {
+            match calls.try_recv() {
+                Err(TryRecvError::Empty) => {}
+                result => return result.ok(),
+            }
+            called.notified().await;
+        }
+    }
+
+    fn start(&mut self, job: RunnerJob) -> Result<(), Error> {
+        let jobs = match self.jobs.take() {
+            Some(jobs) => jobs,
+            None => {
+                let (sender, jobs) = sync_channel::<RunnerJob>(1);
+                let runtime = self.is_simulated.then(Handle::current);
+                let serve = move || {
+                    // Virtual time is the runtime's.
+                    let _entered = runtime.as_ref().map(Handle::enter);
+                    jobs.into_iter().for_each(|job| job());
+                };
+                script_thread("cross-shard").spawn(task::inherit(serve)).map_err(|error| {
+                    Reason::ScriptStopped { detail: format!("no thread for scripts: {error}") }
+                })?;
+                sender
+            }
+        };
+        jobs.try_send(job).map_err(|_| interpreter_failed())?;
+        self.jobs = Some(jobs);
+        Ok(())
+    }
+}
+
+/// The thread's side of one batch.
+struct BatchShell {
+    scripts: Arc<ScriptContext>,
+    table: Arc<RoutingTable>,
+    /// Expected at a shard that no request declares.
+    growth: u64,
+    overlays: RefCell<BTreeMap<ShardId, Option<LocalOverlay>>>,
+    calls: SyncSender<RunnerCall>,
+    called: Arc<Notify>,
+}
+
+impl BatchShell {
+    fn run(self, batch: CrossBatch) {
+        let run = self.scripts.with_interpreter(|interpreter| {
+            let mut run = batch.run(None, &self, interpreter);
+            for _ in 0..RERUNS_MAX {
+                if !self.scripts.has_published() || !self.call(RunnerCall::NeedsRerun) {
+                    break;
+                }
+                run = batch.run(Some(&run), &self, interpreter);
+            }
+            run
+        });
+        self.scripts.end_entry();
+        // Before `Finish`, which would have to copy the pages that an overlay shares.
+        self.overlays.borrow_mut().clear();
+        self.send(RunnerCall::Done(batch, run));
+    }
+
+    fn send(&self, call: RunnerCall) {
+        if self.calls.send(call).is_ok() {
+            self.called.notify_one();
+        }
+    }
+
+    /// The task's answer, or the default if the node has stopped.
+    fn call<T: Default>(&self, call: impl FnOnce(SyncSender<T>) -> RunnerCall) -> T {
+        let (sender, answer) = sync_channel(1);
+        self.send(call(sender));
+        answer.recv().unwrap_or_default()
+    }
+}
+
+impl HeldShards for BatchShell {
+    fn owner(&self, slot: Slot) -> Option<ShardId> {
+        self.table.owner(slot)
+    }
+
+    fn all_shards(&self) -> Vec<ShardId> {
+        self.table.shards.keys().copied().collect()
+    }
+
+    fn is_local(&self, shard: ShardId) -> bool {
+        matches!(self.overlays.borrow().get(&shard), Some(Some(_)))
+    }
+
+    fn ask(&self, requests: Vec<(ShardId, OverlayRequest)>) -> Vec<Option<OverlayAnswer>> {
+        let mut overlays = self.overlays.borrow_mut();
+        let unheld = requests.iter().filter(|(shard, _)| !overlays.contains_key(shard));
+        let unheld = BTreeMap::from_iter(unheld.map(|(shard, _)| (*shard, self.growth)));
+        if !unheld.is_empty() {
+            overlays.extend(self.call(|to| RunnerCall::Hold(unheld, to)));
+        }
+        let (mut answers, mut places, mut remote) = (Vec::new(), Vec::new(), Vec::new());
+        for (shard, request) in requests {
+            if let Some(Some(overlay)) = overlays.get_mut(&shard) {
+                answers.push(overlay.ask(request));
+            } else {
+                places.push(answers.len());
+                answers.push(None);
+                remote.push((shard, request));
+            }
+        }
+        if !remote.is_empty() {
+            for (at, answer) in places.into_iter().zip(self.call(|to| RunnerCall::Ask(remote, to)))
+            {
+                answers[at] = answer;
+            }
+        }
+        answers
+    }
+}
+
+impl ScriptShell for BatchShell {
+    fn receivers(&self, message: &ChannelMessage) -> u64 {
+        self.scripts.receivers(message)
+    }
+
+    fn now_us(&self) -> u64 {
+        self.scripts.now_us()
+    }
+
+    fn is_killed(&self, ran_ms: u64) -> bool {
+        self.scripts.is_killed(ran_ms)
+    }
+
+    fn on_finished(&self, outcome: ScriptOutcome, ran_us: u64) {
+        self.scripts.on_finished(outcome, ran_us);
+    }
+
+    fn on_denied(&self, user: &str, denial: &Denial) {
+        self.scripts.on_denied(user, denial);
+    }
+
+    fn report_fault(&self, detail: &str) {
+        self.scripts.report_fault(detail);
+    }
+}

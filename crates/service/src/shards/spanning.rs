@@ -1,0 +1,223 @@
+//! Runs a unit whose keys belong to several shards: finds the coordinator, and retries there under one request id.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raftcache_base::reply_budget::delivery::Recipient;
+use raftcache_base::runtime::backoff::Backoff;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::trace::{self, Stage};
+use raftcache_core::shard::machine::{anchor, needs_all_shards};
+use raftcache_core::shard::session::Slots;
+use raftcache_core::types::request::ShardSpan;
+use raftcache_core::types::{
+    Command, Error, Level, Reason, Reply, RoutingEpoch, Sent, ShardAnswer, ShardId, ShardOp,
+    Transaction, TransactionStep, Write,
+};
+use tokio::time::sleep_until;
+
+use super::{Caller, Run, Shards, StepResult, Unit};
+use crate::abandoned_pops::{OpenPop, is_unwanted};
+use crate::attempts::RetryDecision;
+use crate::local_group::LocalGroup;
+use crate::reply_sizes::{self, Reservation};
+use crate::router::{Located, Route, Target};
+
+/// The shortest pauses. The coordinator refuses a request at once while one of its shards grants no hold.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(64));
+/// Nodes that turn out not to lead a shard, before the leader of the next shard is asked to coordinate.
+const MISSES_PER_SHARD: u32 = 4;
+
+type PopWithClient<'a, G> = Option<(Box<OpenPop<G>>, &'a Recipient)>;
+
+impl<G: LocalGroup> Shards<G> {
+    /// Whether the caller's requests may go to the coordinator.
+    pub(crate) fn may_span(&self, caller: &Caller) -> bool {
+        caller.span != ShardSpan::Never
+            && self.coordinator.is_started()
+            && self.router.reads_and_level().1 >= Level::THREE
+    }
+
+    /// As `run`, for keys of any shards.
+    ///
+    /// # Errors
+    /// Also `CrossShard`, unless `may_span`.
+    pub(crate) async fn run_spanning(&self, unit: &Unit) -> StepResult {
+        let (shards, command) = (self.shards_of(&unit.operation), unit.command());
+        let reaches_others =
+            |command: &Command| needs_all_shards(command) || self.spanning_scripts.has_any(command);
+        if (shards > 1 || command.is_some_and(reaches_others)) && self.may_span(&unit.caller) {
+            return Box::pin(self.run_at_coordinator(unit)).await;
+        }
+        if shards <= 1 {
+            return self.run(unit).await;
+        }
+        let error = Error::from(Reason::CrossShard { shards });
+        let Some(command) = command else { return Err(error) };
+        Box::pin(self.first_reply(command, &unit.caller)).await?.ok_or(error)
+    }
+
+    /// Runs a command without keys at the coordinator.
+    pub(crate) async fn ask_coordinator(&self, command: Command, caller: Caller) -> StepResult {
+        let unit = Unit { route: Route::Slot(anchor(&command)), operation: command.into(), caller };
+        Box::pin(self.run_at_coordinator(&unit)).await
+    }
+
+    async fn run_at_coordinator(&self, unit: &Unit) -> StepResult {
+        let mut pop = OpenPop::of(self, unit)?;
+        let mut run = Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id));
+        self.coordinate(&mut run, &mut pop).await
+    }
+
+    /// Whether a unit continues at the coordinator, because its shard lacks one of its keys.
+    pub(super) fn leaves_shard(&self, unit: &Unit, error: &Error) -> bool {
+        let may_leave = || matches!(unit.route, Route::Slot(_)) && self.may_span(&unit.caller);
+        match (&error.reason, unit.command()) {
+            (Reason::ForeignKey { .. }, Some(command)) if may_leave() => {
+                self.spanning_scripts.insert(command);
+                true
+            }
+            (Reason::NotOwner { .. }, _) => may_leave() && self.shards_of(&unit.operation) > 1,
+            _ => false,
+        }
+    }
+
+    /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
+    pub(super) async fn coordinate<'a>(
+        &'a self,
+        run: &mut Run<'a>,
+        pop: &mut PopWithClient<'_, G>,
+    ) -> StepResult {
+        let is_first = run.unit.caller.request_id.is_none_or(|id| id.sent == Sent::First);
+        let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
+        let (began, mut backoff, mut misses, mut awaited) = (now(), BACKOFF, 0, ShardId::default());
+        let result = loop {
+            if is_unwanted(run.unit)
+                || now() >= run.caller().deadline && !run.extend::<G>(&self.busy, None)
+            {
+                break Err(run.attempts.expired(Some(awaited)));
+            }
+            if let Some((pop, _)) = pop.as_mut() {
+                pop.may_be_applied = true;
+            }
+            let error = match self.submit(run, misses, first_epoch).await {
+                Ok(answer) => break Ok(answer),
+                Err(error) => error,
+            };
+            if let Some((pop, client)) = pop.as_mut() {
+                pop.on_failure(client, &error, &run.attempts);
+            }
+            if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
+                awaited = group.shard().unwrap_or(awaited);
+            }
+            let is_miss = matches!(error.reason, Reason::NotLeader { .. } | Reason::Stopping);
+            misses = if is_miss { misses + 1 } else { 0 };
+            match run.attempts.failed(error) {
+                RetryDecision::Fail(error) => break Err(error),
+                RetryDecision::Follow(leader) => run.hint = Some(leader),
+                RetryDecision::Pause => {
+                    let pause = run.attempts.pause().max(backoff.pause());
+                    sleep_until(run.caller().deadline.min(now() + pause)).await;
+                }
+            }
+            self.measures.retried.inc();
+        };
+        trace::report_stage(began, Stage::CrossShard);
+        let answer = result.map_err(|error| self.measures.refused(error))?;
+        self.measures.answered(&answer);
+        self.acknowledge(run, pop.take(), answer.payload_bytes());
+        Ok(answer)
+    }
+
+    /// The lowest shard with a leader, or a later one after `misses`.
+    fn coordinating_shard(&self, misses: u32) -> Result<Located<G>, Error> {
+        let table = self.router.table();
+        let mut all =
+            table.shards.keys().filter_map(|shard| self.router.locate(Route::Shard(*shard)).ok());
+        let may_have_leader = |at: &Located<G>| match self.router.leader(at.group) {
+            Some(_) => true,
+            None if at.local.is_some() => misses >= MISSES_PER_SHARD && !at.has_lost_quorum(),
+            None => !self.status.out_of_reach().contains(&at.group),
+        };
+        let skipped = (misses / MISSES_PER_SHARD) as usize % table.shards.len().max(1);
+        let found = all.clone().filter(may_have_leader).cycle().nth(skipped);
+        found.or_else(|| all.next()).ok_or_else(|| Reason::NotReady.into())
+    }
+
+    /// Makes one attempt.
+    async fn submit<'a>(
+        &'a self,
+        run: &mut Run<'a>,
+        misses: u32,
+        first_epoch: RoutingEpoch,
+    ) -> StepResult {
+        let at = self.coordinating_shard(misses)?;
+        let target = match run.hint.take() {
+            Some(hint) => self.router.to_hint(&at, hint),
+            None => self.router.to_leader(&at, None, misses, true),
+        };
+        let write = as_write(run.operation(&self.ids, true)?)?;
+        let (caller, group) = (run.caller(), at.group);
+        let reservation = Reservation::new(&caller.budget, reply_sizes::guess(&write))?;
+        let reply = match target {
+            Target::Local => {
+                self.coordinator.submit(group, write, first_epoch, caller.deadline).await?
+            }
+            Target::Remote(node) => {
+                let result = self.forwarder.submit((node, group), write, first_epoch, caller).await;
+                match result.as_ref().map_err(|error| &error.reason) {
+                    Ok(_) => self.router.learn_leader(group, node),
+                    Err(Reason::NotLeader { .. }) => self.router.forget_leader(group, node),
+                    Err(_) => {}
+                }
+                result?
+            }
+            Target::Nowhere => return Err(self.no_target_error(&at)),
+        };
+        let answer = match reply {
+            Reply::Transaction(mut replies)
+                if run.unit.command().is_none() && replies.len() == 1 =>
+            {
+                ShardAnswer::from(replies.remove(0))
+            }
+            reply => ShardAnswer::Written(reply),
+        };
+        reservation.answered(answer.payload_bytes());
+        answer.into_result()
+    }
+
+    /// The anchor's shard remembers a reply. Each shard of a pop does, for its put-back.
+    fn acknowledge(&self, run: &Run<'_>, pop: PopWithClient<'_, G>, bytes: usize) {
+        let (Some(command), table) = (run.unit.command(), self.router.table()) else { return };
+        let shard = table.owner(anchor(command)).unwrap_or_default();
+        if let Some((mut pop, client)) = pop {
+            let slots = Slots::of(command);
+            let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
+            pop.other_shards = BTreeSet::from_iter(owners.filter(|owner| *owner != shard));
+            pop.on_answer(client, shard, bytes);
+        } else if let Some(issued) = &run.issued {
+            self.acknowledger.on_answer(issued.id(), shard, command, || bytes);
+        }
+    }
+}
+
+impl Unit {
+    fn command(&self) -> Option<&Command> {
+        match &self.operation {
+            ShardOp::Write(write) => Some(&write.command),
+            ShardOp::Read { .. } | ShardOp::GetOrFill(_) => None,
+        }
+    }
+}
+
+/// A read becomes a transaction without a request id.
+fn as_write(operation: ShardOp) -> Result<Write, Error> {
+    match operation {
+        ShardOp::Write(write) => Ok(write),
+        ShardOp::Read { query, .. } => {
+            let steps = vec![TransactionStep::Read(query)];
+            Ok(Command::Transaction(Transaction { steps, ..Transaction::default() }).into())
+        }
+        ShardOp::GetOrFill(_) => Err(ShardAnswer::mismatch()),
+    }
+}
