@@ -8,6 +8,7 @@ use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::random::Random;
 use raftcache_core::types::limits::SESSION_REPLIES_MAX;
+use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Error, Outcome, Reason, RequestId, Sent,
 };
@@ -88,6 +89,7 @@ pub struct Client {
     pub(crate) fill: Option<Held>,
     /// The nodes that it asks.
     pub(crate) through: Vec<u64>,
+    pub(crate) shard_span: ShardSpan,
     answered: VecDeque<Answered>,
     era: u64,
 }
@@ -110,6 +112,7 @@ impl Client {
             locks,
             fill: None,
             through,
+            shard_span: ShardSpan::default(),
             answered,
             era,
         }
@@ -261,7 +264,7 @@ impl Client {
             arrived: now(),
             deadline,
             extension_s: 0,
-            span: Default::default(),
+            span: self.shard_span,
             trace: 0,
             budget: ReplyBudget::default(),
         };

@@ -17,6 +17,7 @@ mod cluster;
 mod commit_model;
 mod control;
 mod counters;
+mod cross_shard;
 mod cut_links;
 mod disks;
 mod feed_model;
