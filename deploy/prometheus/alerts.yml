@@ -156,6 +156,16 @@ groups:
           description: 'A replica of {{ $labels.job }} is corrupt or differs from its leader.'
           runbook_url: docs/operate/runbook.md#raftcachedigestdiffers
 
+      - alert: RaftcacheTransactionsBlocked
+        expr: max by (job) (raftcache_alarms_active{job=~".*raftcache.*", kind="transactions_blocked"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A transaction keeps slots locked.
+          description: 'A transaction over several shards of {{ $labels.job }} waits for a shard that does not answer.'
+          runbook_url: docs/operate/runbook.md#raftcachetransactionsblocked
+
       - alert: RaftcacheSlotMoveStuck
         expr: max by (job) (raftcache_alarms_active{job=~".*raftcache.*", kind="move_stalled"}) > 0
         for: 5m

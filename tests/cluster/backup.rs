@@ -279,7 +279,7 @@ async fn every_kind_of_key_comes_back_as_it_was() {
 async fn keys_that_moved_during_a_backup_are_counted_once() {
     let _turn = half_a_turn().await;
     let dir = tempfile::tempdir().unwrap();
-    let create = ["backup", "create", dir.path().to_str().unwrap()];
+    let create = ["backup", "create", "--per-shard", dir.path().to_str().unwrap()];
     let cluster = ProcessCluster::start(one_node(&[])).await;
     fill(&connect(&cluster).await, 600).await;
     raftcache(&cluster, 0, &create);
@@ -377,6 +377,35 @@ async fn redis(cluster: &ProcessCluster, lines: &str) -> String {
     let mut replies = String::new();
     socket.read_to_string(&mut replies).await.unwrap();
     replies.replace("\r\n", " ")
+}
+
+/// INV-9.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_under_transfers_restores_the_right_total() {
+    let _turn = half_a_turn().await;
+    let cluster = ProcessCluster::start(Shape { shards: 6, ..Shape::new("wal") }).await;
+    let (dir, addr) = (cluster.dir.path(), &cluster.members[1].grpc);
+    let path = dir.join("backup").to_str().unwrap().to_owned();
+    let for_all =
+        |command: &str| Vec::from_iter((0..20).map(|n| format!("{command} {n}\n"))).concat();
+    let transfer = format!("MULTI\n{}DECRBY bank 20\nEXEC", for_all("INCR"));
+    assert!(redis(&cluster, &transfer).await.contains(":-20"));
+    let transfers = async { while redis(&cluster, &transfer).await.contains("*21") {} };
+    let create = async {
+        Process::start("create", dir, &["backup", "create", &path, "--addr", addr])
+            .exit(FORMS)
+            .await
+    };
+    tokio::select! {
+        biased;
+        () = transfers => panic!("a transfer failed"),
+        status = create => assert!(status.success(), "{:?}", std::fs::read_to_string(dir.join("create.err"))),
+    }
+    let target = ProcessCluster::start(one_node(&[])).await;
+    assert!(raftcache(&target, 0, &["backup", "restore", &path]).starts_with("restored 21 keys"));
+    let found = redis(&target, &format!("{}GET bank", for_all("GET"))).await;
+    let balances = Vec::from_iter(found.split(' ').filter_map(|word| word.parse::<i64>().ok()));
+    assert_eq!((balances.len(), balances.iter().sum::<i64>()), (21, 0), "{found}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -173,6 +173,18 @@ tests:
           - {labels: '{alertname="RaftcacheWritesRefused", job="raftcache-a", instance="a1", kind="writes_refused"}', value: 1}
       - {expr: *firing, eval_time: 5m, exp_samples: []}
 
+  - name: a transaction waits for a shard
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_alarms_active{job="raftcache-a", instance="a1", kind="transactions_blocked"}', values: 0 1 1 0}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 1m, exp_samples: []}
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheTransactionsBlocked", job="raftcache-a"}', value: 1}
+      - {expr: *firing, eval_time: 3m, exp_samples: []}
+
   - name: bugs without an alarm
     interval: 1m
     input_series:

@@ -62,12 +62,20 @@ pub struct AlarmsPage {
     /// See `NodeStatus::refuses_writes`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writes_refused: Vec<String>,
+    /// See `NodeStatus::transactions_blocked`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transactions_blocked: Vec<String>,
 }
 
 impl AlarmsPage {
     /// The cluster's alarms, with those that one node raises by itself.
     pub fn new(alarms: Vec<Alarm>, node: NodeStatus) -> Self {
-        AlarmsPage { alarms, move_stalled: node.move_stalled, writes_refused: node.refuses_writes }
+        AlarmsPage {
+            alarms,
+            move_stalled: node.move_stalled,
+            writes_refused: node.refuses_writes,
+            transactions_blocked: node.transactions_blocked,
+        }
     }
 }
 

@@ -29,7 +29,10 @@ impl ClusterStatus {
         self.table.alarms.is_empty()
             && self.nodes.iter().all(|report| {
                 report.status.as_ref().is_some_and(|s| {
-                    s.ready && s.move_stalled.is_none() && s.refuses_writes.is_empty()
+                    s.ready
+                        && s.move_stalled.is_none()
+                        && s.refuses_writes.is_empty()
+                        && s.transactions_blocked.is_empty()
                 })
             })
     }

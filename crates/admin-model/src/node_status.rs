@@ -28,6 +28,9 @@ pub struct NodeStatus {
     /// Why the node refuses writes that add data; also in `warnings`. It stays ready, so that reads and deletes reach it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refuses_writes: Vec<String>,
+    /// The shards that this node leads and that wait for a vote on a cross-shard batch; also in `warnings`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub transactions_blocked: Vec<String>,
     /// The text of the alarm `move_stalled`, while it is active. Each node raises and ends it by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_stalled: Option<String>,

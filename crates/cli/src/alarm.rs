@@ -58,8 +58,10 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
             .map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?,
     };
     let page = AlarmsPage::new(page.table.alarms, page.status);
-    let none =
-        page.alarms.is_empty() && page.move_stalled.is_none() && page.writes_refused.is_empty();
+    let none = page.alarms.is_empty()
+        && page.move_stalled.is_none()
+        && page.writes_refused.is_empty()
+        && page.transactions_blocked.is_empty();
     show(target, &page, out)?;
     Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
@@ -88,7 +90,12 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
     let move_stalled = Some(answer.move_stalled).filter(|text| !text.is_empty());
     show(
         target,
-        &AlarmsPage { alarms: alarms.ok_or_else(newer)?, move_stalled, writes_refused: Vec::new() },
+        &AlarmsPage {
+            alarms: alarms.ok_or_else(newer)?,
+            move_stalled,
+            writes_refused: Vec::new(),
+            transactions_blocked: Vec::new(),
+        },
         out,
     )?;
     Ok(ExitCode::SUCCESS)
@@ -98,7 +105,9 @@ fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Res
     let text = |page: &AlarmsPage| {
         let stalled = page.move_stalled.iter().map(|why| format!("move_stalled: {why}\n"));
         let refused = page.writes_refused.iter().map(|why| format!("writes_refused: {why}\n"));
-        let of_node: String = stalled.chain(refused).collect();
+        let blocked =
+            page.transactions_blocked.iter().map(|why| format!("transactions_blocked: {why}\n"));
+        let of_node: String = stalled.chain(refused).chain(blocked).collect();
         match page.alarms.is_empty() && !of_node.is_empty() {
             true => of_node,
             false => render::alarms(&page.alarms, ALARMS_MAX) + &of_node,

@@ -24,10 +24,11 @@ use raftcache_core::cluster::machine::{
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
 use raftcache_core::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{
-    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reason, Reply,
-    RoutingEpoch, ShardId, Size, SlotSet, Write,
+    Command, Consistency, Error, Level, Migrate, MigrationId, MigrationStep, Query, Reason,
+    Refusal, Reply, RoutingEpoch, ShardId, Size, SlotSet, Write,
 };
 use raftcache_raft::runtime::draw;
 use raftcache_raft::shard_group::{Leaving, ShardGroup};
@@ -438,6 +439,12 @@ impl Migrations {
                 self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT)
                     .await?;
             }
+            let is_emptied = group.replica().with_machine(|machine| {
+                machine.level() >= Level::THREE && machine.ownership().owned().is_empty()
+            });
+            if is_emptied && !is_disabled(Safeguard::RemovalWaits) {
+                self.await_prepared_batches(epoch).await?;
+            }
         } else {
             self.propose_step_here(group, step(MigrationStep::Unfence), now() + PART_TIMEOUT)
                 .await?;
@@ -447,6 +454,21 @@ impl Migrations {
             .propose_for_table(ClusterCommand::EndMigration(end), now() + REPORT_TIMEOUT)
             .await
             .map(drop)
+    }
+
+    /// Waits for the batches that were prepared before `epoch`, by reading all slots. The end of its last migration lets
+    /// the controller remove a shard, which may be the only one that knows of a commit (INV-9).
+    async fn await_prepared_batches(&self, epoch: RoutingEpoch) -> Result<(), Error> {
+        let until = now() + REPORT_TIMEOUT;
+        self.controller.wait_for_table(epoch, until).await?;
+        let table = Arc::clone(&self.controller.table().borrow());
+        for shard in table.slots.iter().copied().collect::<BTreeSet<ShardId>>() {
+            let query = Query::Size(Size::of(table.owned_by(shard)));
+            if !self.service.serves_slots(shard, query, Consistency::Quorum, until).await? {
+                return Err(internal(format!("slots of shard {} are moving", shard.0)));
+            }
+        }
+        Ok(())
     }
 
     /// Finishes decided migrations on the target.
@@ -483,6 +505,9 @@ impl Migrations {
         loop {
             let written = group.write(vec![Write::from(command.clone())], until).await;
             match written.map(|replies| replies.into_iter().next()) {
+                Ok(Some(Reply::Refused(locked @ Refusal::SlotLocked))) => {
+                    wait_to_retry(locked.into(), until).await?
+                }
                 Ok(Some(reply)) => return expect_done(&reply),
                 Ok(None) => return Err(internal("a step got no reply".to_owned())),
                 Err(error) => wait_to_retry(error, until).await?,

@@ -121,6 +121,11 @@ impl StatusSource for NodeStatusSource {
         self.host.refuses_writes()
     }
 
+    fn transactions_blocked(&self) -> Vec<String> {
+        let groups = self.host.registry.all().into_iter();
+        groups.filter_map(|(id, group)| group.locked_batch()?.alarm(id.shard()?)).collect()
+    }
+
     fn feeders(&self) -> Vec<FeederStatus> {
         self.feeders.status()
     }

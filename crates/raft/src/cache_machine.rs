@@ -80,6 +80,7 @@ impl StateMachine for Machine {
 
     fn skip_to(&mut self, index: u64) {
         self.feed_applied(index);
+        self.note_all_changed();
     }
 
     fn begin_term(&mut self) {

@@ -200,6 +200,7 @@ impl<M: StateMachine> StateStore<M> {
         if walks {
             let _timed = steps.as_ref().map(Histogram::start_timer);
             state.machine.snapshot_begin();
+            self.builds.backups.on_walk_begun(state.applied.map_or(0, |id| id.index));
             self.pace = Some(Arc::clone(&pace));
         }
         let meta =

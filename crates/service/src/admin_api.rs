@@ -51,8 +51,17 @@ pub trait Admin: Execute {
         deadline: Instant,
     ) -> Result<ShardRecovery, Error>;
 
+    /// Has all leaders take snapshots of one instant. Returns the backup's id; `None` below level 3.
+    async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error>;
+
     /// Streams a snapshot of a shard that this node leads. It includes every write acknowledged before the call.
-    async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error>;
+    /// With the id of a `backup`, it is the snapshot that this node took for it.
+    async fn back_up(
+        &self,
+        shard: ShardId,
+        backup: Option<u64>,
+        deadline: Instant,
+    ) -> Result<Chunks, Error>;
 
     /// Makes all future versions higher than `above`, and than any version that its cluster may have issued. Returns
     /// the new lower bound.

@@ -9,16 +9,31 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{version_epoch, versions_from};
 use raftcache_core::types::{
-    Command, Error, GroupId, RaiseVersions, Reason, Reply, ShardAnswer, ShardId, Version,
+    Command, Error, GroupId, Level, RaiseVersions, Reason, Reply, ShardAnswer, ShardId, Version,
 };
+use raftcache_raft::cross_shard::begin_backup;
 use raftcache_raft::replica::Chunks;
 
 use crate::execute::Inner;
 use crate::local_group::LocalGroup;
 
 impl<G: LocalGroup> Inner<G> {
+    /// See `Admin::begin_backup`.
+    pub(crate) async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error> {
+        if self.shards.placed(deadline).await?.level < Level::THREE {
+            return Ok(None);
+        }
+        let peers = self.shards.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
+        begin_backup(&*peers, self.shards.node, deadline).await.map(Some)
+    }
+
     /// See `Admin::back_up`.
-    pub(crate) async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
+    pub(crate) async fn back_up(
+        &self,
+        shard: ShardId,
+        backup: Option<u64>,
+        deadline: Instant,
+    ) -> Result<Chunks, Error> {
         let permit = Arc::clone(&self.backing_up).try_lock_owned();
         let permit = permit.map_err(|_| Error::exhausted("backups", 1))?;
         let router = &self.shards.router;
@@ -30,7 +45,10 @@ impl<G: LocalGroup> Inner<G> {
         let Some(local) = router.registry().get(group) else {
             return Err(Reason::NotLeader { group, leader: router.leader(group) }.into());
         };
-        let chunks = local.snapshot(deadline).await?;
+        let chunks = match backup {
+            Some(backup) => local.backup_chunks(backup)?,
+            None => local.snapshot(deadline).await?,
+        };
         // Held until the stream is dropped.
         Ok(chunks.inspect(move |_| _ = &permit).boxed())
     }

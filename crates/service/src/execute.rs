@@ -157,6 +157,7 @@ impl<G: LocalGroup> Service<G> {
             ),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             shards: Shards {
+                marks: Default::default(),
                 spare: metrics.budgets.spare.clone(),
                 node,
                 router,
@@ -304,6 +305,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
             status.refuses_writes.push(why.to_owned());
         }
         status.warnings.extend_from_slice(&status.refuses_writes);
+        status.warnings.extend_from_slice(&status.transactions_blocked);
         status.warnings.extend(self.inner.oversized.warnings());
         if shards.options.cache.compression != Codec::Off
             && status.ready

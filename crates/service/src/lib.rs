@@ -28,6 +28,7 @@ mod forwarded;
 pub mod hot_keys;
 mod import;
 mod local_group;
+mod marked_reads;
 mod measure;
 pub mod metrics;
 mod multi;

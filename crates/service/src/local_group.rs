@@ -59,6 +59,12 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         std::future::ready(Err(Reason::NotReady.into()))
     }
 
+    /// See `ShardGroup::backup_chunks`.
+    fn backup_chunks(&self, backup: u64) -> Result<Chunks, Error> {
+        let _ = backup;
+        Err(Reason::NotReady.into())
+    }
+
     /// Adds `key` to `changed` whenever this replica applies a change of it.
     fn watch_key(&self, key: &Bytes, changed: &Arc<ChangedKeys>) -> Result<KeyWatch, Error> {
         let _ = (key, changed);
@@ -138,6 +144,10 @@ impl LocalGroup for ShardGroup {
 
     fn begin_long_work(&self) -> Option<LongWorkGuard> {
         Some(self.replica().begin_long_work())
+    }
+
+    fn backup_chunks(&self, backup: u64) -> Result<Chunks, Error> {
+        ShardGroup::backup_chunks(self, backup)
     }
 
     async fn snapshot(&self, deadline: Instant) -> Result<Chunks, Error> {

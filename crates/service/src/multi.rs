@@ -50,6 +50,16 @@ impl<G: LocalGroup> Shards<G> {
         }
         let mut refused = Placed::with_capacity(0);
         let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
+        if caller.span == ShardSpan::Whole
+            && refused.places.is_empty()
+            && needs_marks(&parts, consistency)
+            && self.may_span(&caller)
+        {
+            parts.iter().try_for_each(|(_, part)| self.limit_steps(hot, &part.items))?;
+            return Ok(Response::Multi(
+                self.reads_at_once(&table, parts, consistency, &caller).await,
+            ));
+        }
         let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot);
         let mut results = match parts.len() {
             1 => vec![run(parts.remove(0)).await],
@@ -118,18 +128,12 @@ impl<G: LocalGroup> Shards<G> {
             Some(read) => Box::pin(self.hot_reads(read, queries)).await,
             None => self.reads(shard, queries, consistency, caller).await,
         };
-        // A retried read would show a newer state than the reads behind it, so those are retried too.
-        if caller.budget.is_waiting()
-            && let Some(at) = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))
-        {
-            let refusal = items[at].clone();
-            items[at..].fill(refusal);
-        }
+        refuse_behind_first(&mut items, caller);
         Placed { places: part.places, items }
     }
 
     /// Reads in order, in rounds that fit a frame and hold the shard's lock briefly.
-    async fn many_reads(
+    pub(crate) async fn many_reads(
         &self,
         shard: ShardId,
         queries: Vec<Query>,
@@ -355,6 +359,15 @@ fn may_continue_command(steps: &[TransactionStep], at: usize) -> bool {
         }
 }
 
+/// Whether these are linearizable reads that one shard does not answer in one round.
+fn needs_marks(parts: &[(ShardId, Placed<TransactionStep>)], consistency: Consistency) -> bool {
+    let is_split = parts.len() > 1
+        || parts.iter().any(|(_, part)| part.items.len() > TRANSACTION_OPERATIONS_MAX);
+    is_split
+        && !consistency.any_replica()
+        && parts.iter().flat_map(|(_, part)| &part.items).all(|step| step.write().is_none())
+}
+
 /// Whether a transaction exceeded the work limit; it had no effect.
 fn is_too_much_work(error: &Error) -> bool {
     matches!(&error.reason, Reason::InvalidArgument { field: FIELD_WORK, .. })
@@ -425,7 +438,17 @@ fn refuse_steps(
     (!others.places.is_empty()).then_some(others)
 }
 
-fn result_of_step(reply: Reply) -> Result<ShardAnswer, Error> {
+/// A retried read would show a newer state than the reads behind it, so those are retried too.
+pub(crate) fn refuse_behind_first(items: &mut [StepResult], caller: &Caller) {
+    if caller.budget.is_waiting()
+        && let Some(at) = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))
+    {
+        let refusal = items[at].clone();
+        items[at..].fill(refusal);
+    }
+}
+
+pub(crate) fn result_of_step(reply: Reply) -> Result<ShardAnswer, Error> {
     ShardAnswer::from(reply).into_result()
 }
 

@@ -28,6 +28,7 @@ use crate::cross_shard::Coordinator;
 use crate::forward::Forwarder;
 use crate::hot_keys::mitigator::Mitigator;
 use crate::local_group::LocalGroup;
+use crate::marked_reads::ReadMarks;
 use crate::measure::Measures;
 use crate::reply_sizes::{self, Reservation};
 use crate::request_ids::{IssuedId, RequestIds};
@@ -53,6 +54,7 @@ pub(crate) struct Shards<G> {
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,
     pub(crate) abandoned: AbandonedPops,
+    pub(crate) marks: ReadMarks,
     pub(crate) measures: Measures,
     pub(crate) mitigator: Mitigator,
     pub(crate) tracer: Arc<Tracer>,

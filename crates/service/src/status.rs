@@ -35,6 +35,11 @@ pub trait StatusSource: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// See `NodeStatus::transactions_blocked`.
+    fn transactions_blocked(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// See `NodeStatus::refuses_writes`.
     fn refuses_writes(&self) -> Vec<String> {
         Vec::new()
@@ -152,6 +157,7 @@ pub(crate) fn assemble(
         not_ready_because,
         warnings,
         refuses_writes: source.refuses_writes(),
+        transactions_blocked: source.transactions_blocked(),
         feeders,
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),

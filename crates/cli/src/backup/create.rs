@@ -17,7 +17,7 @@ use raftcache_core::text::units::size;
 use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
 use raftcache_storage::snapshot_files::build_allowance;
 use tokio::time::timeout;
-use tonic::{Request, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use super::connections::{Connections, NodeConnection, describe};
 use super::counts::KeyCounts;
@@ -46,6 +46,12 @@ struct Obstacle {
     unreachable: bool,
 }
 
+impl Obstacle {
+    fn of(self, shard: ShardId) -> Self {
+        Obstacle { text: format!("shard {}: {}", shard.0, self.text), ..self }
+    }
+}
+
 impl From<String> for Obstacle {
     fn from(text: String) -> Self {
         Obstacle { text, unreachable: false }
@@ -57,6 +63,8 @@ struct Backup<'a, 'p> {
     connections: Connections<'a>,
     directory: BackupDirectory,
     progress: Progress<'p>,
+    /// The shards are copied at different times: on request, or because the cluster is below level 3.
+    per_shard: bool,
     /// The obstacle that was reported last for each shard, so that it is not repeated.
     reported: BTreeMap<ShardId, Obstacle>,
 }
@@ -64,17 +72,19 @@ struct Backup<'a, 'p> {
 /// Backs up the cluster to `dir` and writes a summary.
 ///
 /// # Errors
-/// If `dir` holds something else or cannot be written; if no node answers, or a shard has no leader for long. Finished
-/// parts stay, and the next call resumes the backup.
+/// If `dir` holds something else or cannot be written; if no node answers, or a shard has no leader for long.
+/// With `per_shard`, finished parts stay, and the next call resumes the backup.
 pub async fn run_create(
     target: &Target,
     dir: &Path,
+    per_shard: bool,
     progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let connections = Connections::discover(target).await?;
     let directory = BackupDirectory::begin(dir, connections.cluster_id(), SystemClock.wall_ms())?;
-    let mut backup = Backup { connections, directory, progress, reported: BTreeMap::new() };
+    let mut backup =
+        Backup { connections, directory, progress, per_shard, reported: BTreeMap::new() };
     backup.copy_all().await?;
     let Backup { mut directory, progress, .. } = backup;
     drop(progress);
@@ -100,8 +110,7 @@ impl Backup<'_, '_> {
                 if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
                     || now() - progressed_at > STALLED_MAX
                 {
-                    let text =
-                        format!("{missing} slots are missing, run it again to resume: {text}");
+                    let text = format!("{missing} slots are missing, run it again: {text}");
                     return Err(Error::Unavailable(text).into());
                 }
                 return Ok(None);
@@ -122,6 +131,15 @@ impl Backup<'_, '_> {
                 return Ok(Some(Obstacle { text, unreachable: true }));
             }
         };
+        if !self.per_shard {
+            let obstacle = self.copy_instant(&routing).await?.err();
+            if let Some(Obstacle { text, .. }) = &obstacle {
+                self.progress.show(self.directory.missing().len(), format!("retrying {text}"))?;
+            }
+            if !self.per_shard {
+                return Ok(obstacle);
+            }
+        }
         let (owners, mut last) = (owners(&routing, &self.directory.missing()), None);
         for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
             let shard = ShardId(placement.shard_id.try_into().context("bad routing table")?);
@@ -130,11 +148,10 @@ impl Backup<'_, '_> {
                 break;
             }
             if !self.reported.contains_key(&shard) {
-                let text = format!("{left} slots left, shard {} is next", shard.0);
-                self.progress.show(left, text)?;
+                self.show_next(shard)?;
             }
-            let Err(mut obstacle) = self.copy_shard(shard, placement).await? else { continue };
-            obstacle.text = format!("shard {}: {}", shard.0, obstacle.text);
+            let Err(obstacle) = self.copy_shard(shard, placement).await? else { continue };
+            let obstacle = obstacle.of(shard);
             if self.reported.insert(shard, obstacle.clone()).as_ref() != Some(&obstacle) {
                 self.progress.show(left, format!("retrying {}", obstacle.text))?;
             }
@@ -143,26 +160,82 @@ impl Backup<'_, '_> {
         Ok(last)
     }
 
+    /// Copies all shards as of one instant, or none. Sets `per_shard` if the cluster cannot do that.
+    async fn copy_instant(
+        &mut self,
+        routing: &pb::RoutingResponse,
+    ) -> anyhow::Result<Result<(), Obstacle>> {
+        // First, so that no snapshots are written in vain.
+        let (owners, mut leaders) = (owners(routing, &SlotSet::all()), Vec::new());
+        for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
+            let shard = ShardId(placement.shard_id.try_into().context("bad routing table")?);
+            match self.leader(shard, placement).await {
+                Ok(leader) => leaders.push((shard, leader)),
+                Err(obstacle) => return Ok(Err(obstacle.of(shard))),
+            }
+        }
+        let (_, (node, _)) = leaders.first().context("bad routing table")?;
+        let backup_id = match node.admin().backup_begin(timed(pb::BackupBeginRequest {})).await {
+            Ok(begun) => begun.into_inner().backup_id,
+            Err(status) if status.code() == Code::Unimplemented => 0,
+            Err(status) => return Ok(Err(problem_of(node, &status)?.into())),
+        };
+        if backup_id == 0 {
+            self.per_shard = true;
+            return Ok(Ok(()));
+        }
+        self.directory.discard_parts()?;
+        let mut failure = Obstacle::from("after a move of slots".to_owned());
+        for (shard, leader) in leaders {
+            self.show_next(shard)?;
+            if let Err(obstacle) = self.copy_from(shard, leader, Some(backup_id)).await? {
+                failure = obstacle.of(shard);
+                break;
+            }
+        }
+        if self.directory.missing().is_empty() {
+            return Ok(Ok(()));
+        }
+        self.directory.discard_parts()?;
+        Ok(Err(failure))
+    }
+
+    fn show_next(&mut self, shard: ShardId) -> anyhow::Result<()> {
+        let left = self.directory.missing().len();
+        self.progress.show(left, format!("{left} slots left, shard {} is next", shard.0))?;
+        Ok(())
+    }
+
     /// Copies the missing slots of a shard from its leader.
     async fn copy_shard(
         &mut self,
         shard: ShardId,
         placement: &pb::RoutingShard,
     ) -> anyhow::Result<Result<(), Obstacle>> {
-        let (leader, shard_bytes) = match self.leader(shard, placement).await {
-            Ok(leader) => leader,
-            Err(obstacle) => return Ok(Err(obstacle)),
+        match self.leader(shard, placement).await {
+            Ok(leader) => self.copy_from(shard, leader, None).await,
+            Err(obstacle) => Ok(Err(obstacle)),
+        }
+    }
+
+    async fn copy_from(
+        &mut self,
+        shard: ShardId,
+        (leader, shard_bytes): (NodeConnection, u64),
+        backup: Option<u64>,
+    ) -> anyhow::Result<Result<(), Obstacle>> {
+        let (mut admin, shard_id) = (leader.admin(), u32::from(shard.0));
+        let opened = match backup {
+            Some(backup_id) => {
+                admin.backup_read(timed(pb::BackupReadRequest { backup_id, shard_id })).await
+            }
+            None => admin.backup(timed(pb::BackupRequest { shard_id })).await,
         };
-        let mut request = Request::new(pb::BackupRequest { shard_id: placement.shard_id });
-        request.set_timeout(CHUNK_TIMEOUT);
-        let copied = match leader.admin().backup(request).await {
+        let copied = match opened {
             Ok(chunks) => {
                 write_part(chunks.into_inner(), shard, shard_bytes, &mut self.directory).await?
             }
-            Err(status) => match denial(&leader.addr, &status) {
-                Some(denial) => return Err(denial.into()),
-                None => Err(describe(&status)),
-            },
+            Err(status) => Err(problem_of(&leader, &status)?),
         };
         Ok(copied.map_err(|problem| format!("{}: {problem}", leader.addr).into()))
     }
@@ -191,6 +264,17 @@ impl Backup<'_, '_> {
             }
         })
     }
+}
+
+fn timed<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(CHUNK_TIMEOUT);
+    request
+}
+
+/// Fails if the user lacks the right: no retry helps then.
+fn problem_of(node: &NodeConnection, status: &Status) -> anyhow::Result<String> {
+    denial(&node.addr, status).map_or_else(|| Ok(describe(status)), |denial| Err(denial.into()))
 }
 
 /// The shards that own some of these slots.

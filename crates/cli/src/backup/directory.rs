@@ -205,6 +205,19 @@ impl BackupDirectory {
         self.write_manifest()
     }
 
+    /// Starts the backup again.
+    ///
+    /// # Errors
+    /// If the write fails.
+    pub fn discard_parts(&mut self) -> anyhow::Result<()> {
+        let parts = std::mem::take(&mut self.manifest.parts);
+        self.write_manifest()?;
+        for path in parts.iter().map(|part| self.files.path(part.key())) {
+            RealDisk.remove(&path).map_err(|error| io_error("remove", &path, &error))?;
+        }
+        Ok(())
+    }
+
     /// Marks the backup as complete.
     ///
     /// # Errors

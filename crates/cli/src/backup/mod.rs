@@ -26,8 +26,14 @@ use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Back up a running cluster to a directory. Resumes an unfinished backup.
-    Create(Args),
+    /// Back up a running cluster to a directory, as one instant of all shards.
+    Create {
+        #[command(flatten)]
+        args: Args,
+        /// Copy each shard at its own time, and resume an unfinished backup. It may hold half a transaction
+        #[arg(long)]
+        per_shard: bool,
+    },
     /// Verify a backup without changing it. Exit code 1 if a part is damaged or missing.
     Verify {
         /// Directory of the backup
@@ -56,9 +62,9 @@ pub struct Args {
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (mut out, mut err) = (stdout(), stderr());
     match command {
-        Command::Create(Args { dir, target }) => {
+        Command::Create { args: Args { dir, target }, per_shard } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_create(&target, &dir, progress, &mut out))
+            block_on(run_create(&target, &dir, per_shard, progress, &mut out))
         }
         Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
         Command::Restore { args: Args { dir, target }, allow_eviction } => {

@@ -48,6 +48,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         peers: 2,
         move_stalled: None,
         refuses_writes: Vec::new(),
+        transactions_blocked: Vec::new(),
         peers_connected: 2,
         snapshot_rate_max: 0,
         tier_bytes_max: None,

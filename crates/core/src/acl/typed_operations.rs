@@ -97,7 +97,9 @@ impl Rights {
             Query::Get(get) => self.check_stored("get", &get.key, Access::READ),
             Query::GetRange(range) => self.check_stored("getrange", &range.key, Access::READ),
             Query::Inspect(inspect) => self.check_stored("ttl", &inspect.key, Access::READ),
-            Query::Scan(_) | Query::Size(_) | Query::Call(_) => Err(Denial::Command(query.name())),
+            Query::Scan(_) | Query::Size(_) | Query::Call(_) | Query::LastChange(_) => {
+                Err(Denial::Command(query.name()))
+            }
         }
     }
 }

@@ -15,6 +15,7 @@ mod feed_reads;
 mod key_access;
 mod key_limits;
 mod large_replies;
+mod last_changes;
 mod late_answer;
 mod long_entries;
 mod long_requests;
@@ -192,6 +193,7 @@ pub struct Machine {
     /// Notified of changes; not replicated.
     watcher: Option<SharedWatcher>,
     feed: MachineFeed,
+    changes: last_changes::ChangeIndexes,
     evictions: u64,
     /// Those of keys without a deadline.
     lasting_evictions: u64,
@@ -235,6 +237,7 @@ impl Machine {
             outgoing: None,
             watcher: None,
             feed: MachineFeed::new(),
+            changes: Default::default(),
             evictions: 0,
             lasting_evictions: 0,
             expirations: 0,
@@ -250,6 +253,7 @@ impl Machine {
     /// Notifies `watcher` of every change from now on.
     pub fn watch(&mut self, watcher: SharedWatcher) {
         self.watcher = Some(watcher);
+        self.track_changes();
     }
 
     /// Inherits the watcher of the machine that this one replaces, and notifies it that every key may have changed.

@@ -344,7 +344,7 @@ pub enum Answer {
     Meta(Option<Meta>),
     /// Of `Scan`.
     Keys(Keys),
-    /// Of `Size`.
+    /// Of `Size`; of `LastChange`, the log index.
     Size(u64),
     /// Of `Get` and `GetRange`: the key is a lock or a collection.
     WrongKind,

@@ -346,7 +346,33 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         self.audit(&request, Some(Access::READ)).await?;
         let deadline = deadline(&self.front, request.extensions());
         let chunks = match shard_id(request.get_ref().shard_id.into()) {
-            Ok(shard) => self.admin.back_up(shard, deadline).await,
+            Ok(shard) => self.admin.back_up(shard, None, deadline).await,
+            Err(error) => Err(error),
+        };
+        self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })
+    }
+
+    async fn backup_begin(
+        &self,
+        request: Request<pb::BackupBeginRequest>,
+    ) -> Result<Response<pb::BackupBeginResponse>, Status> {
+        self.audit(&request, Some(Access::READ)).await?;
+        let begun = self.admin.begin_backup(deadline(&self.front, request.extensions())).await;
+        let backup_id = begun.map_err(|error| self.refused(&error))?.unwrap_or(0);
+        Ok(self.answer(pb::BackupBeginResponse { backup_id }))
+    }
+
+    type BackupReadStream = Self::BackupStream;
+
+    async fn backup_read(
+        &self,
+        request: Request<pb::BackupReadRequest>,
+    ) -> Result<Response<Self::BackupReadStream>, Status> {
+        self.audit(&request, Some(Access::READ)).await?;
+        let (deadline, backup) =
+            (deadline(&self.front, request.extensions()), request.get_ref().backup_id);
+        let chunks = match shard_id(request.get_ref().shard_id.into()) {
+            Ok(shard) => self.admin.back_up(shard, Some(backup), deadline).await,
             Err(error) => Err(error),
         };
         self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })

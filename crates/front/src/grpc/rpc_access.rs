@@ -37,7 +37,9 @@ pub fn category(path: &str) -> Option<Category> {
             }
             "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
             "FollowStop" | "FollowPromote" => Category::Admin(None),
-            "Backup" | "HotKeys" | "Replicate" => Category::Admin(Some(Access::READ)),
+            "Backup" | "BackupBegin" | "BackupRead" | "HotKeys" | "Replicate" => {
+                Category::Admin(Some(Access::READ))
+            }
             "Restore" | "RestorePieces" | "RestoreCheck" | "VersionsRaise" | "FollowStart" => {
                 Category::Admin(Some(Access::WRITE))
             }

@@ -98,6 +98,8 @@ impl Scrape {
         front.table.refresh(table, status.node, &status.durability);
         let stalled = front.alarms_active.with_label_values(&["move_stalled"]);
         stalled.set(i64::from(status.move_stalled.is_some()));
+        let blocked = front.alarms_active.with_label_values(&["transactions_blocked"]);
+        blocked.set(i64::from(!status.transactions_blocked.is_empty()));
         let refused = front.alarms_active.with_label_values(&["writes_refused"]);
         refused.set(i64::from(!status.refuses_writes.is_empty()));
         let mut families = metrics.gather();

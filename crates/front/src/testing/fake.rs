@@ -226,6 +226,7 @@ impl FakeService for Fake {
             peers: 2,
             move_stalled: None,
             refuses_writes: Vec::new(),
+            transactions_blocked: Vec::new(),
             peers_connected: 1,
             snapshot_rate_max: 0,
             tier_bytes_max: None,

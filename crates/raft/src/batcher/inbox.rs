@@ -126,6 +126,9 @@ impl Batcher {
             Message::Inquire { batch, lost, .. } => {
                 self.queue_record(BatchRecord::Inquire { batch, lost }, responder);
             }
+            Message::AnnounceBackup(_) | Message::BeginBackup { .. } => {
+                unreachable!("`participate` answers them")
+            }
             Message::Finish { batch, decision, .. } => {
                 self.queue_record(BatchRecord::Finish { batch, decision }, responder);
             }

@@ -16,6 +16,8 @@ use super::Participants;
 /// How long requests wait for a lock once its recovery is due. Then they are refused, and their senders retry: a
 /// forwarded frame also carries requests for free slots.
 pub(crate) const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Longer than an election.
+const ALARM_AFTER: Duration = Duration::from_secs(5);
 
 /// A prepared batch, as its shard's leader sees it.
 #[derive(Clone, Debug)]
@@ -29,6 +31,18 @@ pub struct LockedBatch {
 }
 
 impl LockedBatch {
+    /// The text of the alarm `transactions_blocked` of `shard`, if it is due.
+    pub fn alarm(&self, shard: ShardId) -> Option<String> {
+        (self.since.elapsed() >= ALARM_AFTER && !self.silent.is_empty()).then(|| {
+            let silent = Vec::from_iter(self.silent.iter().map(|of| format!("shard {}", of.0)));
+            let (slots, silent) = (self.prepare.body.slots.len(), silent.join(" and "));
+            format!(
+                "a transaction locks {slots} slots of shard {}, and waits for {silent}",
+                shard.0
+            )
+        })
+    }
+
     pub(crate) fn overdue_at(&self) -> Instant {
         self.recover_at + LOCK_WAIT_MAX
     }

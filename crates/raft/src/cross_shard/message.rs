@@ -54,12 +54,14 @@ pub enum Message {
     Prepare { prepare: Arc<Prepare>, touches: Vec<u32> },
     Inquire { generation: Generation, batch: BatchId, lost: Vec<ShardId> },
     Finish { generation: Generation, batch: BatchId, decision: BatchDecision },
+    AnnounceBackup(BatchId),
+    BeginBackup { generation: Generation, batch: BatchId, index: u64, total_bytes: u64 },
 }
 
 #[derive(Clone, Debug)]
 pub enum Response {
     Held(Held),
-    /// To `Renew` and `Release`.
+    /// To `Renew`, `Release` and `BeginBackup`.
     Done,
     /// The batch has no hold here. This is no vote: an earlier `Prepare` may have ended the hold.
     Lapsed,
@@ -67,6 +69,11 @@ pub enum Response {
     Blocked,
     Overlay(OverlayAnswer),
     Vote(BatchVote),
+    /// To `AnnounceBackup`, which gets `Blocked` during a snapshot: owned slots and logical bytes.
+    Contents {
+        slots: u32,
+        bytes: u64,
+    },
 }
 
 impl Message {
@@ -75,6 +82,8 @@ impl Message {
             Message::Hold(HoldRequest { batch, .. })
             | Message::Renew(batch)
             | Message::Release(batch)
+            | Message::AnnounceBackup(batch)
+            | Message::BeginBackup { batch, .. }
             | Message::Overlay(batch, _)
             | Message::Inquire { batch, .. }
             | Message::Finish { batch, .. } => *batch,
@@ -118,6 +127,13 @@ impl Message {
                 out.put_u32_le(generation.0);
                 decision.encode(out);
             }
+            Message::AnnounceBackup(_) => begin(16),
+            Message::BeginBackup { generation, index, total_bytes, .. } => {
+                begin(17);
+                out.put_u32_le(generation.0);
+                put_varint(out, *index);
+                put_varint(out, *total_bytes);
+            }
         }
         frame.freeze()
     }
@@ -149,6 +165,13 @@ impl Message {
                 let generation = Generation(get_u32(input, WHAT)?);
                 Message::Finish { generation, batch, decision: BatchDecision::decode(input)? }
             }
+            16 => Message::AnnounceBackup(batch),
+            17 => Message::BeginBackup {
+                generation: Generation(get_u32(input, WHAT)?),
+                batch,
+                index: get_varint(input, WHAT)?,
+                total_bytes: get_varint(input, WHAT)?,
+            },
             tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
         };
         wire::finish(input, WHAT)?;
@@ -188,6 +211,11 @@ impl Response {
                 out.put_u8(6);
                 vote.encode(out);
             }
+            Ok(Response::Contents { slots, bytes }) => {
+                out.put_u8(16);
+                out.put_u32_le(*slots);
+                put_varint(out, *bytes);
+            }
         }
         frame.freeze()
     }
@@ -208,6 +236,10 @@ impl Response {
             4 => Ok(Response::Blocked),
             5 => Ok(Response::Overlay(OverlayAnswer::decode(input)?)),
             6 => Ok(Response::Vote(BatchVote::decode(input)?)),
+            16 => Ok(Response::Contents {
+                slots: get_u32(input, WHAT)?,
+                bytes: get_varint(input, WHAT)?,
+            }),
             tag => return Err(wire::Error::Tag { what: WHAT, tag: tag.into() }),
         };
         wire::finish(input, WHAT)?;

@@ -4,12 +4,14 @@
 //! the coordinator runs requests, and proposes `Prepare`. `batcher::turns` parks writes until `Finish`, and
 //! `shard_group::locked_reads` delays reads. `recovery` finishes a batch whose coordinator is silent.
 
+mod backup;
 pub(crate) mod link;
 mod message;
 mod overlay;
 mod peer_calls;
 pub(crate) mod recovery;
 
+pub use self::backup::begin_backup;
 pub use self::link::LockedBatch;
 pub use self::message::{Held, HoldRequest, Message, Response};
 pub use self::overlay::LocalOverlay;

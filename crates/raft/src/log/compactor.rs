@@ -236,7 +236,8 @@ pub async fn run<M: StateMachine>(
         if bytes > kept_max {
             context.cut_off_followers();
         }
-        if context.purge_limit().is_some_and(|index| index <= log.purged_index()) {
+        let yields = log.is_durable() && bytes < kept_max && builds.backups.is_announced();
+        if yields || context.purge_limit().is_some_and(|index| index <= log.purged_index()) {
             next_check = bytes + threshold / 8;
             continue;
         }

@@ -5,16 +5,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, try_unfold};
-use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::Error;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::task;
+use raftcache_core::types::{Error, Reason};
 use raftcache_storage::snapshot_files::SnapshotFile;
 use raftcache_storage::snapshot_files::build_allowance;
+use tokio::sync::oneshot;
 
 use super::{Replica, StateMachine, internal};
+use crate::deferred_drop::drop_elsewhere;
 use crate::snapshot::data::stored_file;
+use crate::snapshot::kept::KeptSnapshot;
 
 /// Longest that a snapshot may take to be written, besides its `build_allowance`.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1_800);
+/// How long a backup's snapshot waits for its reader, besides the time to copy all shards at the following rate.
+const KEPT_FOR: Duration = Duration::from_secs(600);
+const COPY_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
 /// A snapshot, chunk by chunk. An error is the last.
 pub type Chunks = BoxStream<'static, Result<Bytes, Error>>;
@@ -25,11 +32,61 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn snapshot_chunks(&self) -> Chunks {
         let replica = self.clone();
         let chunks = async move {
-            let timeout = SNAPSHOT_TIMEOUT + build_allowance(replica.live_bytes());
-            let file = replica.snapshot_of_now(now() + timeout).await?;
+            let (_, file) = replica.snapshot_from(replica.applied_index()).await?;
             Ok::<_, Error>(replica.chunks_of(file))
         };
         once(chunks).try_flatten().boxed()
+    }
+
+    /// False while the machine's one walk is taken.
+    pub(crate) fn announce_backup(&self) -> bool {
+        self.inner.builds.backups.announce()
+    }
+
+    /// Keeps a snapshot for a backup of `total_bytes`. Returns once a walk has begun: true if it is at `index`.
+    pub(crate) async fn begin_backup(&self, backup: u64, index: u64, total_bytes: u64) -> bool {
+        let (backups, cancel) = (&self.inner.builds.backups, self.inner.cancel.child_token());
+        let (replica, (opened, file)) = (self.clone(), oneshot::channel());
+        self.discard_kept(backups.keep(KeptSnapshot {
+            backup,
+            file,
+            task: cancel.clone().drop_guard(),
+        }));
+        let keep = Box::pin(async move {
+            let file =
+                replica.snapshot_from(index).await.and_then(|(at, file)| match at == index {
+                    true => Ok(file),
+                    false => Err(snapshot_gone()),
+                });
+            if opened.send(file).is_ok() {
+                let copying = Duration::from_secs(total_bytes / COPY_BYTES_PER_SECOND_MIN);
+                tokio::time::sleep(KEPT_FOR + copying).await;
+                replica.discard_kept(replica.inner.builds.backups.take(backup));
+            }
+        });
+        self.inner.tasks.spawn(task::inherited("backup", async move {
+            cancel.run_until_cancelled(keep).await;
+        }));
+        let mut walks = backups.walk_index.subscribe();
+        walks.wait_for(|at| *at >= index).await.is_ok_and(|at| *at == index)
+    }
+
+    /// Closing a replaced file frees its blocks, which takes long.
+    fn discard_kept(&self, kept: Option<KeptSnapshot>) {
+        drop_elsewhere(&self.inner.context.files, kept.map(|kept| Box::new(kept) as Box<dyn Send>));
+    }
+
+    /// The chunks of the snapshot that `begin_backup` has kept. They can be read once.
+    pub(crate) fn backup_chunks(&self, backup: u64) -> Result<Chunks, Error> {
+        let KeptSnapshot { file, task, .. } =
+            self.inner.builds.backups.take(backup).ok_or_else(snapshot_gone)?;
+        let replica = self.clone();
+        let chunks = async move {
+            let file = file.await.map_err(|_| snapshot_gone())??;
+            drop(task);
+            Ok::<_, Error>(replica.chunks_of(file))
+        };
+        Ok(once(chunks).try_flatten().boxed())
     }
 
     fn chunks_of(&self, file: SnapshotFile) -> Chunks {
@@ -47,18 +104,25 @@ impl<M: StateMachine> Replica<M> {
         chunks.boxed()
     }
 
-    async fn snapshot_of_now(&self, deadline: Instant) -> Result<SnapshotFile, Error> {
-        let (inner, applied) = (&self.inner, self.applied_index());
+    /// A snapshot at `applied` or later, and its index.
+    async fn snapshot_from(&self, applied: u64) -> Result<(u64, SnapshotFile), Error> {
+        let (inner, deadline) =
+            (&self.inner, now() + SNAPSHOT_TIMEOUT + build_allowance(self.live_bytes()));
         loop {
             self.snapshot_now(deadline).await?;
             let snapshot = inner.raft.get_snapshot().await.map_err(internal)?;
             let snapshot = snapshot.ok_or_else(|| internal("there is no snapshot"))?;
             let stored = stored_file(&inner.context.files, inner.key, snapshot).await;
             let (meta, file) = stored.map_err(internal)?;
+            let index = meta.last_log_id.map_or(0, |id| id.index);
             // A build that began earlier, for a follower, may be too old.
-            if meta.last_log_id.map_or(0, |id| id.index) >= applied {
-                return Ok(file);
+            if index >= applied {
+                return Ok((index, file));
             }
         }
     }
+}
+
+fn snapshot_gone() -> Error {
+    Reason::ReadFailed { detail: "this node has no snapshot of that backup".to_owned() }.into()
 }

@@ -20,6 +20,8 @@ use super::ShardGroup;
 pub(super) struct Throttle {
     /// Whether there is a `bound`. Without one, a write reads only this flag.
     is_on: AtomicBool,
+    /// A cross-shard batch has used the throttled slots. A hold names no slots, so all holds then count as writers.
+    covers_batches: AtomicBool,
     bound: watch::Sender<Option<ChangedBound>>,
 }
 
@@ -42,6 +44,15 @@ impl ChangedBound {
 impl Throttle {
     pub(super) fn is_on(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
+    }
+
+    /// A batch is about to lock these slots.
+    pub(super) fn on_batch(&self, slots: &SlotSet) {
+        if self.is_on()
+            && self.bound.borrow().as_ref().is_some_and(|bound| bound.slots.intersects(slots))
+        {
+            self.covers_batches.store(true, Ordering::Relaxed);
+        }
     }
 
     fn set(&self, bound: Option<ChangedBound>) {
@@ -75,10 +86,27 @@ impl ShardGroup {
         writes: &[Write],
         deadline: Instant,
     ) -> Result<(), Error> {
+        let is_covered = |bound: &ChangedBound| writes.iter().any(|write| bound.covers(write));
+        self.await_throttle(&is_covered, deadline).await
+    }
+
+    /// The same before a hold.
+    pub(super) async fn pass_batch_throttle(&self, deadline: Instant) -> Result<(), Error> {
+        if !self.inner.throttle.covers_batches.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        Box::pin(self.await_throttle(&|_: &ChangedBound| true, deadline)).await
+    }
+
+    async fn await_throttle(
+        &self,
+        is_covered: &(dyn Fn(&ChangedBound) -> bool + Sync),
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let waits = |bound: &ChangedBound| {
             let behind = self.inner.replica.with_machine(|machine| machine.lag(bound.migration));
             behind.is_some_and(|behind| Some(behind.changed_bytes) > bound.bytes)
-                && writes.iter().any(|write| bound.covers(write))
+                && is_covered(bound)
         };
         let mut bound = self.inner.throttle.bound.subscribe();
         let passed = self.inner.replica.between_long_entries(async {
@@ -189,6 +217,7 @@ impl Drop for Leaving {
     fn drop(&mut self) {
         let unfollow = |machine: &mut Machine| machine.unfollow(self.migration);
         self.group.inner.replica.with_machine_mut(unfollow);
+        self.group.inner.throttle.covers_batches.store(false, Ordering::Relaxed);
         self.group.inner.throttle.set(None);
     }
 }

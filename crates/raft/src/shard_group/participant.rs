@@ -12,6 +12,7 @@ use tokio::time::timeout_at;
 use super::{ShardGroup, late};
 use crate::batcher::EntryForm;
 use crate::cross_shard::{Held, LocalOverlay, LockedBatch, Message, Participants, Response};
+use crate::replica::Chunks;
 
 impl ShardGroup {
     /// Lets the group take part in batches, and recover them. `generation` is the one that this replica belongs to.
@@ -40,8 +41,25 @@ impl ShardGroup {
             group.check_leader()?;
             let generation = group.check_generation(group.addressee(&message)?)?;
             group.require_level(Level::THREE)?;
-            if let Message::Hold(request) = &message {
-                group.wait_for_quota(request.growth, deadline).await?;
+            match &message {
+                Message::Hold(request) => {
+                    group.pass_batch_throttle(deadline).await?;
+                    group.wait_for_quota(request.growth, deadline).await?;
+                }
+                Message::Prepare { prepare, .. } => {
+                    group.inner.throttle.on_batch(&prepare.body.slots)
+                }
+                Message::AnnounceBackup(_) => return Ok(group.announce_backup()),
+                Message::BeginBackup { batch, index, total_bytes, .. } => {
+                    return Box::pin(group.begin_backup(
+                        batch.counter,
+                        *index,
+                        *total_bytes,
+                        deadline,
+                    ))
+                    .await;
+                }
+                _ => {}
             }
             #[cfg(any(test, feature = "testing"))]
             if let Some(response) = group.unlogged_vote(&message) {
@@ -73,20 +91,55 @@ impl ShardGroup {
         })
     }
 
+    fn announce_backup(&self) -> Response {
+        let is_free = self.replica().announce_backup();
+        let contents = self.replica().try_with_machine(|machine| Response::Contents {
+            slots: machine.ownership().owned().len() as u32,
+            bytes: machine.bytes(),
+        });
+        contents.filter(|_| is_free).unwrap_or(Response::Blocked)
+    }
+
+    async fn begin_backup(
+        &self,
+        backup: u64,
+        index: u64,
+        total_bytes: u64,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        // A deposed leader may stay at the held index while its successor commits a batch.
+        self.inner.barrier.pass(deadline).await?;
+        if self.replica().applied_index() != index {
+            return Ok(Response::Lapsed);
+        }
+        let begun = timeout_at(deadline, self.replica().begin_backup(backup, index, total_bytes));
+        Ok(if begun.await.map_err(|_| late())? { Response::Done } else { Response::Lapsed })
+    }
+
+    /// This shard's snapshot for `cross_shard::begin_backup`, also after a change of leader. It can be read once.
+    ///
+    /// # Errors
+    /// This replica did not lead then, or has dropped the snapshot.
+    pub fn backup_chunks(&self, backup: u64) -> Result<Chunks, Error> {
+        self.replica().backup_chunks(backup)
+    }
+
     /// The generation that a logged message is meant for.
     fn addressee(&self, message: &Message) -> Result<Option<Generation>, Error> {
         Ok(match message {
-            Message::Inquire { generation, .. } | Message::Finish { generation, .. } => {
-                Some(*generation)
-            }
+            Message::Inquire { generation, .. }
+            | Message::Finish { generation, .. }
+            | Message::BeginBackup { generation, .. } => Some(*generation),
             Message::Prepare { prepare, .. } => {
                 let shard = self.replica().key().group.shard();
                 let own = prepare.participants.iter().find(|one| Some(one.shard) == shard);
                 Some(own.ok_or(Reason::NotReady)?.generation)
             }
-            Message::Hold(_) | Message::Renew(_) | Message::Release(_) | Message::Overlay(..) => {
-                None
-            }
+            Message::Hold(_)
+            | Message::Renew(_)
+            | Message::Release(_)
+            | Message::AnnounceBackup(_)
+            | Message::Overlay(..) => None,
         })
     }
 

@@ -14,6 +14,7 @@ use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 use crate::applied_machine::SharedMachine;
 use crate::deferred_drop::drop_elsewhere;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, current_snapshot};
+use crate::snapshot::kept::BackupState;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::pace::WalkPace;
 use crate::state_machine::StateMachine;
@@ -82,6 +83,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
             }
             state.machine.take_garbage()
         };
+        self.builds.backups.on_walk_ended();
         drop_elsewhere(&self.files, dropped);
         result?;
         // The one just built, or the one that was installed meanwhile.
@@ -137,6 +139,7 @@ impl<M: StateMachine> SnapshotBuilder<M> {
 /// Whether a replica's snapshot builds fail. openraft never sees a failure.
 #[derive(Debug, Default)]
 pub struct BuildStatus {
+    pub(crate) backups: BackupState,
     failing: AtomicBool,
     failed: tokio::sync::Notify,
     /// Held briefly. Set while the disk is nearly full.

@@ -3,6 +3,7 @@
 pub(crate) mod build;
 pub(crate) mod data;
 pub(crate) mod install;
+pub(crate) mod kept;
 pub(crate) mod meta;
 pub(crate) mod pace;
 pub(crate) mod receive;

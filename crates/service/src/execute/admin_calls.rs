@@ -60,9 +60,19 @@ impl<G: LocalGroup> Admin for Service<G> {
         self.inner.recover_shard(recover, deadline).await
     }
 
-    async fn back_up(&self, shard: ShardId, deadline: Instant) -> Result<Chunks, Error> {
+    async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error> {
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.back_up(shard, deadline).await
+        self.inner.begin_backup(deadline).await
+    }
+
+    async fn back_up(
+        &self,
+        shard: ShardId,
+        backup: Option<u64>,
+        deadline: Instant,
+    ) -> Result<Chunks, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.back_up(shard, backup, deadline).await
     }
 
     async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error> {

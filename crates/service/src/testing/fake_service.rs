@@ -238,7 +238,11 @@ impl<T: FakeService> Admin for T {
         Err(Reason::NotReady.into())
     }
 
-    async fn back_up(&self, _: ShardId, _: Instant) -> Result<Chunks, Error> {
+    async fn begin_backup(&self, _: Instant) -> Result<Option<u64>, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn back_up(&self, _: ShardId, _: Option<u64>, _: Instant) -> Result<Chunks, Error> {
         Err(Reason::NotReady.into())
     }
 

@@ -257,6 +257,7 @@ impl Machine {
             Query::Scan(scan) => self.scan(scan, leader_now_ms).map(Answer::Keys),
             Query::Size(size) => self.size(size, leader_now_ms).map(Answer::Size),
             Query::Call(call) => self.read_call(call, leader_now_ms),
+            Query::LastChange(keys) => Ok(Answer::Size(self.last_change(keys))),
         }
     }
 

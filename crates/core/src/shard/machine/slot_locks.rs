@@ -49,6 +49,7 @@ impl Machine {
             _ if is_disabled(Safeguard::LockedReadsWait) => false,
             Query::Scan(scan) => prepared.locked.intersects(&scan.slots),
             Query::Size(size) => prepared.locked.intersects(&size.slots),
+            Query::LastChange(keys) => keys.slots().any(|slot| prepared.locked.contains(slot)),
             _ => query.keys().any(|key| prepared.locked.contains(slot_of(key))),
         }
     }

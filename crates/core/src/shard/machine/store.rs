@@ -11,6 +11,7 @@ use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER, Shape};
 use crate::shard::packed::PACKED_BYTES_MAX;
+use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Found, Value, Version};
 
 /// Entries that one log entry may move in memory, besides one for each hole that it made.
@@ -133,6 +134,9 @@ impl Machine {
             self.popped.remove(self.keyspace.get(id).key());
         }
         self.keyspace.remove(id);
+        if cause.is_none() || !is_disabled(Safeguard::MarkRemovals) {
+            self.changes.note(hash, self.feed.applied);
+        }
         self.changed(hash);
         // A caller that read the key before this entry was written must not fill it.
         self.removals.note(hash, version);
@@ -141,6 +145,7 @@ impl Machine {
     #[inline]
     fn on_insert(&mut self, entry: &EntryRef<'_>, id: EntryId) {
         self.changed(entry.hash());
+        self.changes.note(entry.hash(), self.feed.applied);
         self.content_digest = self.content_digest.wrapping_add(of_entry(entry));
         self.deadlines.insert(entry, id);
         if let Some(outgoing) = &mut self.outgoing {

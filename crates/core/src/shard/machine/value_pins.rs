@@ -79,7 +79,9 @@ impl<'a> ValuePins<'a> {
             TransactionStep::Read(Query::Get(get)) => self.add_key(&get.key),
             TransactionStep::Read(Query::GetRange(range)) => self.add_key(&range.key),
             TransactionStep::Read(Query::Call(call)) => self.add_call(call),
-            TransactionStep::Read(Query::Inspect(_) | Query::Scan(_) | Query::Size(_)) => {}
+            TransactionStep::Read(
+                Query::Inspect(_) | Query::Scan(_) | Query::Size(_) | Query::LastChange(_),
+            ) => {}
         }
     }
 

@@ -19,6 +19,7 @@ mod following;
 mod group;
 mod keys;
 mod large_shape;
+mod last_change;
 mod limits_in_force;
 mod locks;
 mod migration;
@@ -47,6 +48,7 @@ pub use fills::{Fill, FillAnswer, GetOrFill};
 pub use following::{FollowedSource, Replicate, ShardRole};
 pub use group::{Flush, FlushTarget, Overdraft, RaiseVersions, SetEviction, SetLevel, SetLimit};
 pub use keys::{CopyKey, Delete, Inspect};
+pub use last_change::LastChange;
 pub use locks::{Lock, Renew, Unlock};
 pub use migration::{Manifest, Migrate, MigrationStep, Part};
 pub use operation_kind::OperationKind;
@@ -309,6 +311,8 @@ commands! {
         Size(Size) = 5 or 8, Outcome;
         /// A Redis command that only reads, by its row in the command table.
         Call(Arc<Call>) = 6, Outcome;
+        /// The log index of the last change of some keys.
+        LastChange(Arc<LastChange>) = 9, Outcome;
     }
 }
 
@@ -498,6 +502,7 @@ impl Query {
     pub fn level(&self) -> Level {
         match self {
             Query::Call(call) => call_level(call),
+            Query::LastChange(_) => Level::THREE,
             Query::Get(Get { key })
             | Query::Inspect(Inspect { key })
             | Query::GetRange(GetRange { key, .. }) => key_level(key),

@@ -63,14 +63,15 @@ kinds! {
     PutBack = "put_back",
     CrossShard = "cross_shard",
     PutValue = "put_value",
+    LastChange = "last_change",
 }
 
 impl OperationKind {
     /// Whether a client can request the operation; only nodes propose the others.
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
-            Acknowledge, CrossShard, Migrate, PutBack, PutValue, RaiseVersions, RecordFeed,
-            Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole, Tick,
+            Acknowledge, CrossShard, LastChange, Migrate, PutBack, PutValue, RaiseVersions,
+            RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole, Tick,
         };
         !matches!(
             self,
@@ -82,6 +83,7 @@ impl OperationKind {
                 | ScriptResult
                 | Acknowledge
                 | PutBack
+                | LastChange
                 | PutValue
                 | CrossShard
                 | RecordFeed

@@ -58,6 +58,7 @@ impl Machine {
         }
         self.record_flush(flush);
         self.removals.note_all(version);
+        self.note_all_changed();
         let only = if let FlushTarget::Database(one) = flush.target { Some(one) } else { None };
         self.popped.remove_slots(&flush.slots, only);
         if let Some(watcher) = &self.watcher {

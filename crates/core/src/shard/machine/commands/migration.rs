@@ -29,6 +29,7 @@ impl Machine {
             MigrationStep::Fence => self.fence(migration, slots),
             MigrationStep::Seal(manifest) => self.seal(migration, manifest),
             MigrationStep::Own => {
+                self.note_all_changed();
                 self.unrecorded(Unrecorded::Inserts, |machine| machine.own(migration, slots))
             }
             MigrationStep::Drop => {

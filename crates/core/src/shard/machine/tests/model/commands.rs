@@ -165,6 +165,7 @@ impl Model {
                 collection: None,
             })),
             Query::Call(_) => unreachable!("the oracle of calls is Redis"),
+            Query::LastChange(_) => unreachable!("the model has no log indexes"),
             Query::Scan(_) | Query::Size(_) => {
                 let alive = self.entries.values().filter(|e| e.deadline_ms > self.log_time_ms);
                 Answer::Size(alive.count() as u64)
