@@ -15,6 +15,7 @@ use raftcache_core::types::{
 };
 
 use crate::local_group::LocalGroup;
+use crate::registry::Registry;
 
 /// Reserved for the reply of a script, whose size is unknown. A log entry holds few large replies, so the scripts
 /// behind them find the budget exhausted.
@@ -69,12 +70,24 @@ fn unknown_reply_bytes(write: &Write) -> usize {
     SCRIPT_REPLY_BYTES * write.command.scripts().count() + CALL_REPLY_BYTES * calls.count()
 }
 
-/// The bytes to reserve without a look at the values. A retry gets its reply whatever the budget.
-pub(crate) fn guess(write: &Write) -> usize {
-    match may_be_applied(write) {
-        true => 0,
-        false => unknown_reply_bytes(write) + CALL_REPLY_BYTES * returned_keys(write).count(),
+/// The bytes to reserve for a write over several shards. Values on other nodes count as short. A retry gets its reply
+/// whatever the budget.
+pub(crate) async fn over_shards<G: LocalGroup>(
+    groups: &Registry<G>,
+    write: &Write,
+    deadline: Instant,
+) -> usize {
+    if may_be_applied(write) {
+        return 0;
     }
+    let (unknown, keys) = (unknown_reply_bytes(write), returned_keys(write).count());
+    let mut bytes = unknown + CALL_REPLY_BYTES * keys;
+    if keys > 0 {
+        for (_, local) in groups.all() {
+            bytes += lengths(&local, std::slice::from_ref(write), deadline).await[0] - unknown;
+        }
+    }
+    bytes
 }
 
 /// Whether a write returns the value of any key, elements, or the reply of a script.

@@ -101,9 +101,13 @@ async fn hold_and_run(
     let deadline = queued.iter().map(|one| one.caller.deadline).max().unwrap_or_else(now);
     let (requests, callers): (Vec<_>, Vec<BatchCaller>) =
         queued.into_iter().map(|one| (one.request, one.caller)).unzip();
-    // Long work at any shard extends the default deadlines of requests at the coordinator.
-    let replica = holds.table.shards.keys().find_map(|shard| coordinator.leaders.replica(*shard));
-    let _working = replica.map(|local| local.replica().begin_long_work());
+    // Long work extends the default deadlines at its shard, and those of all requests at the coordinator.
+    let begin =
+        |shard: &ShardId| Some(coordinator.leaders.replica(*shard)?.replica().begin_long_work());
+    let mut working = Vec::from_iter(overlays.iter().filter_map(|(shard, _)| begin(shard)));
+    if working.is_empty() {
+        working.extend(holds.table.shards.keys().find_map(begin));
+    }
     match thread.run(holds, CrossBatch { requests, closed_us }, overlays, deadline).await {
         Ok((batch, run)) => {
             let pairs = batch.requests.into_iter().zip(callers);

@@ -36,7 +36,7 @@ impl BatchHealth {
 
     /// A batch with this lapse ran out of time. With a fixed one, an overloaded machine might never commit.
     pub(super) fn on_late(&mut self, lapse: Duration, at: Instant) {
-        self.raised = Some(((2 * lapse).clamp(self.lapse(at), LAPSE_MAX), at));
+        self.raised = Some(((lapse * 2).clamp(self.lapse(at), LAPSE_MAX), at));
     }
 
     /// Records whether a shard granted a hold.

@@ -18,9 +18,6 @@ use tokio::time::sleep;
 use super::coordinator::Coordinator;
 use super::health::LAPSE_MAX;
 
-/// A replica that lags more leaves the overlay to its leader.
-const CATCH_UP_MAX: Duration = Duration::from_millis(20);
-
 pub(super) struct BatchHolds {
     pub(super) coordinator: Arc<Coordinator>,
     pub(super) batch: BatchId,
@@ -137,7 +134,8 @@ impl BatchHolds {
         }
         self.coordinator.losses.lock().on_log_time((shard, held.generation), held.stamp_ms, now());
         let Some(replica) = self.coordinator.leaders.replica(shard) else { return Ok(None) };
-        let overlay = replica.local_overlay(&held, now() + CATCH_UP_MAX).await;
+        // A replica that lags more leaves the overlay to its leader.
+        let overlay = replica.local_overlay(&held, now() + self.lapse / 8).await;
         if let Err(error) = &overlay {
             tracing::debug!(batch = %self.batch, shard = shard.0, %error, "using the leader's overlay");
         }

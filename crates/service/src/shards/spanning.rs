@@ -158,7 +158,8 @@ impl<G: LocalGroup> Shards<G> {
         };
         let write = as_write(run.operation(&self.ids, true)?)?;
         let (caller, group) = (run.caller(), at.group);
-        let reservation = Reservation::new(&caller.budget, reply_sizes::guess(&write))?;
+        let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
+        let reservation = Reservation::new(&caller.budget, bytes)?;
         let reply = match target {
             Target::Local => {
                 self.coordinator.submit(group, write, first_epoch, caller.deadline).await?
@@ -182,7 +183,10 @@ impl<G: LocalGroup> Shards<G> {
             }
             reply => ShardAnswer::Written(reply),
         };
-        reservation.answered(answer.payload_bytes());
+        match run.unit.command() {
+            Some(_) => reservation.answered(answer.payload_bytes()),
+            None => caller.budget.reserve(answer.payload_bytes())?,
+        }
         answer.into_result()
     }
 
@@ -216,7 +220,7 @@ fn as_write(operation: ShardOp) -> Result<Write, Error> {
         ShardOp::Write(write) => Ok(write),
         ShardOp::Read { query, .. } => {
             let steps = vec![TransactionStep::Read(query)];
-            Ok(Command::Transaction(Transaction { steps, ..Transaction::default() }).into())
+            Ok(Command::Transaction(Transaction::new(Vec::new(), steps)).into())
         }
         ShardOp::GetOrFill(_) => Err(ShardAnswer::mismatch()),
     }
