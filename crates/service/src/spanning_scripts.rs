@@ -21,7 +21,9 @@ impl SpanningScripts {
         let (mut known, at) = (self.0.write(), now());
         known.retain(|_, until| at < *until);
         let free = SCRIPTS_MAX - known.len();
-        known.extend(command.scripts().take(free).map(|script| (script.source.sha, at + TTL)));
+        // Built-in commands share one hash.
+        let scripts = command.scripts().filter(|script| !script.is_command());
+        known.extend(scripts.take(free).map(|script| (script.source.sha, at + TTL)));
     }
 
     pub(crate) fn has_any(&self, command: &Command) -> bool {

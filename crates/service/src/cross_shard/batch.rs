@@ -21,20 +21,35 @@ use super::runner_thread::RunnerThread;
 
 /// Runs one batch after the other, until it is dropped.
 pub(super) async fn run_batches(coordinator: Arc<Coordinator>, is_simulated: bool) {
-    let mut thread = RunnerThread::new(is_simulated);
+    let (mut thread, mut script_shards) = (RunnerThread::new(is_simulated), Vec::new());
     loop {
         coordinator.wait_for_requests().await;
         // Requests that arrived together share a batch.
         tokio::task::yield_now().await;
-        Box::pin(run_batch(&coordinator, &mut thread)).await;
+        Box::pin(run_batch(&coordinator, &mut thread, &mut script_shards)).await;
     }
 }
 
-async fn run_batch(coordinator: &Arc<Coordinator>, thread: &mut RunnerThread) {
+/// `script_shards` are the participants of the last batch with scripts.
+async fn run_batch(
+    coordinator: &Arc<Coordinator>,
+    thread: &mut RunnerThread,
+    script_shards: &mut Vec<ShardId>,
+) {
     let holds = BatchHolds::new(coordinator);
-    let (requests, growths) = close(&holds);
+    let (requests, mut growths) = close(&holds);
     if requests.is_empty() {
         return;
+    }
+    let has_scripts = requests.iter().any(|one| one.request.write.command.has_script());
+    if has_scripts {
+        // Scripts reach their undeclared shards one after the other, and mostly the same ones again.
+        for shard in script_shards.drain(..).filter(|shard| holds.table.shards.contains_key(shard))
+        {
+            growths
+                .entry(shard)
+                .or_insert_with(|| requests.iter().map(|one| one.request.expected_growth()).sum());
+        }
     }
     let ran = tokio::select! {
         biased;
@@ -45,6 +60,9 @@ async fn run_batch(coordinator: &Arc<Coordinator>, thread: &mut RunnerThread) {
         holds.release(|_| true);
         return holds.count("not_run");
     };
+    if has_scripts {
+        script_shards.extend(run.shards.keys());
+    }
     let replies = keep_replied(&holds, requests, run.outcomes);
     let timeout = holds.timeout();
     let Some(commit) = BatchCommit::new(holds, run.shards, replies) else { return };

@@ -207,7 +207,10 @@ impl Coordinator {
             if next.caller.reply.is_closed() {
                 continue;
             }
-            bytes += next.request.write.command.payload_bytes();
+            let command = &next.request.write.command;
+            // The text of a script is not logged.
+            let texts: usize = command.scripts().map(|script| script.source.text.len()).sum();
+            bytes += command.payload_bytes() - texts;
             let is_full = bytes > BATCH_BYTES_MAX || taken.len() == BATCH_REQUESTS_MAX;
             if taken
                 .first()
