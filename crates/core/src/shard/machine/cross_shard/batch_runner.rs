@@ -18,7 +18,7 @@ use crate::shard::machine::script_keys::{ScriptKeys, ShardRules};
 use crate::shard::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{AnchoredReply, TransactionMode};
-use crate::types::limits::SCRIPT_BUSY_MS;
+use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
 use crate::types::{
@@ -108,7 +108,7 @@ impl CrossBatch {
         let number = earlier.map_or(0, |earlier| earlier.number + 1);
         let mut run = CrossRun { number, ..CrossRun::default() };
         let mut links = OverlayLinks::new(shell, number, self.closed_us);
-        let (mut ids, began_us) = (BTreeSet::new(), shell.now_us());
+        let (mut ids, mut reply_bytes, began_us) = (BTreeSet::new(), 0, shell.now_us());
         for (at, request) in self.requests.iter().enumerate() {
             let id = request.write.request_id;
             if links.is_full || id.is_some_and(|key| !ids.insert((key.origin, key.id, key.part))) {
@@ -132,12 +132,15 @@ impl CrossBatch {
             };
             let result = turn.run(stop, interpreter);
             links.end_request(result.is_ok());
+            // INV-8: no entry counts the reply of a read or a retry.
+            reply_bytes += result.as_ref().map_or(0, Reply::payload_bytes);
             run.outcomes.push(match result {
                 Ok(reply) => CrossOutcome::Replied(reply),
                 Err(refusal) => postponed(&links, &refusal).unwrap_or(CrossOutcome::NotOwner),
             });
             let ran_us = shell.now_us().saturating_sub(began_us + links.waited_us);
-            links.is_full |= ran_us >= SCRIPT_BUSY_MS * 1_000;
+            links.is_full |=
+                ran_us >= SCRIPT_BUSY_MS * 1_000 || reply_bytes >= TRANSACTION_REPLY_BYTES_MAX;
         }
         run
     }

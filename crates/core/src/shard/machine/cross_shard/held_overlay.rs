@@ -60,7 +60,7 @@ impl HeldOverlay {
 
     /// `source` must have applied the held index.
     pub fn answer(&mut self, source: &impl ShardSource, request: OverlayRequest) -> OverlayAnswer {
-        let OverlayRequest { run, sequence, start, task } = request;
+        let OverlayRequest { run, sequence, start, task, .. } = request;
         if run > self.next.0 {
             (self.next, self.state) = ((run, 0), None);
         }

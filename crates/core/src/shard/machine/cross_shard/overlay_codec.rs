@@ -55,6 +55,7 @@ impl OverlayRequest {
             out.put_slice(&[start.keeps_previous.into(), start.checks_edits.into()]);
             put_varint(out, start.seed);
         });
+        put_varint(out, self.written_bytes);
         put_task(out, &self.task);
     }
 
@@ -72,6 +73,7 @@ impl OverlayRequest {
                     seed: get_varint(input, WHAT)?,
                 })
             })?,
+            written_bytes: get_varint(input, WHAT)?,
             task: get_task(input)?,
         })
     }

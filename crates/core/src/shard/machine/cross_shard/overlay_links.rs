@@ -30,6 +30,7 @@ struct OverlayLink {
     /// The overlay knows the current request.
     has_started: bool,
     keeps_previous: bool,
+    written_bytes: u64,
     /// The overlay's state is unknown. Its admitted requests can still be prepared.
     is_broken: bool,
     /// When its first answer came, by the shell's clock.
@@ -89,7 +90,7 @@ impl<'a> OverlayLinks<'a> {
     /// Keeps the current request's writes on all overlays, or rolls them back.
     pub(super) fn end_request(&mut self, keeps: bool) {
         for link in self.links.values_mut().filter(|link| link.has_started) {
-            (link.has_started, link.keeps_previous) = (false, keeps);
+            (link.has_started, link.keeps_previous, link.written_bytes) = (false, keeps, 0);
         }
     }
 
@@ -160,6 +161,7 @@ impl<'a> OverlayLinks<'a> {
         });
         let sequence = link.sequence;
         (link.has_started, link.sequence) = (true, sequence + 1);
-        OverlayRequest { run: self.run, sequence, start, task }
+        link.written_bytes = link.written_bytes.saturating_add(task.written_bytes_max());
+        OverlayRequest { run: self.run, sequence, start, written_bytes: link.written_bytes, task }
     }
 }

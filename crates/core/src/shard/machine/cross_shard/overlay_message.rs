@@ -18,6 +18,8 @@ pub struct OverlayRequest {
     pub(super) sequence: u64,
     /// Set in a request's first message to this shard.
     pub(super) start: Option<RequestStart>,
+    /// Bytes that the request may have written to this shard so far. `Admit` returns them.
+    pub(super) written_bytes: u64,
     pub(super) task: OverlayTask,
 }
 
@@ -108,6 +110,19 @@ pub struct ShardEffects {
 /// The refusal of an overlay that cannot go on in this batch.
 pub(super) const BROKEN: Refusal = Refusal::RunAgain { growth: 0 };
 
+impl OverlayTask {
+    pub(super) fn written_bytes_max(&self) -> u64 {
+        match self {
+            OverlayTask::Steps { transaction, .. } => {
+                let writes = transaction.steps.iter().filter_map(TransactionStep::write);
+                writes.map(|write| write.encoded_bytes() as u64).sum()
+            }
+            OverlayTask::Compute { step, .. } if step.write().is_some() => u64::MAX,
+            _ => 0,
+        }
+    }
+}
+
 impl OverlayRequest {
     /// Whether the answer may take longer than an ordinary log entry, even without cold values.
     pub fn is_heavy(&self) -> bool {
@@ -119,7 +134,11 @@ impl OverlayRequest {
                         > BATCH_BYTES_MAX
                     || steps.iter().filter_map(TransactionStep::call).any(|call| !is_fast(call.id))
             }
-            OverlayTask::Open { .. } | OverlayTask::OwnedSlots | OverlayTask::Admit { .. } => false,
+            OverlayTask::Open { .. } | OverlayTask::OwnedSlots => false,
+            OverlayTask::Admit { reply, .. } => {
+                self.written_bytes > BATCH_BYTES_MAX as u64
+                    || reply.as_ref().is_some_and(|of| of.reply.payload_bytes() > BATCH_BYTES_MAX)
+            }
             OverlayTask::Fetch { .. }
             | OverlayTask::Compute { .. }
             | OverlayTask::Scan(_)

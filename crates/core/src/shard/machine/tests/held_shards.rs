@@ -405,8 +405,10 @@ fn listings_and_flushes_see_the_steps_before_them() {
         [keys(&["c", "a"]), keys(&[]), PackedResp::new(&RespValue::OK).unpack(), RespValue::Null]
     );
     assert_eq!(replies[5..], [RespValue::Integer(1), keys(&["b"]), RespValue::Integer(1)]);
+    let stopped = three.run(vec![script(2, "incr b; flushall; incr a; setrange b 99000000 x")]);
+    assert!(matches!(reply_of(&stopped.outcomes[0]), Reply::Refused(_)), "{stopped:?}");
     assert_eq!(three.machines.each_ref().map(Machine::keys), [1, 1, 0]);
-    let run = three.run(vec![script(1, "flushall"), write_of("incr a")]);
+    let run = three.run(vec![script(3, "flushall"), write_of("incr a")]);
     assert_eq!(run.outcomes[1], CrossOutcome::NotRun);
     assert_eq!(three.machines.each_ref().map(Machine::keys), [0; 3]);
 }
