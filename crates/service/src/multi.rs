@@ -181,6 +181,11 @@ impl<G: LocalGroup> Shards<G> {
                 let error = result.as_ref().err().cloned();
                 results.push(at, result);
                 error
+            } else if span == ShardSpan::Whole
+                && items.iter().all(reads_one_key)
+                && self.may_span(&caller)
+            {
+                Box::pin(self.later_reads(Placed { places, items }, &caller, &mut results)).await
             } else {
                 match self.together(items, caller).await {
                     Ok((replies, items)) => {
@@ -188,8 +193,7 @@ impl<G: LocalGroup> Shards<G> {
                         None
                     }
                     Err((error, items))
-                        if (is_too_much_work(&error) || is_over_budget(&error))
-                            && !has_caller_id =>
+                        if !has_caller_id && may_pass_in_halves(&error, &items, span) =>
                     {
                         let mut first = Placed { places, items };
                         let second = first.split_off(middle(&first.items, span));
@@ -223,6 +227,31 @@ impl<G: LocalGroup> Shards<G> {
             }
         }
         results
+    }
+
+    /// Runs reads that did not fit the transaction of their pipeline. Returns the error of the first that is over
+    /// budget. Its whole command gets that error, so that the retry sees one point in time too.
+    async fn later_reads(
+        &self,
+        reads: Placed<TransactionStep>,
+        caller: &Caller,
+        results: &mut Placed<StepResult>,
+    ) -> Option<Error> {
+        let table = self.router.table();
+        let owner = |step: &TransactionStep| {
+            Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(reads.items.iter().map(owner));
+        let parts = Placed::whole(reads.items.clone()).split(&owners);
+        let mut found = self.reads_at_once(&table, parts, Consistency::Linearizable, caller).await;
+        let first = found.iter().position(|one| one.as_ref().is_err_and(is_over_budget));
+        let error = first.and_then(|at| {
+            let refusal = found[at].clone();
+            found[command_start(&reads.items, at)..].fill(refusal.clone());
+            refusal.err()
+        });
+        results.extend(&reads.places, found.into_iter());
+        error
     }
 
     /// Splits steps by their shard. A step that spans two shards is refused.
@@ -280,10 +309,7 @@ impl<G: LocalGroup> Shards<G> {
             Ok(slot) => slot,
             Err(error) => return Err((error, steps)),
         };
-        // The keys of one step may come apart by a migration.
-        let spans = (caller.span == ShardSpan::Whole
-            || steps.iter().any(|step| !step.other_keys().is_empty()))
-            && self.may_span(&caller);
+        let spans = caller.span == ShardSpan::Whole && self.may_span(&caller);
         // INV-6: after a migration, a caller's retry is split by shard, so this attempt must be too.
         let span = if spans || may_stop { caller.span } else { ShardSpan::Never };
         let caller = Caller { span, ..caller };
@@ -303,14 +329,12 @@ impl<G: LocalGroup> Shards<G> {
                     all.pop();
                 }
                 if unit.caller.budget.is_waiting() {
-                    let mut end = first_read_to_repeat(&steps, &all);
-                    while spans
-                        && (1..all.len()).contains(&end)
-                        && may_continue_command(&steps, end)
-                    {
-                        end -= 1;
-                    }
-                    all.truncate(end);
+                    let end = first_read_to_repeat(&steps, &all);
+                    all.truncate(if spans && end < all.len() {
+                        command_start(&steps, end)
+                    } else {
+                        end
+                    });
                 }
                 Ok((all, steps))
             }
@@ -338,6 +362,24 @@ fn needs_one_order(table: &RoutingTable, steps: &[TransactionStep], caller: &Cal
         caller.span == ShardSpan::Whole && step.write().is_some()
             || others.any(|other| step.key().is_some_and(|key| are_apart(slot_of(key), other)))
     })
+}
+
+fn reads_one_key(step: &TransactionStep) -> bool {
+    step.write().is_none() && step.other_keys().is_empty()
+}
+
+/// Whether a refused transaction runs again in halves. A command that is too large fails no other command.
+fn may_pass_in_halves(error: &Error, steps: &[TransactionStep], span: ShardSpan) -> bool {
+    is_too_much_work(error)
+        || is_over_budget(error)
+        || span == ShardSpan::Whole
+            && matches!(error.reason, Reason::TooLarge { .. } | Reason::InvalidArgument { .. })
+            && command_start(steps, steps.len() - 1) > 0
+}
+
+/// The first step that may be of the same command as this one.
+fn command_start(steps: &[TransactionStep], at: usize) -> usize {
+    (1..=at).rfind(|at| !may_continue_command(steps, *at)).unwrap_or(0)
 }
 
 /// Where to halve at least two steps. For `Whole` that is between two commands, if any are known to be two.
@@ -461,4 +503,22 @@ fn id_reuse_error(answer: &ShardAnswer) -> Error {
         ShardAnswer::Read { .. } | ShardAnswer::Fill(_) => "the answer of a read".to_owned(),
     };
     Reason::Lost { detail: format!("the request id was used for another operation: {got}") }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::{Condition, Delete, Get};
+
+    use super::*;
+
+    #[test]
+    fn a_whole_pipeline_is_halved_between_its_commands() {
+        let get = TransactionStep::Read(Query::Get(Get { key: "k".into() }));
+        let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
+        let steps = [vec![TransactionStep::Write(delete); 2], vec![get; 6]].concat();
+        assert_eq!(middle(&steps, ShardSpan::Whole), 2);
+        assert_eq!(middle(&steps, ShardSpan::Needed), 4);
+        assert_eq!(middle(&steps[..2], ShardSpan::Whole), 1, "an oversized command is split");
+        assert_eq!([0, 1, 2, 7].map(|at| command_start(&steps, at)), [0, 0, 2, 2]);
+    }
 }
