@@ -3,6 +3,8 @@
 
 mod instants;
 mod requests;
+mod rules;
+mod stage;
 mod workloads;
 
 use std::collections::BTreeSet;
