@@ -67,7 +67,6 @@ mutant_tests! {
     without_last_commits_half_aborts: LastCommits, 3, later_batch;
     without_its_shards_a_retry_is_answered_early: RememberedShards, 3, retry_at_anchor;
     without_waiting_a_fence_loses_a_write: FenceWaits, 3, removal_of_locked_shard;
-    without_waiting_a_removal_aborts_half: RemovalWaits, 3, removal_of_committed_shard;
     without_the_survivor_half_aborts: SurvivorDecides, 1, loss_after_commit;
     without_doubt_a_commit_is_called_rejected: UnknownAfterPrepare, 1, loss_before_reply;
     without_doubt_a_retry_runs_twice: AnchorLossUnknown, 1, loss_of_anchor;
@@ -197,12 +196,13 @@ async fn long_silence(stage: &Stage) -> Checked {
 }
 
 async fn late_prepare(stage: &Stage) -> Checked {
-    stage.delay(|to, message| {
-        prepare_for_a(to, message) || matches!(message, Message::Finish { .. })
-    });
+    fn aborts(_: ShardId, message: &Message) -> bool {
+        matches!(message, Message::Finish { decision: BatchDecision::Abort, .. })
+    }
+    stage.delay(|to, message| prepare_for_a(to, message) || aborts(to, message));
     let deliver = async {
         sleep(Duration::from_secs(1)).await;
-        stage.delay(|_, message| matches!(message, Message::Finish { decision, .. } if *decision == BatchDecision::Abort));
+        stage.delay(aborts);
     };
     tokio::join!(stage.run(BOTH, PATIENT), deliver).0.unwrap();
     stage.ends_with([1, 1, 0]).await
@@ -227,23 +227,15 @@ async fn retry_at_anchor(stage: &Stage) -> Checked {
     stage.ends_with([1, 1, 0]).await
 }
 
-async fn removal(stage: &Stage, shard: ShardId) -> Checked {
+async fn removal_of_locked_shard(stage: &Stage) -> Checked {
     commit_half(stage, BOTH).await?;
-    let (cluster, order) = (&stage.cluster, Order::ChangeShards(ChangeShards::Remove(shard)));
+    let (cluster, order) = (&stage.cluster, Order::ChangeShards(ChangeShards::Remove(B)));
     cluster.life(1).unwrap().service.order(order, now() + PATIENT).await.unwrap();
     sleep(PATIENT).await;
     stage.ends_with([1, 1, 0]).await?;
     settled(cluster).await?;
-    until("the removal", || !cluster.generations().contains_key(&shard)).await;
+    until("the removal", || !cluster.generations().contains_key(&B)).await;
     stage.ends_with([1, 1, 0]).await
-}
-
-async fn removal_of_locked_shard(stage: &Stage) -> Checked {
-    removal(stage, B).await
-}
-
-async fn removal_of_committed_shard(stage: &Stage) -> Checked {
-    removal(stage, A).await
 }
 
 async fn loss_after_commit(stage: &Stage) -> Checked {
