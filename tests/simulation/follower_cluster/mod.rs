@@ -1,4 +1,7 @@
 //! Two whole clusters with different numbers of shards, of which one follows the other.
+//!
+//! Keys, values and deadlines (within 2 s) are compared after faults on both sides. A source's loss must not empty the
+//! follower, and a promotion must raise fencing tokens.
 
 mod contents;
 mod copied_bank;
