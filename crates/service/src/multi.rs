@@ -330,11 +330,8 @@ impl<G: LocalGroup> Shards<G> {
                 }
                 if unit.caller.budget.is_waiting() {
                     let end = first_read_to_repeat(&steps, &all);
-                    all.truncate(if spans && end < all.len() {
-                        command_start(&steps, end)
-                    } else {
-                        end
-                    });
+                    let stops_at_read = spans && steps.get(end).is_some_and(reads_one_key);
+                    all.truncate(if stops_at_read { command_start(&steps, end) } else { end });
                 }
                 Ok((all, steps))
             }
