@@ -54,12 +54,20 @@ async fn perform(client: &mut Client, operation: Operation, may_retry: bool) -> 
             Tried::Answered(_, Response::Shard(ShardAnswer::Written(Reply::Aborted { .. }))) => {
                 return None;
             }
-            Tried::Answered(_, Response::Multi(steps)) if steps.iter().any(Result::is_err) => break,
+            Tried::Answered(_, Response::Multi(steps)) if steps.iter().any(Result::is_err) => {
+                let mut outcomes =
+                    steps.iter().map(|step| step.as_ref().err().map(|it| it.outcome()));
+                let is_rejected = attempt == 0 && outcomes.all(|it| it == Some(Outcome::Rejected));
+                return (!is_rejected).then_some(Performed { span, response: None });
+            }
             Tried::Answered(_, response) => {
                 let span = client.book.end(span);
                 if has_id && client.below(8) == 0 {
                     let request_id = Some(CallerRequestId { id, sent: again() });
-                    Box::pin(client.execute(operation, request_id)).await;
+                    let repeated = Box::pin(client.execute(operation, request_id)).await;
+                    if matches!(&repeated, Tried::Answered(_, second) if *second != response) {
+                        client.book.violated(format!("INV-6: a retry did not get {response:?}"));
+                    }
                 }
                 return Some(Performed { span, response: Some(response) });
             }
@@ -203,7 +211,8 @@ impl Workloads {
             Form::Undeclared => script(ON_LISTS, &keys[..1], &args),
             Form::Plain => command(&lines[0]),
         };
-        let Performed { span, response } = perform(client, operation, true).await?;
+        let writes = parts.iter().any(|part| matches!(part, Part::Append(..)));
+        let Performed { span, response } = perform(client, operation, writes).await?;
         if let Some(response) = &response {
             let replies = match form {
                 Form::Transaction | Form::Plain => values(response),
