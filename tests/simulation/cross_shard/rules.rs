@@ -304,6 +304,43 @@ async fn kill_coordinator(stage: &Stage, step: usize, rule: DelayRule) -> Checke
     stage.ends_with([1, 1, 1]).await
 }
 
+/// The writes to shard `C` make a hold lapse.
+#[test]
+fn transactions_commit_although_their_coordinator_is_always_late() {
+    passes(3, &|stage| {
+        Box::pin(async move {
+            let process = stage.cluster.process(stage.node(C));
+            let starve = async {
+                loop {
+                    process.starve("coordinator");
+                    sleep(Duration::from_millis(400)).await;
+                    process.resume(false);
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let write = async {
+                loop {
+                    stage.run("set {@c}other 1", PATIENT).await.unwrap();
+                    sleep(BRIEF).await;
+                }
+            };
+            let count = async {
+                for count in 1..=3 {
+                    assert_eq!(stage.run(ALL, PATIENT).await, Ok(vec![count; 3]));
+                }
+            };
+            tokio::select! {
+                biased;
+                () = starve => {}
+                () = write => {}
+                () = count => {}
+            }
+            process.resume(false);
+            stage.ends_with([3, 3, 3]).await
+        })
+    });
+}
+
 #[test]
 fn a_pipeline_queues_no_job_before_its_payload() {
     passes(3, &|stage| {

@@ -13,7 +13,7 @@ use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
 use raftcache_core::types::batch_commit::BatchId;
 use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use raftcache_raft::cross_shard::{Held, HoldRequest, LocalOverlay, Message, Response};
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::coordinator::Coordinator;
 use super::health::LAPSE_MAX;
@@ -184,10 +184,12 @@ impl BatchHolds {
 
     /// Keeps the holds from lapsing, until it is dropped.
     pub(super) async fn renew(&self) -> Infallible {
+        sleep(self.lapse / 4).await;
         loop {
-            sleep(self.lapse / 4).await;
             let (granted, deadline) = (self.granted.lock().clone(), now() + self.lapse / 4);
             notify(&self.coordinator, granted, Message::Renew(self.batch), deadline).await;
+            // A late task renews at once.
+            sleep_until(deadline).await;
         }
     }
 
