@@ -160,7 +160,7 @@ pub enum Safeguard {
     AnchorLossUnknown,
     /// The marks of a read over shards are fixed before it reads any.
     MarksFirst,
-    /// A mark is below the versions that a prepared batch has reserved.
+    /// A fill is checked against a version below those that a prepared batch has reserved.
     MarkExcludesReserved,
     /// Evictions and expiries count as changes after a mark.
     MarkRemovals,

@@ -85,20 +85,12 @@ impl Machine {
         self.prepared().is_some() && !self.footprint().fits(allowed) && !self.charges_staged()
     }
 
-    /// The last version before any reserved ones: every change that is not applied yet gets a higher one.
-    #[inline]
-    pub fn settled_version(&self) -> Version {
-        match &self.batches.prepared {
-            Some(prepared) if !is_disabled(Safeguard::MarkExcludesReserved) => {
-                Version(prepared.settled_version)
-            }
-            _ => self.version(),
-        }
-    }
-
-    /// The last version below all later changes of this key.
+    /// The last version below all later changes of this key, which may have reserved ones.
     pub fn version_for(&self, key: &[u8]) -> Version {
-        if self.is_locked(slot_of(key)) { self.settled_version() } else { self.version() }
+        let locking = self.batches.prepared.as_ref().filter(|prepared| {
+            prepared.locked.contains(slot_of(key)) && !is_disabled(Safeguard::MarkExcludesReserved)
+        });
+        locking.map_or(self.version(), |prepared| Version(prepared.settled_version))
     }
 
     /// What the prepared writes will add.
