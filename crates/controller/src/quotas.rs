@@ -35,6 +35,8 @@ const TRIM_EVERY: Duration = Duration::from_millis(500);
 const SETTLE: Duration = Duration::from_secs(2);
 /// A shard whose bytes have not changed for this long is idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// For this long after an eviction, a shard with large keys counts as full.
+const FULL_FOR: Duration = Duration::from_secs(10);
 /// Logical bytes that one log entry may evict: the group does nothing else meanwhile.
 const EVICTED_MAX: u64 = 1024 * 1024;
 
@@ -52,6 +54,8 @@ struct LeaderState {
     evictions: u64,
     /// See `Demand::evicts`.
     evicts: bool,
+    /// The quota at the last eviction, and its time.
+    filled: (u64, Instant),
     /// The quota that the last report was about.
     reported_quota: u64,
     /// The shard's logical bytes, and when they last changed.
@@ -75,6 +79,7 @@ impl LeaderState {
         LeaderState {
             evictions: group.replica().with_machine(Machine::removed).0,
             evicts: false,
+            filled: (0, now()),
             reported_quota: 0,
             held: (0, now()),
             source_until: now(),
@@ -84,6 +89,17 @@ impl LeaderState {
             usage: ShardUsage::default(),
             eviction: SetEviction::default(),
         }
+    }
+
+    /// The quota that counts as used if the keys take `used`. Evicting a large key leaves a gap of several steps, which
+    /// the next writes fill. If full shards offered their gaps, each write would move quota among all of them.
+    fn with_gap(&self, table: &RoutingTable, quota: u64, used: u64, group: &ShardGroup) -> u64 {
+        let (filled, at) = self.filled;
+        if table.level < Level::THREE || !table.evicts_any_key() || at.elapsed() >= FULL_FOR {
+            return used;
+        }
+        let gap_max = group.replica().with_machine(Machine::largest_key_quota);
+        filled.min(quota).clamp(used, used + gap_max)
     }
 
     /// Whether a limit of `bytes_max` would evict a key whose claim the controller has not decided yet.
@@ -204,7 +220,10 @@ impl Quotas {
         let read = |machine: &Machine| (machine.stats(), machine.staged_bytes());
         let (stats, staged_bytes) = group.replica().with_machine(read);
         let evicted = std::mem::replace(&mut state.evictions, stats.evictions) != stats.evictions;
-        let used = table.quota_to_hold(shard, stats.bytes);
+        if evicted {
+            state.filled = (quota, now());
+        }
+        let used = state.with_gap(table, quota, table.quota_to_hold(shard, stats.bytes), group);
         state.evicts = (state.evicts || evicted) && used + table.quota_step() > quota;
         let left = table.slots_to_move();
         if std::mem::replace(&mut state.slots_to_move, left) != left || holds_keys_twice(table) {
