@@ -5,10 +5,12 @@ mod dataset;
 mod operator;
 mod overdrafts;
 mod policies;
+pub mod pressure;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::LocalBoxFuture;
 use raftcache_base::runtime::random::Random;
 use tokio_util::sync::CancellationToken;
 
@@ -68,14 +70,14 @@ async fn fill_and_move(dataset: &Dataset, operator: &mut Operator) -> Result<(),
     operator.has_moved_a_tag()
 }
 
-/// The faults of the seed, while shards come and go and values are overwritten by others of the same size.
+/// The faults of the seed beside `writes`, while shards come and go. Cancels `stop` after the last fault.
 async fn move_under_faults(
     cluster: &Arc<Cluster>,
     book: &Arc<Book>,
-    dataset: &Dataset,
     operator: &mut Operator,
+    stop: &CancellationToken,
+    writes: LocalBoxFuture<'_, ()>,
 ) -> Result<(), String> {
-    let stop = CancellationToken::new();
     let faults = async {
         Nemesis::new(Arc::clone(cluster), Arc::clone(book)).run().await;
         stop.cancel();
@@ -88,11 +90,10 @@ async fn move_under_faults(
         }
         Ok::<(), String>(())
     };
-    let writes = dataset.overwrite(&stop);
-    let ((), ordered, ()) = tokio::join!(Box::pin(faults), Box::pin(orders), Box::pin(writes));
+    let ((), ordered, ()) = tokio::join!(Box::pin(faults), Box::pin(orders), writes);
     ordered?;
     heals(cluster, book).await.into_iter().for_each(|problem| book.violated(problem));
-    dataset.verify("moves under faults").await
+    Ok(())
 }
 
 /// Each removal either keeps every key or is refused. The keys do not fit into one shard, so one is refused.
@@ -110,7 +111,10 @@ async fn moves(seed: u64) -> Result<Vec<String>, String> {
     let (cluster, book, dataset) = prepare(seed).await?;
     let mut operator = Operator::new(&cluster, &book, dataset.tag_slots());
     Box::pin(fill_and_move(&dataset, &mut operator)).await?;
-    Box::pin(move_under_faults(&cluster, &book, &dataset, &mut operator)).await?;
+    let stop = CancellationToken::new();
+    let writes = Box::pin(dataset.overwrite(&stop));
+    Box::pin(move_under_faults(&cluster, &book, &mut operator, &stop, writes)).await?;
+    dataset.verify("moves under faults").await?;
     Box::pin(shrink_until_refused(&dataset, &mut operator)).await?;
     println!("seed {seed}: {} keys, {operator}, {} virtual s", dataset.len(), book.now_ms() / 1000);
     Ok(book.close(&cluster.plan).0)

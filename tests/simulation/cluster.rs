@@ -37,6 +37,7 @@ use raftcache_storage::wal::Wal;
 use raftcache_storage::wal_slot::WalSlot;
 use tokio_util::sync::CancellationToken;
 
+use crate::capacity::pressure;
 use crate::fills::Leading;
 use crate::life_files::LifeFiles;
 use crate::plan::{Bug, Plan};
@@ -285,7 +286,7 @@ impl Cluster {
             seed: self.plan.seed,
             session_seed: u128::from(random.bits()) << 64 | u128::from(random.bits()),
             metrics,
-            memory: || None,
+            memory: pressure::memory_gauge(&self.plan, id),
         };
         (environment, files_dead)
     }
@@ -321,6 +322,9 @@ impl Cluster {
         config.tracing.endpoint = "simulated".to_owned();
         config.tracing.sample_ratio = raftcache_base::trace::Ratio::percent(5);
         config.memory.verify_every = Duration::from_secs(10);
+        if self.plan.maxmemory > 0 {
+            pressure::configure(&mut config, &self.plan);
+        }
         if self.plan.tier {
             crate::tiered::configure(&mut config, self.plan.seed);
         }

@@ -158,7 +158,7 @@ fn a_node_applies_one_long_entry_at_a_time() {
 
 /// openraft queues a command for each commit, and answers no heartbeat while its queue is full.
 #[test]
-fn followers_in_a_long_entry_go_on_acknowledging() {
+fn followers_in_a_long_entry_go_on_acknowledging_and_voting() {
     let _tiny = tiny::enable();
     simulate(Plan::steady(1, 1), async |cluster| {
         fill(&cluster, "list").await;
@@ -170,6 +170,11 @@ fn followers_in_a_long_entry_go_on_acknowledging() {
             ask(&cluster, leaders[0].0, command("incr n")).await.unwrap();
         }
         assert_eq!(busy_nodes(&cluster).len(), 2);
+        cluster.crash(leaders[0].0);
+        until("they elect a leader", || followers.iter().any(|(_, of)| of.replica().is_leader()))
+            .await;
+        assert_eq!(busy_nodes(&cluster).len(), 2);
+        assert!(followers.iter().all(|(_, group)| group.replica().blocked_callers() == 0));
     });
 }
 

@@ -23,6 +23,8 @@ pub struct Plan {
     pub founders_max: u64,
     pub shards: u16,
     pub shard_bytes: u64,
+    /// Unless 0, it replaces `shard_bytes`, and the nodes watch their memory.
+    pub maxmemory: u64,
     /// Of each shard, if there are as many nodes.
     pub replicas: u64,
     /// The shards' logs survive a crash; otherwise a node that crashes loses its replicas.
@@ -89,6 +91,7 @@ impl Plan {
             founders_max: if matches!(seed % 50, 45 | 48) { 3 } else { 5 },
             shards: 2 + (random.bits() % 3) as u16,
             shard_bytes: 1 << 20,
+            maxmemory: 0,
             replicas: 3,
             durable,
             reads: if leased { LinearizableReads::Lease } else { LinearizableReads::Quorum },

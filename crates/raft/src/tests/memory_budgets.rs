@@ -8,6 +8,7 @@ use raftcache_storage::disk::Disk as _;
 use raftcache_storage::sim_files::ScratchFaults;
 
 use crate::shard_group::ShardGroup;
+use crate::snapshot::send::{SnapshotFrame, decode_frame};
 use crate::testing::kit::{Cluster, Options, Tapped, get, put, soon};
 
 const SHARE_BYTES: u64 = 64 << 10;
@@ -96,19 +97,46 @@ async fn a_follower_that_is_down_costs_neither_log_nor_snapshots() {
     cluster.wait_equal().await;
 }
 
+/// Isolates the follower, whose machine exceeds the share, until it needs a snapshot.
+async fn leave_behind(cluster: &Cluster, leader: &ShardGroup, follower: NodeId) -> ShardGroup {
+    write_shares(leader, 4).await;
+    cluster.wait_equal().await;
+    cluster.isolate(follower);
+    write_shares(leader, 2).await;
+    tokio::time::sleep(OUTAGE).await;
+    leader.replica().snapshot_now(soon()).await.unwrap();
+    leader.replica().purge_to_snapshot().await.unwrap();
+    cluster.until("purged", |_| log_bytes(leader) < VALUE_BYTES).await;
+    cluster.groups[&follower].clone()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_old_machine_outlives_a_damaged_snapshot() {
+    let (cluster, node, leader, follower) = start(true).await;
+    let behind = leave_behind(&cluster, &leader, follower).await;
+    cluster.wires[&node].tap(|_, kind, frame| match (kind, decode_frame(frame.clone())) {
+        (FrameKind::Snapshot, Ok((_, _, SnapshotFrame::Chunk(_)))) => {
+            let mut damaged = frame.to_vec();
+            *damaged.last_mut().unwrap() ^= 1;
+            Tapped::Replace(damaged.into())
+        }
+        _ => Tapped::Pass,
+    });
+    let frames = || cluster.wires[&node].calls(follower, FrameKind::Snapshot).calls;
+    let (sent, bytes) = (frames(), behind.replica().live_bytes());
+    cluster.network.heal();
+    tokio::time::sleep(2 * OUTAGE).await;
+    assert!(frames() > sent);
+    assert_eq!(behind.replica().live_bytes(), bytes);
+    cluster.wires[&node].untap();
+    cluster.wait_equal().await;
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_old_machine_is_dropped_first_and_no_read_sees_that() {
     for (wal, crashes) in [(false, false), (true, false), (true, true)] {
         let (mut cluster, _, leader, follower) = start(wal).await;
-        write_shares(&leader, 4).await;
-        cluster.wait_equal().await;
-        let behind = cluster.groups[&follower].clone();
-        cluster.isolate(follower);
-        write_shares(&leader, 2).await;
-        tokio::time::sleep(OUTAGE).await;
-        leader.replica().snapshot_now(soon()).await.unwrap();
-        leader.replica().purge_to_snapshot().await.unwrap();
-        cluster.until("purged", |_| log_bytes(&leader) < VALUE_BYTES).await;
+        let behind = leave_behind(&cluster, &leader, follower).await;
         let digest = behind.replica().summary().digest;
         behind.replica().slow_long_entries(3_000);
         cluster.network.heal();

@@ -2,13 +2,17 @@
 
 use bytes::Bytes;
 
+use super::policies::change;
 use super::script_rules::{INDEX, entry, script};
 use super::{at, config, put, value_of};
 use crate::codec::part_record::{ShardEntry, check_entry_format, encode_commands, is_long};
 use crate::shard::assembly::checksum_with;
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::restore::MachineRestorer;
-use crate::types::{Batch, Level, Refusal, Reply, RequestId, SlotSet, Write, wire};
+use crate::types::{
+    Batch, Command, EvictionPolicy, Level, Refusal, Reply, RequestId, SlotSet, Transaction,
+    TransactionStep, Watch, Write, wire,
+};
 
 const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
 
@@ -93,6 +97,23 @@ fn a_run_entry_checks_request_id_and_ownership() {
     assert_eq!(value_of(&shard.machine, "k").unwrap(), "small");
     let replies = LoggedMachine::owning(SlotSet::empty()).apply(&entries);
     assert!(matches!(replies[..], [Reply::Refused(Refusal::NotOwner { .. })]), "{replies:?}");
+}
+
+/// What stops the transaction comes after its last part.
+#[test]
+fn a_run_entry_checks_watches_and_room_and_applies_all_or_nothing() {
+    let steps = ["a", "b"].map(|key| TransactionStep::Write(put(key, "v").command)).to_vec();
+    let transaction = Transaction { watches: vec![Watch::of("k".into(), None)], steps };
+    let entries = in_parts(&at(50, vec![Command::Transaction(transaction).into()]));
+    let room_for = |keys| ShardEntry::Batch(at(10, vec![change(EvictionPolicy::NoEviction, keys)]));
+    for (between, applies) in [(small(), false), (room_for(1), false), (room_for(2), true)] {
+        let (mut shard, mut log) = (LoggedMachine::new(), entries.clone());
+        log.insert(entries.len() - 1, between);
+        let replies = shard.apply(&log);
+        let written = ["a", "b"].map(|key| value_of(&shard.machine, key).is_some());
+        assert_eq!(written, [applies; 2], "{replies:?}");
+        assert_eq!(shard.machine.assembled_bytes(), 0);
+    }
 }
 
 #[test]
