@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use raftcache_core::codec::log_record::{decode_batch, encode_batch};
 use raftcache_core::codec::resp::encode::{Output, Protocol};
-use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
+use raftcache_core::codec::resp::parse::{Parser, ParserLimits};
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::types::Level;
@@ -76,7 +76,7 @@ fn resp(c: &mut Criterion) {
     let mut group = c.benchmark_group("resp");
     group.throughput(Throughput::Elements(64));
     let gets = b"*2\r\n$3\r\nGET\r\n$16\r\nkey-000000000001\r\n".repeat(64);
-    let mut parser = Parser::new(RequestLimits::default());
+    let mut parser = Parser::new(ParserLimits::default());
     group.bench_function("parse 64 gets", |b| {
         b.iter(|| {
             let mut input = BytesMut::from(&gets[..]);

@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 use bytes::{Bytes, BytesMut};
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::codec::resp::encode::{Output, Protocol};
-use raftcache_core::codec::resp::parse::{Parser, RequestLimits};
+use raftcache_core::codec::resp::parse::{Parser, ParserLimits};
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
@@ -33,7 +33,7 @@ const PIECES: [Piece; 5] = [
     ("parse a SET", 1_336, |_, _| {
         let one = [b"*3\r\n$3\r\nSET\r\n$8\r\nkey-0001\r\n$64\r\n", VALUE, b"\r\n"].concat();
         let mut input = BytesMut::from(&one.repeat(KEYS)[..]);
-        let mut parser = Parser::new(RequestLimits::default());
+        let mut parser = Parser::new(ParserLimits::default());
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
     ("encode a set for the log", 831, |_, batch| drop(black_box(encode_batch(batch)))),

@@ -1,7 +1,7 @@
 //! Dispatches one command: replies at once, plans it, queues it after `MULTI`, or refuses it.
 
 use bytes::Bytes;
-use raftcache_core::codec::resp::parse::{OverLimit, Parsed, RequestLimits};
+use raftcache_core::codec::resp::parse::{OverLimit, Parsed, ParserLimits};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
@@ -179,7 +179,7 @@ fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> 
 }
 
 /// The error for a command over a limit. It names the limit.
-fn over_limit(settings: RequestLimits, limits: &Limits, refusal: &OverLimit) -> RespValue {
+fn over_limit(settings: ParserLimits, limits: &Limits, refusal: &OverLimit) -> RespValue {
     let in_force = settings.following(limits);
     let name = |setting: usize, name: &str| {
         if setting == 0 { limits.request_setting() } else { name.to_owned() }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftcache_core::codec::resp::parse::RequestLimits;
+use raftcache_core::codec::resp::parse::ParserLimits;
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::limits::PUBSUB_BYTES_DEFAULT;
@@ -36,7 +36,7 @@ section! {
         debug_commands: bool = false;
         /// These keys limit one Redis command. A command above one of the first three limits gets an error, and the
         /// connection stays open. A line above `resp.command.inline_max` closes the connection.
-        command: RequestLimits = RequestLimits::default();
+        command: ParserLimits = ParserLimits::default();
         /// Commands of one connection that the node processes together. At most `admission.requests_max`.
         pipeline_commands_max: usize = 1024, 1..=1 << 16;
         /// Unread replies per connection. At the limit, the node stops reading commands from the connection.

@@ -1,12 +1,12 @@
 //! The parser of RESP: the same requests, and the same error, however the bytes were cut on their way.
 
 use bytes::{Bytes, BytesMut};
-use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError, RequestLimits};
+use raftcache_core::codec::resp::parse::{Parsed, Parser, ParserLimits, ProtocolError};
 
 use super::Target;
 
-const LIMITS: RequestLimits =
-    RequestLimits { arguments_max: 64, bulk_max: 4_096, request_max: 8_192, inline_max: 1_024 };
+const LIMITS: ParserLimits =
+    ParserLimits { arguments_max: 64, bulk_max: 4_096, request_max: 8_192, inline_max: 1_024 };
 
 type All = (Vec<Parsed>, Option<ProtocolError>);
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use raftcache_core::codec::resp::parse::{Parsed, Parser, RequestLimits};
+use raftcache_core::codec::resp::parse::{Parsed, Parser, ParserLimits};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
@@ -16,8 +16,8 @@ use crate::one_shard::{Ours, serve};
 const REQUESTS_MAX: usize = 64;
 /// Longest wait for all answers to an input.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const LIMITS: RequestLimits =
-    RequestLimits { arguments_max: 64, bulk_max: 4_096, request_max: 8_192, inline_max: 1_024 };
+const LIMITS: ParserLimits =
+    ParserLimits { arguments_max: 64, bulk_max: 4_096, request_max: 8_192, inline_max: 1_024 };
 
 /// Bytes of the reply at the start of `input`; `None` if it is not whole.
 fn reply_bytes(input: &[u8]) -> Option<usize> {

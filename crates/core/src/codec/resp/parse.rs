@@ -28,7 +28,7 @@ const NAME_BYTES_MAX: usize = 64;
 section! {
     /// Limits on one RESP command: section `resp.command`.
     #[derive(Copy)]
-    pub struct RequestLimits {
+    pub struct ParserLimits {
         /// Arguments, including the command name. 0 means one for each 64 bytes of `limits.request_max`.
         arguments_max: usize = 0, 0..=1 << 24;
         /// Size of one argument. `0B` means `limits.value_max`, and at least 4 MiB.
@@ -43,12 +43,12 @@ section! {
     }
 }
 
-impl RequestLimits {
+impl ParserLimits {
     /// These settings, with each 0 replaced by what follows from the limits in force.
     pub fn following(self, limits: &Limits) -> Self {
         let or = |setting: usize, following: usize| if setting == 0 { following } else { setting };
         let bulk_max = or(self.bulk_max, limits.value_max.max(4 << 20));
-        RequestLimits {
+        ParserLimits {
             arguments_max: or(self.arguments_max, limits.arguments_max()),
             bulk_max,
             request_max: or(self.request_max, limits.request_max.max(16 << 20).max(bulk_max)),
@@ -135,7 +135,7 @@ impl ProtocolError {
 /// The parser state of one connection.
 #[derive(Debug)]
 pub struct Parser {
-    limits: RequestLimits,
+    limits: ParserLimits,
     /// Arguments that the current request still lacks; 0 between requests.
     missing: usize,
     /// Length of the next argument, once that was read.
@@ -160,7 +160,7 @@ enum Progress<T> {
 }
 
 impl Parser {
-    pub fn new(limits: RequestLimits) -> Self {
+    pub fn new(limits: ParserLimits) -> Self {
         Parser {
             limits: limits.following(&Limits::small()),
             missing: 0,
@@ -174,7 +174,7 @@ impl Parser {
     }
 
     /// Changes the limits, also for the rest of the current request.
-    pub fn follow(&mut self, settings: RequestLimits, limits: &Limits) {
+    pub fn follow(&mut self, settings: ParserLimits, limits: &Limits) {
         self.limits = settings.following(limits);
     }
 

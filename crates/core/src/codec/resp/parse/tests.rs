@@ -2,8 +2,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn limits() -> RequestLimits {
-    RequestLimits { arguments_max: 8, bulk_max: 64, request_max: 100, inline_max: 64 }
+fn limits() -> ParserLimits {
+    ParserLimits { arguments_max: 8, bulk_max: 64, request_max: 100, inline_max: 64 }
 }
 
 type All = Result<Vec<Parsed>, ProtocolError>;
@@ -112,7 +112,7 @@ fn what_is_passed_over_is_not_held() {
 
 #[test]
 fn a_number_is_no_reason_to_allocate() {
-    let mut parser = Parser::new(RequestLimits::default());
+    let mut parser = Parser::new(ParserLimits::default());
     let mut input = BytesMut::from(&b"*65536\r\n$4194304\r\n"[..]);
     assert_eq!(parser.next(&mut input), Ok(None));
     assert!(!parser.arguments.spilled());
@@ -121,7 +121,7 @@ fn a_number_is_no_reason_to_allocate() {
 
 #[test]
 fn a_slow_line_is_searched_once() {
-    let mut parser = Parser::new(RequestLimits::default());
+    let mut parser = Parser::new(ParserLimits::default());
     let mut input = BytesMut::from(&b"*1"[..]);
     assert_eq!(parser.next(&mut input), Ok(None));
     assert_eq!(parser.searched, 2);
