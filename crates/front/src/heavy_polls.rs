@@ -7,14 +7,11 @@ use std::cell::Cell;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker, ready};
-use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt as _};
-use raftcache_base::runtime::heavy;
+use raftcache_base::runtime::{heavy, task};
 use tokio::sync::Notify;
-
-/// A waker that the future stored before it moved wakes only its task. Such a wake-up takes effect after this time.
-const REPOLL_INTERVAL: Duration = Duration::from_millis(20);
+use tokio_util::task::AbortOnDropHandle;
 
 thread_local! {
     /// Whether the next poll of the current `movable` future is heavy. `None` outside of one.
@@ -93,13 +90,35 @@ impl Wake for HeavyWaker {
     }
 }
 
-/// Returns the output, or the future once it leaves. No thread is held between polls.
-async fn poll_away<F>(mut future: F, task: Waker) -> Result<F::Output, F>
+/// Returns the output, or the future once it leaves.
+///
+/// A waker that the future stored before it moved wakes only this task, so every wake-up of this task is passed on. Another
+/// task awaits the polls: here, the end of each would count as a wake-up.
+async fn poll_away<F>(future: F, waker: Waker) -> Result<F::Output, F>
 where
     F: Future + Unpin + Send + 'static,
     F::Output: Send + 'static,
 {
-    let signal = Arc::new(HeavyWaker { woken: Notify::new(), task });
+    let signal = Arc::new(HeavyWaker { woken: Notify::new(), task: waker });
+    let polls = poll_when_woken(future, Arc::clone(&signal));
+    let mut polls = AbortOnDropHandle::new(task::spawn("large request", polls));
+    let ended = poll_fn(|cx| {
+        signal.woken.notify_one();
+        polls.poll_unpin(cx)
+    });
+    if let Ok(result) = ended.await {
+        return result.expect("a large request does not panic");
+    }
+    // Only a runtime that is shutting down cancels the task.
+    std::future::pending().await
+}
+
+/// No thread is held between polls.
+async fn poll_when_woken<F>(mut future: F, signal: Arc<HeavyWaker>) -> Result<F::Output, F>
+where
+    F: Future + Unpin + Send + 'static,
+    F::Output: Send + 'static,
+{
     loop {
         let waker = Waker::from(Arc::clone(&signal));
         let poll = move || (poll_as(true, &mut future, &mut Context::from_waker(&waker)), future);
@@ -108,13 +127,17 @@ where
             ((Poll::Pending, false), future) => return Err(future),
             ((Poll::Pending, true), future) => future,
         };
-        let _woken_or_due = tokio::time::timeout(REPOLL_INTERVAL, signal.woken.notified()).await;
+        signal.woken.notified().await;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use raftcache_base::runtime::clock::now;
     use tokio::task::yield_now;
+    use tokio::time::{sleep, timeout};
 
     use super::*;
 
@@ -135,5 +158,25 @@ mod tests {
             assert!(is_home());
         };
         movable(Box::pin(request)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_waker_from_before_the_move_takes_effect_at_once_and_nothing_else_polls() {
+        const WAIT: Duration = Duration::from_millis(1_010);
+        let request = async {
+            let (start, mut timer, mut polls) = (now(), Box::pin(sleep(WAIT)), 0);
+            poll_fn(|cx| Poll::Ready(timer.poll_unpin(cx).is_pending())).await;
+            enter().await;
+            let elapsed = poll_fn(|_| {
+                polls += 1;
+                if timer.is_elapsed() { Poll::Ready(now() - start) } else { Poll::Pending }
+            });
+            (elapsed.await, polls)
+        };
+        let (elapsed, polls) = timeout(2 * WAIT, movable(Box::pin(request))).await.unwrap();
+        assert!(
+            elapsed < WAIT + Duration::from_millis(5) && polls < 6,
+            "{elapsed:?}, {polls} polls"
+        );
     }
 }
