@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use prometheus::IntCounter;
 use raftcache_core::types::error::{Error, Reason};
-use raftcache_core::types::limits::REPLIES_FREE_BYTES;
+use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::delivery::Recipient;
 use super::metrics::Metrics;
@@ -22,8 +22,6 @@ use super::metrics::Metrics;
 const REPLY_OVERHEAD_BYTES: usize = 1024;
 /// Upper bound of the overhead of each value: version, time to live, tags and lengths.
 pub const ANSWER_OVERHEAD_BYTES: usize = 64;
-/// A longer reply may exceed a limit of which the others hold at most a quarter.
-const LARGE_REPLY_BYTES: usize = 8 << 20;
 
 const WHAT_CONNECTION: &str = "bytes of replies not taken on the connection";
 const WHAT_NODE: &str = "bytes of replies not taken";

@@ -15,7 +15,7 @@ use raftcache_core::codec::forward::{
     Deferred, Operations, Request, Response, Results, answer_bytes, reply_bytes,
 };
 use raftcache_core::types::limits::{
-    FRAME_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    FRAME_BYTES_MAX, LARGE_FORWARD_BYTES, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
 };
 use raftcache_core::types::{
     Answer, Error, FillAnswer, GroupId, Level, NodeId, Reason, Reply, RequestLimits, Write, reply,
@@ -25,7 +25,7 @@ use raftcache_raft::long_work::LongWorkGuard;
 use tracing::Instrument;
 
 use crate::admission::Admission;
-use crate::forward::LARGE_BYTES;
+use crate::forward::decode_frame;
 use crate::local_group::LocalGroup;
 use crate::reply_sizes;
 use crate::shards::Shards;
@@ -51,11 +51,8 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
 ) -> Result<Bytes, PeerRefusal> {
     let bytes = payload.len();
     // Counted without waiting: two nodes that forward to each other would wait for each other's reservations.
-    let _held = (bytes > LARGE_BYTES).then(|| shards.spare.hold(bytes));
-    let request = match bytes > LARGE_BYTES {
-        true => Box::pin(heavy::run(move || Request::decode(payload))).await,
-        false => Request::decode(payload),
-    };
+    let _held = (bytes > LARGE_FORWARD_BYTES).then(|| shards.spare.hold(bytes));
+    let request = decode_frame(payload, Request::decode).await;
     let request = request.map_err(|error| PeerRefusal(error.to_string()))?;
     shards.router.learn_epoch(request.epoch);
     let span = tracing::debug_span!(
@@ -69,7 +66,7 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let deadline = received + Duration::from_millis(request.deadline_ms.min(DEADLINE_MS_MAX));
     let skips_cold = request.timing.is_some() && !request.waits_for_disk;
     let serving = pin!(async {
-        let _permit = admission.admit(request.operations.len(), bytes.min(LARGE_BYTES))?;
+        let _permit = admission.admit(request.operations.len(), bytes.min(LARGE_FORWARD_BYTES))?;
         // A write that frees memory is served, and so is the rest of its frame.
         if let Operations::Writes(writes) = &request.operations
             && writes.iter().all(|write| write.command.may_increase_size())
@@ -100,7 +97,7 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let results = served.unwrap_or_else(Results::Failed);
     let bytes = results.bytes_hint();
     let response = Response { epoch: shards.router.epoch(), results, times };
-    if bytes <= LARGE_BYTES {
+    if bytes <= LARGE_FORWARD_BYTES {
         return Ok(response.encode());
     }
     let _reservation = shards.spare.hold(bytes);
@@ -252,9 +249,11 @@ async fn serve_writes<G: LocalGroup>(
     let repeatable = begun.iter().all(|write| write.request_id.is_some());
     let mut replies = local.write(begun, deadline).await?;
     shards.measures.wrote(&replies);
+    let sizes = replies.iter().map(reply_bytes);
+    let (total, largest) =
+        sizes.fold((0, 0), |(total, largest), bytes| (total + bytes, bytes.max(largest)));
     // A large reply is never deferred: no later frame would have room for it.
-    let has_large = replies.iter().any(|reply| reply_bytes(reply) > RESULT_BYTES_MAX);
-    let done = match repeatable && !has_large {
+    let done = match repeatable && total > ANSWER_BYTES_MAX && largest <= RESULT_BYTES_MAX {
         true => truncate_to_fit(&mut replies, reply_bytes, ANSWER_BYTES_MAX),
         false => Vec::new(),
     };

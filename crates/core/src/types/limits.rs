@@ -206,6 +206,27 @@ pub const SNAPSHOT_CHUNKS_IN_FLIGHT_MAX: usize = 4;
 /// Frames queued for one peer before senders are refused.
 pub const PEER_QUEUE_MAX: usize = 8 * 1024;
 
+/// Redis commands that take more memory run outside the runtime.
+pub const HEAVY_BYTES_MIN: usize = 1100 * 1024;
+/// A larger forwarded request or response is encoded and decoded outside the runtime.
+pub const LARGE_FORWARD_BYTES: usize = 2304 * 1024;
+/// A longer reply may exceed a budget of which the other replies hold at most a quarter.
+pub const LARGE_REPLY_BYTES: usize = 8 * 1024 * 1024;
+/// An entry that adds at least so many logical bytes keeps its quota from being lent while it is in flight.
+pub const LARGE_GROWTH_BYTES: u64 = 1024 * 1024;
+// A `SET` of a flat string stays on the runtime, and a command that reserves spare memory does not.
+const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < HEAVY_BYTES_MIN);
+const _: () = assert!(HEAVY_BYTES_MIN < MESSAGE_BYTES_MAX);
+// No operation or result of level 2 is large, and all that is not large fits a frame.
+const _: () = assert!(UNIT_BYTES_MAX < LARGE_FORWARD_BYTES);
+const _: () =
+    assert!(TRANSACTION_REPLY_BYTES_MAX + 64 * TRANSACTION_OPERATIONS_MAX < LARGE_FORWARD_BYTES);
+const _: () = assert!(LARGE_FORWARD_BYTES < FRAME_BYTES_MAX);
+// A reply that fits a frame obeys every budget.
+const _: () = assert!(FRAME_BYTES_MAX <= LARGE_REPLY_BYTES);
+// Every new paged string keeps its quota.
+const _: () = assert!(LARGE_GROWTH_BYTES <= VALUE_BYTES_MAX as u64);
+
 /// Deepest nesting of a JSON value; common parsers accept as much.
 pub const JSON_DEPTH_MAX: usize = 128;
 /// Longest `Idempotency-Key`, bytes.

@@ -7,8 +7,6 @@ use raftcache_base::metrics::Metrics;
 
 /// Bytes that each connection may hold without being counted.
 pub(super) const FREE_BYTES: usize = 64 * 1024;
-/// Commands that take more memory run outside the runtime.
-pub(super) const HEAVY_BYTES_MIN: usize = 1100 * 1024;
 
 /// A number of bytes that all connections share.
 #[derive(Debug)]

@@ -27,11 +27,11 @@ use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::types::RespValue;
+use raftcache_core::types::limits::HEAVY_BYTES_MIN;
 use raftcache_core::types::{Consistency, TransactionStep};
 use raftcache_service::Response;
 
 use super::action::{Action, SessionChange};
-use super::budget::HEAVY_BYTES_MIN;
 use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;

@@ -14,7 +14,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_core::cluster::machine::QUOTA_STEPS;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::limits::BATCH_WRITES_MAX;
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_GROWTH_BYTES};
 use raftcache_core::types::{Command, MigrationStep, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
@@ -27,9 +27,6 @@ use crate::replica::Replica;
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 /// Pause before a limit is proposed again that was not applied.
 const RESIZE_AGAIN: Duration = Duration::from_millis(50);
-
-/// An entry that adds at least so many logical bytes keeps its quota from being lent while it is in flight.
-const LARGE_GROWTH: u64 = 1 << 20;
 
 /// The memory quota of a shard, from the routing table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -302,15 +299,18 @@ impl LimitGate {
     /// A unit that adds at most `growth` logical bytes goes into the next entry.
     pub(super) fn on_taken(&mut self, growth: u64) {
         self.taken += growth;
-        if self.taken >= LARGE_GROWTH {
+        if self.taken >= LARGE_GROWTH_BYTES {
             self.publish_arriving();
         }
     }
 
     #[cold]
     fn publish_arriving(&self) {
-        let large =
-            self.in_flight.iter().chain([&self.taken]).filter(|bytes| **bytes >= LARGE_GROWTH);
+        let large = self
+            .in_flight
+            .iter()
+            .chain([&self.taken])
+            .filter(|bytes| **bytes >= LARGE_GROWTH_BYTES);
         self.link.arriving.store(large.sum(), Ordering::Relaxed);
     }
 
@@ -333,7 +333,7 @@ impl LimitGate {
 
     /// The oldest entry in flight was answered.
     pub(super) fn on_answered(&mut self) {
-        if self.in_flight.pop_front().is_some_and(|growth| growth >= LARGE_GROWTH) {
+        if self.in_flight.pop_front().is_some_and(|growth| growth >= LARGE_GROWTH_BYTES) {
             self.publish_arriving();
         }
         self.exclusive &= !self.in_flight.is_empty();

@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
-use super::payload::{LARGE_BYTES, Outgoing, Payload, is_cold, keep_unknown, lost};
+use super::payload::{Outgoing, Payload, decode_frame, is_cold, keep_unknown, lost};
 use crate::attempts::lacks_space;
 use crate::breakers::PeerBreakers;
 use crate::busy_shards::BusyShards;
@@ -478,10 +478,7 @@ fn encode(mut request: Request, sent: &mut [Outgoing]) -> Bytes {
 
 async fn response_of(call: BoxFuture<'static, Result<Bytes, transport::Error>>) -> FrameResult {
     let frame = call.await?;
-    Ok(match frame.len() > LARGE_BYTES {
-        true => Box::pin(heavy::run(move || Response::decode(frame))).await,
-        false => Response::decode(frame),
-    })
+    Ok(decode_frame(frame, Response::decode).await)
 }
 
 pub(super) fn left_ms(at: Instant, deadline: Instant) -> u64 {

@@ -16,7 +16,7 @@ use raftcache_base::trace::{self, FrameTimes, WaitKind};
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::codec::forward::{Operations, Request, Response, Results};
 use raftcache_core::codec::forward_timing::ServedTimes;
-use raftcache_core::types::limits::{BATCH_WRITES_MAX, WHAT_FORWARD_WAITING};
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_FORWARD_BYTES, WHAT_FORWARD_WAITING};
 use raftcache_core::types::{
     Consistency, Error, FillAnswer, GetOrFill, GroupId, NodeId, Query, Reason, ShardAnswer,
     ShardId, ShardOp,
@@ -28,8 +28,8 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
-pub(crate) use self::payload::LARGE_BYTES;
-use self::payload::{CounterGuard, Delivered, Outgoing, Payload};
+pub(crate) use self::payload::decode_frame;
+use self::payload::{CounterGuard, Delivered, Outgoing, Payload, detach_unless_large};
 pub(crate) use self::unanswered_reads::UnansweredReads;
 use crate::reply_sizes::{self, Reservation};
 use crate::shards::{Caller, StepResult};
@@ -126,7 +126,7 @@ impl Forwarder {
         let claim = Claim::default();
         let write = payload.consistency().is_none();
         let (bytes, claimed) = (payload.frame_bytes(), claim.clone());
-        let is_large = bytes > LARGE_BYTES || payload.positions() > BATCH_WRITES_MAX;
+        let is_large = bytes > LARGE_FORWARD_BYTES || payload.positions() > BATCH_WRITES_MAX;
         let (queued_at, span) = (now(), trace::forward_span().map(Box::new));
         let span_id = span.as_ref().map_or(0, |span| span.span_id);
         let outgoing = |held| Outgoing {
@@ -148,7 +148,7 @@ impl Forwarder {
             reply,
         };
         // The front end has reserved the memory of a large operation, which must not displace small ones.
-        self.queue(to, if bytes > LARGE_BYTES { 0 } else { bytes }, outgoing)?;
+        self.queue(to, if bytes > LARGE_FORWARD_BYTES { 0 } else { bytes }, outgoing)?;
         let report =
             |frame| trace::report(queued_at, WaitKind::Forward { to, shard, span_id, frame });
         let untimed = match timeout_at(deadline, answer).await {
@@ -220,9 +220,8 @@ impl Forwarder {
                     drop(reservation);
                     reply_sizes::fill_answer(&caller.budget, &fill_answer)?;
                     let mut answer = ShardAnswer::Fill(fill_answer);
-                    if answer.payload_bytes() <= LARGE_BYTES {
-                        answer.detach();
-                    }
+                    let bytes = answer.payload_bytes();
+                    detach_unless_large(&mut answer, bytes);
                     return Ok(answer);
                 }
                 Err(bytes) => {

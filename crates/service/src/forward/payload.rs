@@ -3,13 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::heavy;
 use raftcache_base::trace::FrameTimes;
 use raftcache_core::codec::forward::Operations;
 use raftcache_core::codec::forward_timing::SpanContext;
 use raftcache_core::codec::log_record::write_bytes;
+use raftcache_core::types::limits::LARGE_FORWARD_BYTES;
 use raftcache_core::types::{
     Answer, Consistency, Error, GroupId, Outcome, Query, Reason, Sent, ShardAnswer, ShardId,
     ShardOp, Write,
@@ -21,9 +24,6 @@ use crate::shards::StepResult;
 
 /// Answers up to this size never wait behind long ones.
 const SHORT_BYTES_MAX: usize = 16 * 1024;
-
-/// A larger request or response is encoded and decoded outside the runtime. No such operation exists below level 3.
-pub(crate) const LARGE_BYTES: usize = 2304 * 1024;
 
 /// What one caller forwards.
 #[derive(Debug)]
@@ -114,7 +114,7 @@ pub(super) struct Outgoing {
     pub(super) claim: Claim,
     /// The peer served the operation, but its answer did not fit the frame.
     pub(super) served: bool,
-    /// It exceeds `LARGE_BYTES` or the positions of a frame, and travels alone.
+    /// It exceeds `LARGE_FORWARD_BYTES` or the positions of a frame, and travels alone.
     pub(super) is_large: bool,
     /// It needs a value from the peer's disk.
     pub(super) is_cold: bool,
@@ -171,9 +171,8 @@ impl Outgoing {
                 Ok(())
             }
         };
-        // A large answer is most of its frame, so a copy would free little.
-        if taken.is_ok() && bytes <= LARGE_BYTES {
-            answer.detach();
+        if taken.is_ok() {
+            detach_unless_large(&mut answer, bytes);
         }
         self.answer(taken.map(|()| Delivered::One(answer)), Some(times));
     }
@@ -207,9 +206,7 @@ impl Outgoing {
             if !all_fit {
                 self.budget.reserve(bytes)?;
             }
-            if bytes <= LARGE_BYTES {
-                answer.detach();
-            }
+            detach_unless_large(&mut answer, bytes);
             answer.into_result()
         };
         let unused = own.len() - served;
@@ -266,6 +263,22 @@ impl CounterGuard {
 impl Drop for CounterGuard {
     fn drop(&mut self) {
         self.count.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+/// Copies an answer of `bytes` out of its frame. A large one is most of its frame, so a copy would free little.
+#[inline]
+pub(super) fn detach_unless_large(answer: &mut ShardAnswer, bytes: usize) {
+    if bytes <= LARGE_FORWARD_BYTES {
+        answer.detach();
+    }
+}
+
+/// Decodes a frame, a large one outside the runtime.
+pub(crate) async fn decode_frame<T: Send + 'static>(frame: Bytes, decode: fn(Bytes) -> T) -> T {
+    match frame.len() > LARGE_FORWARD_BYTES {
+        true => Box::pin(heavy::run(move || decode(frame))).await,
+        false => decode(frame),
     }
 }
 

@@ -3,11 +3,11 @@
 use std::pin::pin;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
+use raftcache_core::types::limits::{HEAVY_BYTES_MIN, MESSAGE_BYTES_MAX};
 
 use super::RespConnection;
 use crate::heavy_polls;
-use crate::resp::budget::{FREE_BYTES, HEAVY_BYTES_MIN};
+use crate::resp::budget::FREE_BYTES;
 use crate::resp::reply_sink::ReplySink as _;
 use crate::resp::session::MultiState;
 
