@@ -20,7 +20,7 @@ use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Error, Keys, OperationKind, Reason, ShardAnswer, ShardOp,
+    Answer, CallerRequestId, Error, Keys, LimitSetting, OperationKind, Reason, ShardAnswer, ShardOp,
 };
 use raftcache_service::{Demand, Execute, Operation, Request, Response, Shedder};
 use tracing::{Instrument as _, Span};
@@ -140,9 +140,9 @@ impl Running<'_> {
         });
         seconds.observe((ended - self.started).as_secs_f64());
         if !front.is_resp
-            && let Some(error) = result.and_then(first_error)
+            && let Some(setting) = result.and_then(|result| exceeded_limit(front, result))
         {
-            front.oversized.on_error(self.call.command.unwrap_or(self.kind.name()), error);
+            front.oversized.count(self.call.command.unwrap_or(self.kind.name()), setting);
         }
         let is_slow = front.tracer.slow_log.is_slow(ended - self.call.arrived);
         if is_slow || self.timeline.trace_id().is_some() {
@@ -372,6 +372,15 @@ fn first_error(result: &Result<Response, Error>) -> Option<&Error> {
     match result {
         Ok(Response::Multi(parts)) => parts.iter().find_map(|part| part.as_ref().err()),
         other => other.as_ref().err(),
+    }
+}
+
+/// The first size limit that a request or one of its steps exceeded.
+fn exceeded_limit(front: &FrontEnd, result: &Result<Response, Error>) -> Option<LimitSetting> {
+    let of = |error: &Error| error.exceeded_limit(&front.limits_in_force());
+    match result {
+        Ok(Response::Multi(parts)) => parts.iter().find_map(|part| of(part.as_ref().err()?)),
+        other => of(other.as_ref().err()?),
     }
 }
 

@@ -89,7 +89,10 @@ impl WatchParameters {
         match &self.keys {
             KeyMatch::Key(key) => drop(validate::key(limits, key.clone())?),
             KeyMatch::Prefix(prefix) if prefix.len() > key_max => {
-                let problem = format!("has {} bytes; at most {key_max} are allowed", prefix.len());
+                let problem = format!(
+                    "has {} bytes; at most {key_max} are allowed (limits.key_max)",
+                    prefix.len()
+                );
                 return Err(invalid("prefix", problem));
             }
             KeyMatch::Prefix(_) | KeyMatch::All => {}

@@ -115,7 +115,7 @@ impl ScriptStore {
         self.check_level()?;
         let (bytes, max) = (source.text.len(), self.script_bytes_max);
         if bytes > max {
-            let problem = format!("has {bytes} bytes, more than limits.script_size_max ({max})");
+            let problem = format!("has {bytes} bytes, more than {max} (limits.script_size_max)");
             return Err(Reason::InvalidArgument { field: "script", problem }.into());
         }
         let load = {
@@ -356,7 +356,7 @@ mod tests {
     async fn a_failed_load_caches_nothing() {
         let node = fixture(Level::TWO);
         let long = node.store.load(source("thirteen byte"), soon()).await.unwrap_err();
-        assert_eq!(long.to_string(), "script: has 13 bytes, more than limits.script_size_max (12)");
+        assert_eq!(long.to_string(), "script: has 13 bytes, more than 12 (limits.script_size_max)");
         let failed = node.store.load(source("a"), soon()).await;
         assert_eq!(failed.unwrap_err().reason, Reason::NotReady);
         assert_eq!(node.gauges(), (0, 0));

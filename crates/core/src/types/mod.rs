@@ -13,6 +13,7 @@ pub mod idempotency;
 pub mod ids;
 pub mod key_type;
 pub mod level;
+mod limit_setting;
 pub mod limits;
 pub mod operation;
 pub mod packed_resp;
@@ -51,6 +52,7 @@ pub use ids::{
 };
 pub use key_type::{CollectionMeta, KeyType};
 pub use level::Level;
+pub use limit_setting::LimitSetting;
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
 };

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use raftcache_admin_model::user_input::deprecated;
 use raftcache_core::text::units::size;
+use raftcache_core::types::commands::fields::GivenLimits;
 use raftcache_core::types::section::Section as _;
 use toml::{Table, Value};
 
@@ -177,7 +178,7 @@ pub fn load(sources: &Sources) -> Result<Loaded, Error> {
     }
     warnings.extend(otel::choose_transport(&mut config.tracing, &sources.env));
     warnings.extend(config.warnings());
-    warnings.extend(config.following_warnings(|key| value_sources.contains_key(key)));
+    config.limits.given = GivenLimits::of(|setting| value_sources.contains_key(setting.name()));
     Ok(Loaded { config, warnings, value_sources })
 }
 

@@ -300,28 +300,6 @@ impl Config {
         });
     }
 
-    /// A limit that is given with its default value still follows `limits.request_max` upwards.
-    pub(super) fn following_warnings(&self, is_given: impl Fn(&str) -> bool) -> Vec<String> {
-        let (set, used) = (self.limits, self.limits.within(RequestLimits::CEILING));
-        let raised = [
-            (
-                "limits.transaction_operations_max",
-                used.transaction_operations_max > set.transaction_operations_max,
-            ),
-            ("limits.transaction_size_max", used.transaction_size_max > set.transaction_size_max),
-            ("limits.reads_reply_size_max", used.reads_reply_size_max > set.reads_reply_size_max),
-            ("limits.script_memory_max", used.script_memory_max > set.script_memory_max),
-            ("limits.script_writes_max", used.script_writes_max > set.script_writes_max),
-        ];
-        raised
-            .into_iter()
-            .filter(|&(key, is_raised)| is_raised && is_given(key))
-            .map(|(key, _)| {
-                format!("{key} is ignored: its default value follows limits.request_max")
-            })
-            .collect()
-    }
-
     /// Settings that are allowed but probably unintended.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings =

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::large_shape::VALUE_BYTES_CEILING;
-pub use super::limits_in_force::Lowering;
+pub use super::limits_in_force::{GivenLimits, Lowering};
 use crate::section;
 use crate::text::units::{size, time};
 use crate::types::Level;
@@ -138,6 +138,8 @@ section! {
         value_lowering: Lowering = Lowering::None;
         #[serde(skip)]
         request_lowering: Lowering = Lowering::None;
+        #[serde(skip)]
+        given: GivenLimits = GivenLimits::default();
     }
 }
 

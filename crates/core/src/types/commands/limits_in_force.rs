@@ -2,6 +2,9 @@
 
 use super::fields::Limits;
 use crate::text::units::time;
+use crate::types::LimitSetting::{
+    self, ReadsReplySize, ScriptMemory, ScriptWrites, TransactionOperations, TransactionSize,
+};
 use crate::types::RequestLimits;
 use crate::types::limits::{READS_REPLY_BYTES_MAX, SCRIPT_WRITES_MAX};
 
@@ -30,22 +33,42 @@ impl Lowering {
     }
 }
 
+/// The settings that were given, among those whose default follows `request_max`. Any other value than the default counts
+/// as given too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct GivenLimits(u32);
+
+impl GivenLimits {
+    pub fn of(is_given: impl Fn(LimitSetting) -> bool) -> Self {
+        let following =
+            [TransactionOperations, TransactionSize, ReadsReplySize, ScriptMemory, ScriptWrites];
+        let given = following.into_iter().filter(|setting| is_given(*setting));
+        GivenLimits(given.map(|setting| 1_u32 << setting as u32).sum())
+    }
+
+    fn contains(self, setting: LimitSetting) -> bool {
+        self.0 & (1 << setting as u32) != 0
+    }
+}
+
 impl Limits {
     /// The defaults that levels 1 and 2 were released with.
     pub fn small() -> Self {
         Limits { script_time_max: time::secs(1), ..Limits::default().within(RequestLimits::SMALL) }
     }
 
-    /// These settings under the limits of the cluster. A setting that has its default follows `request_max`.
+    /// These settings under the limits of the cluster. A setting that was not given follows `request_max`.
     ///
     /// Under `RequestLimits::SMALL`, a build of level 2 can decode every command that is stamped and checked with the result.
     pub fn within(&self, cluster: RequestLimits) -> Self {
         let (default, is_small) = (Limits::default(), cluster == RequestLimits::SMALL);
         let request_max = self.request_max.min(cluster.request_bytes);
         let steps = RequestLimits::new(0, request_max).steps.min(cluster.steps);
-        let or_following = |setting: fn(&Limits) -> usize, following: usize| {
-            if setting(self) == setting(&default) { following } else { setting(self) }
-        };
+        let or_following =
+            |setting: LimitSetting, value: fn(&Limits) -> usize, following: usize| {
+                let is_given = self.given.contains(setting) || value(self) != value(&default);
+                if is_given { value(self) } else { following }
+            };
         let grown = |base: usize, factor: usize| match is_small {
             true => base,
             false => (base + factor * request_max).min(FOLLOWING_BYTES_MAX),
@@ -59,19 +82,29 @@ impl Limits {
         Limits {
             value_max: self.value_max.min(cluster.value_bytes).min(request_max),
             request_max,
-            transaction_operations_max: or_following(|of| of.transaction_operations_max, steps)
-                .min(steps),
-            transaction_size_max: or_following(|of| of.transaction_size_max, request_max)
-                .min(request_max),
+            transaction_operations_max: or_following(
+                TransactionOperations,
+                |of| of.transaction_operations_max,
+                steps,
+            )
+            .min(steps),
+            transaction_size_max: or_following(
+                TransactionSize,
+                |of| of.transaction_size_max,
+                request_max,
+            )
+            .min(request_max),
             reads_reply_size_max: or_following(
+                ReadsReplySize,
                 |of| of.reads_reply_size_max,
                 grown(READS_REPLY_BYTES_MAX, 2),
             ),
             script_memory_max: or_following(
+                ScriptMemory,
                 |of| of.script_memory_max,
                 grown(SMALL_SCRIPT_MEMORY_BYTES, 3),
             ),
-            script_writes_max: or_following(|of| of.script_writes_max, writes)
+            script_writes_max: or_following(ScriptWrites, |of| of.script_writes_max, writes)
                 .min(steps.max(SCRIPT_WRITES_MAX)),
             keys_max: steps,
             value_lowering: lowering(cluster.value_bytes < self.value_max),

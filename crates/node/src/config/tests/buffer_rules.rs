@@ -1,5 +1,7 @@
 //! The rules between the sizes of buffers and of requests.
 
+use raftcache_core::types::RequestLimits;
+
 use super::{loaded, set};
 
 #[test]
@@ -16,10 +18,9 @@ fn a_size_that_fitted_the_small_limits_is_still_valid() {
 }
 
 #[test]
-fn a_given_limit_that_follows_the_request_limit_is_warned_of() {
-    for (size, count) in [("128MiB", 1), ("127MiB", 0)] {
-        let flags =
-            vec![set("limits.request_max", "256MiB"), set("limits.transaction_size_max", size)];
-        assert_eq!(loaded(flags).warnings.len(), count, "{size}");
-    }
+fn a_limit_that_is_given_with_its_default_does_not_follow_the_request_limit() {
+    let flags =
+        vec![set("limits.request_max", "256MiB"), set("limits.transaction_size_max", "128MiB")];
+    let limits = loaded(flags).config.limits.within(RequestLimits::CEILING);
+    assert_eq!((limits.transaction_size_max, limits.script_writes_max), (128 << 20, 2 << 20));
 }

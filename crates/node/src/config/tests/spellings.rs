@@ -45,7 +45,8 @@ fn spellings(key: &str, value: &Value) -> Vec<String> {
 
 #[test]
 fn every_key_takes_the_other_spellings_of_its_kind_from_every_source() {
-    let expected = loaded(vec![]).config;
+    let mut expected = loaded(vec![]).config;
+    expected.limits.given = raftcache_core::types::commands::fields::GivenLimits::of(|_| true);
     let values = expected.values();
     let spelled = values.iter().map(|(key, value)| (key, spellings(key, value)));
     let spelled: Vec<_> = spelled.filter(|(_, texts)| !texts.is_empty()).collect();

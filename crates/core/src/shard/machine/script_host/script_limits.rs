@@ -7,6 +7,7 @@ use super::{ScriptRun, stopped};
 use crate::redis::TOO_LONG;
 use crate::shard::machine::step_runner::AtLimit;
 use crate::shard::machine::{Machine, ScriptShell};
+use crate::types::commands::fields::GivenLimits;
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::{Level, Refusal, Reply, RequestLimits, RespValue, TransactionStep};
@@ -15,6 +16,8 @@ use crate::types::{Level, Refusal, Reply, RequestLimits, RespValue, TransactionS
 pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> ScriptSettings {
     // This setting does not travel with a script.
     settings.limits.request_max = RequestLimits::CEILING.request_bytes;
+    // That node has resolved the defaults.
+    settings.limits.given = GivenLimits::of(|_| true);
     settings.limits = settings.limits.within(overlay.budget_limits());
     settings
 }
