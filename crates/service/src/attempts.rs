@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_core::types::limits::{
-    WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_TIER,
+    WHAT_DISK_SPACE, WHAT_LARGE_REPLIES, WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_MEMORY, WHAT_POP_REPLIES,
+    WHAT_TIER,
 };
 use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ShardId};
 
@@ -32,7 +33,7 @@ pub(crate) fn waits_at_leader(reason: &Reason) -> bool {
         reason,
         Reason::NotOwner { .. }
             | Reason::ScriptNotRun
-            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
+            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
     )
 }
 
@@ -136,7 +137,7 @@ impl Attempts {
             | Reason::ReadFailed { .. }
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
-            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
+            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
             // The serving node saw the deadline, by its own clock; ours decides.
             | Reason::DeadlineBeforePropose => RetryDecision::Pause,
             Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => RetryDecision::Pause,
@@ -226,7 +227,7 @@ impl Attempts {
             | Reason::StorageFailed { .. }
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
-            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES, .. }
+            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
             | Reason::TooStale { .. }
             | Reason::ReadFailed { .. } => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),

@@ -5,8 +5,8 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::types::limits::{
     WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
-    WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LOCKS, WHAT_LOG_WITHOUT_SNAPSHOT,
-    WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_SPARE_MEMORY, WHAT_TIER,
+    WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LARGE_REPLIES, WHAT_LOCKS,
+    WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_SPARE_MEMORY, WHAT_TIER,
 };
 use raftcache_core::types::{
     Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
@@ -17,7 +17,7 @@ use crate::hot_keys::mitigator::WHAT_HOT_KEY;
 use crate::metrics::ServiceMetrics;
 
 /// Each limit's name in errors, and its label in metrics.
-const LIMITS: [(&str, &str); 25] = [
+const LIMITS: [(&str, &str); 26] = [
     ("requests in flight", "requests"),
     ("bytes in flight", "request_bytes"),
     ("milliseconds of waiting at the front end", "admission_delay"),
@@ -34,6 +34,7 @@ const LIMITS: [(&str, &str); 25] = [
     (WHAT_HOT_KEY, "hot_key"),
     (WHAT_LOCKS, "locks"),
     (WHAT_POP_REPLIES, "pop_replies"),
+    (WHAT_LARGE_REPLIES, "large_replies"),
     (WHAT_FILL_TOKENS, "fill_tokens"),
     (WHAT_FILL_KEYS_BYTES, "fill_key_bytes"),
     (WHAT_FILL_WAITERS, "fill_waiters"),

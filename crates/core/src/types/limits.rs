@@ -178,6 +178,8 @@ pub const SESSION_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const POP_REPLIES_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Names the exhausted resource when a pop is refused.
 pub const WHAT_POP_REPLIES: &str = "bytes of unacknowledged replies of pops";
+/// Names the exhausted resource when a write with a large reply has to wait for earlier ones.
+pub const WHAT_LARGE_REPLIES: &str = "bytes of unacknowledged large replies";
 /// After this long, a pinned reply yields to a new pop that needs its space. Milliseconds of the group's age.
 pub const POP_REPLY_HOLD_MS: u64 = 2 * DEADLINE_MS_DEFAULT;
 /// Bytes of the keys that a group keeps in `PoppedKeys`.

@@ -10,7 +10,9 @@ use super::error::{Error, Reason};
 use super::ids::{RoutingEpoch, Slot, Version};
 use super::key_type::CollectionMeta;
 use super::level::Level;
-use super::limits::{FIELD_WORK, POP_REPLIES_BYTES_MAX, WHAT_LOCKS, WHAT_POP_REPLIES};
+use super::limits::{
+    FIELD_WORK, POP_REPLIES_BYTES_MAX, WHAT_LARGE_REPLIES, WHAT_LOCKS, WHAT_POP_REPLIES,
+};
 use super::packed_resp::PackedResp;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
@@ -242,6 +244,8 @@ pub enum Refusal {
     ReadOnly { source_addrs: Box<str> },
     /// The write exceeds the budget of an ordinary entry. The leader proposes it again in a long one. Level 3.
     NeedsLong,
+    /// A large reply could not be kept until it is acknowledged. Level 3.
+    LargeRepliesFull { bytes_max: u64 },
 }
 
 impl Refusal {
@@ -260,6 +264,7 @@ impl Refusal {
             | Refusal::EntryFull
             | Refusal::NeedsLong
             | Refusal::PopRepliesFull
+            | Refusal::LargeRepliesFull { .. }
             | Refusal::ReadOnly { .. }
             | Refusal::RunAgain { .. }
             | Refusal::ForeignKey { .. }
@@ -297,6 +302,7 @@ impl From<Refusal> for Error {
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
             Refusal::PopRepliesFull => return Error::exhausted(WHAT_POP_REPLIES, POP_REPLIES_BYTES_MAX),
+            Refusal::LargeRepliesFull { bytes_max } => return Error::exhausted(WHAT_LARGE_REPLIES, bytes_max as usize),
             Refusal::ReadOnly { source_addrs } => Reason::ReadOnly { source_addrs: source_addrs.into() },
             Refusal::OutOfMemory => Reason::OutOfMemory,
             Refusal::RunAgain { .. } | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,

@@ -113,6 +113,7 @@ fn tag_of(reply: &Reply) -> u8 {
         Reply::Refused(Refusal::EntryFull) => 42,
         Reply::Refused(Refusal::NeedsLong) => 43,
         Reply::Refused(Refusal::PopRepliesFull) => 41,
+        Reply::Refused(Refusal::LargeRepliesFull { .. }) => 49,
         Reply::Refused(Refusal::ReadOnly { .. }) => 50,
     }
 }
@@ -146,6 +147,7 @@ fn put_refusal(out: &mut BytesMut, refusal: &Refusal) {
         | Refusal::PopRepliesFull
         | Refusal::NoWallTime => {}
         Refusal::ReadOnly { source_addrs } => wire::put_bytes(out, source_addrs.as_bytes()),
+        Refusal::LargeRepliesFull { bytes_max } => wire::put_varint(out, *bytes_max),
         Refusal::Locks { limit } => wire::put_varint(out, *limit),
         Refusal::RunAgain { growth } => wire::put_varint(out, *growth),
         Refusal::ForeignKey { slot } => wire::put_varint(out, (*slot).into()),
@@ -246,6 +248,7 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         36 => Reply::Resp(PackedResp::decode(input)?),
         37 => Reply::Refused(Refusal::RunAgain { growth: number(input)? }),
         38 => Reply::Refused(Refusal::ForeignKey { slot: get_slot(input)?.0 }),
+        49 => Reply::Refused(Refusal::LargeRepliesFull { bytes_max: number(input)? }),
         41 => Reply::Refused(Refusal::PopRepliesFull),
         50 => Reply::Refused(get_read_only(input)?),
         42 => Reply::Refused(Refusal::EntryFull),

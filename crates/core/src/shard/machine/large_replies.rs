@@ -52,8 +52,9 @@ impl Machine {
     }
 
     pub(super) fn admit_large_reply(&self, origin: Origin) -> Result<(), Refusal> {
-        let fits = self.retries.held_large_bytes(origin) <= self.large_replies_bytes_max();
-        if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
+        let bytes_max = self.large_replies_bytes_max() as u64;
+        let fits = self.retries.held_large_bytes(origin) as u64 <= bytes_max;
+        if fits { Ok(()) } else { Err(Refusal::LargeRepliesFull { bytes_max }) }
     }
 
     #[cold]

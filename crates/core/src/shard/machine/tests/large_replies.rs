@@ -10,7 +10,6 @@ use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLY_HOLD_MS, SNAPSHOT_CHUNK_BYTES};
 use crate::types::*;
 
-const FULL: Reply = Reply::Refused(Refusal::PopRepliesFull);
 const FORGOTTEN: Reply = Reply::Refused(Refusal::SessionExpired);
 const READS: &str = "multi: incr {a}n; lrange a 0 -1";
 
@@ -68,7 +67,8 @@ fn further_large_replies_wait_until_one_is_acknowledged_or_overdue() {
     let first = [1, 2, 3].map(|sequence| large(machine, request(sequence, READS)));
     let before = machine.content_digest;
     for text in [READS, "lpop a 7", "script: lpop a 7"] {
-        assert!(send(machine, request(4, text)) == FULL, "{text}");
+        let reply = send(machine, request(4, text));
+        assert!(matches!(reply, Reply::Refused(Refusal::LargeRepliesFull { .. })), "{text}");
     }
     assert_eq!(machine.content_digest, before);
     assert!(matches!(
