@@ -110,8 +110,13 @@ async fn each_oversized_request_names_its_setting_and_is_counted_once() {
     for words in [&["SET", "k", &value][..], &["EVAL", script, "1", "k"]] {
         assert!(client.call(words).await.text().contains("(limits.value_max)"));
     }
-    for line in ["MULTI", "SETBIT k 1000 1", "EXEC"] {
-        client.ask(line).await;
+    for (edit, error) in
+        [("SETBIT k 1000 1", "(limits.value_max)"), ("SETRANGE k 100 v", "EXECABORT")]
+    {
+        for line in ["MULTI", "SET k v", edit] {
+            client.ask(line).await;
+        }
+        assert!(client.ask("EXEC").await.text().contains(error), "{edit}");
     }
     let http = Caller::new(nodes.listen[0].http.to_string());
     http.call("PUT", "/cache/k", &[], value.clone()).await.is(413, "body_too_large");
@@ -121,7 +126,7 @@ async fn each_oversized_request_names_its_setting_and_is_counted_once() {
     assert!(grpc.set("k", value).await.unwrap_err().message.contains("(limits.value_max)"));
     assert_eq!(client.ask("EXISTS k").await, Reply::Integer(0));
     let warnings = nodes.served[0].node().service().status().warnings.concat();
-    assert!(warnings.contains("limits.value_max were refused: 6 in all"), "{warnings}");
+    assert!(warnings.contains("limits.value_max were refused: 7 in all"), "{warnings}");
     nodes.stop().await;
 }
 

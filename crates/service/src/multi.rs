@@ -5,11 +5,12 @@ use std::iter::repeat;
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::TransactionMode;
 use raftcache_core::types::limits::{FIELD_WORK, TRANSACTION_OPERATIONS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
-    ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
+    CallOrigin, Command, Consistency, Error, Level, Query, Reason, Refusal, Reply, ShardAnswer,
+    ShardId, ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
 };
 
 use crate::api::{Multi, Response};
@@ -72,7 +73,7 @@ impl<G: LocalGroup> Shards<G> {
             slots.iter().map(|slot| shard_of(*slot)).collect();
         let Some(slot) = slots.first() else { return Ok(Response::Multi(Vec::new())) };
         let count = steps.len();
-        let command = Command::Transaction(Transaction { watches, steps });
+        let command = Command::Transaction(Transaction::new(watches, steps));
         let answer = if shards.len() > 1 {
             let error = Error::from(Reason::CrossShard { shards: shards.len() as u64 });
             self.first_reply(&command, &caller).await?.ok_or(error)?
@@ -273,7 +274,12 @@ impl<G: LocalGroup> Shards<G> {
             Ok(slot) => slot,
             Err(error) => return Err((error, steps)),
         };
-        let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
+        let mode = match may_stop {
+            _ if self.router.table().level < Level::THREE => TransactionMode::Atomic,
+            true => TransactionMode::Pipeline,
+            false => TransactionMode::Batch,
+        };
+        let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
         let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
         let answer = self.run(&unit).await;
         let steps = match unit.operation {

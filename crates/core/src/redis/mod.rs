@@ -40,6 +40,7 @@ mod time;
 mod unsupported;
 
 pub(crate) use strings::TOO_LONG;
+pub use strings::is_too_long_for_redis;
 
 #[cfg(test)]
 pub(crate) mod tests;

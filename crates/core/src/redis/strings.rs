@@ -150,6 +150,17 @@ fn set_range(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<P
     ))
 }
 
+/// Whether Redis gives `TOO_LONG` too, so that a client may expect it. A bit offset past its limit has another error.
+pub fn is_too_long_for_redis(args: &[Bytes]) -> bool {
+    const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
+    let [name, _, offset, value] = args else { return false };
+    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<u64>().ok());
+    name.eq_ignore_ascii_case(b"setrange")
+        && offset.is_some_and(|offset| {
+            offset.saturating_add(value.len() as u64) > REDIS_STRING_BYTES_MAX
+        })
+}
+
 fn value_bytes(result: Result<ShardAnswer, Error>) -> RespValue {
     render::string_meta(result, |meta| render::integer(meta.map_or(0, |meta| meta.value_bytes)))
 }

@@ -480,7 +480,7 @@ mod tests {
             TransactionStep::Write(delete("a")),
         ];
         let all = [slot_of(b"a"), slot_of(b"b"), slot_of(b"w")];
-        let of = Slots::of(&Command::Transaction(Transaction { watches, steps }));
+        let of = Slots::of(&Command::Transaction(Transaction::new(watches, steps)));
         assert_eq!(of, Slots::from_slots(all.into_iter()));
         assert!(
             slots(&[1, 5]).intersects(&slots(&[5, 9]))

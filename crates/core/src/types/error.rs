@@ -358,8 +358,7 @@ reasons! {
 
     /// The value does not fit into the reply. The limits are `limits.reads_reply_size_max`, `clients.grpc_reply_max`
     /// over gRPC, and `limits.request_max` per shard that the request also writes to. If the operation beyond that writes
-    /// or precedes a write, its transaction has no effect, nor has its shard's part of a batch with a request id. Request
-    /// fewer values.
+    /// or precedes a write, its transaction has no effect. Request fewer values.
     #[error("the replies of the transaction take {bytes} bytes with this one, at most {bytes_max} \
          (limits.request_max, limits.reads_reply_size_max or clients.grpc_reply_max)")]
     ReplyTooLarge {

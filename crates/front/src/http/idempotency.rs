@@ -106,7 +106,7 @@ fn written(operation: &Operation) -> Option<(u8, Command)> {
         Operation::Shard(ShardOp::Write(write)) => Some((0, write.command.clone())),
         Operation::Multi(Multi { steps, atomic, watches, .. }) => {
             let (steps, watches) = (steps.clone(), watches.clone());
-            Some((1 + u8::from(*atomic), Command::Transaction(Transaction { watches, steps })))
+            Some((1 + u8::from(*atomic), Command::Transaction(Transaction::new(watches, steps))))
         }
         Operation::Flush { .. } => Some((0, Command::Flush(Flush::all()))),
         Operation::Shard(ShardOp::Read { .. } | ShardOp::GetOrFill(_))

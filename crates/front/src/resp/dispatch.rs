@@ -5,12 +5,14 @@ use raftcache_core::codec::resp::parse::{OverLimit, Parsed, ParserLimits};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::redis::is_too_long_for_redis;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::row::{KeyPositions, Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::Consistency;
 use raftcache_core::types::Level;
+use raftcache_core::types::LimitSetting;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::Limits;
 
@@ -228,6 +230,14 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
             command.name
         )),
         _ if !command.in_multi => Some("ERR Command not allowed inside a transaction".to_owned()),
+        // Redis would run this command, so the others must not run without it.
+        Err(RespValue::Error(text))
+            if !limits.are_small()
+                && LimitSetting::named_in(text).is_some()
+                && !is_too_long_for_redis(args) =>
+        {
+            Some(text.clone())
+        }
         _ if queue.is_abandoned => Some(NO_SPARE_MEMORY.to_owned()),
         _ if queue.requests.len() >= limits.transaction_operations_max => {
             let max = limits.transaction_operations_max;

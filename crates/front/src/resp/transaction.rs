@@ -13,7 +13,8 @@ use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
-    Answer, Consistency, Error, Inspect, Query, Reply, ShardAnswer, TransactionStep, Watch,
+    Answer, Consistency, Error, Inspect, LimitSetting, Query, Reason, Reply, ShardAnswer,
+    TransactionStep, Watch,
 };
 use raftcache_service::{Multi, Operation, Response};
 
@@ -171,6 +172,14 @@ impl Exec {
             Some(Ok(Response::Multi(results))) => results,
             Some(Ok(Response::Shard(ShardAnswer::Written(Reply::Aborted { .. })))) => {
                 return RespValue::NullArray;
+            }
+            Some(Err(error @ Error { reason: Reason::TooLarge { .. }, .. }))
+                if error.exceeded_limit(&session.limits) == Some(LimitSetting::Value) =>
+            {
+                let (max, setting) = (session.limits.value_max, session.limits.value_setting());
+                return RespValue::error(format!(
+                    "ERR value: would exceed {max} bytes ({setting})"
+                ));
             }
             Some(other) => return unexpected_reply(other),
         };

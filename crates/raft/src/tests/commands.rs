@@ -31,7 +31,7 @@ fn increment(key: &'static str, delta: i64) -> Command {
 
 fn transaction(steps: Vec<Command>) -> Command {
     let steps = steps.into_iter().map(TransactionStep::Write).collect();
-    Command::Transaction(Transaction { watches: Vec::new(), steps })
+    Command::Transaction(Transaction::new(Vec::new(), steps))
 }
 
 async fn ask(group: &ShardGroup, query: Query) -> Answer {

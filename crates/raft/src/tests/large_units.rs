@@ -35,7 +35,7 @@ fn many_steps() -> Vec<Write> {
     let step = |n: usize| TransactionStep::Write(set(&n.to_string(), "v", Expiry::Never).command);
     // More than the queue holds.
     let steps = (0..17_000).map(step).collect();
-    vec![Command::Transaction(Transaction { watches: Vec::new(), steps }).into()]
+    vec![Command::Transaction(Transaction::new(Vec::new(), steps)).into()]
 }
 
 fn assembled(group: &ShardGroup) -> usize {

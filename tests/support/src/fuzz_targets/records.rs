@@ -85,7 +85,7 @@ fn commands() -> Vec<Command> {
             value: value("over"),
             new_ttl_ms: None,
         }),
-        Command::Transaction(Transaction { watches, steps }),
+        Command::Transaction(Transaction::new(watches, steps)),
         Command::Copy(copy()),
         Command::Rename(copy()),
         Command::Lock(Lock { key: key(), owner: key(), ttl_ms: 300, locks_max: 9 }),

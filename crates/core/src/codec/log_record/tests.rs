@@ -142,7 +142,7 @@ fn any_transaction() -> impl Strategy<Value = Command> {
         query.prop_map(TransactionStep::Read)
     ];
     (proptest::collection::vec(watch, 0..4), proptest::collection::vec(step, 0..6))
-        .prop_map(|(watches, steps)| Command::Transaction(Transaction { watches, steps }))
+        .prop_map(|(watches, steps)| Command::Transaction(Transaction::new(watches, steps)))
 }
 
 fn any_write() -> impl Strategy<Value = Write> {
@@ -270,9 +270,9 @@ fn golden_bytes_of_later_commands() {
     let expire = |expiry, condition| Expire { key: key.clone(), expiry, condition };
     let increment =
         |delta| Command::Increment(Increment { key: key.clone(), delta, new_ttl_ms: None });
-    let transaction = Transaction {
-        watches: vec![Watch::of(key.clone(), None), Watch::of(key.clone(), Some(Version(300)))],
-        steps: vec![
+    let transaction = Transaction::new(
+        vec![Watch::of(key.clone(), None), Watch::of(key.clone(), Some(Version(300)))],
+        vec![
             TransactionStep::Write(increment(1)),
             TransactionStep::Read(Query::Get(Get { key: key.clone() })),
             TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() })),
@@ -282,7 +282,7 @@ fn golden_bytes_of_later_commands() {
                 end: -1,
             })),
         ],
-    };
+    );
     let copy = |condition| CopyKey { key: key.clone(), to: Bytes::from_static(b"t"), condition };
     let increment_float =
         IncrementFloat { key: key.clone(), delta: Bytes::from_static(b".5"), new_ttl_ms: None };
@@ -391,7 +391,7 @@ fn golden_bytes_of_watches() {
         watch(Condition::IfPresent),
         watch(Condition::IfValue(Bytes::from_static(b"v"))),
     ];
-    let transaction = Command::Transaction(Transaction { watches, steps: Vec::new() });
+    let transaction = Command::Transaction(Transaction::new(watches, Vec::new()));
     check_golden(&[(transaction, "0d04016b02ac02016b0300016b0302016b0304017600")]);
     // What has a tag of its own has no second encoding.
     for again in [&[3, 1][..], &[3, 3, 9]] {
@@ -482,10 +482,10 @@ fn lengths_over_their_bounds_are_refused_at_both_ends() {
             delta: vec![b'1'; FLOAT_BYTES_MAX + 1].into(),
             new_ttl_ms: None,
         }),
-        Command::Transaction(Transaction {
-            watches: Vec::new(),
-            steps: vec![TransactionStep::Write(Command::Transaction(Transaction::default()))],
-        }),
+        Command::Transaction(Transaction::new(
+            Vec::new(),
+            vec![TransactionStep::Write(Command::Transaction(Transaction::default()))],
+        )),
     ] {
         let name = command.name();
         let encoded = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| encode(command)));
@@ -514,7 +514,7 @@ fn lengths_over_their_bounds_are_refused_at_both_ends() {
 #[test]
 fn steps_count_towards_the_bound_of_a_batch() {
     let steps = vec![TransactionStep::Write(put(1, 1)); BATCH_WRITES_MAX / 2];
-    let transaction = Command::Transaction(Transaction { watches: Vec::new(), steps });
+    let transaction = Command::Transaction(Transaction::new(Vec::new(), steps));
     let write = Write { request_id: None, command: transaction };
     let two = encode_writes(&[write.clone(), write]);
     assert_eq!(decode_writes(two.clone()).map(|writes| positions(&writes)), Ok(BATCH_WRITES_MAX));

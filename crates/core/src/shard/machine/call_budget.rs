@@ -29,6 +29,8 @@ pub(super) struct CallBudget {
     pub(super) long_limits: Option<RequestLimits>,
     /// Set in the overlay of scripts, which has other limits than its shard.
     pub(super) shard_collection_bytes_max: Option<u64>,
+    /// Set during `Machine::atomic_step`.
+    pub(super) refuses_long_strings: bool,
     /// Counts the calls that were read outside the log, so that `SRANDMEMBER` varies in an idle shard. Apply never reads it.
     pub(super) reads: AtomicU64,
 }

@@ -229,9 +229,18 @@ impl Db for CallScope<'_, &mut Machine> {
     }
 
     fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue> {
-        let fits = length <= self.call.value_bytes_max as u64
-            && self.machine.too_large(key, length as usize).is_none();
-        if fits { Ok(()) } else { Err(RespValue::error(TOO_LONG)) }
+        let bytes_max = self.call.value_bytes_max as u64;
+        let refusal = match length > bytes_max {
+            true => Some(Refusal::TooLarge { bytes: length, bytes_max }),
+            false => self.machine.too_large(key, length as usize),
+        };
+        match refusal {
+            None => Ok(()),
+            Some(refusal) if self.machine.budget.refuses_long_strings => {
+                Err(self.meter.refuse(refusal))
+            }
+            Some(_) => Err(RespValue::error(TOO_LONG)),
+        }
     }
 
     fn set_string(&mut self, key: &[u8], value: &[u8], ttl: Ttl) -> Result<(), RespValue> {

@@ -320,7 +320,7 @@ impl<'a, S: ScriptShell> ScriptRun<'a, S> {
         &mut self,
         Multi { steps, watches, .. }: Multi,
     ) -> Result<Result<Response, Error>, Refusal> {
-        let transaction = Transaction { watches, steps };
+        let transaction = Transaction::new(watches, steps);
         transaction.keys().try_for_each(|key| self.load(key))?;
         let _pins =
             self.overlay.pin_values(self.shell, |pins| pins.add_watches(&transaction.watches))?;

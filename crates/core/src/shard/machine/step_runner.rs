@@ -15,7 +15,7 @@ pub(super) enum AtLimit {
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
     Pause,
     /// As `Refuse` for so many first steps. A later one fails alone. For a transaction without calls: all steps, in a
-    /// long entry those up to its last write, and none at levels 1 and 2.
+    /// long entry those up to its last write, and none at levels 1 and 2 or for a long `TransactionMode::Batch`.
     RefuseFirst(usize),
 }
 
@@ -75,6 +75,19 @@ impl Machine {
             }
             _ => whole,
         }
+    }
+
+    /// As `step`. From level 3 on, a call that would make a string too long is refused, instead of replying with an error.
+    pub(super) fn atomic_step(
+        &mut self,
+        step: &TransactionStep,
+        version: u64,
+        bytes: &mut usize,
+    ) -> Reply {
+        self.budget.refuses_long_strings = self.level >= Level::THREE;
+        let reply = self.step(step, version, bytes);
+        self.budget.refuses_long_strings = false;
+        reply
     }
 
     /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.

@@ -183,7 +183,7 @@ fn watches_ask_for_any_condition_and_of_locks_only_for_versions() {
     let mut asked = |key: &'static str, condition| {
         index += 1;
         let watches = vec![Watch::new(key.into(), condition)];
-        let transaction = Transaction { watches, steps: Vec::new() };
+        let transaction = Transaction::new(watches, Vec::new());
         let reply = apply(&mut machine, &at(0, vec![write(Command::Transaction(transaction))]));
         reply.into_iter().next().expect("one write")
     };
@@ -472,7 +472,7 @@ fn a_value_that_is_too_large_refuses_its_transaction() {
     let large = "v".repeat(2_048);
     let steps =
         [put("a", "1"), put("b", &large)].map(|write| TransactionStep::Write(write.command));
-    let command = Command::Transaction(Transaction { watches: Vec::new(), steps: steps.into() });
+    let command = Command::Transaction(Transaction::new(Vec::new(), steps.into()));
     let replies = apply(&mut machine, &at(0, vec![Write { request_id: None, command }]));
     assert!(matches!(replies[..], [Reply::Refused(Refusal::TooLarge { .. })]), "{replies:?}");
     assert_eq!(value_of(&machine, "a"), None);

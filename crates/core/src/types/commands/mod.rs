@@ -50,7 +50,7 @@ pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
-pub use transaction::{Transaction, TransactionStep, Watch, level_of};
+pub use transaction::{Transaction, TransactionMode, TransactionStep, Watch, level_of};
 
 use self::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};

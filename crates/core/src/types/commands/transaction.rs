@@ -8,7 +8,7 @@ use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
 use super::large_shape::STEPS_CEILING;
 use super::scripts::RESULT_TAG;
-use super::{Call, Command, Query};
+use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;
 use crate::types::database::client_key;
 use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
@@ -27,7 +27,25 @@ pub struct Transaction {
     pub watches: Vec<Watch>,
     /// Invariant: at most `RequestLimits::steps`, and each has a key (`TransactionStep::key`).
     pub steps: Vec<TransactionStep>,
+    /// Invariant: only an `Atomic` one has watches.
+    pub mode: TransactionMode,
 }
+
+/// What the client asked for. It decides whether a step that exceeds a limit fails alone. Levels 1 and 2 log only `Atomic`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum TransactionMode {
+    /// From level 3 on, an edit that would make a value too large refuses all steps.
+    #[default]
+    Atomic,
+    /// Independent commands. Such an edit fails alone. If their replies are too large, the node splits them.
+    Pipeline,
+    /// Independent commands under a caller's request id, which cannot be split. A reply that is too large fails alone too.
+    Batch,
+}
+
+/// These modes are encoded in place of the number of watches.
+const PIPELINE_MARK: usize = STEPS_CEILING + 1;
+const BATCH_MARK: usize = STEPS_CEILING + 2;
 
 /// A precondition of a transaction on one key.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +76,11 @@ pub fn level_of(watches: &[Watch], steps: &[TransactionStep]) -> Level {
 }
 
 impl Transaction {
+    /// An atomic one.
+    pub fn new(watches: Vec<Watch>, steps: Vec<TransactionStep>) -> Self {
+        Transaction { watches, steps, mode: TransactionMode::Atomic }
+    }
+
     /// The keys of its watches and steps.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let watched = self.watches.iter().map(|watch| &watch.key);
@@ -210,6 +233,17 @@ impl TransactionStep {
         matches!(self, TransactionStep::Write(command) if command.may_increase_size())
     }
 
+    /// Whether the size of the value that the step stores depends on stored data.
+    pub fn is_edit(&self) -> bool {
+        match self.write() {
+            Some(
+                Command::Append(_) | Command::SetRange(_) | Command::Copy(_) | Command::Rename(_),
+            ) => true,
+            Some(Command::Call(call)) => call.effect == CallEffect::Strings,
+            _ => false,
+        }
+    }
+
     /// The key whose value is returned, if any.
     pub fn returned_key(&self) -> Option<&Bytes> {
         match self {
@@ -269,18 +303,29 @@ impl CommandBody for Transaction {
     }
 
     fn encode(&self, out: &mut BytesMut) {
-        let Transaction { watches, steps } = self;
+        let Transaction { watches, steps, mode } = self;
         let bounded = watches.len().max(steps.len()) <= STEPS_CEILING;
         assert!(bounded, "operations of a transaction are bounded");
-        put_varint(out, watches.len() as u64);
+        assert!(*mode == TransactionMode::Atomic || watches.is_empty(), "watches are atomic");
+        let head = match mode {
+            TransactionMode::Atomic => watches.len(),
+            TransactionMode::Pipeline => PIPELINE_MARK,
+            TransactionMode::Batch => BATCH_MARK,
+        };
+        put_varint(out, head as u64);
         watches.iter().for_each(|watch| watch.encode(out));
         put_varint(out, steps.len() as u64);
         steps.iter().for_each(|step| step.encode(out));
     }
 
     fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let mut transaction = Transaction::default();
-        for _ in 0..get_count(input, "watches", STEPS_CEILING)? {
+        let (mode, watches) = match get_count(input, "watches", BATCH_MARK)? {
+            PIPELINE_MARK => (TransactionMode::Pipeline, 0),
+            BATCH_MARK => (TransactionMode::Batch, 0),
+            watches => (TransactionMode::Atomic, watches),
+        };
+        let mut transaction = Transaction { mode, ..Transaction::default() };
+        for _ in 0..watches {
             transaction.watches.push(Watch::decode(input)?);
         }
         let count = get_count(input, "steps", STEPS_CEILING)?;

@@ -101,7 +101,7 @@ async fn updates_hold_whole_transactions_and_survive_cancelled_calls() {
     let mut watch = live(&pair, "{b}", Detail::Values).await;
     let step = |key| TransactionStep::Write(set(key, &"v".repeat(40 << 10), Expiry::Never).command);
     let steps = ["{b}1", "{b}2", "{b}3"].map(step).into();
-    let write = Write::from(Command::Transaction(Transaction { watches: Vec::new(), steps }));
+    let write = Write::from(Command::Transaction(Transaction::new(Vec::new(), steps)));
     pair.groups[0].write(vec![write; 3], soon()).await.unwrap();
     let (mut sizes, deadline) = (Vec::new(), soon());
     while sizes.len() < 3 && now() < deadline {

@@ -217,7 +217,7 @@ mod tests {
             TransactionStep::Write(put("k", "w")),
             TransactionStep::Write(rename("x", Condition::Always)),
         ];
-        let among = Command::Transaction(Transaction { watches: Vec::new(), steps });
+        let among = Command::Transaction(Transaction::new(Vec::new(), steps));
         let among = run(&mut machine, among);
         assert!(matches!(among, Reply::Refused(Refusal::NotOwner { .. })), "{among:?}");
         assert_eq!(get(&machine, "k"), before);

@@ -4,6 +4,7 @@ use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
 use crate::shard::machine::trial::Fit;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
+use crate::types::commands::TransactionMode;
 use crate::types::{
     CallOrigin, Command, Condition, Level, Refusal, Reply, Transaction, TransactionStep, Version,
 };
@@ -38,19 +39,25 @@ impl Machine {
             true => AtLimit::Refuse,
             false if self.level < Level::THREE => AtLimit::RefuseFirst(0),
             false if self.may_go_long() => AtLimit::RefuseFirst(steps.len()),
+            false if transaction.mode == TransactionMode::Batch => AtLimit::RefuseFirst(0),
             false => {
                 let last_write = steps.iter().rposition(|step| step.write().is_some());
                 AtLimit::RefuseFirst(last_write.map_or(0, |at| at + 1))
             }
         };
-        let run = |machine: &mut Machine| machine.apply_steps(steps, version, at_limit);
+        let is_atomic = at_limit != AtLimit::Pause;
+        let checks_edits = is_atomic
+            && transaction.mode == TransactionMode::Atomic
+            && self.level >= Level::THREE
+            && steps.iter().any(TransactionStep::is_edit);
+        let run =
+            |machine: &mut Machine| machine.apply_steps(steps, version, at_limit, checks_edits);
         let needs_trial = match at_limit {
-            _ if fit == Fit::Uncertain => true,
+            _ if fit == Fit::Uncertain || (checks_edits && steps.len() > 1) => true,
             AtLimit::Refuse => steps.len() > 1 && !self.is_far_from_limits(steps),
             AtLimit::RefuseFirst(count) => !self.replies_surely_fit(&steps[..count]),
             AtLimit::Pause => false,
         };
-        let is_atomic = at_limit != AtLimit::Pause;
         let mut trial_work = 0;
         if needs_trial {
             match self
@@ -83,6 +90,7 @@ impl Machine {
         steps: &[TransactionStep],
         first_version: u64,
         at_limit: AtLimit,
+        checks_edits: bool,
     ) -> StepsRun {
         self.budget.request_work = 0;
         let mut next_version = first_version;
@@ -103,6 +111,12 @@ impl Machine {
                     && self.budget.is_entry_full() =>
                 {
                     Err(Refusal::EntryFull)
+                }
+                _ if checks_edits && step.is_edit() => {
+                    match self.atomic_step(step, version, reply_bytes) {
+                        Reply::Refused(refusal @ Refusal::TooLarge { .. }) => Err(refusal),
+                        reply => Ok(reply),
+                    }
                 }
                 _ => Ok(self.step(step, version, reply_bytes)),
             }
@@ -172,7 +186,7 @@ mod tests {
     }
 
     fn transaction(watches: Vec<Watch>, steps: Vec<TransactionStep>) -> Command {
-        Command::Transaction(Transaction { watches, steps })
+        Command::Transaction(Transaction::new(watches, steps))
     }
 
     fn value(reply: &Reply) -> Option<String> {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
-use crate::redis::TOO_LONG;
+use crate::redis::{TOO_LONG, is_too_long_for_redis};
 use crate::shard::machine::step_runner::AtLimit;
 use crate::shard::machine::{Machine, ScriptShell};
 use crate::types::commands::fields::GivenLimits;
@@ -22,17 +22,6 @@ pub(super) fn within_shard(mut settings: ScriptSettings, overlay: &Machine) -> S
     settings
 }
 
-/// Whether Redis gives the same error, so that a script may expect it. A bit offset past its limit has another error.
-fn is_too_long_for_redis(args: &[Bytes]) -> bool {
-    const REDIS_STRING_BYTES_MAX: u64 = 512 << 20;
-    let [name, _, offset, value] = args else { return false };
-    let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<u64>().ok());
-    name.eq_ignore_ascii_case(b"setrange")
-        && offset.is_some_and(|offset| {
-            offset.saturating_add(value.len() as u64) > REDIS_STRING_BYTES_MAX
-        })
-}
-
 impl Machine {
     /// As `step`, on the overlay of scripts.
     ///
@@ -45,12 +34,17 @@ impl Machine {
         reply_bytes: &mut usize,
     ) -> Result<Reply, Refusal> {
         let limits = self.budget_limits();
-        match self.step(step, version, reply_bytes) {
+        match self.atomic_step(step, version, reply_bytes) {
             Reply::Refused(refusal) if AtLimit::Refuse.stops_at(0, step, &refusal) => {
                 Err(match refusal {
                     Refusal::TooMuchWork { .. } => stopped(StopCause::Work, limits.work_bytes),
                     Refusal::ReplyTooLarge { .. } => {
                         stopped(StopCause::ReplySize, limits.reply_bytes)
+                    }
+                    Refusal::TooLarge { bytes_max, .. }
+                        if step.is_edit() && self.level >= Level::THREE =>
+                    {
+                        stopped(StopCause::ValueSize, bytes_max as usize)
                     }
                     other => other,
                 })

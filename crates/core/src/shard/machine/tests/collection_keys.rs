@@ -138,7 +138,7 @@ fn a_watch_sees_changes_only() {
         {
             let watches =
                 vec![Watch::of("k".into(), Some(Version(machine.entry(b"k").unwrap().version)))];
-            let watch = write(Command::Transaction(Transaction { watches, steps: Vec::new() }));
+            let watch = write(Command::Transaction(Transaction::new(watches, Vec::new())));
             let replies = apply(&mut machine, &at(0, vec![command(line), watch]));
             assert_eq!(matches!(replies[1], Reply::Aborted { .. }), aborts, "{line}");
         }

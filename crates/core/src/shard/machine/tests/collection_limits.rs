@@ -28,8 +28,7 @@ pub(super) fn command(line: &str) -> Write {
 pub(super) fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin) -> Reply {
     let mut steps: Vec<_> = lines.iter().map(|line| step(line)).collect();
     steps.iter_mut().filter_map(TransactionStep::call_mut).for_each(|call| call.origin = origin);
-    let batch =
-        at(0, vec![write(Command::Transaction(Transaction { watches: Vec::new(), steps }))]);
+    let batch = at(0, vec![write(Command::Transaction(Transaction::new(Vec::new(), steps)))]);
     apply(machine, &decode_batch(encode_batch(&batch)).unwrap()).remove(0)
 }
 

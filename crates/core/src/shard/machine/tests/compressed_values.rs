@@ -35,7 +35,7 @@ fn compressed_fill(value_bytes: usize, compression: Codec) -> Command {
 }
 
 fn transaction(steps: impl IntoIterator<Item = TransactionStep>) -> Command {
-    Command::Transaction(Transaction { watches: Vec::new(), steps: steps.into_iter().collect() })
+    Command::Transaction(Transaction::new(Vec::new(), steps.into_iter().collect()))
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_comparison_with_another_length_does_not_read_the_value() {
     let condition = Condition::IfNotValue("x".into());
     let watches = vec![Watch { key: "k".into(), condition, since: None }];
     let steps = vec![TransactionStep::Write(put("other", "v"))];
-    run(&mut machine, Command::Transaction(Transaction { watches, steps }));
+    run(&mut machine, Command::Transaction(Transaction::new(watches, steps)));
     assert!(get(&machine, "other").is_some());
     assert_eq!(usage.backstop_loads(), 0);
 }

@@ -50,7 +50,7 @@ fn state_of(effect: &KeyEffect) -> (usize, KeyState) {
 
 fn transaction(numbers: [usize; 2]) -> Write {
     let steps = numbers.map(|number| TransactionStep::Write(put(&key(number), "both").command));
-    write(Command::Transaction(Transaction { watches: Vec::new(), steps: steps.into() }))
+    write(Command::Transaction(Transaction::new(Vec::new(), steps.into())))
 }
 
 impl WatchRun {

@@ -111,7 +111,7 @@ fn a_transaction_over_many_slots_is_remembered_in_little_memory() {
     let machine = &mut Machine::new(MachineConfig { level: Level::THREE, ..config(256 << 20) });
     let watches = Vec::from_iter((0..20_000).map(|n| Watch::of(n.to_string().into(), None)));
     let steps = vec![TransactionStep::Write(request(0, "set a v").command)];
-    let command = Command::Transaction(Transaction { watches, steps });
+    let command = Command::Transaction(Transaction::new(watches, steps));
     let write = Write { request_id: Some(id(1).into()), command };
     let first = send(machine, write.clone());
     assert!(matches!(first, Reply::Transaction(_)) && machine.retries.bytes() < 4096);

@@ -27,8 +27,7 @@ fn a_command_of_level_2_is_applied_only_after_the_group_is_raised() {
     let retried =
         Write { request_id: Some(RequestId { session: 1, sequence: 1 }.into()), ..swap("a", "b") };
     let steps = [put("other", "x"), swap("a", "b")].map(|of| TransactionStep::Write(of.command));
-    let transaction =
-        write(Command::Transaction(Transaction { watches: Vec::new(), steps: steps.into() }));
+    let transaction = write(Command::Transaction(Transaction::new(Vec::new(), steps.into())));
     let replies = apply(&mut machine, &at(0, vec![put("k", "a"), retried.clone(), transaction]));
     let refused = Reply::Refused(Refusal::LevelTooLow { needed: Level::TWO, level: Level::ONE });
     assert_eq!(replies[1..], [refused.clone(), refused]);

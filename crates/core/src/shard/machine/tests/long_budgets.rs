@@ -18,7 +18,7 @@ fn shard() -> Machine {
 
 fn transaction(lines: &[&str]) -> Write {
     let steps = lines.iter().map(|line| step(line)).collect();
-    write(Command::Transaction(Transaction { watches: Vec::new(), steps }))
+    write(Command::Transaction(Transaction::new(Vec::new(), steps)))
 }
 
 fn run(machine: &mut Machine, write: &Write) -> Reply {

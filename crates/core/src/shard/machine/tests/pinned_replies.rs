@@ -35,7 +35,7 @@ pub(super) fn request(sequence: u64, text: &str) -> Write {
         Some(("script", text)) => return script(sequence, text),
         Some((_, text)) => {
             let steps = text.split("; ").map(stamped).collect();
-            Command::Transaction(Transaction { watches: Vec::new(), steps })
+            Command::Transaction(Transaction::new(Vec::new(), steps))
         }
         None => stamped(text).write().unwrap().clone(),
     };

@@ -156,7 +156,7 @@ fn a_transaction_is_refused_as_a_whole_and_its_retry_runs() {
     redis(&mut machine, "set a 1; set b 1");
     let steps = [put("c", "1"), put("d", "1"), delete("a", Condition::Always)];
     let steps = steps.map(|step| TransactionStep::Write(step.command)).to_vec();
-    let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
+    let command = Command::Transaction(Transaction::new(Vec::new(), steps));
     let request = Write { request_id: Some(RequestId { session: 1, sequence: 1 }.into()), command };
     assert_eq!((one(&mut machine, request.clone()), held(&machine).as_str()), (OOM, "a b"));
     redis(&mut machine, "del b");

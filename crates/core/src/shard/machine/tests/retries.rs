@@ -276,7 +276,7 @@ proptest! {
 
 fn watching(since: u64) -> Write {
     let watches = vec![Watch::absent_since("k".into(), Version(since))];
-    write(Command::Transaction(Transaction { watches, steps: Vec::new() }))
+    write(Command::Transaction(Transaction::new(watches, Vec::new())))
 }
 
 /// A key that was absent, came and went is not as it was, however it went.
@@ -295,7 +295,7 @@ fn an_absent_key_that_came_and_went_is_noticed() {
     assert_eq!(ask(&mut machine), aborted(Some(Version(6))));
     apply(&mut machine, &at(0, vec![delete("k", Condition::Always)]));
     assert_eq!(ask(&mut machine), aborted(None));
-    let plain = Transaction { watches: vec![Watch::of("k".into(), None)], steps: Vec::new() };
+    let plain = Transaction::new(vec![Watch::of("k".into(), None)], Vec::new());
     let replies = apply(&mut machine, &at(0, vec![write(Command::Transaction(plain))]));
     assert_eq!(replies[0], done, "it is absent now");
 }

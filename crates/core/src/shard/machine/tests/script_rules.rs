@@ -317,7 +317,7 @@ fn a_transaction_with_a_script_runs_as_a_whole() {
     let transaction = |watch: Watch, text: &str| -> Write {
         let steps =
             [put("a", "5"), command(text, &Limits::default())].map(TransactionStep::Write).into();
-        Command::Transaction(Transaction { watches: vec![watch], steps }).into()
+        Command::Transaction(Transaction::new(vec![watch], steps)).into()
     };
     let mut machine = shard();
     run(&mut machine, put("w", "1"));

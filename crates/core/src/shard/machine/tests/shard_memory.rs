@@ -79,7 +79,7 @@ fn lock_step(key: &str) -> TransactionStep {
 }
 
 fn run_steps(machine: &mut Machine, steps: Vec<TransactionStep>) -> Reply {
-    one(machine, write(Command::Transaction(Transaction { watches: Vec::new(), steps })))
+    one(machine, write(Command::Transaction(Transaction::new(Vec::new(), steps))))
 }
 
 /// A trial that granted the lock would not count the value.

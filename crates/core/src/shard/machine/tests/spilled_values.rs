@@ -179,7 +179,7 @@ pub(super) fn step_of(line: &str) -> TransactionStep {
 fn write_of(line: &str) -> Write {
     write(match step_of(line) {
         TransactionStep::Write(command) => command,
-        read => Command::Transaction(Transaction { watches: Vec::new(), steps: vec![read] }),
+        read => Command::Transaction(Transaction::new(Vec::new(), vec![read])),
     })
 }
 

@@ -5,8 +5,9 @@ use super::collection_limits::step;
 use super::policies::change;
 use super::script_rules::{eval, script};
 use super::*;
+use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::types::RespValue::Integer;
-use crate::types::commands::StopCause;
+use crate::types::commands::{StopCause, TransactionMode};
 use crate::types::{CallOrigin, EvictionPolicy, RequestLimits};
 
 const READ_THEN_DELETE: [&str; 4] = ["get a", "get b", "get x", "del x"];
@@ -99,7 +100,7 @@ fn a_transaction_with_a_script_stops_at_a_refused_get() {
     let mut machine = with_large_values(Level::TWO, EvictionPolicy::default());
     let mut steps = vec![TransactionStep::Write(script(1, "RENAME c x").command)];
     steps.extend(READ_THEN_DELETE.map(step));
-    let transaction = Command::Transaction(Transaction { watches: Vec::new(), steps });
+    let transaction = Command::Transaction(Transaction::new(Vec::new(), steps));
     assert!(matches!(
         eval(&mut machine, vec![write(transaction)])[..],
         [Reply::Refused(Refusal::ScriptStopped { cause: StopCause::ReplySize, .. })]
@@ -119,4 +120,49 @@ fn one_trial_decides_on_memory_and_replies() {
     let once = work_of_refused(Level::THREE);
     assert!(once > 0);
     assert_eq!(work_of_refused(Level::TWO), 2 * once);
+}
+
+/// As `together`, through the log's encoding.
+fn in_mode(machine: &mut Machine, lines: &[&str], mode: TransactionMode) -> Reply {
+    let steps = lines.iter().map(|line| step(line)).collect();
+    let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
+    let batch = decode_batch(encode_batch(&at(0, vec![write(command)]))).unwrap();
+    let limits = RequestLimits { work_bytes: 1 << 30, ..RequestLimits::SMALL };
+    machine.with_limits(limits, |machine| apply(machine, &batch).remove(0))
+}
+
+#[test]
+fn a_batch_continues_behind_a_refused_read() {
+    let mut machine = with_large_values(Level::THREE, EvictionPolicy::default());
+    let lines = ["get a", "get b", "get c", "set w v"];
+    assert!(is_too_large(&in_mode(&mut machine, &lines, TransactionMode::Pipeline)));
+    let Reply::Transaction(replies) = in_mode(&mut machine, &lines, TransactionMode::Batch) else {
+        panic!("refused as a whole")
+    };
+    assert_eq!(Vec::from_iter(replies.iter().map(is_too_large)), [false, false, true, false]);
+    assert_eq!(redis(&mut machine, "exists w"), Integer(1));
+}
+
+#[test]
+fn an_edit_past_the_value_limit_refuses_only_an_atomic_transaction_of_level_3() {
+    let long = "x".repeat(200);
+    let (append, copy) = (format!("append k {long}"), format!("copy k {long}"));
+    for (level, mode, is_refused) in [
+        (Level::THREE, TransactionMode::Atomic, true),
+        (Level::THREE, TransactionMode::Pipeline, false),
+        (Level::THREE, TransactionMode::Batch, false),
+        (Level::TWO, TransactionMode::Atomic, false),
+    ] {
+        for edit in [append.as_str(), copy.as_str(), "setrange k 999999 v", "setbit k 7999999 1"] {
+            let mut machine = Machine { level, ..level_two(1 << 20) };
+            let fill = format!("setrange k {} v", machine.storable_bytes() - 100);
+            assert!(matches!(redis(&mut machine, &fill), Integer(_)));
+            let reply = in_mode(&mut machine, &["set a v", edit, "set b v"], mode);
+            assert_eq!(
+                (matches!(reply, Reply::Refused(Refusal::TooLarge { .. })), machine.keys()),
+                (is_refused, if is_refused { 1 } else { 3 }),
+                "{level} {mode:?} {edit:.10}: {reply:?}"
+            );
+        }
+    }
 }

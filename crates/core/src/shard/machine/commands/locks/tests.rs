@@ -102,7 +102,7 @@ fn a_write_under_an_outdated_token_is_aborted() {
     let fenced = |token, value| {
         let watches = vec![Watch::of("k".into(), Some(token))];
         let steps = vec![TransactionStep::Write(put("data", value))];
-        Command::Transaction(Transaction { watches, steps })
+        Command::Transaction(Transaction::new(watches, steps))
     };
     assert!(matches!(run(&mut machine, fenced(first, "1")), Reply::Transaction(_)));
     run(&mut machine, renew("a", first, 200));

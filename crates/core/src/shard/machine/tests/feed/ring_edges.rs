@@ -6,7 +6,7 @@ use crate::types::{Flush, FlushTarget};
 
 fn transaction(writes: impl IntoIterator<Item = Write>) -> Write {
     let steps = writes.into_iter().map(|write| TransactionStep::Write(write.command)).collect();
-    write(Command::Transaction(Transaction { watches: Vec::new(), steps }))
+    write(Command::Transaction(Transaction::new(Vec::new(), steps)))
 }
 
 #[test]

@@ -182,7 +182,7 @@ pub(crate) fn transaction() -> impl Strategy<Value = Command> {
     ];
     let step = prop_oneof![3 => keyed().prop_map(TransactionStep::Write), 1 => query().prop_map(TransactionStep::Read)];
     (proptest::collection::vec(watch, 0..2), proptest::collection::vec(step, 0..6))
-        .prop_map(|(watches, steps)| Command::Transaction(Transaction { watches, steps }))
+        .prop_map(|(watches, steps)| Command::Transaction(Transaction::new(watches, steps)))
 }
 
 pub(crate) fn any_write() -> impl Strategy<Value = Write> {

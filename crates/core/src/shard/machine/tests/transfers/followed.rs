@@ -275,7 +275,7 @@ fn a_large_transaction_appears_at_once_and_a_stale_feeder_repeats_nothing() {
     let mut source = SourceShard::with_keys(0);
     let mut follower = source.synced();
     let steps = ["a", "b"].map(|key| TransactionStep::Write(put(key, &key.repeat(400_000)))).into();
-    run(&mut source.machine, Command::Transaction(Transaction { watches: Vec::new(), steps }));
+    run(&mut source.machine, Command::Transaction(Transaction::new(Vec::new(), steps)));
     let parts = source.steps(&follower).remove(0);
     assert_eq!(feed(&mut follower, &parts[1..]), Err(UpdateError::Outdated));
     for part in parts.chunks(1) {

@@ -72,8 +72,7 @@ fn no_read_sees_an_incomplete_slot_also_after_a_move() {
     assert!(matches!(target.read(&get, 0), Ok(Answer::NotOwner(_))));
     let steps = vec![TransactionStep::Read(get)];
     let mut replies = eval(&mut target, vec![script(1, "GET {t}1")]);
-    replies
-        .push(run(&mut target, Command::Transaction(Transaction { watches: Vec::new(), steps })));
+    replies.push(run(&mut target, Command::Transaction(Transaction::new(Vec::new(), steps))));
     assert!(
         replies.iter().all(|reply| matches!(reply, Reply::Refused(Refusal::NotOwner { .. }))),
         "{replies:?}"
