@@ -6,11 +6,12 @@ use std::mem::discriminant;
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::TransactionMode;
 use raftcache_core::types::limits::{FIELD_WORK, TRANSACTION_OPERATIONS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
-    ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
+    CallOrigin, Command, Consistency, Error, Level, Query, Reason, Refusal, Reply, ShardAnswer,
+    ShardId, ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
 };
 
 use crate::api::{Multi, Response, ShardSpan};
@@ -87,7 +88,7 @@ impl<G: LocalGroup> Shards<G> {
             return Ok(Response::Multi(Vec::new()));
         };
         let count = steps.len();
-        let command = Command::Transaction(Transaction { watches, steps });
+        let command = Command::Transaction(Transaction::new(watches, steps));
         let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
         match self.run_spanning(&unit).await.inspect_err(|error| self.count_work(error))? {
             ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
@@ -313,7 +314,12 @@ impl<G: LocalGroup> Shards<G> {
         // INV-6: after a migration, a caller's retry is split by shard, so this attempt must be too.
         let span = if spans || may_stop { caller.span } else { ShardSpan::Never };
         let caller = Caller { span, ..caller };
-        let command = Command::Transaction(Transaction { watches: Vec::new(), steps });
+        let mode = match may_stop {
+            _ if self.router.table().level < Level::THREE => TransactionMode::Atomic,
+            true => TransactionMode::Pipeline,
+            false => TransactionMode::Batch,
+        };
+        let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
         let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
         let answer =
             if spans { Box::pin(self.run_spanning(&unit)).await } else { self.run(&unit).await };

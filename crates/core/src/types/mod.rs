@@ -14,6 +14,7 @@ pub mod idempotency;
 pub mod ids;
 pub mod key_type;
 pub mod level;
+mod limit_setting;
 pub mod limits;
 pub mod operation;
 pub mod packed_resp;
@@ -52,6 +53,7 @@ pub use ids::{
 };
 pub use key_type::{CollectionMeta, KeyType};
 pub use level::Level;
+pub use limit_setting::LimitSetting;
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
 };

@@ -60,9 +60,9 @@ impl Machine {
         origin: Origin,
         reserved: usize,
     ) -> Result<(), Refusal> {
-        let fits =
-            self.retries.held_large_bytes(origin) + reserved <= self.large_replies_bytes_max();
-        if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
+        let bytes_max = self.large_replies_bytes_max() as u64;
+        let fits = (self.retries.held_large_bytes(origin) + reserved) as u64 <= bytes_max;
+        if fits { Ok(()) } else { Err(Refusal::LargeRepliesFull { bytes_max }) }
     }
 
     #[cold]

@@ -10,7 +10,6 @@ use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLY_HOLD_MS, SNAPSHOT_CHUNK_BYTES};
 use crate::types::*;
 
-const FULL: Reply = Reply::Refused(Refusal::PopRepliesFull);
 const FORGOTTEN: Reply = Reply::Refused(Refusal::SessionExpired);
 const READS: &str = "multi: incr {a}n; lrange a 0 -1";
 
@@ -68,7 +67,8 @@ fn further_large_replies_wait_until_one_is_acknowledged_or_overdue() {
     let first = [1, 2, 3].map(|sequence| large(machine, request(sequence, READS)));
     let before = machine.content_digest;
     for text in [READS, "lpop a 7", "script: lpop a 7"] {
-        assert!(send(machine, request(4, text)) == FULL, "{text}");
+        let reply = send(machine, request(4, text));
+        assert!(matches!(reply, Reply::Refused(Refusal::LargeRepliesFull { .. })), "{text}");
     }
     assert_eq!(machine.content_digest, before);
     assert!(matches!(
@@ -111,7 +111,7 @@ fn a_transaction_over_many_slots_is_remembered_in_little_memory() {
     let machine = &mut Machine::new(MachineConfig { level: Level::THREE, ..config(256 << 20) });
     let watches = Vec::from_iter((0..20_000).map(|n| Watch::of(n.to_string().into(), None)));
     let steps = vec![TransactionStep::Write(request(0, "set a v").command)];
-    let command = Command::Transaction(Transaction { watches, steps });
+    let command = Command::Transaction(Transaction::new(watches, steps));
     let write = Write { request_id: Some(id(1).into()), command };
     let first = send(machine, write.clone());
     assert!(matches!(first, Reply::Transaction(_)) && machine.retries.bytes() < 4096);
