@@ -7,11 +7,12 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::heavy;
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::codec::forward::{Operations, Request, Results};
+use raftcache_core::types::limits::LARGE_FORWARD_BYTES;
 use raftcache_core::types::{Command, Error, GroupId, NodeId, Reason, Reply, RoutingEpoch, Write};
 use tokio::time::timeout_at;
 
+use super::Forwarder;
 use super::lanes::{left_ms, response_of};
-use super::{Forwarder, LARGE_BYTES};
 use crate::shards::Caller;
 
 /// Set in the group of a frame for the coordinator. Level 3.
@@ -55,7 +56,7 @@ impl Forwarder {
             timing: None,
             waits_for_disk: false,
         };
-        let frame = match bytes > LARGE_BYTES {
+        let frame = match bytes > LARGE_FORWARD_BYTES {
             true => heavy::run(move || request.encode()).await,
             false => request.encode(),
         };
@@ -74,7 +75,7 @@ impl Forwarder {
         (links.learn_epoch)(response.epoch);
         match response.results {
             Results::Writes { mut replies, .. } if replies.len() == 1 => {
-                replies[0].detach(LARGE_BYTES);
+                replies[0].detach(LARGE_FORWARD_BYTES);
                 Ok(replies.remove(0))
             }
             Results::Failed(error) => Err(error),
