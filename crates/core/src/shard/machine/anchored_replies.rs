@@ -60,7 +60,7 @@ impl Machine {
     /// Admits a reply behind the `earlier` requests of its batch.
     ///
     /// # Errors
-    /// `PopRepliesFull`.
+    /// `PopRepliesFull` or `LargeRepliesFull`.
     pub fn admit_anchored(
         &self,
         anchored: &AnchoredReply,

@@ -216,7 +216,8 @@ impl RequestTurn<'_, '_> {
         }
         let (slots, mut tasks) = (Slots::of(command), Vec::new());
         for (shard, anchor) in anchors {
-            let slots = slots.as_slice().to_vec();
+            // INV-6: the reply of a flush must migrate with its anchor too.
+            let slots = if slots == Slots::All { vec![anchor] } else { slots.as_slice().to_vec() };
             let id = request_id.map(|id| AnchoredReply {
                 id,
                 anchor,
