@@ -103,7 +103,7 @@ fn a_run_entry_checks_request_id_and_ownership() {
 #[test]
 fn a_run_entry_checks_watches_and_room_and_applies_all_or_nothing() {
     let steps = ["a", "b"].map(|key| TransactionStep::Write(put(key, "v").command)).to_vec();
-    let transaction = Transaction { watches: vec![Watch::of("k".into(), None)], steps };
+    let transaction = Transaction::new(vec![Watch::of("k".into(), None)], steps);
     let entries = in_parts(&at(50, vec![Command::Transaction(transaction).into()]));
     let room_for = |keys| ShardEntry::Batch(at(10, vec![change(EvictionPolicy::NoEviction, keys)]));
     for (between, applies) in [(small(), false), (room_for(1), false), (room_for(2), true)] {
