@@ -400,6 +400,8 @@ impl Command {
             Command::PutBack(_) => false,
             Command::CrossShard(record) => record.body().is_some_and(|body| body.growth_bytes > 0),
             Command::PutValue(put) => put.value != WholeValue::Absent,
+            // A listing or a flush.
+            Command::Script(script) if script.is_command() && script.is_keyless => false,
             Command::Script(script) => !script.read_only,
             Command::Call(call) => call.effect.may_increase_size(),
             Command::Migrate(migrate) => {

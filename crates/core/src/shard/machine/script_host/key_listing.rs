@@ -30,10 +30,12 @@ impl ScriptRun<'_> {
             if bytes > bytes_max as u64 {
                 return Err(stopped(StopCause::Memory, bytes_max));
             }
-            found.extend(keys.into_iter().map(RespValue::Bulk));
-            let Some(next) = next else { return Ok(RespValue::Array(found)) };
+            found.extend(keys);
+            let Some(next) = next else { break };
             scan.first = next;
         }
+        found.sort_unstable();
+        Ok(RespValue::Array(found.into_iter().map(RespValue::Bulk).collect()))
     }
 
     /// The cursor is the one of `SCAN` outside scripts.

@@ -402,7 +402,7 @@ fn listings_and_flushes_see_the_steps_before_them() {
         three.exec("rename b c; keys *; keys {a}*; flushdb; get a; incr b; keys *; dbsize");
     assert_eq!(
         replies[1..5],
-        [keys(&["c", "a"]), keys(&[]), PackedResp::new(&RespValue::OK).unpack(), RespValue::Null]
+        [keys(&["a", "c"]), keys(&[]), PackedResp::new(&RespValue::OK).unpack(), RespValue::Null]
     );
     assert_eq!(replies[5..], [RespValue::Integer(1), keys(&["b"]), RespValue::Integer(1)]);
     let stopped = three.run(vec![script(2, "incr b; flushall; incr a; setrange b 99000000 x")]);
