@@ -27,6 +27,8 @@ pub(super) struct PreparedBatch {
     pub(super) settled_version: u64,
     /// The limit that the overlay had. A new lock lowers that of the shard.
     pub(super) collection_bytes_max: u64,
+    /// By this much `Machine::extend_locks` has extended the locks of keys since.
+    pub(super) guessed_ms: u64,
     /// The encoded `prepare` and its hash. Few batches stay long enough to need them.
     encoded: OnceLock<(Bytes, u64)>,
 }
@@ -49,7 +51,14 @@ impl PreparedBatch {
                 false => locked.insert(reply.anchor),
             }
         }
-        Box::new(PreparedBatch { prepare, locked, settled_version, collection_bytes_max, encoded })
+        Box::new(PreparedBatch {
+            prepare,
+            locked,
+            settled_version,
+            collection_bytes_max,
+            guessed_ms: 0,
+            encoded,
+        })
     }
 
     /// Keeps the bytes that `prepare` was decoded from. Its values share them, and a snapshot then copies nothing under the
@@ -90,6 +99,7 @@ impl BatchState {
             if let Some(prepared) = &self.prepared {
                 put_varint(&mut out, prepared.settled_version);
                 put_varint(&mut out, prepared.collection_bytes_max);
+                put_varint(&mut out, prepared.guessed_ms);
             }
             out.freeze()
         })
@@ -119,9 +129,10 @@ impl BatchState {
         }
         if state.ledger.undecided().is_some() {
             let (version, bytes_max) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
-            let encoded = input.clone();
-            let prepared =
+            let (guessed_ms, encoded) = (get_varint(input, WHAT)?, input.clone());
+            let mut prepared =
                 PreparedBatch::new(Arc::new(Prepare::decode(input)?), version, bytes_max);
+            prepared.guessed_ms = guessed_ms;
             prepared.keep_encoded(encoded);
             state.prepared = Some(prepared);
         }

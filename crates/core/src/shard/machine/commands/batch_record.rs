@@ -9,10 +9,22 @@ use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::batch_commit::{BatchDecision, BatchId, BatchVote, NoCause};
 use crate::types::commands::{BatchRecord, Prepare, PrepareBody, PreparedWrite};
 use crate::types::slot::slot_of;
-use crate::types::{Command, Reply};
+use crate::types::{Command, Lock, Renew, Reply};
 
 /// Far more than the steps of a batch.
 const RESERVED_VERSIONS_MAX: u64 = 1 << 32;
+
+/// No wall clock may release a lock, not even a prepared one. `None` for other commands.
+fn longer_lock(command: &Command, guessed_ms: u64) -> Option<Command> {
+    let longer = |ttl_ms: u64| (ttl_ms > 0).then_some(ttl_ms.saturating_add(guessed_ms));
+    Some(match command {
+        Command::Lock(lock) => Command::Lock(Lock { ttl_ms: longer(lock.ttl_ms)?, ..lock.clone() }),
+        Command::Renew(renew) => {
+            Command::Renew(Renew { ttl_ms: longer(renew.ttl_ms)?, ..renew.clone() })
+        }
+        _ => return None,
+    })
+}
 
 impl Machine {
     /// `index` is that of the entry, if the record is its first write.
@@ -117,7 +129,8 @@ impl Machine {
             self.feed_group();
             for write in &request.writes {
                 self.version = write.version.max(self.version + 1);
-                self.execute(&write.command, self.version);
+                let longer = longer_lock(&write.command, prepared.guessed_ms);
+                self.execute(longer.as_ref().unwrap_or(&write.command), self.version);
             }
         }
         self.batches.is_committing = false;

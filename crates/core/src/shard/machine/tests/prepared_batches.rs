@@ -299,16 +299,32 @@ fn others_cannot_take_the_room_of_prepared_keys_and_replies() {
     assert_eq!(machine.keys(), 2);
 }
 
+fn lock(key: &'static str) -> Command {
+    Command::Lock(Lock { key: key.into(), owner: "me".into(), ttl_ms: 100, locks_max: 1 })
+}
+
+fn with_prepared_lock() -> Machine {
+    let mut machine = shard(&[]);
+    let mut batch = batch_of(&machine, &["set a 1"]);
+    batch.body.requests[0].writes[0].command = lock("a");
+    prepare(&mut machine, &batch);
+    machine
+}
+
+#[test]
+fn guessed_time_releases_no_prepared_lock() {
+    let machine = &mut with_prepared_lock();
+    let clock = ClockUpdate { counted_ms: Some(30), ..ClockUpdate::default() };
+    machine.apply(&Batch { clock, ..at(9_000, Vec::new()) }, &mut Vec::new());
+    let machine = &mut restored(machine);
+    commit(machine);
+    assert_eq!(machine.entry(b"a").unwrap().deadline_ms, 9_070);
+}
+
 #[test]
 fn without_its_exemption_a_prepared_write_meets_a_limit() {
     needs(Safeguard::FinishNeverRefuses, || {
-        let lock = |key: &'static str| {
-            Command::Lock(Lock { key: key.into(), owner: "me".into(), ttl_ms: 100, locks_max: 1 })
-        };
-        let machine = &mut shard(&[]);
-        let mut batch = batch_of(machine, &["set a 1"]);
-        batch.body.requests[0].writes[0].command = lock("a");
-        prepare(machine, &batch);
+        let machine = &mut with_prepared_lock();
         send(machine, lock("other"));
         commit(machine);
         machine.entry(b"a").is_some()
