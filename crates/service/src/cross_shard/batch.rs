@@ -86,8 +86,10 @@ fn close(holds: &BatchHolds) -> (Vec<QueuedRequest>, BTreeMap<ShardId, u64>) {
             queued.caller.answer(Err(error));
             continue;
         }
-        let growth = queued.request.expected_growth();
-        shards.into_iter().for_each(|shard| *growths.entry(shard).or_default() += growth);
+        for shard in shards {
+            let owns = |slot| holds.table.owner(slot) == Some(shard);
+            *growths.entry(shard).or_default() += queued.request.expected_growth_at(&owns);
+        }
         requests.push(queued);
     }
     (requests, growths)

@@ -50,9 +50,16 @@ pub struct CrossRequest {
 impl CrossRequest {
     /// Logical bytes that it is expected to add to one shard, at most.
     pub fn expected_growth(&self) -> u64 {
+        self.expected_growth_at(&|_| true)
+    }
+
+    /// The same for the shard that owns these slots.
+    pub fn expected_growth_at(&self, owns: &dyn Fn(Slot) -> bool) -> u64 {
         let of_write = |command: &Command| match command {
             Command::Script(script) => expected_growth(script),
-            _ if command.may_increase_size() => logical_bytes(command.encoded_bytes()),
+            _ if command.may_increase_size() && command.keys().any(|key| owns(slot_of(key))) => {
+                logical_bytes(command.encoded_bytes())
+            }
             _ => 0,
         };
         self.growth.max(match &self.write.command {
