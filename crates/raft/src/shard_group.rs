@@ -178,8 +178,9 @@ impl ShardGroup {
 
     fn recovering_batches(self) -> Self {
         let (stop, link) = (self.inner.cancel.clone(), Arc::clone(&self.inner.queue.link));
+        let replica = self.replica().clone();
         self.inner.tasks.spawn(task::inherited("batch recovery", async move {
-            let recover = || recovery::run(&link);
+            let recover = || recovery::run(&link, &replica);
             stop.run_until_cancelled(task::restarted("batch recovery", recover)).await;
         }));
         self

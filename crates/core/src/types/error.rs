@@ -157,7 +157,7 @@ reasons! {
 
     /// The slot has migrated, the node's routing table is out of date, or a follower cluster
     /// [is copying the slot](docs/operate/follower.md#copy-again). Retry.
-    #[error("slot is not served here under routing epoch {epoch}: it is moving, or a follower is copying it")]
+    #[error("slot is not served here under routing epoch {epoch}: it is moving, a transaction locks it, or a follower is copying it")]
     NotOwner {
         /// The routing epoch of the node that replied.
         epoch: RoutingEpoch = RoutingEpoch(4),

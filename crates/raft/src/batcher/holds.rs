@@ -61,6 +61,7 @@ impl Batcher {
         self.replica.hurry(request.coordinator, held.index);
         responder.respond(Ok(Response::Held(held)));
         let lapse = LAPSE_MAX.min(Duration::from_millis(request.lapse_ms.into()));
+        let _working = self.replica.begin_long_work();
         self.serve_hold(CurrentHold { batch: request.batch, held, stamp, lapse, assembly }).await;
         self.turns.on_released(&mut self.gate);
     }

@@ -9,6 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::batch_ledger::{decide, known_losses};
+use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::{BatchDecision, BatchVote, Participant};
 use raftcache_core::types::commands::Prepare;
@@ -17,6 +18,7 @@ use tokio::time::{sleep, sleep_until};
 
 use super::link::{BatchLink, LockedBatch};
 use super::{Message, Response};
+use crate::replica::Replica;
 
 /// The timeout of a round doubles, so that a slow participant is heard at last. The pause is an eighth of it.
 const ROUND_MIN: Duration = Duration::from_millis(500);
@@ -36,20 +38,31 @@ pub trait Participants: Send + Sync {
 }
 
 /// Recovers each batch that stays prepared while this replica leads. Runs until it is dropped.
-pub(crate) async fn run(link: &BatchLink) {
+pub(crate) async fn run(link: &BatchLink, replica: &Replica<Machine>) {
     let mut seen = link.locked.subscribe();
     loop {
         let locked: Option<LockedBatch> = seen.borrow_and_update().clone();
         let batch = locked.as_ref().map(|locked| locked.prepare.batch);
         let is_other =
             |next: &Option<LockedBatch>| next.as_ref().map(|next| next.prepare.batch) != batch;
+        let overdue_at = locked.as_ref().map(LockedBatch::overdue_at);
         tokio::select! {
             biased;
             // `link` holds the sender.
             () = async { drop(seen.wait_for(is_other).await) } => {}
+            () = excuse_waits(replica, overdue_at) => {}
             () = recover(link, locked) => {}
         }
     }
+}
+
+/// A lock counts as long work while requests wait for it, so that their senders see no overload. Never returns.
+async fn excuse_waits(replica: &Replica<Machine>, until: Option<Instant>) {
+    if let Some(until) = until {
+        let _working = replica.begin_long_work();
+        sleep_until(until).await;
+    }
+    std::future::pending().await
 }
 
 async fn recover(link: &BatchLink, locked: Option<LockedBatch>) {
