@@ -32,6 +32,9 @@ use crate::resp::session::Session;
 use crate::resp::shared::Resp;
 
 pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) -> Action {
+    if resp.is_standalone() {
+        return Action::error("ERR This instance has cluster support disabled");
+    }
     if matches!(command.name, "cluster|slots" | "cluster|shards" | "cluster|nodes") {
         session.asked_slots = true;
     }

@@ -86,9 +86,6 @@ pub(super) fn run(
         ServerCommand::PubSub => Action::PubSub(PubSubAction::Inspect(args)),
         ServerCommand::Client => client::run(resp, session, command, &args),
         ServerCommand::Sentinel => Action::Reply(sentinel::run(resp, command, &args)),
-        ServerCommand::Cluster if resp.is_standalone() => {
-            Action::error("ERR This instance has cluster support disabled")
-        }
         ServerCommand::Cluster => cluster::run(resp, session, command, &args),
         ServerCommand::Command => Action::Reply(command::run(command, &args)),
         ServerCommand::Config => config::run(resp, session, command, &args),
