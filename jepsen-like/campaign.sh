@@ -27,6 +27,8 @@ entry workers "$short" --nemesis shards,partition --workload workers --processes
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
 entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2
+entry cross-full "$short" --nemesis kill,partition,pause --workload cross-full
+entry cross-no-majority "$short" --nemesis kill,pause --workload cross --at-once 2
 entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
 entry follower "$short" --nemesis kill --workload follower
 entry capacity "$short" --nemesis shards --workload capacity

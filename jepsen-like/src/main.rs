@@ -78,8 +78,8 @@ struct RunArgs {
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
-    /// that is started here. Nor is `workers`, which needs level 3, or `follower`, which starts a second cluster. `cross` means the four
-    /// workloads `cross-*`, which need level 3 and `resp.cross_shard = "atomic"`; `all,cross` means both sets.
+    /// that is started here. Nor is `workers`, which needs level 3, or `follower`, which starts a second cluster. `cross` means
+    /// `cross-*` but `cross-full`, which goes alone. They need level 3 and `resp.cross_shard = "atomic"`. `all,cross` means both sets.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,
     /// What happens to the nodes, in turn: names with commas, `all` or `none`. By default all, and nothing where
@@ -263,22 +263,22 @@ impl RunArgs {
     }
 
     /// The keys of `capacity` are sized for one shape of cluster, and must not meet anybody's data.
-    fn check_capacity(&self, nemeses: &[Nemesis]) -> Result<(), String> {
+    fn check_capacity(&self, kind: Kind, nemeses: &[Nemesis]) -> Result<(), String> {
         let ClusterArgs { addr, compose_project, nodes, shards, .. } = &self.cluster;
         if self.tier {
-            return Err("--tier: compressed values do not fill the cluster of capacity".to_owned());
+            return Err(format!("--tier: compressed values do not fill the cluster of {kind}"));
         }
         if self.workload.0.len() > 1 || self.redis_py || self.grpcio {
-            return Err("--workload: capacity goes alone".to_owned());
+            return Err(format!("--workload: {kind} goes alone"));
         }
         if !addr.is_empty() || compose_project.is_some() {
-            return Err("--workload: capacity fills a cluster, and goes only without --addr and \
-                        --compose-project"
-                .to_owned());
+            return Err(format!(
+                "--workload: {kind} fills a cluster, and goes only without --addr and --compose-project"
+            ));
         }
         if *shards != capacity::SHARDS || *nodes > 3 || nemeses.contains(&Nemesis::Nodes) {
             return Err(format!(
-                "--workload: capacity needs {} shards on at most 3 nodes, without the nemesis nodes",
+                "--workload: {kind} needs {} shards on at most 3 nodes, without the nemesis nodes",
                 capacity::SHARDS
             ));
         }
@@ -327,8 +327,8 @@ impl RunArgs {
         let nemeses = nemeses.or_else(usual).map(|all| all.0).unwrap_or_default();
         self.check_upgrade(&nemeses)?;
         self.check(&nemeses)?;
-        if self.workload.0.contains(&Kind::Capacity) {
-            self.check_capacity(&nemeses)?;
+        if let Some(kind) = self.workload.0.iter().find(|kind| kind.fills_cluster()) {
+            self.check_capacity(*kind, &nemeses)?;
         }
         let upgrades = nemeses.contains(&Nemesis::Upgrade);
         let time = if upgrades { UPGRADE_TIME } else { TIME };
@@ -410,7 +410,7 @@ impl ClusterArgs {
         }
         let adds = nemeses.contains(&Nemesis::Nodes) || nemeses.contains(&Nemesis::Upgrade);
         let upgrades = self.old_binary.is_some();
-        let capacity = workloads.contains(&Kind::Capacity).then(|| capacity::settings(upgrades));
+        let capacity = workloads.iter().find_map(|kind| kind.limits(upgrades));
         let shape = Shape {
             binary: binary::find(self.binary.as_deref())?,
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,

@@ -10,6 +10,7 @@ pub mod capacity;
 pub mod counter;
 pub mod fill;
 pub mod follower_bank;
+pub mod full_shards;
 pub mod ids;
 pub mod job_queue;
 pub mod lock;
@@ -80,7 +81,7 @@ pub enum Kind {
     Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
     Capacity,
-    /// As `append` and `list`, over several shards. Needs level 3, as the next three do.
+    /// As `append` and `list`, over several shards. Needs level 3, as the next four do.
     CrossList,
     /// As `bank`, over several shards, also with `WATCH` and `MGET`.
     CrossBank,
@@ -88,6 +89,8 @@ pub enum Kind {
     CrossMove,
     /// A worker pops a job's id, and reads its payload in another shard.
     CrossPop,
+    /// As `cross-list`, in full shards.
+    CrossFull,
 }
 
 impl fmt::Display for Kind {
@@ -116,13 +119,14 @@ impl fmt::Display for Kind {
             Kind::CrossBank => "cross-bank",
             Kind::CrossMove => "cross-move",
             Kind::CrossPop => "cross-pop",
+            Kind::CrossFull => "cross-full",
         })
     }
 }
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 23] = [
+    pub const ALL: [Kind; 24] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -146,13 +150,16 @@ impl Kind {
         Kind::CrossBank,
         Kind::CrossMove,
         Kind::CrossPop,
+        Kind::CrossFull,
     ];
 
     /// The workloads that `all`, `cross` or `all,cross` stands for.
     pub fn set_named(name: &str) -> Option<Vec<Kind>> {
         let (usual, cross) =
             (matches!(name, "all" | "all,cross"), matches!(name, "cross" | "all,cross"));
-        let is_meant = |kind: &Kind| usual && kind.is_usual() || cross && kind.spans_shards();
+        let is_meant = |kind: &Kind| {
+            usual && kind.is_usual() || cross && kind.spans_shards() && !kind.fills_cluster()
+        };
         (usual || cross).then(|| Kind::ALL.into_iter().filter(is_meant).collect())
     }
 
@@ -165,6 +172,20 @@ impl Kind {
     /// Whether one operation has keys of several shards.
     pub fn spans_shards(self) -> bool {
         matches!(self, Kind::CrossList | Kind::CrossBank | Kind::CrossMove | Kind::CrossPop)
+            || self == Kind::CrossFull
+    }
+
+    pub fn fills_cluster(self) -> bool {
+        self.limits(false).is_some()
+    }
+
+    /// Lines of the section `cluster`, if it needs a small cluster of its own.
+    pub fn limits(self, upgrades: bool) -> Option<String> {
+        match self {
+            Kind::Capacity => Some(capacity::settings(upgrades)),
+            Kind::CrossFull => Some(full_shards::SETTINGS.to_owned()),
+            _ => None,
+        }
     }
 
     /// A key of a group. The group is its hash tag, unless the workload spans shards.
@@ -195,7 +216,9 @@ impl Kind {
         match self {
             Kind::Register => register::check(history, search),
             Kind::Set => set::check(history),
-            Kind::Append | Kind::List | Kind::CrossList => append::check(history, self),
+            Kind::Append | Kind::List | Kind::CrossList | Kind::CrossFull => {
+                append::check(history, self)
+            }
             Kind::Queue | Kind::CrossMove => job_queue::check(history, self),
             Kind::CrossPop => pop_then_read::check(history),
             Kind::Workers => workers::check(history),
@@ -237,6 +260,7 @@ impl Kind {
                 drive(job_queue::Clients::new(&name, self), callers, healed).await
             }
             Kind::CrossPop => drive(pop_then_read::Clients::new(&name), callers, healed).await,
+            Kind::CrossFull => drive(full_shards::Clients::new(&name), callers, healed).await,
             Kind::Workers => drive(workers::Clients::new(&name), callers, healed).await,
             Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
