@@ -4,12 +4,35 @@
 //! owner has called `use_threads`.
 
 use std::cell::Cell;
+use std::sync::LazyLock;
 
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 use super::task;
 
 thread_local!(static USES_THREADS: Cell<bool> = const { Cell::new(false) });
+
+/// Used only for its blocking threads. Disk work cannot share them, because a thread may not raise its priority again.
+static POOL: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut pool = Builder::new_current_thread();
+    pool.thread_name("heavy");
+    // Elsewhere, the priority belongs to the whole process.
+    #[cfg(target_os = "linux")]
+    pool.on_thread_start(lower_priority);
+    pool.build().expect("a runtime without drivers needs no resources")
+});
+
+/// Lets small requests go first on busy cores. Beside one other busy thread, this one keeps a fifth of the core.
+#[cfg(target_os = "linux")]
+fn lower_priority() {
+    use rustix::process::{getpid, getpriority_process, setpriority_process};
+    const NICER_BY: i32 = 6;
+    // Relative to the main thread, because a heavy thread may have started this one.
+    let nice = getpriority_process(Some(getpid()));
+    if let Err(error) = nice.and_then(|nice| setpriority_process(None, nice + NICER_BY)) {
+        tracing::debug!(%error, "large requests run at the normal priority");
+    }
+}
 
 /// Declares that the current-thread runtime on this thread runs in real time.
 pub fn use_threads() {
@@ -22,19 +45,22 @@ pub fn runs_in_place() -> bool {
     !USES_THREADS.get() && !Handle::try_current().is_ok_and(has_workers)
 }
 
-/// Runs `work` on a blocking thread. It goes on if the future is dropped. A panic resumes in the caller.
+/// Runs `work` on a blocking thread of lower priority. It goes on if the future is dropped. A panic resumes in the caller.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if runs_in_place() {
         return work();
     }
-    match task::spawn_blocking(work).await {
-        Ok(value) => value,
-        Err(error) => match error.try_into_panic() {
-            Ok(panic) => std::panic::resume_unwind(panic),
-            // Only a runtime that is shutting down cancels blocking work; nobody polls us again.
-            Err(_cancelled) => std::future::pending().await,
-        },
-    }
+    let caller = Handle::current();
+    let job = {
+        let _pool = POOL.enter();
+        task::spawn_blocking(move || {
+            // The work may start tasks and timers.
+            let _caller = caller.enter();
+            work()
+        })
+    };
+    // The pool never shuts down, so it cancels nothing.
+    job.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
 #[cfg(test)]
@@ -47,5 +73,15 @@ mod tests {
         assert_eq!(run(thread).await, thread());
         use_threads();
         assert_ne!(run(thread).await, thread());
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn work_has_a_lower_priority_and_the_runtime_of_its_caller() {
+        use_threads();
+        let nice = || rustix::process::getpriority_process(None).unwrap();
+        assert_eq!(run(nice).await, (nice() + 6).min(19));
+        let spawned = run(move || Some(task::spawn("probe", async move { nice() }))).await;
+        assert_eq!(spawned.unwrap().await.unwrap(), Some(nice()));
     }
 }
