@@ -1,6 +1,6 @@
 <?php
 // Delays COUNT jobs of 1 KB with Laravel's Redis queue. The first pop moves all of them in one script.
-// It takes 100 jobs, and prints their numbers and those of the jobs that wait.
+// It takes 2,000 jobs, and prints their numbers and those of the jobs that wait.
 // Usage: laravel.php HOST PORT QUEUE COUNT
 require 'Illuminate/Queue/autoload.php';
 require 'Illuminate/Redis/autoload.php';
@@ -14,7 +14,7 @@ $queue->setContainer($container);
 for ($number = 0; $number < $count; $number++) {
     $queue->later(0, 'Job', [$number, bin2hex(random_bytes(500))]);
 }
-for ($taken = 0; $taken < 100 && ($job = $queue->pop()); $taken++) {
+for ($taken = 0; $taken < 2000 && ($job = $queue->pop()); $taken++) {
     echo $job->payload()['data'][0], "\n";
     $job->delete();
 }
