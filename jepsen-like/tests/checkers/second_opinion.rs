@@ -29,12 +29,14 @@ impl Object {
         match kind {
             Kind::Register | Kind::Batch => Some(Object::Register(Value::Null)),
             Kind::Set => Some(Object::Set(BTreeSet::new())),
-            Kind::Append | Kind::List => Some(Object::Lists(Default::default())),
+            Kind::Append | Kind::List | Kind::CrossList | Kind::CrossFull => {
+                Some(Object::Lists(Default::default()))
+            }
             Kind::Counter => Some(Object::Counter(Value::Null)),
             Kind::Ids => Some(Object::Claimed(false)),
-            Kind::Bank => Some(Object::Bank([0; 4])),
+            Kind::Bank | Kind::CrossBank => Some(Object::Bank([0; 4])),
             Kind::Lock | Kind::Ttl | Kind::Scan | Kind::Fill | Kind::Bounded | Kind::Queue => None,
-            Kind::Watch | Kind::Pipeline | Kind::Workers => None,
+            Kind::Watch | Kind::Pipeline | Kind::Workers | Kind::CrossMove | Kind::CrossPop => None,
             // Its search is that of `register`.
             Kind::Capacity | Kind::Follower => None,
         }
