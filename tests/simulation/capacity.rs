@@ -96,6 +96,19 @@ async fn move_under_faults(
     Ok(())
 }
 
+/// The same while values are overwritten by others of the same size.
+async fn overwrite_under_faults(
+    cluster: &Arc<Cluster>,
+    book: &Arc<Book>,
+    dataset: &Dataset,
+    operator: &mut Operator,
+) -> Result<(), String> {
+    let stop = CancellationToken::new();
+    let writes = Box::pin(dataset.overwrite(&stop));
+    Box::pin(move_under_faults(cluster, book, operator, &stop, writes)).await?;
+    dataset.verify("moves under faults").await
+}
+
 /// Each removal either keeps every key or is refused. The keys do not fit into one shard, so one is refused.
 async fn shrink_until_refused(dataset: &Dataset, operator: &mut Operator) -> Result<(), String> {
     loop {
@@ -111,10 +124,7 @@ async fn moves(seed: u64) -> Result<Vec<String>, String> {
     let (cluster, book, dataset) = prepare(seed).await?;
     let mut operator = Operator::new(&cluster, &book, dataset.tag_slots());
     Box::pin(fill_and_move(&dataset, &mut operator)).await?;
-    let stop = CancellationToken::new();
-    let writes = Box::pin(dataset.overwrite(&stop));
-    Box::pin(move_under_faults(&cluster, &book, &mut operator, &stop, writes)).await?;
-    dataset.verify("moves under faults").await?;
+    Box::pin(overwrite_under_faults(&cluster, &book, &dataset, &mut operator)).await?;
     Box::pin(shrink_until_refused(&dataset, &mut operator)).await?;
     println!("seed {seed}: {} keys, {operator}, {} virtual s", dataset.len(), book.now_ms() / 1000);
     Ok(book.close(&cluster.plan).0)

@@ -15,7 +15,7 @@ use raftcache_service::ShardUsage;
 use super::dataset::{Dataset, FAST_WRITERS, LOST, SMALL_BATCHES};
 use super::operator::{Operator, Step};
 use super::policies::set;
-use super::{SHARDS, move_under_faults, plan, try_seeds};
+use super::{SHARDS, overwrite_under_faults, plan, try_seeds};
 use crate::book::Book;
 use crate::disks::until;
 use crate::run::{in_virtual_time, started};
@@ -60,7 +60,7 @@ async fn moves(seed: u64, limit: CacheLimit) -> Result<Vec<String>, String> {
     set(&cluster, EvictionChange { policy: Some("lfu".parse()?), ..change }).await?;
     dataset.insert(early..dataset.len(), FAST_WRITERS).await?;
     dataset.verify("another policy and more keys").await?;
-    Box::pin(move_under_faults(&cluster, &book, &dataset, &mut operator)).await?;
+    Box::pin(overwrite_under_faults(&cluster, &book, &dataset, &mut operator)).await?;
     tokio::time::sleep(SETTLES).await;
     dataset.verify("a pause").await?;
 
