@@ -97,6 +97,7 @@ impl Stage {
         }
         let stage = Stage { cluster, nodes, keys, rule, began: now() };
         stage.run("set @a 0; set @b 0; set @c 0", PATIENT).await.unwrap();
+        unlocked(&stage.cluster).await.unwrap();
         stage
     }
 
