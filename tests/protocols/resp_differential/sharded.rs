@@ -23,6 +23,7 @@ const SEQUENCES: &[&str] = &[
     "MULTI;MSETNX a 1 b 2 c 3;MSETNX d 4 c 5;SCAN x;FLUSHALL now;INCR a;EXEC;MGET a b c d",
     "SET a 1;WATCH b c d;SET d 1;MULTI;FLUSHALL;EXEC;DBSIZE",
     "SET a 1 EX 1000;RENAME a b;COPY b c DB 1;RENAMENX b d;PERSIST d;SELECT 1;PERSIST c",
+    "LMPOP 3 a b c;ZMPOP 3 a b c;RPUSH c x;LMPOP 3 a b c LEFT;MULTI;BLMPOP x 3 a b c;BLPOP a b c 0;EXEC",
     "SADD a 1 2;SADD b 2 3;SET c x;SINTER a b;SUNION a b c;SDIFFSTORE d a b;SMOVE d e 1;EXISTS d e",
 ];
 

@@ -21,7 +21,10 @@ pub fn key_calls_of(call: &Call) -> Option<KeyCallsFn> {
     match (row.as_call()?.key_calls, row.key_positions, call.effect) {
         (Some(declared), ..) => Some(declared),
         (None, KeyPositions::Streams, _) => Some(each_stream),
-        (None, _, CallEffect::Pops) => Some(first_with_elements),
+        // With one key, a call that lacks an argument would get another error.
+        (None, _, CallEffect::Pops) if row.has_arity(2 + call.args.len()) => {
+            Some(first_with_elements)
+        }
         _ => None,
     }
 }
