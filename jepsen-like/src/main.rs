@@ -440,6 +440,7 @@ fn tell(history: &History, judgements: &[Judgement]) -> ExitCode {
     }
     println!("longest wait of a client: {:.2} s", longest_wait_us(history) as f64 / 1e6);
     let mut faults: Vec<_> = history.faults.iter().zip(&numbers.faults).collect();
+    faults.retain(|_| !numbers.shards.is_empty());
     faults.sort_by_key(|(_, gap)| Reverse(gap.length_us()));
     for (fault, gap) in faults.into_iter().take(FAULTS_TOLD) {
         println!("{:6.2} s while {fault}", gap.length_us() as f64 / 1e6);
