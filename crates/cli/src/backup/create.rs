@@ -63,7 +63,7 @@ struct Backup<'a, 'p> {
     connections: Connections<'a>,
     directory: BackupDirectory,
     progress: Progress<'p>,
-    /// The shards are copied at different times: on request, or because the cluster is below level 3.
+    /// The shards are copied at different times: on request, below level 3, or because one instant keeps failing.
     per_shard: bool,
     /// The obstacle that was reported last for each shard, so that it is not repeated.
     reported: BTreeMap<ShardId, Obstacle>,
@@ -107,6 +107,11 @@ impl Backup<'_, '_> {
                 let Obstacle { text, unreachable } =
                     obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
                 unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
+// One instant needs more disk space, and leaders that stay for the whole copy.
+if !self.per_shard && now() - progressed_at > STALLED_MAX {
+self.progress.warn(&format!("continuing with --per-shard, so the backup may hold half a transaction: {text}"))?;
+(self.per_shard, progressed_at) = (true, now());
+}
                 if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
                     || now() - progressed_at > STALLED_MAX
                 {
