@@ -35,7 +35,7 @@ def prints_each_number(count, *command):
 
 def laravel(target, key, scale):
     require("php with Laravel", ["php", "-r", "require 'Illuminate/Queue/autoload.php'; new Redis();"])
-    prints_each_number(2_000 * scale, "php", HERE / "laravel.php", *target.address.split(":"), key)
+    prints_each_number(2_000 * scale, "php", HERE / "laravel.php", *target.address.split(":"), f"{{{key}}}")
 
 
 def sidekiq(target, key, scale):
