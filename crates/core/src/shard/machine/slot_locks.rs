@@ -82,7 +82,7 @@ impl Machine {
     pub(super) fn lacks_victims(&self) -> bool {
         let limit = self.footprint_max();
         let allowed = limit.zip(limit, |limit, _| limit.saturating_add(limit / EXCESS_SHARE));
-        self.prepared().is_some() && !self.footprint().fits(allowed) && !self.charges_staged()
+        self.prepared().is_some() && !self.footprint().fits(allowed) && self.has_excess()
     }
 
     /// The last version below all later changes of this key, which may have reserved ones.
