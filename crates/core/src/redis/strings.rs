@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Row] = &[
         .about("string", "Set the string value of a key and return its old value"),
     Row::typed("mget", -2, mget).flags(&["readonly", "fast"]).keys(1, -1, 1, &[&["RO", "access"]])
         .about("string", "Get the values of all the given keys")
-        .note("Not a snapshot: each key can be read at a different moment."),
+        .note("Atomic over shards by setting."),
     Row::typed("mset", -3, mset).flags(&["write", "denyoom"]).keys(1, -1, 2, &[&["OW", "update"]])
         .about("string", "Set multiple keys to multiple values")
         .proof(ChangeProof::Status)
