@@ -33,7 +33,7 @@ use tokio_util::task::TaskTracker;
 
 pub use self::leaving::Leaving;
 use self::leaving::Throttle;
-use self::locked_reads::{ReadWait, refuse_locked};
+use self::locked_reads::{ReadWait, refuse_locked, shown_version};
 use crate::barrier::Barrier;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
 use crate::batcher::{BatchQueue, Batcher};
@@ -506,7 +506,8 @@ impl ShardGroup {
                 false => keys.iter().for_each(|(hash, key)| inner.read_reports.push(*hash, key)),
             };
             let answers = machine.read_all_lazily(queries, 0, touch, &mut late.list);
-            let freshness = Freshness { term, index, age_ms, version: machine.version() };
+            let freshness =
+                Freshness { term, index, age_ms, version: shown_version(machine, queries) };
             (answers.expect("nothing is due before the beginning of time"), freshness)
         })
     }

@@ -4,7 +4,7 @@
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::{Due, Machine};
-use raftcache_core::types::{Answer, Error, Query};
+use raftcache_core::types::{Answer, Error, Query, Version};
 use tokio::time::sleep_until;
 
 use super::{ShardGroup, late};
@@ -38,6 +38,15 @@ pub(super) fn refuse_locked(
             *answer = Answer::NotOwner(machine.ownership().epoch());
         }
     }
+}
+
+/// The version for a read that ignores locks. Every later write of its keys has a higher one, even with a reserved version.
+pub(super) fn shown_version(machine: &Machine, queries: &[Query]) -> Version {
+    if machine.prepared().is_none() {
+        return machine.version();
+    }
+    let keys = queries.iter().filter_map(Query::key);
+    keys.map(|key| machine.version_for(key)).fold(machine.version(), Ord::min)
 }
 
 impl ShardGroup {

@@ -155,6 +155,14 @@ impl Shard {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_stale_read_of_a_locked_key_shows_no_reserved_version() {
+    let shard = Shard::prepared().await;
+    let reserved = shard.leader.replica().with_machine(|machine| machine.version());
+    let read = shard.leader.read([Query::Get(Get { key: "a".into() })], Consistency::Stale, soon());
+    assert!(read.await.unwrap().1.version < reserved);
+}
+
 /// INV-9.
 #[tokio::test(start_paused = true)]
 async fn every_linearizable_read_of_a_locked_slot_waits_for_finish() {
