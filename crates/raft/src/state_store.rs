@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
@@ -39,6 +40,8 @@ use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 /// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
 /// waiting for anything: the node would not respond meanwhile, and its watchdog would kill it.
 const APPLIED_IN_A_ROW_MAX: usize = 16;
+/// The same in time: an ordinary entry with 10,000 elements takes many milliseconds.
+const APPLY_TURN_MAX: Duration = Duration::from_millis(2);
 
 /// openraft's view of the machine.
 pub struct StateStore<M: StateMachine> {
@@ -369,7 +372,7 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut count = 0;
+        let (mut count, mut turn_began) = (0, now());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             if self.pace.is_some() {
@@ -401,8 +404,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 self.tier.after_apply(values, own).await?;
             }
             count += 1;
-            if count % APPLIED_IN_A_ROW_MAX == 0 {
+            if count % APPLIED_IN_A_ROW_MAX == 0 || now() - turn_began >= APPLY_TURN_MAX {
                 tokio::task::yield_now().await;
+                turn_began = now();
             }
         }
         Ok(())
@@ -504,7 +508,22 @@ mod tests {
         assert_eq!(shared.read().applied, Some(log_id(1, 70)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
+    async fn other_tasks_run_after_each_slow_entry() {
+        let mut store = store();
+        let shared = store.shared();
+        let slow = |index| {
+            // The first poll moves the clock.
+            futures_util::FutureExt::now_or_never(tokio::time::advance(APPLY_TURN_MAX));
+            Ok((Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }, None))
+        };
+        let replay = store.apply(futures_util::stream::iter((1..=4).map(slow)));
+        let (replayed, seen) = tokio::join!(biased; replay, async { shared.read().applied });
+        replayed.unwrap();
+        assert_eq!(seen, Some(log_id(1, 1)));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn other_tasks_run_while_a_log_is_replayed() {
         let mut store = store();
         let shared = store.shared();
