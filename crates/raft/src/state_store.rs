@@ -10,7 +10,7 @@ use openraft::{EntryPayload, OptionalSend};
 use prometheus::Histogram;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::now;
-use raftcache_base::runtime::{task, watch};
+use raftcache_base::runtime::{heavy, task, watch};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
@@ -404,7 +404,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 self.tier.after_apply(values, own).await?;
             }
             count += 1;
-            if count % APPLIED_IN_A_ROW_MAX == 0 || now() - turn_began >= APPLY_TURN_MAX {
+            // A simulation's time passes only while other tasks can run.
+            let is_late = now() - turn_began >= APPLY_TURN_MAX && !heavy::runs_in_place();
+            if count % APPLIED_IN_A_ROW_MAX == 0 || is_late {
                 tokio::task::yield_now().await;
                 turn_began = now();
             }
@@ -510,6 +512,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn other_tasks_run_after_each_slow_entry() {
+        heavy::use_threads();
         let mut store = store();
         let shared = store.shared();
         let slow = |index| {
