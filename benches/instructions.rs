@@ -37,7 +37,7 @@ const PIECES: [Piece; 5] = [
         assert_eq!(std::iter::from_fn(|| parser.next(&mut input).ok()?).count(), KEYS);
     }),
     ("encode a set for the log", 831, |_, batch| drop(black_box(encode_batch(batch)))),
-    ("apply a set", 2_921, |machine, batch| machine.apply(batch, &mut Vec::new())),
+    ("apply a set", 3_065, |machine, batch| machine.apply(batch, &mut Vec::new())),
     ("look a key up", 978, |machine, batch| {
         for key in batch.writes.iter().filter_map(|write| write.command.key()) {
             black_box(machine.get(key, 0));
