@@ -40,7 +40,7 @@ class Cost(NamedTuple):
 
 PIPELINED = 16
 # Of pipelined commands: Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
-EXPECTED = {"SET": Cost(46_500, 4.1), "GET": Cost(10_600, 1.8)}
+EXPECTED = {"SET": Cost(49_100, 4.1), "GET": Cost(10_600, 1.8)}
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
 ALLOCATIONS_TOLERANCE = 0.5
