@@ -107,11 +107,11 @@ impl Backup<'_, '_> {
                 let Obstacle { text, unreachable } =
                     obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
                 unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
-// One instant needs more disk space, and leaders that stay for the whole copy.
-if !self.per_shard && now() - progressed_at > STALLED_MAX {
-self.progress.warn(&format!("continuing with --per-shard, so the backup may hold half a transaction: {text}"))?;
-(self.per_shard, progressed_at) = (true, now());
-}
+                // One instant needs more disk space, and leaders that stay for the whole copy.
+                if !self.per_shard && now() - progressed_at > STALLED_MAX {
+                    self.progress.warn(&format!("continuing with --per-shard, so the backup may hold half a transaction: {text}"))?;
+                    (self.per_shard, progressed_at) = (true, now());
+                }
                 if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
                     || now() - progressed_at > STALLED_MAX
                 {
