@@ -170,3 +170,32 @@ async fn a_wait_is_neither_idle_nor_slow() {
     assert_eq!(popped(&mut waiter), "x");
     assert_eq!(call::<u64>(&mut waiter, "SLOWLOG LEN"), 0);
 }
+
+/// python-redis-lock wakes its waiters through a list with a TTL of 1 s, which an outage can outlast.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wait_ends_if_its_element_expires_before_the_pop() {
+    let _turn = half_a_turn().await;
+    let cluster = ProcessCluster::start(Shape { shards: 6, ..Shape::new("memory") }).await;
+    let (here, there) = (&mut connect(&cluster, 0), &mut connect(&cluster, 1));
+    let mut waiters = Vec::new();
+    for line in ["BLPOP a 0", "BLMOVE b taken LEFT LEFT 0", "BZPOPMIN c 0"] {
+        waiters.push(block(&cluster, 0, &[line]).await);
+    }
+    let mut of_other_type = block(&cluster, 0, &["BLPOP c 0"]).await;
+    call::<()>(here, "CLIENT PAUSE 600000 WRITE");
+    for line in ["RPUSH a x", "RPUSH b x", "ZADD c 1 x", "EXPIRE a 1", "EXPIRE b 1", "EXPIRE c 1"] {
+        call::<()>(there, line);
+    }
+    let are_gone = async || (call::<u64>(there, "EXISTS a b c") == 0).then_some(());
+    until("the keys have expired", FORMS, are_gone).await;
+    call::<()>(here, "CLIENT UNPAUSE");
+    let mut later = block(&cluster, 2, &["BLPOP a 0"]).await;
+    for waiter in &mut waiters {
+        assert_eq!(receive::<redis::Value>(waiter).unwrap(), redis::Value::Nil);
+    }
+    // This timeout outlasts the next check of the two that have missed nothing.
+    assert_eq!(call::<redis::Value>(there, "BLPOP unused 1.5"), redis::Value::Nil);
+    call::<()>(there, "RPUSH a y");
+    call::<()>(there, "RPUSH c z");
+    assert_eq!([popped(&mut later), popped(&mut of_other_type)], ["y", "z"]);
+}

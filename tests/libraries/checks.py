@@ -152,8 +152,7 @@ def pottery_redlock(target, keys):
 
 def python_redis_lock(target, keys):
     client = redis.Redis.from_url(target.url())
-    # With the default of 1 s, the signal of a release can expire during a failover, before a waiter pops it.
-    exclusion(target, keys, lambda name: redis_lock.Lock(client, name, expire=LOCK_TTL_S, signal_expire=PATIENCE_S * 1000))
+    exclusion(target, keys, lambda name: redis_lock.Lock(client, name, expire=LOCK_TTL_S))
 
 
 def django_set_many(target, keys):

@@ -77,7 +77,7 @@ pub fn encode_notices(notices: &[(WaitNotice, u64)]) -> Bytes {
 }
 
 pub fn decode_notices(input: Bytes) -> Result<Vec<(WaitNotice, u64)>, wire::Error> {
-    let notices = [WaitNotice::Leave, WaitNotice::Turn, WaitNotice::CheckAgain];
+    let notices = [WaitNotice::Leave, WaitNotice::Turn, WaitNotice::CheckAgain, WaitNotice::Missed];
     get_rest(input, WAITERS_MAX, |input| {
         Ok((get_tagged(input, notices)?, get_varint(input, WHAT)?))
     })
@@ -142,6 +142,8 @@ mod tests {
         let notices =
             vec![(WaitNotice::Leave, 4), (WaitNotice::Turn, 5), (WaitNotice::CheckAgain, 6)];
         pinned((&notices, encode_notices(&notices)), &[3, 0, 4, 1, 5, 2, 6], decode_notices);
+        let missed = vec![(WaitNotice::Missed, 7)];
+        pinned((&missed, encode_notices(&missed)), &[1, 3, 7], decode_notices);
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod call_scope;
 mod commands;
 mod cross_shard;
 mod evict;
+mod expired_queues;
 mod export;
 mod feed_hooks;
 mod feed_reads;
@@ -194,6 +195,7 @@ pub struct Machine {
     watcher: Option<SharedWatcher>,
     feed: MachineFeed,
     changes: last_changes::ChangeIndexes,
+    expired_queues: expired_queues::ExpiredQueues,
     evictions: u64,
     /// Those of keys without a deadline.
     lasting_evictions: u64,
@@ -238,6 +240,7 @@ impl Machine {
             watcher: None,
             feed: MachineFeed::new(),
             changes: Default::default(),
+            expired_queues: Default::default(),
             evictions: 0,
             lasting_evictions: 0,
             expirations: 0,

@@ -51,4 +51,6 @@ pub enum WaitNotice {
     Turn = 1,
     /// From a node that no longer serves one of the waiter's keys.
     CheckAgain = 2,
+    /// From the leader, from level 3 on: a key expired during the wait, before its elements were popped.
+    Missed = 3,
 }

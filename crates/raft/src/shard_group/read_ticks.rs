@@ -5,6 +5,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::probe::{Probe, reached};
+use raftcache_core::types::waiting::Awaited;
 use raftcache_core::types::{Command, Error, Reason, Write};
 
 use super::{ShardGroup, late};
@@ -26,6 +27,15 @@ impl ShardGroup {
                 return Err(late());
             }
         }
+    }
+
+    /// The time since the key last expired with the awaited type, if this replica leads and knows it now.
+    pub fn since_expiry(&self, key: &[u8], awaited: Awaited) -> Option<Duration> {
+        let replica = &self.inner.replica;
+        let at_ms =
+            replica.try_with_machine(|machine| machine.queue_expired_at_ms(key, awaited))??;
+        let now_ms = replica.clock().now_ms(replica.leader_term()?)?;
+        Some(Duration::from_millis(now_ms.saturating_sub(at_ms)))
     }
 
     /// Makes log time reach `due_ms`, which the leader's clock has passed. At most one tick in

@@ -155,13 +155,13 @@ impl Waiter {
         }
     }
 
-    /// Returns once nil is the reply.
+    /// Returns once nil is the reply: at the timeout, or when the awaited elements have expired.
     pub async fn timed_out(&self) {
         if !self.was_empty {
             std::future::pending::<()>().await;
         }
         if now() < self.until {
-            sleep_until(self.until).await;
+            self.wakeup.missed.run_until_cancelled(sleep_until(self.until)).await;
         }
     }
 

@@ -19,7 +19,7 @@ use raftcache_core::codec::wait_frames::{self, CheckAnswer};
 use raftcache_core::redis::blocking_command::readiness_query;
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice};
-use raftcache_core::types::{Consistency, Error, GroupId, NodeId, Reason, ShardId};
+use raftcache_core::types::{Consistency, Error, GroupId, Level, NodeId, Reason, ShardId};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -34,6 +34,10 @@ use crate::shard_access::ShardAccess;
 /// The deadline of one check, and of one frame of notices.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(250);
+/// Log time may lag by so much. A key that expired this early in a wait may have expired before it.
+const MISSED_MARGIN: Duration = Duration::from_millis(250);
+/// Longer than any outage that a wait outlasts. Beyond it, the drift of two clocks would use up the margin.
+const MISSED_HORIZON: Duration = Duration::from_secs(60);
 /// A check takes one more permit for each so many bytes of keys.
 const PERMIT_BYTES: usize = 2048;
 
@@ -81,6 +85,8 @@ pub(super) struct Wakeup {
     // parking_lot: held for a swap.
     notice: Mutex<Option<WaitNotice>>,
     arrived: Notify,
+    /// Cancelled by `WaitNotice::Missed`, which no later notice replaces.
+    pub(super) missed: CancellationToken,
 }
 
 impl Wakeup {
@@ -288,7 +294,7 @@ impl Waiters {
         // The keys are kept, and must not hold on to a read buffer.
         check.keys.iter_mut().for_each(|wanted| wanted.key = Bytes::copy_from_slice(&wanted.key));
         let (awaited, pops) = (check.awaited, check.awaited != Awaited::Stream);
-        let (mut watches, mut queries) = (Vec::new(), Vec::new());
+        let (arrived, mut watches, mut queries) = (now(), Vec::new(), Vec::new());
         for wanted in &check.keys {
             watches.push(self.shards.watch(group, self.node, &wanted.key, &self.changed)?);
             queries.push(readiness_query(awaited, &wanted.key));
@@ -304,6 +310,9 @@ impl Waiters {
         if !matches!(available.first(), Some(Some(1..))) {
             available = read(Consistency::Linearizable).await?;
         }
+        if pops && self.has_missed(group, &check, arrived) {
+            self.send(&mut self.state.lock(), from, WaitNotice::Missed, check.waiter);
+        }
         let (list, id) = (&mut self.state.lock().list, (from, check.waiter));
         let keys = check.keys.iter().zip(available).map(|(wanted, available)| {
             let has_turn =
@@ -311,6 +320,16 @@ impl Waiters {
             KeyReadiness { available, has_turn }
         });
         Ok(keys.collect())
+    }
+
+    /// Whether one of the waiter's keys has expired with elements since its wait began.
+    fn has_missed(&self, group: GroupId, check: &WaitCheck, arrived: Instant) -> bool {
+        let Some(local) = self.shards.shard_group(group) else { return false };
+        let waited = Duration::from_micros(check.age_us) + (now() - arrived);
+        let window = waited.saturating_sub(MISSED_MARGIN).min(MISSED_HORIZON);
+        let mut expiries =
+            check.keys.iter().filter_map(|wanted| local.since_expiry(&wanted.key, check.awaited));
+        expiries.any(|since| since < window) && self.shards.routing_table().level >= Level::THREE
     }
 
     fn now_us(&self) -> i64 {
@@ -332,6 +351,9 @@ impl Waiters {
         if notice == WaitNotice::Leave {
             state.list.leave((from, waiter)).iter().for_each(|key| self.changed.add(key));
         } else if let Some(OwnWaiter { wakeup, .. }) = state.own.get(&waiter) {
+            if notice == WaitNotice::Missed {
+                return wakeup.missed.cancel();
+            }
             *wakeup.notice.lock() = Some(notice);
             wakeup.arrived.notify_one();
         }

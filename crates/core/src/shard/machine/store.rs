@@ -114,6 +114,7 @@ impl Machine {
 
     pub(super) fn remove_expired(&mut self, id: EntryId) {
         self.expirations += 1;
+        self.note_expired_queue(id);
         self.remove_for(id, Some(Cause::EXPIRED));
     }
 
