@@ -45,6 +45,15 @@ pub fn runs_in_place() -> bool {
     !USES_THREADS.get() && !Handle::try_current().is_ok_and(has_workers)
 }
 
+/// As `run` if the work `is_heavy`, and otherwise in place.
+pub async fn run_if<T: Send + 'static>(
+    is_heavy: bool,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
+    // Boxed: light work would carry its size.
+    if is_heavy { Box::pin(run(work)).await } else { work() }
+}
+
 /// Runs `work` on a blocking thread of lower priority. It goes on if the future is dropped. A panic resumes in the caller.
 pub async fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if runs_in_place() {

@@ -197,5 +197,5 @@ async fn ask(
 ) -> Option<(LocalOverlay, OverlayAnswer)> {
     let may_block = has_tier || request.is_heavy();
     let run = move || overlay.ask(request).map(|answer| (overlay, answer));
-    if may_block { heavy::run(run).await } else { run() }
+    heavy::run_if(may_block, run).await
 }

@@ -31,17 +31,18 @@ pub fn call(
     Box::pin(async move {
         let is_large = match &message {
             Message::Prepare { prepare, .. } => prepare.body.encoded_bytes() > APPEND_BYTES_MAX,
-            Message::Overlay(_, request) => request.is_heavy(),
+            Message::Overlay(_, request) => request.may_be_large(),
             _ => false,
         };
         let timeout = deadline.saturating_duration_since(now());
-        let frame = run_codec(is_large, move || message.encode(timeout)).await;
+        let frame = heavy::run_if(is_large, move || message.encode(timeout)).await;
         let answer = transport.call(node, group, FrameKind::CrossShard, frame, deadline).await;
         let frame = answer.map_err(|error| match error {
             transport::Error::NoAnswer { .. } => Reason::Lost { detail: error.to_string() },
             _ => Reason::NoLeader { group },
         })?;
-        let decoded = run_codec(frame.len() > APPEND_BYTES_MAX, || Response::decode(frame)).await;
+        let decoded =
+            heavy::run_if(frame.len() > APPEND_BYTES_MAX, || Response::decode(frame)).await;
         decoded.map_err(|error| Reason::Lost { detail: error.to_string() })?
     })
 }
@@ -53,20 +54,16 @@ pub fn serve(
     frame: Bytes,
 ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
     Box::pin(async move {
-        let decoded = run_codec(frame.len() > APPEND_BYTES_MAX, || Message::decode(frame)).await;
+        let decoded =
+            heavy::run_if(frame.len() > APPEND_BYTES_MAX, || Message::decode(frame)).await;
         let (message, timeout) = decoded.map_err(|error| PeerRefusal(error.to_string()))?;
-        let is_large = matches!(&message, Message::Overlay(_, request) if request.is_heavy());
+        let is_heavy = matches!(&message, Message::Overlay(_, request) if request.is_heavy());
         let result = match local {
             Some(local) => local.participate(message, now() + timeout.min(TIMEOUT_MAX)).await,
             None => Err(Reason::NotLeader { group, leader: None }.into()),
         };
-        Ok(run_codec(is_large, move || Response::encode(&result)).await)
+        let is_large =
+            is_heavy && matches!(&result, Ok(Response::Overlay(answer)) if answer.may_be_large());
+        Ok(heavy::run_if(is_large, move || Response::encode(&result)).await)
     })
-}
-
-async fn run_codec<T: Send + 'static>(
-    is_large: bool,
-    work: impl FnOnce() -> T + Send + 'static,
-) -> T {
-    if is_large { heavy::run(work).await } else { work() }
 }

@@ -276,10 +276,7 @@ pub(super) fn detach_unless_large(answer: &mut ShardAnswer, bytes: usize) {
 
 /// Decodes a frame, a large one outside the runtime.
 pub(crate) async fn decode_frame<T: Send + 'static>(frame: Bytes, decode: fn(Bytes) -> T) -> T {
-    match frame.len() > LARGE_FORWARD_BYTES {
-        true => Box::pin(heavy::run(move || decode(frame))).await,
-        false => decode(frame),
-    }
+    heavy::run_if(frame.len() > LARGE_FORWARD_BYTES, move || decode(frame)).await
 }
 
 pub(super) fn is_cold(answer: &ShardAnswer) -> bool {

@@ -56,10 +56,7 @@ impl Forwarder {
             timing: None,
             waits_for_disk: false,
         };
-        let frame = match bytes > LARGE_FORWARD_BYTES {
-            true => heavy::run(move || request.encode()).await,
-            false => request.encode(),
-        };
+        let frame = heavy::run_if(bytes > LARGE_FORWARD_BYTES, move || request.encode()).await;
         links.forwarded.inc();
         let of_frame = GroupId(FOR_COORDINATOR | group.0);
         let call = links.transport.call(to, of_frame, FrameKind::Forward, frame, deadline);

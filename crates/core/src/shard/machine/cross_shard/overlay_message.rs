@@ -123,16 +123,35 @@ impl OverlayTask {
     }
 }
 
+impl OverlayAnswer {
+    /// False if it is known to be no larger than an ordinary log entry.
+    pub fn may_be_large(&self) -> bool {
+        match &self.0 {
+            Ok(TaskResult::Replied { reply: Reply::Transaction(replies), .. }) => {
+                replies.len() > BATCH_WRITES_MAX
+                    || replies.iter().map(Reply::payload_bytes).sum::<usize>() > BATCH_BYTES_MAX
+            }
+            other => other.is_ok(),
+        }
+    }
+}
+
 impl OverlayRequest {
     /// Whether the answer may take longer than an ordinary log entry, even without cold values.
     pub fn is_heavy(&self) -> bool {
         let is_fast = |id| command_table::row_of(id).is_some_and(|row| row.has_flag("fast"));
+        self.may_be_large()
+            || matches!(&self.task, OverlayTask::Steps { transaction, .. }
+                if transaction.steps.iter().filter_map(TransactionStep::call).any(|call| !is_fast(call.id)))
+    }
+
+    /// Whether it may carry or ask for more data than an ordinary log entry has.
+    pub fn may_be_large(&self) -> bool {
         match &self.task {
             OverlayTask::Steps { transaction: Transaction { watches, steps, .. }, .. } => {
                 watches.len() + steps.len() > BATCH_WRITES_MAX
                     || steps.iter().map(TransactionStep::payload_bytes).sum::<usize>()
                         > BATCH_BYTES_MAX
-                    || steps.iter().filter_map(TransactionStep::call).any(|call| !is_fast(call.id))
             }
             OverlayTask::Open { .. } | OverlayTask::OwnedSlots => false,
             OverlayTask::Admit { reply, .. } => {
