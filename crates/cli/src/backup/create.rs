@@ -37,6 +37,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const STALLED_MAX: Duration = Duration::from_secs(300);
 /// The shorter limit when a needed node is unreachable from here: waiting rarely helps.
 const UNREACHABLE_MAX: Duration = Duration::from_secs(30);
+const PER_SHARD_HINT: &str =
+    "; --per-shard needs less disk space and resumes, but may copy half a transaction";
 
 /// Why a shard cannot be copied now.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,12 +60,20 @@ impl From<String> for Obstacle {
     }
 }
 
+/// How a copy of all shards as of one instant has ended.
+enum InstantCopy {
+    Complete,
+    Failed(Obstacle),
+    /// Below level 3, where no transaction spans shards.
+    Unsupported,
+}
+
 /// A backup that is being written.
 struct Backup<'a, 'p> {
     connections: Connections<'a>,
     directory: BackupDirectory,
     progress: Progress<'p>,
-    /// The shards are copied at different times: on request, below level 3, or because one instant keeps failing.
+    /// The shards are copied at different times: on request, or below level 3.
     per_shard: bool,
     /// The obstacle that was reported last for each shard, so that it is not repeated.
     reported: BTreeMap<ShardId, Obstacle>,
@@ -107,15 +117,11 @@ impl Backup<'_, '_> {
                 let Obstacle { text, unreachable } =
                     obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
                 unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
-                // One instant needs more disk space, and leaders that stay for the whole copy.
-                if !self.per_shard && now() - progressed_at > STALLED_MAX {
-                    self.progress.warn(&format!("continuing with --per-shard, so the backup may hold half a transaction: {text}"))?;
-                    (self.per_shard, progressed_at) = (true, now());
-                }
                 if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
                     || now() - progressed_at > STALLED_MAX
                 {
-                    let text = format!("{missing} slots are missing, run it again: {text}");
+                    let hint = if self.per_shard || unreachable { "" } else { PER_SHARD_HINT };
+                    let text = format!("{missing} slots are missing, run it again: {text}{hint}");
                     return Err(Error::Unavailable(text).into());
                 }
                 return Ok(None);
@@ -137,12 +143,14 @@ impl Backup<'_, '_> {
             }
         };
         if !self.per_shard {
-            let obstacle = self.copy_instant(&routing).await?.err();
-            if let Some(Obstacle { text, .. }) = &obstacle {
-                self.progress.show(self.directory.missing().len(), format!("retrying {text}"))?;
-            }
-            if !self.per_shard {
-                return Ok(obstacle);
+            match self.copy_instant(&routing).await? {
+                InstantCopy::Complete => return Ok(None),
+                InstantCopy::Failed(obstacle) => {
+                    let left = self.directory.missing().len();
+                    self.progress.show(left, format!("retrying {}", obstacle.text))?;
+                    return Ok(Some(obstacle));
+                }
+                InstantCopy::Unsupported => self.per_shard = true,
             }
         }
         let (owners, mut last) = (owners(&routing, &self.directory.missing()), None);
@@ -165,29 +173,25 @@ impl Backup<'_, '_> {
         Ok(last)
     }
 
-    /// Copies all shards as of one instant, or none. Sets `per_shard` if the cluster cannot do that.
-    async fn copy_instant(
-        &mut self,
-        routing: &pb::RoutingResponse,
-    ) -> anyhow::Result<Result<(), Obstacle>> {
+    /// Copies all shards as of one instant, or none.
+    async fn copy_instant(&mut self, routing: &pb::RoutingResponse) -> anyhow::Result<InstantCopy> {
         // First, so that no snapshots are written in vain.
         let (owners, mut leaders) = (owners(routing, &SlotSet::all()), Vec::new());
         for placement in routing.shards.iter().filter(|shard| owners.contains(&shard.shard_id)) {
             let shard = ShardId(placement.shard_id.try_into().context("bad routing table")?);
             match self.leader(shard, placement).await {
                 Ok(leader) => leaders.push((shard, leader)),
-                Err(obstacle) => return Ok(Err(obstacle.of(shard))),
+                Err(obstacle) => return Ok(InstantCopy::Failed(obstacle.of(shard))),
             }
         }
         let (_, (node, _)) = leaders.first().context("bad routing table")?;
         let backup_id = match node.admin().backup_begin(timed(pb::BackupBeginRequest {})).await {
             Ok(begun) => begun.into_inner().backup_id,
             Err(status) if status.code() == Code::Unimplemented => 0,
-            Err(status) => return Ok(Err(problem_of(node, &status)?.into())),
+            Err(status) => return Ok(InstantCopy::Failed(problem_of(node, &status)?.into())),
         };
         if backup_id == 0 {
-            self.per_shard = true;
-            return Ok(Ok(()));
+            return Ok(InstantCopy::Unsupported);
         }
         self.directory.discard_parts()?;
         let mut failure = Obstacle::from("after a move of slots".to_owned());
@@ -199,10 +203,10 @@ impl Backup<'_, '_> {
             }
         }
         if self.directory.missing().is_empty() {
-            return Ok(Ok(()));
+            return Ok(InstantCopy::Complete);
         }
         self.directory.discard_parts()?;
-        Ok(Err(failure))
+        Ok(InstantCopy::Failed(failure))
     }
 
     fn show_next(&mut self, shard: ShardId) -> anyhow::Result<()> {
