@@ -47,11 +47,6 @@ Exchange = tuple[bytes, bytes]
 Load = tuple[Node, Sequence[str]]
 
 
-def key_of_each_shard(cluster: LocalCluster) -> list[str]:
-    keys = [f"k{number}" for number in range(200)]
-    return [key for _, key in sorted(dict(zip(cluster.owners(keys), keys, strict=True)).items())]
-
-
 def coordinator_and_other(cluster: LocalCluster) -> tuple[Node, Node]:
     """The leader of the lowest shard, and the node that clients use."""
     for node in cluster.nodes:
@@ -153,7 +148,7 @@ def measure_latency(node: Node, keys: list[str]) -> None:
 
 def main(binary: str) -> None:
     with running(binary) as cluster:
-        keys, (_, node) = key_of_each_shard(cluster), coordinator_and_other(cluster)
+        keys, (_, node) = cluster.key_of_each_shard(), coordinator_and_other(cluster)
         measure_latency(node, keys)
         tagged, spread = rates(queue_load(node, keys, f"{{{keys[0]}}}"), queue_load(node, keys))
         print(f"queue script: {spread:.0f}/s, {spread / tagged:.2f} of {tagged:.0f}/s with a hash tag")
@@ -165,7 +160,7 @@ def main(binary: str) -> None:
             waits = sorted(kill_coordinator_s(cluster, exchanges) for _ in range(ROUNDS))
             print(f"coordinator killed: the longest wait of a {name} was", ", ".join(f"{wait:.2f} s" for wait in waits))
     with running(binary, ["cluster.expected_nodes=5"], count=5) as cluster:
-        [remote] = rates(queue_load(coordinator_and_other(cluster)[1], key_of_each_shard(cluster)))
+        [remote] = rates(queue_load(coordinator_and_other(cluster)[1], cluster.key_of_each_shard()))
         print(f"queue script on five nodes: {remote:.0f}/s")
 
 

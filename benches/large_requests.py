@@ -16,7 +16,7 @@ from itertools import cycle
 from statistics import median, quantiles
 
 from compare.fill import bulk
-from local_cluster import LocalCluster, running
+from local_cluster import running
 from raw_client import OK, RawClient, command
 
 RUN_S = 40
@@ -68,24 +68,9 @@ def transactions(ports: list[int], tag: bytes) -> list[float]:
     return repeat(ports, [(command(b"MULTI") + steps + command(b"EXEC"), replies)])
 
 
-def key_of_each_shard(cluster: LocalCluster) -> list[bytes]:
-    """A new key raises the count of its shard."""
-    node, keys = cluster.nodes[0], {}
-    client = RawClient(node.port["resp"])
-    for number in range(1000):
-        before, key = node.metrics("shard_keys"), b"key%d" % number
-        client.expect(command(b"SET", key, b""), OK)
-        while not (grown := node.metrics("shard_keys").items() - before.items()):
-            time.sleep(0.01)
-        keys[grown.pop()[0]] = key
-        if len(keys) == len(before):
-            break
-    return list(keys.values())
-
-
 def main(binary: str) -> None:
     with running(binary) as cluster, ProcessPoolExecutor(2) as pool:
-        first, second, *others = key_of_each_shard(cluster)
+        first, second, *others = map(str.encode, cluster.key_of_each_shard())
         ports, terms = cluster.ports["resp"], cluster.nodes[0].metrics("shard_term")
         alone = small_requests(ports, others, ALONE_S)
         print(f"small alone: {len(alone)} requests, p50 {median(alone):.1f} ms, p99 {quantiles(alone, n=100)[-1]:.1f} ms", flush=True)

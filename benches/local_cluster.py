@@ -108,6 +108,10 @@ class LocalCluster:
         shards = {slot: one["shard"] for one in ranges for slot in range(one["first"], one["last"] + 1)}
         return [shards[slot_of(key)] for key in keys]
 
+    def key_of_each_shard(self) -> list[str]:
+        keys = [f"k{number}" for number in range(200)]
+        return [key for _, key in sorted(dict(zip(self.owners(keys), keys, strict=True)).items())]
+
     def program(self, node: Node) -> list[str | Path]:
         return [self.binary]
 
