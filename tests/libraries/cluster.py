@@ -13,7 +13,7 @@ class Cluster(LocalCluster):
         directory.mkdir()
         nodes = [Node(number, ports, directory) for number in (1, 2, 3)]
         super().__init__(binary, nodes, ["--expected-nodes=3", "--durability=wal"], isolated=True)
-        self.defaults |= {"cluster.shards": shards, "clients.deadline_default": f"{PATIENCE_S // 2}s"}
+        self.defaults["cluster.shards"] = shards
         self.shards, self.entry = shards, nodes[0]
 
     def start(self):

@@ -48,8 +48,7 @@ class Target:
     shards: int | None = None
 
     def url(self, database=0):
-        # After redis-py's own 5 s, a client would give up on a slow failover, or send an increment twice.
-        return f"redis://{self.address}/{database}?socket_timeout={PATIENCE_S}"
+        return f"redis://{self.address}/{database}"
 
 
 class Report:
@@ -213,7 +212,6 @@ def run_sizes(report, binary, selected, scale):
     shards = max(SHARDS)
     if names := list(filter(selected, sizes.USES)):
         cluster = Cluster(binary, shards, ports, root / f"shards{shards}")
-        del cluster.defaults["clients.deadline_default"]
         target = Target(f"shards={shards}", cluster.entry.address["resp"], None, shards)
         try:
             cluster.start()

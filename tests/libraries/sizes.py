@@ -22,10 +22,6 @@ from benches.local_cluster import PATIENCE_S
 KILL_EVERY_S = 20
 
 
-def url(target):
-    return f"redis://{target.address}"
-
-
 def prints_each_number(count, *command):
     done = subprocess.run([*command, str(count)], capture_output=True, text=True, timeout=30 * PATIENCE_S, check=False)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr
@@ -40,12 +36,12 @@ def laravel(target, key, scale):
 
 def sidekiq(target, key, scale):
     require("ruby with Sidekiq", ["ruby", "-rsidekiq", "-e", ""])
-    prints_each_number(1_000 * scale, "ruby", HERE / "sidekiq.rb", url(target), key)
+    prints_each_number(1_000 * scale, "ruby", HERE / "sidekiq.rb", target.url(), key)
 
 
 def bullmq_removal(target, key, scale):
     """The last job's script removes all but 100 of the completed jobs."""
-    name, options, count, runs = f"{{{key}}}", {"connection": url(target)}, 2_000 * scale, []
+    name, options, count, runs = f"{{{key}}}", {"connection": target.url()}, 2_000 * scale, []
 
     async def process(job, _):
         runs.append(job.data)
@@ -73,46 +69,46 @@ def bullmq_removal(target, key, scale):
 
 
 def rq_many(target, key, scale):
-    queue = rq.Queue(key, connection=redis.Redis.from_url(url(target)))
+    queue = rq.Queue(key, connection=redis.Redis.from_url(target.url()))
     jobs = queue.enqueue_many([rq.Queue.prepare_data("math.sqrt", (number,)) for number in range(350 * scale)])
     equal(queue.job_ids, [job.id for job in jobs])
     equal(queue.fetch_job(jobs[-1].id).args, (350 * scale - 1,))
 
 
 def django_many(target, key, scale):
-    cache = RedisCache(url(target), {})
+    cache = RedisCache(target.url(), {})
     values = {f"{key}:{number}": os.urandom(100) for number in range(600 * scale)}
     equal(cache.set_many(values), [])
     assert cache.get_many(values) == values
 
 
 def celery_results(target, key, scale):
-    with running_worker("celery", url(target), key) as app:
+    with running_worker("celery", target.url(), key) as app:
         assert app.text.delay(800_000 * scale).get(4 * PATIENCE_S) == "x" * (800_000 * scale)
         equal(app.chord(100 * scale, 10_000), 1_000_000 * scale)
 
 
 def wordpress_options(target, key, scale):
-    client, options = redis.Redis.from_url(url(target)), os.urandom(1_100_000 * scale)
+    client, options = redis.Redis.from_url(target.url()), os.urandom(1_100_000 * scale)
     client.set(key, "old options")
     client.set(key, options)
     assert client.get(key) == options
 
 
 def members(target, key, scale):
-    client, ids = redis.Redis.from_url(url(target)), {b"%036d" % number for number in range(60_000 * scale)}
+    client, ids = redis.Redis.from_url(target.url()), {b"%036d" % number for number in range(60_000 * scale)}
     equal(client.sadd(key, *ids), len(ids))
     assert client.smembers(key) == ids
 
 
 def far_bit(target, key, scale):
-    client, offset = redis.Redis.from_url(url(target)), 10_000_000 * scale
+    client, offset = redis.Redis.from_url(target.url()), 10_000_000 * scale
     equal(client.setbit(key, offset, 1), 0)
     equal((client.getbit(key, offset), client.bitcount(key), client.strlen(key)), (1, 1, offset // 8 + 1))
 
 
 def trim(target, key, scale):
-    client, count = redis.Redis.from_url(url(target)), 550_000 * scale
+    client, count = redis.Redis.from_url(target.url()), 550_000 * scale
     for first in range(0, count, 10_000):
         client.zadd(key, {number: number for number in range(first, first + 10_000)})
     client.zadd(key, {"kept": count})
@@ -122,7 +118,7 @@ def trim(target, key, scale):
 
 def maxmemory(target, key, scale):
     """One value fits, and then a queue with 65 % of the cache as payload. With its overhead, that is 77 %."""
-    client, value = redis.Redis.from_url(url(target)), os.urandom(300_000 * scale)
+    client, value = redis.Redis.from_url(target.url()), os.urandom(300_000 * scale)
     client.config_set("maxmemory", f"{100 * scale}mb")
     client.set(key, value)
     assert client.getdel(key) == value
