@@ -24,17 +24,6 @@ impl<'a> Progress<'a> {
         Progress::Bar(ProgressBar::new(0).with_style(style))
     }
 
-    /// Writes a line that outlasts the bar.
-    ///
-    /// # Errors
-    /// If writing to `out` fails.
-    pub fn warn(&mut self, text: &str) -> io::Result<()> {
-        let line = format!("warning: {text}");
-        let Progress::Bar(bar) = self else { return self.show(0, line) };
-        bar.println(line);
-        Ok(())
-    }
-
     /// Reports that `left` steps remain, with `text` as the message.
     ///
     /// # Errors
