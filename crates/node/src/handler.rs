@@ -36,6 +36,8 @@ impl Handler for PeerHandler {
             FrameKind::Append
             | FrameKind::Vote
             | FrameKind::PreVote
+            | FrameKind::Suspicion
+            | FrameKind::EarlyVote
             | FrameKind::TransferLeader
             | FrameKind::Confirm
             | FrameKind::Applied

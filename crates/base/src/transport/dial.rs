@@ -18,7 +18,7 @@ use super::link::{Link, QueueStatus};
 use super::peer_security::PeerSecurity;
 use super::transport_options::PeerOptions;
 use super::yield_once::YieldOnce;
-use super::{other_cluster, other_protocol};
+use super::{RefusedRedials, other_cluster, other_protocol};
 use crate::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::clock::now;
@@ -27,6 +27,17 @@ use crate::tls::{MaybeTls, explain};
 
 /// A peer is logged as unreachable only after this time, which exceeds a restart or a staggered start.
 const LOG_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+/// A refusal counts for this long after a connection ended. Later ones say nothing new.
+const REDIAL_WINDOW: Duration = Duration::from_secs(1);
+
+/// How a connection, or the attempt at one, ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum DialOutcome {
+    WasUp,
+    /// Nothing listens at the address.
+    Refused,
+    Failed,
+}
 
 /// This node's side of all outbound connections.
 #[derive(Clone, Debug)]
@@ -39,6 +50,7 @@ pub struct Dialer {
     pub security: Arc<PeerSecurity>,
     /// Limits the log lines about refused handshakes.
     pub warned: Arc<LogLimit<String>>,
+    pub refused: crate::runtime::watch::Sender<RefusedRedials>,
 }
 
 impl Dialer {
@@ -55,11 +67,12 @@ impl Dialer {
         let mut backoff = Backoff::new(self.options.backoff_min, self.options.backoff_max);
         // Since when the peer is unreachable, and whether that was logged.
         let (mut since, mut logged) = (now(), false);
+        let mut was_ever_up = false;
         let mut cluster = self.cluster.clone();
         loop {
             let began = now();
             cluster.mark_unchanged();
-            let (was_up, detail) = tokio::select! {
+            let (outcome, detail) = tokio::select! {
                 biased;
                 () = changed(&mut cluster) => {
                     link.down("reconnecting to announce the cluster id");
@@ -68,8 +81,13 @@ impl Dialer {
                 ended = self.connection(link, address, logged) => ended,
             };
             link.down(&detail);
-            if was_up {
-                (since, logged) = (now(), false);
+            if outcome == DialOutcome::Refused && was_ever_up && since.elapsed() < REDIAL_WINDOW {
+                self.refused.send_modify(|refused| {
+                    refused.insert(link.peer(), now());
+                });
+            }
+            if outcome == DialOutcome::WasUp {
+                (since, logged, was_ever_up) = (now(), false, true);
                 // The back-off keeps growing if a peer accepts connections and drops them at once.
                 if began.elapsed() > self.options.backoff_max {
                     backoff.reset();
@@ -83,20 +101,23 @@ impl Dialer {
         }
     }
 
-    /// Runs one connection. Returns whether it came up, and why it ended. `was_logged`: the peer was logged as
+    /// Runs one connection. Returns how and why it ended. `was_logged`: the peer was logged as
     /// unreachable.
     pub async fn connection(
         &self,
         link: &Arc<Link>,
         address: &str,
         was_logged: bool,
-    ) -> (bool, String) {
-        let connected =
-            tokio::time::timeout(self.options.connect_timeout, self.connect(link, address)).await;
+    ) -> (DialOutcome, String) {
+        let connect = async {
+            let socket = open_socket(address).await?;
+            self.handshake(link, address, socket).await.map_err(|why| (DialOutcome::Failed, why))
+        };
+        let connected = tokio::time::timeout(self.options.connect_timeout, connect).await;
         let exchange = match connected {
             Ok(Ok(exchange)) => exchange,
-            Ok(Err(detail)) => return (false, detail),
-            Err(_) => return (false, format!("connecting to {address} timed out")),
+            Ok(Err(ended)) => return ended,
+            Err(_) => return (DialOutcome::Failed, format!("connecting to {address} timed out")),
         };
         link.up();
         let peer = link.peer().0;
@@ -104,15 +125,17 @@ impl Dialer {
             true => tracing::info!(peer, address, "peer is reachable again"),
             false => tracing::debug!(peer, address, "connected"),
         }
-        (true, exchange.await)
+        (DialOutcome::WasUp, exchange.await)
     }
 
-    /// Connects and exchanges hellos.
-    async fn connect(&self, link: &Arc<Link>, address: &str) -> Result<OutboundConnection, String> {
+    /// Exchanges hellos.
+    async fn handshake(
+        &self,
+        link: &Arc<Link>,
+        address: &str,
+        socket: TcpStream,
+    ) -> Result<OutboundConnection, String> {
         let generation = link.connecting();
-        let connected = TcpStream::connect(address).await;
-        let connected = connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-        let socket = connected.map_err(|error| format!("cannot connect to {address}: {error}"))?;
         let ours = *self.cluster.borrow();
         let PeerOptions { protocol, .. } = self.options;
         let own = Hello { protocol, node: self.self_node.0, cluster_id: ours };
@@ -153,6 +176,17 @@ impl Dialer {
         }
         detail
     }
+}
+
+async fn open_socket(address: &str) -> Result<TcpStream, (DialOutcome, String)> {
+    let connected = TcpStream::connect(address).await;
+    connected.and_then(|stream| stream.set_nodelay(true).map(|()| stream)).map_err(|error| {
+        let outcome = match error.kind() {
+            io::ErrorKind::ConnectionRefused => DialOutcome::Refused,
+            _ => DialOutcome::Failed,
+        };
+        (outcome, format!("cannot connect to {address}: {error}"))
+    })
 }
 
 /// An established connection: writes queued frames in batches and reads replies. Resolves to the reason when it

@@ -23,6 +23,7 @@ mod sim_link;
 pub mod tcp_peer;
 pub mod transport_options;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -32,6 +33,7 @@ use raftcache_client::shared::yield_once;
 use raftcache_core::types::{GroupId, NodeId};
 
 use crate::runtime::clock::Instant;
+use crate::runtime::watch;
 
 /// What a frame asks for. Tags go over the wire, append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -93,6 +95,10 @@ pub enum FrameKind {
     LongWork = 32,
     /// A step of a cross-shard batch, for a participant's leader. Sent from level 3 on.
     CrossShard = 33,
+    /// Whether a voter suspects that its leader has died. Sent from level 3 on.
+    Suspicion = 36,
+    /// Raft vote before the election time-out. Sent from level 3 on.
+    EarlyVote = 37,
 }
 
 impl FrameKind {
@@ -127,6 +133,8 @@ impl FrameKind {
             31 => FrameKind::LowSpace,
             32 => FrameKind::LongWork,
             33 => FrameKind::CrossShard,
+            36 => FrameKind::Suspicion,
+            37 => FrameKind::EarlyVote,
             _ => return None,
         })
     }
@@ -216,6 +224,10 @@ pub trait Handler: Send + Sync + 'static {
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 }
 
+/// When each peer last refused a connection just after it had lost one. That suggests a dead process, but proves
+/// nothing: a firewall can do the same.
+pub type RefusedRedials = BTreeMap<NodeId, Instant>;
+
 /// Calls peers. One multiplexed, ordered connection for each ordered pair of nodes; frames queued
 /// together travel together. Connections are kept and re-made with back-off; a call to a peer that
 /// is known to be down fails at once.
@@ -258,6 +270,11 @@ pub trait Transport: Send + Sync + Debug + 'static {
     fn is_relayed(&self, peer: NodeId) -> bool {
         let _ = peer;
         false
+    }
+
+    /// Watches the refused redials. By default there are none, and the watch is closed.
+    fn refused_redials(&self) -> watch::Receiver<RefusedRedials> {
+        watch::Sender::default().subscribe()
     }
 
     /// Learns or changes a peer's address.

@@ -15,9 +15,10 @@ use tokio::sync::oneshot;
 
 use super::frame::PAYLOAD_BYTES_MAX;
 use super::sim_link::{SimLink, SimRequest};
-use super::{Error, FrameKind, Handler, SharedTransport, Transport};
+use super::{Error, FrameKind, Handler, RefusedRedials, SharedTransport, Transport};
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::random::Random;
+use crate::runtime::watch;
 
 /// Decides whether a frame is delivered. Called when a request or its reply is sent. It must not call the network.
 pub type Filter = Box<dyn Fn(NodeId, NodeId, FrameKind) -> bool + Send + Sync>;
@@ -52,6 +53,7 @@ struct Endpoint {
     handler: Option<Arc<dyn Handler>>,
     /// Counts crashes, so that tasks left over from a crashed node cannot send.
     incarnation: u64,
+    refused: watch::Sender<RefusedRedials>,
 }
 
 /// Whether and when a frame arrives.
@@ -107,6 +109,7 @@ impl SimNetwork {
             let entry = inner.nodes.entry(node).or_default();
             entry.handler = None;
             entry.incarnation += 1;
+            entry.refused = watch::Sender::default();
             let ends = |(from, to): &(NodeId, NodeId)| *from == node || *to == node;
             let keys: Vec<_> = inner.links.keys().filter(|key| ends(key)).copied().collect();
             keys.iter().filter_map(|key| inner.links.remove(key)).collect()
@@ -114,6 +117,22 @@ impl SimNetwork {
         for link in broken {
             link.reset();
         }
+    }
+
+    /// Breaks the connection that `from` opened to `to`. The next call opens another.
+    pub fn reset(&self, from: NodeId, to: NodeId) {
+        let link = self.inner.lock().links.remove(&(from, to));
+        if let Some(link) = link {
+            link.reset();
+        }
+    }
+
+    /// As `reset`, and one redial is refused, whether `to` runs or not.
+    pub fn refuse_redial(&self, from: NodeId, to: NodeId) {
+        self.reset(from, to);
+        self.inner.lock().nodes.entry(from).or_default().refused.send_modify(|refused| {
+            refused.insert(to, now());
+        });
     }
 
     /// Only frames and answers that `filter(from, to, kind)` lets through arrive.
@@ -300,6 +319,10 @@ impl Transport for SimTransport {
         let cut = |from, to| inner.cuts.contains(&(from, to));
         let runs = inner.nodes.get(&peer).is_some_and(|node| node.handler.is_some());
         runs && !cut(self.node, peer) && !cut(peer, self.node)
+    }
+
+    fn refused_redials(&self) -> watch::Receiver<RefusedRedials> {
+        self.network.inner.lock().nodes.entry(self.node).or_default().refused.subscribe()
     }
 
     /// Nothing to learn: every node of the simulation can be found.

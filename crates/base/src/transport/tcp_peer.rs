@@ -16,7 +16,7 @@ use super::link::Link;
 use super::peer_security::PeerSecurity;
 use super::server::REFUSAL_LOG_INTERVAL;
 use super::transport_options::PeerOptions;
-use super::{Error, FrameKind, Pieces, Transport};
+use super::{Error, FrameKind, Pieces, RefusedRedials, Transport};
 use crate::metrics::Metrics;
 use crate::runtime::clock::Instant;
 use crate::runtime::log_limit::LogLimit;
@@ -64,6 +64,7 @@ impl TcpTransport {
                 cluster: cluster.subscribe(),
                 security,
                 warned,
+                refused: Default::default(),
             },
             cluster,
             peers: RwLock::new(HashMap::new()),
@@ -116,6 +117,10 @@ impl Transport for TcpTransport {
 
     fn is_connected(&self, peer: NodeId) -> bool {
         self.peers.read().get(&peer).is_some_and(|peer| peer.link.is_up())
+    }
+
+    fn refused_redials(&self) -> crate::runtime::watch::Receiver<RefusedRedials> {
+        self.dialer.refused.subscribe()
     }
 
     fn set_address(&self, peer: NodeId, address: &str) {

@@ -58,6 +58,18 @@ pub enum Safeguard {
     ReadsConfirmed,
     /// A leader gives up its lease when it transfers leadership.
     LeaseEnds,
+    /// An acknowledgement prolongs a lease only by the promise that it carries.
+    LeaseByPromise,
+    /// The candidate of an early election waits until its own promise has ended.
+    CandidateKeepsPromise,
+    /// A voter in an early election waits until its promise has ended.
+    VoterKeepsPromise,
+    /// A replica that has joined an early election promises the old leader nothing more.
+    PromisesStop,
+    /// The vote requests of an early election differ from those of a leadership transfer.
+    EarlyVotesMarked,
+    /// An early election needs the suspicion of a majority.
+    MajoritySuspects,
     /// An entry is applied at its logged time, not at the replica's local time.
     LoggedTime,
     /// A snapshot holds the replies that are remembered.

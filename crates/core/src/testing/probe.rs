@@ -44,6 +44,8 @@ pub enum Probe {
     LongBatch,
     /// Leadership was handed over on request.
     HandedOver,
+    /// A replica campaigned before its election time-out.
+    EarlyElection,
     /// A shard lost a minority of its replicas and went on.
     MinorityLost,
     /// A shard started again empty, in a new generation.
@@ -75,7 +77,7 @@ pub enum Probe {
 }
 
 impl Probe {
-    pub const ALL: [Probe; 33] = [
+    pub const ALL: [Probe; 34] = [
         Probe::RetryAnswered,
         Probe::ReplyForgotten,
         Probe::SessionForgotten,
@@ -95,6 +97,7 @@ impl Probe {
         Probe::PartRestored,
         Probe::LongBatch,
         Probe::HandedOver,
+        Probe::EarlyElection,
         Probe::MinorityLost,
         Probe::NewGeneration,
         Probe::ReplacementConfirmed,
