@@ -48,6 +48,10 @@ metric_set! {
         /// Reads served by one quorum confirmation.
         #[metric(Section::Disk, "reads")]
         pub barrier_reads: Histogram = r.sizes("read_barrier_reads", "Reads served by one barrier");
+        /// Forwarded reads that needed no quorum confirmation, because they carried their follower's vote.
+        #[metric(Section::Disk, "reads")]
+        pub carried_reads: IntCounter =
+            r.counter("reads_confirmed_by_origin_total", "Forwarded reads that carried their confirmation");
         /// Reads recorded in the log, so that all replicas evict the same keys.
         #[metric(Section::Disk, "touches")]
         pub touches: IntCounter = r.counter("touches_total", "Touches attached to batches");

@@ -14,10 +14,11 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use prometheus::IntCounterVec;
+use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
+use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::shard::keyspace::hash_key;
 use raftcache_core::shard::machine::{Machine, MachineConfig, TTL_LAG_MS_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
@@ -82,6 +83,7 @@ struct Inner {
     key_watches: Arc<KeyWatches>,
     /// Counts the answers of `get_or_fill` by kind.
     fill_answers: IntCounterVec,
+    carried_reads: IntCounter,
     /// When the last tick was proposed. A tokio lock: held while the tick is applied, so that all
     /// reads that need one share it.
     ticked: Mutex<Option<Instant>>,
@@ -154,7 +156,6 @@ impl ShardGroup {
             let report = || read.between_long_entries(reports.run(&read, &transport));
             stop.run_until_cancelled(task::restarted("read reports", report)).await;
         }));
-        let fill_answers = metrics.of::<RaftMetrics>().fill_answers.clone();
         let inner = Inner {
             replica,
             queue,
@@ -167,7 +168,8 @@ impl ShardGroup {
             read_reports,
             fill_tokens,
             key_watches,
-            fill_answers,
+            fill_answers: metrics.of::<RaftMetrics>().fill_answers.clone(),
+            carried_reads: metrics.of::<RaftMetrics>().carried_reads.clone(),
             ticked: Mutex::default(),
             renewing: Mutex::default(),
             cancel,
@@ -340,10 +342,22 @@ impl ShardGroup {
     }
 
     /// As `read`, but leaves cold and compressed values to `late`.
-    pub async fn read_lazily(
+    pub fn read_lazily(
         &self,
         queries: &[Query],
         consistency: Consistency,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> {
+        self.read_carrying(queries, consistency, None, deadline, late)
+    }
+
+    /// As `read_lazily`, with the `Replica::confirmation` that the reads' origin took after they began.
+    pub async fn read_carrying(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        carried: Option<&Confirmation>,
         deadline: Instant,
         late: &mut LateAnswers,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
@@ -356,11 +370,11 @@ impl ShardGroup {
         }
         let found = match consistency {
             Consistency::Linearizable | Consistency::Quorum => {
-                self.read_at_leader(queries, late, deadline).await?
+                self.read_at_leader(queries, carried, late, deadline).await?
             }
             Consistency::Lease => match self.read_leased(queries, late) {
                 Some(found) => found,
-                None => self.read_at_leader(queries, late, deadline).await?,
+                None => self.read_at_leader(queries, carried, late, deadline).await?,
             },
             Consistency::Stale => {
                 inner.replica.check_running()?;
@@ -431,11 +445,15 @@ impl ShardGroup {
     async fn read_at_leader(
         &self,
         queries: &[Query],
+        carried: Option<&Confirmation>,
         late: &mut LateAnswers,
         deadline: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         self.check_leader()?;
-        self.inner.barrier.pass(deadline).await?;
+        match carried.is_some_and(|carried| self.inner.replica.is_confirmed_by(carried)) {
+            true => self.inner.carried_reads.inc_by(queries.len() as u64),
+            false => self.inner.barrier.pass(deadline).await?,
+        }
         self.read_applied(queries, late, deadline).await
     }
 

@@ -135,12 +135,14 @@ impl<G: LocalGroup> Service<G> {
         let feed = FeedHub::new(node, router.clone(), &transport, &table, options.feed, &metrics);
         let leaders = ShardLeaders { node, shards: router.clone(), transport: transport.clone() };
         let (learner, busy) = (Arc::clone(&router), Arc::<BusyShards>::default());
+        let replicas = router.registry().clone();
         let forwarder = Forwarder::new(Links {
             node,
             transport,
             table,
             forwarded: metrics.of::<ServiceMetrics>().forwarded.clone(),
             learn_epoch: Box::new(move |epoch| learner.learn_epoch(epoch)),
+            confirmation: Box::new(move |group| replicas.get(group)?.confirmation()),
             breakers: Arc::clone(&router.breakers),
             busy: Arc::clone(&busy),
             batches: AtomicU64::new(1),

@@ -12,7 +12,7 @@ use raftcache_base::spare_memory::SpareReservation;
 use raftcache_base::trace::{StageTimes, Timeline};
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::codec::forward::{
-    Deferred, Operations, Request, Response, Results, answer_bytes, reply_bytes,
+    Confirmation, Deferred, Operations, Request, Response, Results, answer_bytes, reply_bytes,
 };
 use raftcache_core::types::limits::{
     FRAME_BYTES_MAX, LARGE_FORWARD_BYTES, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
@@ -80,7 +80,8 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
                 .await;
         }
         let limits = (deadline, answer_budget(shards, request.reply_budget_bytes));
-        let served = serve(shards, group, request.operations, received, skips_cold, limits).await;
+        let of_reads = (skips_cold, request.confirmation.as_ref());
+        let served = serve(shards, group, request.operations, received, of_reads, limits).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
     });
@@ -150,7 +151,7 @@ async fn serve<G: LocalGroup>(
     group: GroupId,
     operations: Operations,
     received: Instant,
-    skips_cold: bool,
+    (skips_cold, carried): (bool, Option<&Confirmation>),
     (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
     let Some(local) = shards.router.registry().get(group) else {
@@ -170,7 +171,7 @@ async fn serve<G: LocalGroup>(
         Operations::Reads { consistency, queries } => {
             let mut late = LateAnswers::default();
             let (mut answers, freshness) =
-                local.read_lazily(&queries, consistency, deadline, &mut late).await?;
+                local.read_carrying(&queries, consistency, carried, deadline, &mut late).await?;
             if skips_cold {
                 // The frame has the reads of many clients.
                 late.skip_cold(&mut answers);

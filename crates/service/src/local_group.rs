@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Freshness, GetOrFill, NodeId, Query, Reason, Reply,
     Write,
@@ -44,6 +45,24 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send {
         let _ = late;
         self.read(queries, consistency, deadline)
+    }
+
+    /// As `read_lazily`, with the `confirmation` of the node that forwarded the reads.
+    fn read_carrying(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        carried: Option<&Confirmation>,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send {
+        let _ = carried;
+        self.read_lazily(queries, consistency, deadline, late)
+    }
+
+    /// This replica's confirmation of its leader, valid for reads that began before the call.
+    fn confirmation(&self) -> Option<Confirmation> {
+        None
     }
 
     /// Reads a key, issues its fill token, or waits for the token's holder. Ends by `deadline`.
@@ -124,6 +143,21 @@ impl LocalGroup for ShardGroup {
         late: &mut LateAnswers,
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> {
         ShardGroup::read_lazily(self, queries, consistency, deadline, late)
+    }
+
+    fn read_carrying(
+        &self,
+        queries: &[Query],
+        consistency: Consistency,
+        carried: Option<&Confirmation>,
+        deadline: Instant,
+        late: &mut LateAnswers,
+    ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> {
+        ShardGroup::read_carrying(self, queries, consistency, carried, deadline, late)
+    }
+
+    fn confirmation(&self) -> Option<Confirmation> {
+        self.replica().confirmation()
     }
 
     async fn get_or_fill(&self, ask: &GetOrFill, deadline: Instant) -> Result<FillAnswer, Error> {

@@ -480,6 +480,7 @@ async fn a_forwarded_operation_is_not_forwarded_again_and_garbage_is_refused() {
         traces: Vec::new(),
         timing: None,
         waits_for_disk: false,
+        confirmation: None,
     };
     let serve = |group, payload| {
         let service = cluster.node(2);

@@ -15,8 +15,8 @@ use crate::types::reply_record::{
 };
 use crate::types::wire::{self, Error};
 use crate::types::{
-    Answer, Consistency, Error as Failure, FillAnswer, Freshness, Get, GetOrFill, Query, Reply,
-    RoutingEpoch, ShardAnswer, Version, Write,
+    Answer, Consistency, Error as Failure, FillAnswer, Freshness, Get, GetOrFill, Query, ReplicaId,
+    Reply, RoutingEpoch, ShardAnswer, Version, Write,
 };
 
 /// First byte of both frames; another layout gets another number.
@@ -25,6 +25,8 @@ const FORMAT: u8 = 1;
 const TRACES: u8 = 1;
 /// Follows the timing if `Request::waits_for_disk` is set.
 const WAITS_FOR_DISK: u8 = 3;
+/// Tag of `Request::confirmation`, which comes last.
+const CONFIRMATION: u8 = 4;
 /// Fewest bytes one item of a list takes; bounds what a length prefix can make us reserve.
 const ITEM_BYTES_MIN: usize = 1;
 
@@ -46,6 +48,39 @@ pub struct Request {
     pub timing: Option<Vec<SpanContext>>,
     /// The reads were answered `Cold` before. Only with `timing`: below level 2 every frame waits for the disk.
     pub waits_for_disk: bool,
+    /// Read from the sender's replica after all reads of the frame had arrived. Only with `timing`, from level 3 on.
+    pub confirmation: Option<Confirmation>,
+}
+
+/// The vote in the log of `voter`: it follows `leader` in `term`, and has voted for nobody since.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Confirmation {
+    pub voter: ReplicaId,
+    pub leader: ReplicaId,
+    pub term: u64,
+}
+
+impl Confirmation {
+    fn encode(&self, out: &mut BytesMut) {
+        out.put_u8(CONFIRMATION);
+        for number in [self.voter.0, self.leader.0, self.term] {
+            wire::put_varint(out, number);
+        }
+    }
+
+    /// `None` if the input does not start with one.
+    fn decode(input: &mut Bytes) -> Result<Option<Self>, Error> {
+        if input.first() != Some(&CONFIRMATION) {
+            return Ok(None);
+        }
+        input.advance(1);
+        let mut next = || wire::get_varint(input, "forward.confirmation");
+        Ok(Some(Confirmation {
+            voter: ReplicaId(next()?),
+            leader: ReplicaId(next()?),
+            term: next()?,
+        }))
+    }
 }
 
 /// The operations of a frame. All have the same kind and consistency, because a frame fails as a whole, and a failed
@@ -228,6 +263,9 @@ impl Request {
             if self.waits_for_disk {
                 out.put_u8(WAITS_FOR_DISK);
             }
+            if let Some(confirmation) = &self.confirmation {
+                confirmation.encode(&mut out);
+            }
         }
         out.freeze()
     }
@@ -266,6 +304,7 @@ impl Request {
         };
         let waits_for_disk = timing.is_some() && input.first() == Some(&WAITS_FOR_DISK);
         input.advance(waits_for_disk.into());
+        let confirmation = if timing.is_some() { Confirmation::decode(input)? } else { None };
         wire::finish(input, "forward.request")?;
         Ok(Request {
             epoch,
@@ -276,6 +315,7 @@ impl Request {
             traces,
             timing,
             waits_for_disk,
+            confirmation,
         })
     }
 

@@ -82,6 +82,20 @@ pub enum Safeguard {
     LeaseAfterRead,
     /// A voter confirms a leader by the vote in its log, not by what a watch has published of it.
     ConfirmedByVote,
+    /// A replica whose log is shortened gives a forwarded read no confirmation.
+    CarriedWholeLog,
+    /// A carried confirmation counts only if it names the leader's own vote.
+    CarriedSameVote,
+    /// A carried confirmation counts only while the leader's log holds that vote.
+    CarriedOwnVote,
+    /// A carried confirmation counts only once the leader has applied an entry of its term.
+    CarriedOwnTerm,
+    /// A carried confirmation counts only if its replica and the leader are a majority of the voters.
+    CarriedMajority,
+    /// The same for both voter sets of a joint membership.
+    CarriedBothSets,
+    /// A carried confirmation counts only once the leader has applied the commit index that it announced.
+    CarriedAnnouncedCommit,
     /// Reads change the eviction order through the log, not only at the leader.
     LoggedTouches,
     /// A change of members asks for a majority of all new voters.

@@ -252,6 +252,11 @@ impl LogStore {
         self.shared.state.lock().vote == Some(*vote)
     }
 
+    /// The last vote that was given.
+    pub fn last_vote(&self) -> Option<Vote> {
+        self.shared.state.lock().vote
+    }
+
     /// Term of the last vote that was given; 0 if there was none.
     pub fn vote_term(&self) -> u64 {
         self.shared.state.lock().vote.map_or(0, |vote| vote.leader_id.term)

@@ -15,6 +15,9 @@
 //!
 //! Any majority will do. So once a heartbeat all voters are asked, and in between only those that answered first then.
 //! If they are slow or say no, the others are asked as well.
+//!
+//! The argument needs no question, only a vote that was read after the read began. So a node that forwards reads sends
+//! its replica's vote with them. If that replica and the leader are a majority, the leader asks nobody.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,6 +29,7 @@ use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
+use raftcache_core::codec::forward::Confirmation;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::timeout_at;
@@ -71,6 +75,47 @@ impl<M: StateMachine> Replica<M> {
             timeout_at(deadline, self.applied_past(announced - 1)).await.map_err(late)?;
         }
         Ok(())
+    }
+
+    /// This replica's confirmation of its leader, valid for reads that began before the call.
+    pub fn confirmation(&self) -> Option<Confirmation> {
+        let voter = self.inner.key.replica;
+        if is_disabled(Safeguard::ConfirmedByVote) {
+            return self.leader().map(|seen| Confirmation {
+                voter,
+                leader: seen.replica,
+                term: seen.term,
+            });
+        }
+        let vote = self.inner.log.last_vote().filter(|vote| vote.committed)?.leader_id;
+        // A shortened log may have lost a later vote, and a stopped replica sees none that is given after a restart.
+        let is_current = self.check_running().is_ok() || is_disabled(Safeguard::CarriedWholeLog);
+        is_current.then_some(Confirmation { voter, leader: vote.voted_for, term: vote.term })
+    }
+
+    /// Whether `carried` replaces `confirm` for the reads that came with it.
+    pub(crate) fn is_confirmed_by(&self, carried: &Confirmation) -> bool {
+        let (inner, own) = (&self.inner, self.inner.key.replica);
+        let vote = self.own_vote_unless(
+            is_disabled(Safeguard::CarriedOwnTerm),
+            is_disabled(Safeguard::CarriedOwnVote),
+        );
+        let is_same = vote.is_some_and(|vote| {
+            vote == Vote::new_committed(carried.term, carried.leader)
+                || is_disabled(Safeguard::CarriedSameVote)
+        });
+        let are_majority = || {
+            // The published membership, as in `is_confirmed`.
+            let server = inner.raft.server_metrics();
+            let seen = server.borrow_watched();
+            let halves = seen.membership_config.membership().get_joint_config();
+            let counted = if is_disabled(Safeguard::CarriedBothSets) { 1 } else { halves.len() };
+            is_majority(&halves[..counted], |id| *id == own || *id == carried.voter)
+        };
+        is_same
+            && (are_majority() || is_disabled(Safeguard::CarriedMajority))
+            && (!self.records_before(self.announced_commit())
+                || is_disabled(Safeguard::CarriedAnnouncedCommit))
     }
 
     /// Whether the machine records a feed, and has not applied `index`.
@@ -138,11 +183,16 @@ impl<M: StateMachine> Replica<M> {
 
     /// The vote under which this replica leads and has applied an entry.
     pub(super) fn own_vote(&self) -> Option<Vote> {
+        self.own_vote_unless(false, false)
+    }
+
+    /// Only mutants skip a check.
+    fn own_vote_unless(&self, skips_applied: bool, skips_log: bool) -> Option<Vote> {
         let (inner, leads) = (&self.inner, Vote::new_committed);
         let term = inner.leads_term.load(std::sync::atomic::Ordering::Acquire);
         let vote = leads(term, inner.key.replica);
-        let knows = term > 0 && self.applied_term() == term;
-        (knows && inner.log.holds_vote(&vote)).then_some(vote)
+        let knows = term > 0 && (self.applied_term() == term || skips_applied);
+        (knows && (inner.log.holds_vote(&vote) || skips_log)).then_some(vote)
     }
 
     /// Answers a leader that asks whether it still is one.

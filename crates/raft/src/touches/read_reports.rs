@@ -78,6 +78,7 @@ impl ReadReports {
                 traces: Vec::new(),
                 timing: None,
                 waits_for_disk: false,
+                confirmation: None,
             };
             let (group, deadline) = (replica.key().group, now() + IDLE_INTERVAL);
             let sent =

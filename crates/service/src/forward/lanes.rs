@@ -19,7 +19,7 @@ use raftcache_base::runtime::{heavy, watch};
 use raftcache_base::trace::FrameTimes;
 use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::codec::forward::{Deferred, Operations, Request, Response};
+use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request, Response};
 use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
@@ -47,6 +47,8 @@ pub(crate) struct Links {
     pub(crate) forwarded: IntCounter,
     /// Called with the epoch of every answer.
     pub(crate) learn_epoch: Box<dyn Fn(RoutingEpoch) + Send + Sync>,
+    /// `LocalGroup::confirmation` of this node's replica.
+    pub(crate) confirmation: Box<dyn Fn(GroupId) -> Option<Confirmation> + Send + Sync>,
     pub(crate) breakers: Arc<PeerBreakers>,
     pub(crate) busy: Arc<BusyShards>,
     /// Number of the last frame.
@@ -62,6 +64,14 @@ impl Links {
     pub(super) fn epoch_and_timing(&self) -> (RoutingEpoch, bool) {
         let table = self.table.borrow();
         (table.epoch, table.level >= Level::TWO)
+    }
+
+    /// The confirmation for a frame of the lane. INV-1: take it after the frame's last read, and for that frame only.
+    fn confirmation_for(&self, (group, consistency, _): LaneId) -> Option<Confirmation> {
+        if consistency?.any_replica() || self.table.borrow().level < Level::THREE {
+            return None;
+        }
+        (self.confirmation)(group)
     }
 }
 
@@ -443,6 +453,7 @@ fn send(
         traces: sent.iter().map(|outgoing| outgoing.trace).filter(|id| *id != 0).collect(),
         timing: has_timing.then(|| spans.collect()),
         waits_for_disk: lane.2 == LaneKind::Cold,
+        confirmation: links.confirmation_for(lane),
     };
     links.forwarded.inc_by(count as u64);
     let span = tracing::debug_span!(

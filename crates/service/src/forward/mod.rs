@@ -263,6 +263,7 @@ impl Forwarder {
             traces: if trace == 0 { Vec::new() } else { vec![trace] },
             timing: has_timing.then(|| span.into_iter().collect()),
             waits_for_disk: false,
+            confirmation: None,
         };
         links.forwarded.inc();
         let call = links.transport.call(to, group, FrameKind::Forward, request.encode(), deadline);

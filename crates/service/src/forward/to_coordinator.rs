@@ -55,6 +55,7 @@ impl Forwarder {
             traces: if caller.trace == 0 { Vec::new() } else { vec![caller.trace] },
             timing: None,
             waits_for_disk: false,
+            confirmation: None,
         };
         let frame = heavy::run_if(bytes > LARGE_FORWARD_BYTES, move || request.encode()).await;
         links.forwarded.inc();

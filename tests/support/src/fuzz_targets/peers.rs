@@ -46,6 +46,7 @@ pub fn forward_frames() -> Target {
             operations,
             traces,
             waits_for_disk: true,
+            confirmation: None,
             timing: Some(vec![raftcache_core::codec::forward_timing::SpanContext {
                 trace_id: 1,
                 span_id: 2,

@@ -127,6 +127,7 @@ fn golden_bytes() {
         traces: Vec::new(),
         timing: None,
         waits_for_disk: false,
+        confirmation: None,
     };
     assert_eq!(hex(&reads.encode()), "01ac0202e8070902030701026162");
     let followed = Request { traces: vec![0x0102 << 64 | 3], ..reads };
@@ -164,6 +165,7 @@ fn golden_bytes() {
         traces: Vec::new(),
         timing: None,
         waits_for_disk: false,
+        confirmation: None,
         ..followed
     };
     assert_eq!(hex(&mixed.encode()), "01ac0202e8070903040201016105010100");
@@ -177,6 +179,7 @@ fn golden_bytes() {
         traces: Vec::new(),
         timing: None,
         waits_for_disk: false,
+        confirmation: None,
     };
     let golden =
         "01010203 09 01 1e 0101 01 07000000000000000000000000000000 03 01016b010176 0105 0309";
@@ -243,6 +246,7 @@ fn golden_bytes_of_leases() {
         traces: Vec::new(),
         timing: None,
         waits_for_disk: false,
+        confirmation: None,
     };
     assert_eq!(hex(&request.encode()), "01010203090401 6bac0201e807".replace(' ', ""));
     let golden = [
@@ -366,6 +370,7 @@ fn timing_is_appended_to_the_bytes_of_level_1() {
         traces: vec![9],
         timing: None,
         waits_for_disk: false,
+        confirmation: None,
     };
     let timed =
         Request { timing: Some(vec![SpanContext { trace_id: 3, span_id: 4 }]), ..plain.clone() };
@@ -375,6 +380,14 @@ fn timing_is_appended_to_the_bytes_of_level_1() {
     );
     let cold = Request { waits_for_disk: true, ..timed.clone() };
     assert_eq!(hex(&cold.encode()), format!("{}03", hex(&timed.encode())));
+    let confirmation = Some(Confirmation { voter: ReplicaId(5), leader: ReplicaId(6), term: 7 });
+    for before in [&timed, &cold] {
+        let confirmed = Request { confirmation, ..before.clone() };
+        let bytes = confirmed.encode();
+        assert_eq!(hex(&bytes), format!("{}04050607", hex(&before.encode())));
+        assert!(Request::decode(bytes.slice(..bytes.len() - 1)).is_err());
+        assert_eq!(Request::decode(bytes), Ok(confirmed));
+    }
     assert_eq!(Request::decode(cold.encode()), Ok(cold));
     assert_eq!(Request::decode(timed.encode()), Ok(timed));
     let timed =
@@ -394,6 +407,7 @@ proptest! {
         let request = Request {
             epoch, batch, deadline_ms, reply_budget_bytes, operations, traces: Vec::new(), timing: None,
             waits_for_disk: false,
+            confirmation: None,
         };
         let bytes = request.encode();
         prop_assert!(Request::decode(bytes.slice(..cut % bytes.len())).is_err());
