@@ -1,8 +1,9 @@
 //! The queue of frames to one peer, and the callers that wait for replies.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::Waker;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -10,12 +11,13 @@ use futures_util::future::{BoxFuture, ready};
 use parking_lot::Mutex;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 
+use super::call_slots::CallSlots;
 use super::frame::{Frame, PAYLOAD_BYTES_MAX, Status};
 use super::transport_options::PeerOptions;
 use super::{Error, FrameKind, Pieces};
-use crate::runtime::clock::Instant;
+use crate::runtime::clock::{Instant, now};
 
 type CallResult = Result<Bytes, Error>;
 
@@ -25,8 +27,10 @@ pub struct Link {
     peer: NodeId,
     queue_frames_max: usize,
     queue_bytes_max: usize,
-    /// std-like lock: held for a few map operations, never across an await.
+    /// std-like lock: taken for a frame or a batch of frames, never across an await.
     state: Mutex<LinkState>,
+    /// `LinkState::timer_at` became earlier.
+    timer_moved: Notify,
 }
 
 #[derive(Debug)]
@@ -34,11 +38,13 @@ struct LinkState {
     phase: LinkPhase,
     /// Counts connections, so that a broken one can take no more frames.
     generation: u64,
-    next_id: u64,
     queue: VecDeque<Frame>,
     queue_bytes: usize,
     /// Invariant: each queued frame whose caller still waits is here with `sent` false.
-    waiting: HashMap<u64, PendingCall>,
+    waiting: CallSlots<PendingCall>,
+    /// When `expire_calls` looks next. Invariant: no later than any deadline in `waiting`. An answer leaves it as it is,
+    /// so most calls touch no timer.
+    timer_at: Option<Instant>,
     /// The connection's waker, stored when it found nothing to send.
     waker: Option<Waker>,
 }
@@ -46,6 +52,7 @@ struct LinkState {
 #[derive(Debug)]
 struct PendingCall {
     answer: oneshot::Sender<CallResult>,
+    deadline: Instant,
     sent: bool,
 }
 
@@ -79,12 +86,13 @@ impl Link {
             state: Mutex::new(LinkState {
                 phase: LinkPhase::First,
                 generation: 0,
-                next_id: 1,
                 queue: VecDeque::new(),
                 queue_bytes: 0,
-                waiting: HashMap::new(),
+                waiting: CallSlots::new(),
+                timer_at: None,
                 waker: None,
             }),
+            timer_moved: Notify::new(),
         })
     }
 
@@ -97,7 +105,7 @@ impl Link {
         matches!(self.state.lock().phase, LinkPhase::Up)
     }
 
-    /// Queues a frame at once; the future waits for its answer.
+    /// Queues a frame at once; the future waits for its answer. The deadline needs [`Link::expire_calls`] to run.
     pub fn call(
         self: &Arc<Self>,
         group: GroupId,
@@ -105,10 +113,8 @@ impl Link {
         payload: Pieces,
         deadline: Instant,
     ) -> BoxFuture<'static, CallResult> {
-        match self.enqueue(group, kind, payload) {
-            Ok((id, answer)) => {
-                CallGuard { link: Arc::clone(self), id, answer }.wait(deadline).boxed()
-            }
+        match self.enqueue(group, kind, payload, deadline) {
+            Ok((id, answer)) => CallGuard { link: Arc::clone(self), id, answer }.boxed(),
             Err(error) => ready(Err(error)).boxed(),
         }
     }
@@ -118,6 +124,7 @@ impl Link {
         group: GroupId,
         kind: FrameKind,
         payload: Pieces,
+        deadline: Instant,
     ) -> Result<(u64, oneshot::Receiver<CallResult>), Error> {
         if payload.size_bytes() > PAYLOAD_BYTES_MAX {
             return Err(Error::Refused {
@@ -132,25 +139,63 @@ impl Link {
         if let LinkPhase::Down(detail) = &state.phase {
             return Err(self.unreachable(detail));
         }
-        let id = state.next_id;
         let Pieces { first: payload, rest } = payload;
-        let frame = Frame { id, group, kind: kind.tag(), status: Status::Request, payload, rest };
+        let frame =
+            Frame { id: 0, group, kind: kind.tag(), status: Status::Request, payload, rest };
         if state.queue.len() >= self.queue_frames_max
             || state.queue_bytes + frame.charged_bytes() > self.queue_bytes_max
         {
             return Err(self.unreachable("queue full"));
         }
-        state.next_id += 1;
-        state.queue_bytes += frame.charged_bytes();
-        state.queue.push_back(frame);
         let (sender, answer) = oneshot::channel();
-        state.waiting.insert(id, PendingCall { answer: sender, sent: false });
+        let id = state.waiting.insert(PendingCall { answer: sender, deadline, sent: false });
+        state.queue_bytes += frame.charged_bytes();
+        state.queue.push_back(Frame { id, ..frame });
+        if state.timer_at.is_none_or(|at| deadline < at) {
+            state.timer_at = Some(deadline);
+            self.timer_moved.notify_one();
+        }
         let waker = state.waker.take();
         drop(state);
         if let Some(waker) = waker {
             waker.wake();
         }
         Ok((id, answer))
+    }
+
+    /// Fails the calls whose deadline has passed, with one timer for all. Runs until dropped.
+    pub async fn expire_calls(&self) {
+        loop {
+            let (timer_at, moved) = (self.state.lock().timer_at, self.timer_moved.notified());
+            match timer_at {
+                None => moved.await,
+                Some(at) => {
+                    if tokio::time::timeout_at(at, moved).await.is_err() {
+                        // After a pause of the process, the connection first reads the answers that have arrived.
+                        tokio::task::yield_now().await;
+                        self.expire(now());
+                    }
+                }
+            }
+        }
+    }
+
+    fn expire(&self, at: Instant) {
+        let mut state = self.state.lock();
+        let expired = state.waiting.remove_if(|call| call.deadline <= at);
+        state.timer_at = state.waiting.iter().map(|call| call.deadline).min();
+        drop(state);
+        for call in expired {
+            let detail =
+                if call.sent { "deadline passed" } else { "deadline passed before it was sent" };
+            self.fail(call, detail);
+        }
+    }
+
+    fn fail(&self, call: PendingCall, detail: &str) {
+        let error = if call.sent { self.no_answer(detail) } else { self.unreachable(detail) };
+        // A caller that stopped waiting meanwhile needs no answer.
+        let _ = call.answer.send(Err(error));
     }
 
     /// Checks for frames to send. `waker` is woken when there are some, or when the connection ends.
@@ -184,7 +229,7 @@ impl Link {
             let frame = state.queue.pop_front().expect("just seen at the front");
             state.queue_bytes -= size;
             // Its caller gave up: a frame reported as not delivered must not be delivered.
-            let Some(waiting) = state.waiting.get_mut(&frame.id) else { continue };
+            let Some(waiting) = state.waiting.get_mut(frame.id) else { continue };
             waiting.sent = true;
             bytes += size;
             frames.push(frame);
@@ -218,37 +263,22 @@ impl Link {
             state.generation += 1;
             state.queue.clear();
             state.queue_bytes = 0;
-            (std::mem::take(&mut state.waiting), state.waker.take())
+            (state.waiting.remove_if(|_| true), state.waker.take())
         };
         if let Some(waker) = waker {
             waker.wake();
         }
-        let mut waiting: Vec<(u64, PendingCall)> = waiting.into_iter().collect();
-        waiting.sort_unstable_by_key(|(id, _)| *id);
-        for (_, PendingCall { answer, sent }) in waiting {
-            let error = if sent { self.no_answer(detail) } else { self.unreachable(detail) };
-            // A caller that stopped waiting meanwhile needs no answer.
-            let _ = answer.send(Err(error));
-        }
+        waiting.into_iter().for_each(|call| self.fail(call, detail));
     }
 
     /// Hands answers to their callers. `Err` if a frame is no answer: the peer is broken.
-    pub fn answer(&self, frames: impl ExactSizeIterator<Item = Frame>) -> Result<(), String> {
-        let mut done = Vec::with_capacity(frames.len());
-        {
-            let mut state = self.state.lock();
-            for frame in frames {
-                let id = frame.id;
-                let answer = self.decode(frame)?;
-                // An answer that nobody waits for any more is late: dropped.
-                if let Some(waiting) = state.waiting.remove(&id) {
-                    done.push((waiting.answer, answer));
-                }
+    pub fn answer(&self, frames: impl Iterator<Item = Frame>) -> Result<(), String> {
+        for frame in frames {
+            let (id, answer) = (frame.id, self.decode(frame)?);
+            // An answer that nobody waits for any more is late: dropped.
+            if let Some(call) = self.remove(id) {
+                let _ = call.answer.send(answer);
             }
-        }
-        for (sender, answer) in done {
-            // As above: the caller left between our two steps.
-            let _ = sender.send(answer);
         }
         Ok(())
     }
@@ -267,9 +297,8 @@ impl Link {
         }
     }
 
-    /// Abandons a call. Returns whether its frame was sent, or `None` if it has been answered.
-    fn forget(&self, id: u64) -> Option<bool> {
-        self.state.lock().waiting.remove(&id).map(|waiting| waiting.sent)
+    fn remove(&self, id: u64) -> Option<PendingCall> {
+        self.state.lock().waiting.remove(id)
     }
 
     fn unreachable(&self, detail: &str) -> Error {
@@ -288,25 +317,55 @@ struct CallGuard {
     answer: oneshot::Receiver<CallResult>,
 }
 
-impl CallGuard {
-    async fn wait(mut self, deadline: Instant) -> CallResult {
-        let lost = |link: &Link| link.no_answer("the connection's task ended");
-        match tokio::time::timeout_at(deadline, &mut self.answer).await {
-            Ok(answer) => answer.unwrap_or_else(|_| Err(lost(&self.link))),
-            Err(_) => match self.link.forget(self.id) {
-                Some(false) => Err(self.link.unreachable("deadline passed before it was sent")),
-                Some(true) => Err(self.link.no_answer("deadline passed")),
-                // The reply raced with the deadline.
-                None => self.answer.try_recv().unwrap_or_else(|_| Err(lost(&self.link))),
-            },
-        }
+impl Future for CallGuard {
+    type Output = CallResult;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<CallResult> {
+        let answer = std::task::ready!(self.answer.poll_unpin(cx));
+        Poll::Ready(
+            answer.unwrap_or_else(|_| Err(self.link.no_answer("the connection's task ended"))),
+        )
     }
 }
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
         if !self.answer.is_terminated() {
-            self.link.forget(self.id);
+            self.link.remove(self.id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::runtime::task::spawn;
+
+    #[tokio::test(start_paused = true)]
+    async fn one_timer_ends_each_call_at_its_own_deadline() {
+        let (link, began) = (Link::new(NodeId(2), &PeerOptions::default()), now());
+        let timed = Arc::clone(&link);
+        drop(spawn("deadlines", async move { timed.expire_calls().await }));
+        let at = |ms| began + Duration::from_millis(ms);
+        let call = |ms| link.call(GroupId(1), FrameKind::Clock, Pieces::default(), at(ms));
+        let (long, short, answered) = (call(900), call(100), call(50));
+        let sent = link.take(0);
+        let answer = |frame: &Frame| {
+            link.answer(std::iter::once(Frame::answer(frame.id, Status::Answer, Bytes::new())))
+        };
+        answer(&sent[2]).unwrap();
+        assert_eq!(answered.await, Ok(Bytes::new()));
+        assert_eq!((short.await, now()), (Err(link.no_answer("deadline passed")), at(100)));
+
+        let unsent = call(200);
+        answer(&sent[1]).unwrap();
+        assert!(
+            matches!(unsent.await, Err(Error::Unreachable { .. })),
+            "it has the late answer's slot"
+        );
+        assert_eq!((link.take(0).len(), now()), (0, at(200)));
+        assert_eq!((long.await, now()), (Err(link.no_answer("deadline passed")), at(900)));
     }
 }

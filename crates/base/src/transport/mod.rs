@@ -5,6 +5,7 @@
 //! (the waiting caller). [`frame`] defines the wire format, and [`frame_socket`] carries it after the handshake of
 //! [`peer_security`]. [`sim`] replaces all of it under virtual time.
 
+mod call_slots;
 pub mod cluster_clock;
 pub mod cluster_secret;
 pub mod dial;

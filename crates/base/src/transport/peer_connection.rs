@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, CatchUnwind};
 use futures_util::stream::{FuturesUnordered, Stream as _};
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::{GroupId, NodeId};
@@ -53,13 +53,14 @@ pub struct InboundConnection {
     step: YieldOnce,
 }
 
+type HandlerFuture = BoxFuture<'static, Result<Bytes, PeerRefusal>>;
 type HandlerResult = std::thread::Result<Result<Bytes, PeerRefusal>>;
 
 /// A running handler and the id of its request.
 struct RunningHandler {
     id: u64,
     size_bytes: usize,
-    future: BoxFuture<'static, HandlerResult>,
+    future: CatchUnwind<AssertUnwindSafe<HandlerFuture>>,
 }
 
 impl Future for RunningHandler {
@@ -68,7 +69,7 @@ impl Future for RunningHandler {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, size_bytes) = (self.id, self.size_bytes);
-        self.future.as_mut().poll(cx).map(|answer| (id, size_bytes, answer))
+        self.future.poll_unpin(cx).map(|answer| (id, size_bytes, answer))
     }
 }
 
@@ -129,7 +130,7 @@ impl InboundConnection {
                 self.handler.handle(from, group, kind, frame.payload)
             }));
             let mut future = match made {
-                Ok(future) => AssertUnwindSafe(future).catch_unwind().boxed(),
+                Ok(future) => AssertUnwindSafe(future).catch_unwind(),
                 Err(panic) => {
                     self.finish(id, Err(panic));
                     continue;

@@ -79,6 +79,10 @@ impl TcpTransport {
         let task = self.dialer.clone().run(Arc::clone(link), address.to_owned(), cancel.clone());
         // The task ends by its token, which this transport cancels when it is dropped.
         drop(spawn("peer connection", task));
+        let (timed, stop) = (Arc::clone(link), cancel.clone());
+        drop(spawn("peer deadlines", async move {
+            stop.run_until_cancelled(timed.expire_calls()).await
+        }));
         cancel
     }
 }
@@ -162,6 +166,7 @@ impl Transport for TcpTransport {
                 biased;
                 answer = answer => answer,
                 () = connection => unreachable!("it is pending at its end"),
+                () = link.expire_calls() => unreachable!("it runs until dropped"),
             }
         }
         .boxed()
