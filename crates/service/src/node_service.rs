@@ -11,6 +11,7 @@ use raftcache_core::types::{Command, Consistency, Error, GroupId, NodeId, Query,
 use raftcache_raft::shard_group::ShardGroup;
 
 use crate::feed::FeedHub;
+use crate::forward::spread;
 use crate::hot_keys::HotKeys;
 use crate::{Admin, Admission, Coordinator, Registry, Service, ServiceParts};
 
@@ -110,7 +111,10 @@ impl NodeService for Service<ShardGroup> {
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, PeerRefusal>> {
         let service = self.clone();
-        Box::pin(async move { service.handle_forward(from, group, payload).await })
+        spread(
+            payload.len(),
+            Box::pin(async move { service.handle_forward(from, group, payload).await }),
+        )
     }
 
     async fn shutdown(&self) {

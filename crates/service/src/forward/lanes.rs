@@ -29,7 +29,6 @@ use raftcache_core::types::{
 use raftcache_raft::delay::DelayWatch;
 use raftcache_raft::settings::RaftSettings;
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use tracing::Instrument;
 
 use super::payload::{Outgoing, Payload, decode_frame, is_cold, keep_unknown, lost};
@@ -140,7 +139,6 @@ pub(super) struct Lanes {
     to: NodeId,
     links: Arc<Links>,
     incoming: mpsc::Receiver<Outgoing>,
-    stop: CancellationToken,
     lanes: BTreeMap<LaneId, Lane>,
     in_flight: FuturesUnordered<BoxFuture<'static, CompletedFrame>>,
     /// Invariant: the sum of `long_bytes` over `in_flight`.
@@ -150,24 +148,18 @@ pub(super) struct Lanes {
 }
 
 impl Lanes {
-    pub(super) fn new(
-        to: NodeId,
-        links: Arc<Links>,
-        incoming: mpsc::Receiver<Outgoing>,
-        stop: CancellationToken,
-    ) -> Self {
+    pub(super) fn new(to: NodeId, links: Arc<Links>, incoming: mpsc::Receiver<Outgoing>) -> Self {
         let (lanes, in_flight) = (BTreeMap::new(), FuturesUnordered::new());
         let (long_bytes, held_back) = (0, BTreeSet::new());
-        Lanes { to, links, incoming, stop, lanes, in_flight, long_bytes, held_back }
+        Lanes { to, links, incoming, lanes, in_flight, long_bytes, held_back }
     }
 
-    /// Runs until told to stop.
+    /// Runs until its queue is closed.
     pub(super) async fn run(mut self) {
         let mut received = Vec::with_capacity(BATCH_WRITES_MAX);
         loop {
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
                 Some(completed) = self.in_flight.next(), if !self.in_flight.is_empty() => {
                     let lane = completed.lane;
                     self.long_bytes -= completed.long_bytes;
@@ -178,7 +170,7 @@ impl Lanes {
                     }
                 }
                 count = self.incoming.recv_many(&mut received, BATCH_WRITES_MAX) => {
-                    if count == 0 {
+                    if count == 0 || self.incoming.is_closed() {
                         return;
                     }
                     let touched: BTreeSet<LaneId> =

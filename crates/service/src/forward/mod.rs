@@ -1,5 +1,6 @@
 //! Forwards operations to peers: one task per peer batches them into frames.
 
+mod frame_task;
 mod lanes;
 mod payload;
 mod to_coordinator;
@@ -9,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
@@ -27,6 +28,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::frame_task::spread;
 pub(crate) use self::lanes::Links;
 use self::lanes::{ANSWERS_FREE_BYTES, Lanes, left_ms};
 pub(crate) use self::payload::decode_frame;
@@ -45,8 +47,8 @@ pub(crate) struct Forwarder {
     waiting: Arc<AtomicUsize>,
     /// For the requests at the coordinator.
     submitted: Semaphore,
-    // parking_lot: a look-up in a map, never across an await. A task is started under it.
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    // parking_lot: never across an await. Callers share it; only the start of a task and `shutdown` write.
+    peers: RwLock<BTreeMap<NodeId, Peer>>,
 }
 
 #[derive(Debug)]
@@ -63,7 +65,7 @@ impl Forwarder {
             stop: CancellationToken::new(),
             waiting: Arc::default(),
             submitted: Semaphore::new(to_coordinator::PERMITS),
-            peers: Mutex::default(),
+            peers: RwLock::default(),
         }
     }
 
@@ -176,26 +178,35 @@ impl Forwarder {
         untimed
     }
 
+    /// The queue to a peer, whose task is started if none runs.
+    fn peer(&self, to: NodeId) -> Result<MappedRwLockReadGuard<'_, Peer>, Error> {
+        // A closed queue: its task panicked, which was logged and reported to its callers.
+        let runs = |peer: &Peer| !peer.queue.is_closed();
+        if let Ok(peer) = RwLockReadGuard::try_map(self.peers.read(), |peers| {
+            peers.get(&to).filter(|peer| runs(peer))
+        }) {
+            return Ok(peer);
+        }
+        let mut peers = self.peers.write();
+        if self.stop.is_cancelled() {
+            return Err(Reason::Stopping.into());
+        }
+        if !peers.get(&to).is_some_and(runs) {
+            let (queue, incoming) = mpsc::channel(self.links.limits.queue_operations_max);
+            let lanes = Lanes::new(to, Arc::clone(&self.links), incoming);
+            let task = spawn("forward", lanes.run());
+            peers.insert(to, Peer { queue, bytes: Arc::default(), task });
+        }
+        Ok(RwLockReadGuard::map(RwLockWriteGuard::downgrade(peers), |peers| &peers[&to]))
+    }
+
     fn queue(
         &self,
         to: NodeId,
         bytes: usize,
         outgoing: impl FnOnce(CounterGuard) -> Outgoing,
     ) -> Result<(), Error> {
-        if self.stop.is_cancelled() {
-            return Err(Reason::Stopping.into());
-        }
-        let limits = &self.links.limits;
-        let mut peers = self.peers.lock();
-        if peers.get(&to).is_some_and(|peer| peer.queue.is_closed()) {
-            // The peer's task panicked, which was logged and reported to its callers. Start a new one.
-            peers.remove(&to);
-        }
-        let peer = peers.entry(to).or_insert_with(|| {
-            let (queue, incoming) = mpsc::channel(limits.queue_operations_max);
-            let lanes = Lanes::new(to, Arc::clone(&self.links), incoming, self.stop.clone());
-            Peer { queue, bytes: Arc::default(), task: spawn("forward", lanes.run()) }
-        });
+        let (limits, peer) = (&self.links.limits, self.peer(to)?);
         if peer.bytes.load(Ordering::Relaxed) > limits.queue_size_max {
             return Err(Error::exhausted("bytes of the forward queue", limits.queue_size_max));
         }
@@ -302,7 +313,7 @@ impl Forwarder {
     /// `Lost`: drain first.
     pub(crate) async fn shutdown(&self) {
         self.stop.cancel();
-        let peers = std::mem::take(&mut *self.peers.lock());
+        let peers = std::mem::take(&mut *self.peers.write());
         for (node, peer) in peers {
             drop(peer.queue);
             if let Err(error) = peer.task.await {
