@@ -388,5 +388,8 @@ fn plan(table: &RoutingTable, shard: ShardId, may_grow: bool, group: &ShardGroup
     let step = table.quota_step();
     // Rounded to whole steps, or the limit would change with every lock.
     let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
-    LimitPlan { bytes_max: table.usable_quota(shard).max(least), step, may_grow }
+    let usable = table.usable_quota(shard);
+    let is_pressed = usable < table.shards[&shard].quota.bytes_max;
+    let keeps_limit = table.balancing.is_splitting && !is_pressed;
+    LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit }
 }

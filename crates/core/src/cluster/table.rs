@@ -90,6 +90,18 @@ pub struct RoutingTable {
     /// Invariant: empty below level 3.
     #[serde(skip)]
     pub memory: MemoryReports,
+    /// Invariant: the default below level 3.
+    #[serde(skip)]
+    pub balancing: Balancing,
+}
+
+/// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Balancing {
+    /// `RoutingTable::target` comes from an automatic split, and no operator has changed it.
+    pub is_splitting: bool,
+    /// An operator has spread leaders that were gathered, so they do not follow clients.
+    pub keeps_leaders_spread: bool,
 }
 
 /// Settings that are fixed when the cluster forms, except for `bytes_max`.

@@ -8,6 +8,7 @@
 //!             | level u8 | for each shard, by id: (first level u8 | level u8) | script flush epoch, varint
 //!             | (0 | 0 | 'K' | the keyspace events, postcard), if there are any
 //!             | (0 | 0 | 'M' | the memory reports, postcard), if there are any
+//!             | (0 | 0 | 'B' | the balancing, postcard), unless it is the default
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
@@ -21,7 +22,7 @@ use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
 use super::sizing::MemoryReports;
 use super::stored_users::StoredUsers;
-use super::table::RoutingTable;
+use super::table::{Balancing, RoutingTable};
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
 use crate::types::{Level, RoutingEpoch, ShardRole};
 
@@ -32,6 +33,7 @@ const SETTINGS_TAG: u8 = 0;
 const KEYSPACE_EVENTS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'K'];
 /// Likewise for the memory reports.
 const MEMORY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'M'];
+const BALANCING_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'B'];
 
 /// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -132,6 +134,20 @@ fn decode_memory<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u
     (table.level >= Level::THREE && table.memory != MemoryReports::default()).then_some(rest)
 }
 
+fn encode_balancing(balancing: Balancing, out: &mut Vec<u8>) {
+    if balancing != Balancing::default() {
+        out.extend(BALANCING_TAG);
+        out.extend(postcard::to_stdvec(&balancing).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// As `decode_settings`.
+fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let Some(mut rest) = input.strip_prefix(&BALANCING_TAG) else { return Some(input) };
+    (table.balancing, rest) = postcard::take_from_bytes(rest).ok()?;
+    (table.level >= Level::THREE && table.balancing != Balancing::default()).then_some(rest)
+}
+
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
@@ -144,6 +160,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         put_varint(&mut out, table.script_flush_epoch.0);
         encode_keyspace_events(table.keyspace_events, &mut out);
         encode_memory(&table.memory, &mut out);
+        encode_balancing(table.balancing, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
@@ -174,6 +191,7 @@ pub fn decode<T: DeserializeOwned>(
         table.script_flush_epoch = RoutingEpoch(get_varint(&mut input, what)?);
         let rest = decode_keyspace_events(table, &input).ok_or(Error::Malformed { what })?;
         input = input.slice_ref(decode_memory(table, rest).ok_or(Error::Malformed { what })?);
+        input = input.slice_ref(decode_balancing(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();

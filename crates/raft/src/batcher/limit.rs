@@ -37,6 +37,8 @@ pub struct LimitPlan {
     pub step: u64,
     /// The quota can be expected to grow if the leader asks.
     pub may_grow: bool,
+    /// A higher limit stays: during an automatic split, it falls only by the bytes that move away.
+    pub keeps_limit: bool,
 }
 
 /// Between a batcher and the task that reports to the controller.
@@ -365,7 +367,8 @@ fn wanted_limit(plan: LimitPlan, machine: &Machine, next: Option<&QueuedUnit>) -
     // A new leader may still have a table from before the cache grew.
     let is_outdated = plan.step < machine.eviction().shard_bytes / QUOTA_STEPS;
     // Apply does not lower the limit while slots migrate in, or are locked.
-    let keeps = match machine.is_staging() || machine.prepared().is_some() || is_outdated {
+    let is_fixed = machine.is_staging() || machine.prepared().is_some();
+    let keeps = match is_fixed || is_outdated || plan.keeps_limit {
         true => limit,
         false => limit.min(machine.bytes().next_multiple_of(plan.step)),
     };

@@ -24,7 +24,7 @@ fn value() -> String {
 }
 
 fn plan(bytes_max: u64, may_grow: bool) -> LimitPlan {
-    LimitPlan { bytes_max, step: STEP, may_grow }
+    LimitPlan { bytes_max, step: STEP, may_grow, keeps_limit: false }
 }
 
 fn stats(group: &ShardGroup) -> MachineStats {

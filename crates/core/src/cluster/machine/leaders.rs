@@ -34,20 +34,30 @@ impl LeaderShift {
 
     /// False if it is outdated, overrides an operator, or makes the numbers of leaderships less even.
     pub fn is_allowed(self, table: &RoutingTable) -> bool {
-        let is_possible = self.transfers().all(|(shard, from, to)| {
-            let Some(of) = table.shards.get(&shard) else { return false };
-            let [first, others @ ..] = &of.replicas[..] else { return false };
-            first.node == from
-                && !of.is_leader_pinned
-                && table.takes_replicas(to)
-                && others.iter().any(|placed| placed.node == to && !table.is_missing(placed))
-        });
+        let is_possible =
+            self.transfers().all(|(shard, from, to)| table.may_move_leader(shard, from, to));
         let leads = |node| table.preferred_on(node).count();
         is_possible && (self.back.is_some() || leads(self.from) > leads(self.to))
     }
 }
 
 impl RoutingTable {
+    fn may_move_leader(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+        let Some(of) = self.shards.get(&shard) else { return false };
+        let [first, others @ ..] = &of.replicas[..] else { return false };
+        first.node == from
+            && !of.is_leader_pinned
+            && self.takes_replicas(to)
+            && others.iter().any(|placed| placed.node == to && !self.is_missing(placed))
+    }
+
+    /// Whether a leader may move to its clients. False if the move is outdated, or overrides an operator.
+    pub fn may_gather_leader(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
+        self.level >= Level::THREE
+            && !self.balancing.keeps_leaders_spread
+            && self.may_move_leader(shard, from, to)
+    }
+
     /// The shards whose preferred leader is on `node`.
     pub fn preferred_on(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
         self.shards
@@ -57,6 +67,20 @@ impl RoutingTable {
 }
 
 impl ClusterMachine {
+    pub(super) fn gather_leader(
+        &mut self,
+        shard: ShardId,
+        from: NodeId,
+        to: NodeId,
+    ) -> Option<ClusterReply> {
+        let table = &mut self.state.table;
+        if !table.may_gather_leader(shard, from, to) {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        table.shards.get_mut(&shard)?.replicas.sort_by_key(|placed| placed.node != to);
+        None
+    }
+
     pub(super) fn shift_leaders(&mut self, shift: LeaderShift) -> Option<ClusterReply> {
         let table = &mut self.state.table;
         if !shift.is_allowed(table) {
@@ -86,6 +110,7 @@ impl ClusterMachine {
         let placement = self.state.table.shards.get_mut(&shard)?;
         placement.replicas[..=at].rotate_right(1);
         placement.is_leader_pinned = self.state.table.level > Level::ONE;
+        self.state.table.balancing.keeps_leaders_spread = false;
         None
     }
 
@@ -93,7 +118,14 @@ impl ClusterMachine {
         if self.state.table.cluster_id == 0 {
             return Some(ClusterReply::NotFormed);
         }
-        self.state.table.balance_leaders();
+        let table = &mut self.state.table;
+        let before = table.shards.clone();
+        table.balance_leaders();
+        // Moving a pinned leader only takes back the operator's earlier order.
+        let mut pairs = before.values().zip(table.shards.values());
+        let undoes_gathering =
+            pairs.any(|(old, new)| !old.is_leader_pinned && old.replicas != new.replicas);
+        table.balancing.keeps_leaders_spread |= undoes_gathering && table.level >= Level::THREE;
         None
     }
 }

@@ -78,6 +78,7 @@ impl ClusterMachine {
             ChangeShards::Split { shard, shards } => self.split_shard(shard, shards),
             ChangeShards::Stop => {
                 self.state.table.target.clear();
+                self.state.table.balancing.is_splitting = false;
                 let table = &mut self.state.table;
                 table.shards.values_mut().for_each(|placement| placement.leaves = false);
                 // A migration that may have been committed is not aborted before its target has been asked.
@@ -90,7 +91,7 @@ impl ClusterMachine {
         }
     }
 
-    fn add_shards(&mut self, shards: u16) -> Option<ClusterReply> {
+    pub(super) fn add_shards(&mut self, shards: u16) -> Option<ClusterReply> {
         let known = self.state.table.shards.len();
         if usize::from(shards) <= known {
             return None;
@@ -199,6 +200,7 @@ impl ClusterMachine {
             table.target.iter_mut().filter(|owner| **owner == shard).collect();
         let half = own.len() / 2;
         own.into_iter().skip(half).for_each(|owner| *owner = new);
+        table.balancing.is_splitting = false;
         None
     }
 
@@ -210,6 +212,7 @@ impl ClusterMachine {
         let shards: Vec<ShardId> = table.shards.iter().filter_map(stays).collect();
         let now = if table.target.is_empty() { &table.slots } else { &table.target };
         table.target = ring::rebalance(now, &shards);
+        table.balancing.is_splitting = false;
     }
 
     /// Only records the epoch; `service::backups` sends `RaiseVersions` to each group.
@@ -336,6 +339,7 @@ impl ClusterMachine {
         if table.target == table.slots {
             table.target.clear();
         }
+        table.balancing.is_splitting &= !table.target.is_empty();
         let owners: BTreeSet<ShardId> = owners_of_runs(&table.slots).copied().collect();
         let is_over = |(shard, placement): (&ShardId, &ShardPlacement)| {
             (placement.leaves && !owners.contains(shard)).then_some(*shard)

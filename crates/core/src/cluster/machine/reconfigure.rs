@@ -13,7 +13,7 @@ use crate::cluster::sizing::{NodeMemory, QuotaClaim};
 use crate::cluster::table::RoutingTable;
 use crate::text::units::size::print_rounded;
 use crate::types::limits::SHARD_BYTES_MAX_FLOOR;
-use crate::types::{Generation, Level, NodeId, RoutingEpoch, ShardId};
+use crate::types::{Generation, Level, NodeId, RoutingEpoch, ShardId, Slot};
 
 /// Encoded by postcard: append only.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,12 +42,29 @@ pub enum Reconfigure {
         generation: Generation,
         claim: QuotaClaim,
     },
+    /// An automatic split, from so many shards to so many.
+    Split {
+        from: u16,
+        to: u16,
+    },
+    /// The running automatic split leaves this slot with its owner.
+    KeepSlot(u16),
+    /// Moves a preferred leader to the node of its clients.
+    GatherLeader {
+        shard: ShardId,
+        from: NodeId,
+        to: NodeId,
+    },
 }
 
 impl Reconfigure {
     pub fn level(&self) -> Level {
         match self {
-            Reconfigure::NodeMemory { .. } | Reconfigure::Claim { .. } => Level::THREE,
+            Reconfigure::NodeMemory { .. }
+            | Reconfigure::Claim { .. }
+            | Reconfigure::Split { .. }
+            | Reconfigure::KeepSlot(_)
+            | Reconfigure::GatherLeader { .. } => Level::THREE,
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
             _ => Level::TWO,
         }
@@ -82,6 +99,11 @@ impl ClusterMachine {
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
             Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
+            Reconfigure::Split { from, to } => return self.split_automatically(from, to),
+            Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),
+            Reconfigure::GatherLeader { shard, from, to } => {
+                return self.gather_leader(shard, from, to);
+            }
             Reconfigure::KeyspaceEvents(events) => {
                 table.keyspace_events = events;
                 Ok(())

@@ -173,6 +173,14 @@ impl Machine {
         Some(FinalDelta { trees, ..delta })
     }
 
+    /// The logical bytes in these slots; `None` if they have more than `keys_max` keys. Linear in the keys.
+    pub fn bytes_in(&self, slots: &SlotSet, keys_max: usize) -> Option<u64> {
+        let walk = |slot| self.keyspace.walk(slot_position(slot), slot_position_last(slot));
+        let mut entries = slots.iter().flat_map(walk);
+        let bytes: u64 = entries.by_ref().take(keys_max).map(|(_, entry)| entry.bytes()).sum();
+        entries.next().is_none().then_some(bytes)
+    }
+
     /// The first slots of `among` that together hold about `keys_max` keys and `bytes_max` logical bytes; at least
     /// one.
     pub fn portion(&self, among: &SlotSet, keys_max: usize, bytes_max: u64) -> SlotSet {

@@ -1,0 +1,34 @@
+//! Applies the splits that the controller's leader orders by itself. From level 3 on.
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::table::Balancing;
+use crate::types::Slot;
+
+impl ClusterMachine {
+    /// Adds shards, unless another change came first. Unlike an operator's order, it leaves the leaders as they are.
+    pub(super) fn split_automatically(&mut self, from: u16, to: u16) -> Option<ClusterReply> {
+        let table = &self.state.table;
+        if table.shards.len() != usize::from(from) || to <= from || !table.target.is_empty() {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        let (old_shards, balancing) = (table.shards.clone(), table.balancing);
+        if let Some(refusal) = self.add_shards(to) {
+            return Some(refusal);
+        }
+        self.state.table.shards.extend(old_shards);
+        self.state.table.balancing = Balancing { is_splitting: true, ..balancing };
+        None
+    }
+
+    pub(super) fn keep_slot(&mut self, slot: Slot) -> Option<ClusterReply> {
+        let (table, at) = (&mut self.state.table, usize::from(slot.0));
+        if !table.balancing.is_splitting
+            || at >= table.target.len()
+            || table.migrations.values().any(|known| known.slots.contains(slot))
+        {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        table.target[at] = table.slots[at];
+        None
+    }
+}
