@@ -14,12 +14,17 @@ use crate::types::wire::{Error, get_varint};
 /// Buckets, 8 bytes each. Only removals since the key was seen absent count against a fill or a watch: a few
 /// milliseconds for a fill on its way through the log, and the length of a transaction.
 pub const BUCKETS: usize = 16 * 1024;
+/// Buckets are allocated by pages, at their first use: each entry with scripts makes a machine, and removes few keys.
+const PAGE_BUCKETS: usize = 256;
+const PAGES: usize = BUCKETS / PAGE_BUCKETS;
+
+type BucketPage = Box<[u64; PAGE_BUCKETS]>;
 
 /// The latest removal of each bucket, as a version.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Removals {
-    /// Version of the last removal; 0 for none.
-    buckets: Box<[u64; BUCKETS]>,
+    /// Version of the last removal; 0 for none. Invariant: a page has a removal.
+    pages: Box<[Option<BucketPage>; PAGES]>,
     /// Version of the last flush, which removed every key.
     floor: u64,
     /// Invariant: the wrapping sum of `of_bucket` over all buckets and the floor.
@@ -33,7 +38,7 @@ fn of_bucket(bucket: u64, version: u64) -> u64 {
 
 impl Removals {
     pub fn new() -> Self {
-        Removals { buckets: Box::new([0; BUCKETS]), floor: 0, digest: 0 }
+        Removals { pages: Box::new([const { None }; PAGES]), floor: 0, digest: 0 }
     }
 
     /// A key of this hash was removed by the write with this version, or was written by it and is
@@ -43,10 +48,17 @@ impl Removals {
         self.set(bucket, version);
     }
 
+    #[inline]
+    fn get(&self, bucket: usize) -> u64 {
+        self.pages[bucket / PAGE_BUCKETS].as_ref().map_or(0, |page| page[bucket % PAGE_BUCKETS])
+    }
+
     fn set(&mut self, bucket: usize, version: u64) {
-        let old = self.buckets[bucket];
+        let old = self.get(bucket);
         if version > old {
-            self.buckets[bucket] = version;
+            let page = &mut self.pages[bucket / PAGE_BUCKETS];
+            let page = page.get_or_insert_with(|| Box::new([0; PAGE_BUCKETS]));
+            page[bucket % PAGE_BUCKETS] = version;
             let bucket = bucket as u64;
             let change = of_bucket(bucket, version).wrapping_sub(of_bucket(bucket, old));
             self.digest = self.digest.wrapping_add(change);
@@ -63,7 +75,7 @@ impl Removals {
 
     /// The latest removal of a key of this hash, or later; 0 for never.
     pub fn last(&self, hash: u32) -> u64 {
-        self.buckets[hash as usize % BUCKETS].max(self.floor)
+        self.get(hash as usize % BUCKETS).max(self.floor)
     }
 
     /// Order-independent hash; 0 while nothing was removed.
@@ -73,8 +85,8 @@ impl Removals {
 
     /// The used buckets, as index and version; the last flush has the index `BUCKETS`.
     pub fn export(&self) -> Vec<(u32, u64)> {
-        let all = self.buckets.iter().chain([&self.floor]).zip(0..);
-        all.filter(|(version, _)| **version != 0).map(|(version, at)| (at, *version)).collect()
+        let all = (0..BUCKETS).map(|bucket| self.get(bucket)).chain([self.floor]);
+        (0..).zip(all).filter(|(_, version)| *version != 0).collect()
     }
 
     /// Imports one element of `export`; false if the index is out of range.
