@@ -12,7 +12,7 @@ pub type EntryId = u32;
 
 const PAGE_BYTES: usize = 16 * 1024;
 /// Every cell size is a multiple of this.
-pub const CELL_STEP: usize = 8;
+pub const CELL_STEP: usize = 4;
 pub const CELL_BYTES_MIN: usize = 32;
 const CELL_BITS: u32 = (PAGE_BYTES / CELL_BYTES_MIN).ilog2();
 /// The last page is left out, so that no id is `EntryId::MAX`.

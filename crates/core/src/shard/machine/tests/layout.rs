@@ -85,11 +85,37 @@ fn scattered_deletes_and_other_sizes_free_pages() {
         }
         machine.keyspace.slab_bytes() / machine.keyspace.len().max(1)
     };
-    assert_eq!(for_keys(&|_, key| Some(put(key, &"v".repeat(32)))), 80);
+    assert_eq!(for_keys(&|_, key| Some(put(key, &"v".repeat(32)))), 76);
     assert!(for_keys(&|n, key| (n % 2 == 0).then(|| put(key, &"v".repeat(112)))) <= 125);
     assert!(for_keys(&|n, key| (n % 10 != 1).then(|| delete(key, Condition::Always))) <= 95);
     assert_eq!(for_keys(&|_, key| Some(delete(key, Condition::Always))), 0);
     assert_eq!(machine.places(), 0);
+}
+
+#[test]
+fn long_keys_and_high_versions_widen_the_header() {
+    use crate::shard::keyspace::{EntryParts, Keyspace, NEVER};
+    let sizes = [(0, 0), (1, 0), (16, 32), (255, 1), (256, 0), (511, 1), (4_096, 9), (3, 600)];
+    for (key_len, value_len) in sizes {
+        let (key, value) = (vec![b'k'; key_len], vec![b'v'; value_len]);
+        let (mut keyspace, mut held) = (Keyspace::new(7), None);
+        for deadline_ms in [NEVER, 50] {
+            for version in [1, (1 << 40) - 1, 1 << 40, 0xfedc_ba98_7654_3210, 2] {
+                let kind = crate::types::ValueKind::Text;
+                let parts = EntryParts { key: &key, value: &value, kind, deadline_ms, version };
+                let entry = keyspace.make(parts);
+                let id = match held {
+                    None => keyspace.insert(&entry.view()),
+                    Some(id) => keyspace.replace(id, &entry.view()),
+                };
+                held = Some(id);
+                assert_eq!(keyspace.find(keyspace.hash_of(&key), &key), held);
+                let read = keyspace.get(id);
+                assert_eq!((read.version, read.deadline_ms), (version, deadline_ms));
+                assert!(read.is_string() && read.kind == kind && read.value() == value);
+            }
+        }
+    }
 }
 
 /// Otherwise a migration would pass the damage on unseen.
