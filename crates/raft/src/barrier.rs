@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use prometheus::Histogram;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::timers::Timers;
 use raftcache_base::trace::{self, Stage, WaitKind};
 use raftcache_core::types::{Error, Reason};
 use tokio::sync::{Notify, oneshot};
@@ -30,6 +31,7 @@ pub struct Barrier {
     /// Held for moments.
     waiting: Mutex<Vec<QueuedRead>>,
     queued: Notify,
+    timers: Timers,
     limit: usize,
     waited_seconds: Histogram,
     #[cfg(test)]
@@ -49,6 +51,7 @@ impl Barrier {
         Barrier {
             waiting: Mutex::default(),
             queued: Notify::new(),
+            timers: Timers::default(),
             limit: settings.queue_operations_max,
             waited_seconds,
             #[cfg(test)]
@@ -68,7 +71,7 @@ impl Barrier {
             waiting.push(QueuedRead { queued_at, answer });
         }
         self.queued.notify_one();
-        let passed = match tokio::time::timeout_at(deadline, rx).await {
+        let passed = match self.timers.timeout_at(deadline, rx).await {
             Ok(Ok(result)) => result,
             Ok(Err(_dropped)) => Err(Reason::Stopping.into()),
             Err(_late) => Err(Reason::ReadFailed { detail: "deadline passed".to_owned() }.into()),

@@ -31,6 +31,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesOrdered;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::timers::Timers;
 use raftcache_base::runtime::{heavy, task};
 use raftcache_base::trace::{self, Stage, WaitKind};
 use raftcache_core::codec::log_record::write_bytes;
@@ -100,6 +101,7 @@ pub struct BatchQueue {
     limit: usize,
     bytes_limit: usize,
     delay: DelayLimits,
+    timers: Timers,
     parts: Arc<PartWriter>,
     #[cfg(test)]
     panics: Arc<AtomicU8>,
@@ -152,7 +154,7 @@ impl BatchQueue {
             reply,
         };
         self.push(unit)?;
-        let answered = tokio::time::timeout_at(deadline, answer).await;
+        let answered = self.timers.timeout_at(deadline, answer).await;
         let untimed = match answered {
             Ok(Ok(Ok(UnitReplies::Final(replies, Some(times))))) => {
                 trace::report(queued_at, WaitKind::Entry(times));
@@ -294,6 +296,7 @@ impl Batcher {
             limit: settings.queue_operations_max,
             bytes_limit: settings.queue_size_max,
             delay: settings.delay(),
+            timers: Timers::default(),
             parts: Arc::clone(&parts),
             #[cfg(test)]
             panics: Arc::default(),

@@ -9,7 +9,9 @@ pub mod secret;
 pub mod sim_clock;
 #[cfg(any(test, feature = "testing"))]
 pub mod sim_process;
+pub mod striped;
 pub mod task;
+pub mod timers;
 pub mod watch;
 pub mod watchdog;
 

@@ -14,6 +14,7 @@ use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard, RwLockWriteGua
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
+use raftcache_base::runtime::timers::Timers;
 use raftcache_base::trace::{self, FrameTimes, WaitKind};
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::codec::forward::{Operations, Request, Response, Results};
@@ -25,7 +26,6 @@ use raftcache_core::types::{
 };
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
-use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::frame_task::spread;
@@ -43,6 +43,7 @@ use crate::shards::{Caller, StepResult};
 pub(crate) struct Forwarder {
     links: Arc<Links>,
     stop: CancellationToken,
+    timers: Timers,
     /// Callers that wait for a fill at other nodes.
     waiting: Arc<AtomicUsize>,
     /// For the requests at the coordinator.
@@ -63,6 +64,7 @@ impl Forwarder {
         Forwarder {
             links: Arc::new(links),
             stop: CancellationToken::new(),
+            timers: Timers::default(),
             waiting: Arc::default(),
             submitted: Semaphore::new(to_coordinator::PERMITS),
             peers: RwLock::default(),
@@ -158,7 +160,7 @@ impl Forwarder {
         self.queue(to, if bytes > LARGE_FORWARD_BYTES { 0 } else { bytes }, outgoing)?;
         let report =
             |frame| trace::report(queued_at, WaitKind::Forward { to, shard, span_id, frame });
-        let untimed = match timeout_at(deadline, answer).await {
+        let untimed = match self.timers.timeout_at(deadline, answer).await {
             Ok(Ok((answer, frame @ Some(_)))) => {
                 report(frame);
                 return answer;
