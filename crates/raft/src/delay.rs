@@ -66,6 +66,11 @@ impl DelayWatch {
         self.pure.idle();
     }
 
+    /// Whether the last operation waited for the target or longer, or the queue still stands.
+    pub fn is_above_target(&self) -> bool {
+        self.pure.is_above_target()
+    }
+
     /// Operations that may be in the queue; `usize::MAX` unless it is overloaded.
     pub fn capacity(&self) -> usize {
         self.pure.capacity()

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use prometheus::IntCounter;
+use prometheus::{Histogram, IntCounter};
 use raftcache_base::metrics::Metrics;
-use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::error::RETRY_AFTER;
@@ -70,6 +70,9 @@ pub struct Admission {
     bytes: Arc<AtomicUsize>,
     /// parking_lot: held for a few instructions, never across an await.
     delay: Mutex<DelayWatch>,
+    /// A copy of `delay.is_above_target()`. While it is false, a prompt request has no effect on `delay`.
+    is_delayed: AtomicBool,
+    waited_seconds: Histogram,
     stopping: AtomicBool,
     /// The process's memory limit while it is exceeded, else 0.
     memory_max: AtomicU64,
@@ -102,7 +105,9 @@ impl Admission {
             limits,
             in_flight: AtomicUsize::new(0),
             bytes: metrics.budgets.used("requests", limits.requests_size_max),
-            delay: Mutex::new(DelayWatch::new(delay, what, waited)),
+            delay: Mutex::new(DelayWatch::new(delay, what, waited.clone())),
+            is_delayed: AtomicBool::new(false),
+            waited_seconds: waited,
             stopping: AtomicBool::new(false),
             memory_max: AtomicU64::new(0),
             idle: Notify::new(),
@@ -127,12 +132,24 @@ impl Admission {
                 .admit(weight.min(TRANSACTION_OPERATIONS_MAX), bytes.min(MESSAGE_BYTES_MAX));
         }
         let permit = self.admit(weight, bytes)?;
+        let waited = now().saturating_duration_since(arrived);
+        if waited >= self.limits.delay_target || self.is_delayed.load(Ordering::Relaxed) {
+            self.check_delay(arrived)?;
+        } else {
+            self.waited_seconds.observe(waited.as_secs_f64());
+        }
+        Ok(permit)
+    }
+
+    #[cold]
+    fn check_delay(&self, arrived: Instant) -> Result<(), Error> {
         let mut delay = self.delay.lock();
         if self.in_flight() < ADMISSION_DELAY_IN_FLIGHT_MIN {
             delay.idle();
         }
-        delay.take(arrived, 1).inspect_err(|_| self.refused_delay.inc())?;
-        Ok(permit)
+        let verdict = delay.take(arrived, 1);
+        self.is_delayed.store(delay.is_above_target(), Ordering::Relaxed);
+        verdict.inspect_err(|_| self.refused_delay.inc())
     }
 
     /// Admits `weight` requests of `bytes` in total, or fails at once with `ResourceExhausted` or `Stopping`.
@@ -222,8 +239,6 @@ impl Drop for Permit<'_> {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_base::runtime::clock::now;
-
     use super::*;
 
     const INTERVAL: Duration = Duration::from_millis(100);

@@ -7,15 +7,17 @@
 //! another.
 //!
 //! The most recently used session is used next, so that groups remember only as many sessions as the current load
-//! needs.
+//! needs. Each thread has its own pool, and uses the others only when the node may open no more sessions.
 //!
 //! A number is released when its operation ends, whatever the outcome. A late copy of the write finds its remembered
 //! reply or `SessionExpired`; it is never applied twice.
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use raftcache_base::runtime::striped::Striped;
 use raftcache_core::types::limits::{SESSION_REPLIES_MAX, SESSIONS_MAX};
 use raftcache_core::types::{Error, RequestId};
 
@@ -33,8 +35,15 @@ const _: () = assert!(POOL_SESSIONS_MAX * 8 <= SESSIONS_MAX);
 pub(crate) struct RequestIds {
     /// Random at each start of the node: no two starts share a session.
     seed: u128,
+    pools: Arc<Pools>,
+}
+
+#[derive(Debug, Default)]
+struct Pools {
+    /// Invariant: the number of all windows, at most `POOL_SESSIONS_MAX`.
+    sessions: AtomicUsize,
     // parking_lot: held for a few instructions, never across an await.
-    pool: Arc<Mutex<Pool>>,
+    stripes: Striped<Mutex<Pool>>,
 }
 
 #[derive(Debug, Default)]
@@ -46,6 +55,8 @@ struct Pool {
 
 #[derive(Debug, Default)]
 struct SessionWindow {
+    /// Unique over all pools.
+    session: usize,
     /// Oldest number in use, or `next`. Invariant: `base <= next <= base + WINDOW`.
     base: u64,
     /// Next number to give out.
@@ -58,49 +69,64 @@ struct SessionWindow {
 #[derive(Debug)]
 pub(crate) struct IssuedId<'a> {
     ids: Cow<'a, RequestIds>,
+    number: IssuedNumber,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct IssuedNumber {
+    stripe: usize,
     window: usize,
+    session: usize,
     sequence: u64,
 }
 
 impl RequestIds {
     pub(crate) fn new(seed: u128) -> Self {
-        RequestIds { seed, pool: Arc::default() }
+        RequestIds { seed, pools: Arc::default() }
     }
 
     /// Issues an unused id.
     pub(crate) fn take(&self) -> Result<IssuedId<'_>, Error> {
-        let (window, sequence) = self.issue()?;
-        Ok(IssuedId { ids: Cow::Borrowed(self), window, sequence })
+        Ok(IssuedId { ids: Cow::Borrowed(self), number: self.issue()? })
     }
 
     /// As `take`, for an id that may outlive its request.
     pub(crate) fn take_owned(&self) -> Result<IssuedId<'static>, Error> {
-        let (window, sequence) = self.issue()?;
-        Ok(IssuedId { ids: Cow::Owned(self.clone()), window, sequence })
+        Ok(IssuedId { ids: Cow::Owned(self.clone()), number: self.issue()? })
     }
 
     /// Whether background work must leave the remaining sessions to clients.
     pub(crate) fn are_scarce(&self) -> bool {
-        let pool = self.pool.lock();
-        pool.windows.len() - pool.available.len() > POOL_SESSIONS_MAX / 2
+        let full = self.pools.stripes.own_first().map(|(_, pool)| {
+            let pool = pool.lock();
+            pool.windows.len() - pool.available.len()
+        });
+        full.sum::<usize>() > POOL_SESSIONS_MAX / 2
     }
 
-    fn issue(&self) -> Result<(usize, u64), Error> {
-        let mut pool = self.pool.lock();
-        if pool.available.is_empty() {
-            if pool.windows.len() == POOL_SESSIONS_MAX {
-                return Err(Error::exhausted("request id sessions", POOL_SESSIONS_MAX));
-            }
-            let window = pool.windows.len();
-            pool.windows.push(SessionWindow::default());
-            pool.available.push(window);
+    fn issue(&self) -> Result<IssuedNumber, Error> {
+        let Pools { sessions, stripes } = &*self.pools;
+        let issued = stripes.own_first().find_map(|(at, pool)| pool.lock().issue(at, sessions));
+        issued.ok_or_else(|| Error::exhausted("request id sessions", POOL_SESSIONS_MAX))
+    }
+}
+
+impl Pool {
+    /// `None` if its sessions are full, and the node has all that it may have.
+    fn issue(&mut self, stripe: usize, sessions: &AtomicUsize) -> Option<IssuedNumber> {
+        if self.available.is_empty() {
+            let one_more = |count: usize| (count < POOL_SESSIONS_MAX).then_some(count + 1);
+            let session =
+                sessions.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+            self.available.push(self.windows.len());
+            self.windows.push(SessionWindow { session, ..SessionWindow::default() });
         }
-        let window = *pool.available.last().expect("a session was added if there was none");
-        let sequence = pool.windows[window].take();
-        if !pool.windows[window].has_capacity() {
-            pool.available.pop();
+        let window = *self.available.last().expect("a session was added if there was none");
+        let (session, sequence) = (self.windows[window].session, self.windows[window].take());
+        if !self.windows[window].has_capacity() {
+            self.available.pop();
         }
-        Ok((window, sequence))
+        Some(IssuedNumber { stripe, window, session, sequence })
     }
 }
 
@@ -127,19 +153,20 @@ impl SessionWindow {
 impl IssuedId<'_> {
     pub(crate) fn id(&self) -> RequestId {
         RequestId {
-            session: self.ids.seed.wrapping_add(self.window as u128),
-            sequence: self.sequence,
+            session: self.ids.seed.wrapping_add(self.number.session as u128),
+            sequence: self.number.sequence,
         }
     }
 }
 
 impl Drop for IssuedId<'_> {
     fn drop(&mut self) {
-        let mut pool = self.ids.pool.lock();
-        let had_capacity = pool.windows[self.window].has_capacity();
-        pool.windows[self.window].release(self.sequence);
-        if !had_capacity && pool.windows[self.window].has_capacity() {
-            pool.available.push(self.window);
+        let IssuedNumber { stripe, window, sequence, .. } = self.number;
+        let mut pool = self.ids.pools.stripes.get(stripe).lock();
+        let had_capacity = pool.windows[window].has_capacity();
+        pool.windows[window].release(sequence);
+        if !had_capacity && pool.windows[window].has_capacity() {
+            pool.available.push(window);
         }
     }
 }
@@ -192,7 +219,24 @@ mod tests {
         }
         assert_eq!(sessions.len(), 2, "one stalled lane and one that is used again and again");
         drop(stalled);
-        assert_eq!(ids.pool.lock().available.len(), 2);
+        assert_eq!(ids.pools.stripes.own().lock().available.len(), 2);
+    }
+
+    #[test]
+    fn threads_share_the_bound_and_no_id() {
+        let ids = RequestIds::new(1);
+        let take_all = || Vec::from_iter(std::iter::from_fn(|| ids.take().ok()));
+        let mut seen = BTreeSet::new();
+        // In the second round, all sessions belong to the pools of earlier threads.
+        for round in 1..=2 {
+            let held = std::thread::scope(|scope| {
+                [(); 3].map(|()| scope.spawn(take_all)).map(|thread| thread.join().unwrap())
+            });
+            assert!(held.iter().flatten().all(|issued| seen.insert(issued.id())));
+            assert_eq!(seen.len(), round * POOL_SESSIONS_MAX * WINDOW as usize);
+            assert!(ids.are_scarce());
+        }
+        assert!(!ids.are_scarce());
     }
 
     #[test]

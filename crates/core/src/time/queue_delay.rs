@@ -123,6 +123,11 @@ impl QueueDelay {
         self.overloaded = false;
     }
 
+    /// True from a wait of the target or longer until the queue is short again.
+    pub fn is_above_target(&self) -> bool {
+        self.above_since_us.is_some()
+    }
+
     /// True while there is a standing queue.
     pub fn overloaded(&self) -> bool {
         self.overloaded
