@@ -32,6 +32,11 @@ impl<S> Corked<S> {
         Corked { socket, step: YieldOnce::default() }
     }
 
+    /// Lets the writes up to the next flush leave at once.
+    pub fn uncork(&mut self) {
+        self.step.skip();
+    }
+
     /// `Pending` once before the first write after a flush; the task is woken already.
     fn gather(&mut self, bytes: usize, cx: &Context<'_>) -> Poll<()> {
         if bytes >= ENOUGH_BYTES { Poll::Ready(()) } else { self.step.poll(cx) }

@@ -21,6 +21,11 @@ impl YieldOnce {
         Poll::Pending
     }
 
+    /// Makes the polls ready without a yield, until [`YieldOnce::again`].
+    pub fn skip(&mut self) {
+        self.made = true;
+    }
+
     /// Resets the state, so that the next poll yields again.
     pub fn again(&mut self) {
         self.made = false;

@@ -1,5 +1,6 @@
 //! The wrapper around every call, for all protocols: deadline, metrics, tracing and panic recovery.
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use raftcache_base::runtime::task;
 use raftcache_base::spare_memory::SpareMemory;
 use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
 use raftcache_client::shared::traceparent::Traceparent;
+use raftcache_client::shared::yield_once::YieldOnce;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
@@ -36,6 +38,9 @@ const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
 
 /// Estimated bytes of one failed result in a reply.
 const FAILURE_BYTES_MAX: usize = 256;
+
+/// With fewer requests in flight, a batch is too small to pay for a yield.
+const GATHER_IN_FLIGHT_MIN: i64 = 2;
 
 /// An operation and the identity under which it may be retried.
 pub type Checked = (Operation, Option<CallerRequestId>);
@@ -242,6 +247,19 @@ impl FrontEnd {
         };
         let bytes_max = bytes_max - (results * FAILURE_BYTES_MAX).min(bytes_max / 2);
         activity.replies().budget(bytes_max).counted_twice()
+    }
+
+    /// On a busy node, lets the other ready connections reach this step too. Returns whether it has yielded.
+    ///
+    /// Their commands then run as one batch, with no system call between them that evicts the code from the
+    /// processor's caches (docs/adr/0041-command-path.md).
+    pub(crate) fn gather(&self) -> impl Future<Output = bool> + use<> {
+        let (mut step, is_busy) =
+            (YieldOnce::default(), self.in_flight.get() >= GATHER_IN_FLIGHT_MIN);
+        if !is_busy {
+            step.skip();
+        }
+        poll_fn(move |cx| step.poll(cx).map(|()| is_busy))
     }
 
     /// The routing table, for hints in errors.

@@ -161,9 +161,12 @@ impl RespConnection {
                     None => closing.run(pin!(self.wire.next(output_bytes_max))).await,
                     Some(_) => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
                 };
-                match event.transpose()? {
+                let event = event.transpose()?;
+                match event {
                     None => return Ok(self.exit_reason()),
                     Some(Event::End) => return Ok(Exit::Done),
+                    // One turn of the scheduler is no sign of overload.
+                    Some(Event::Read) if resp.front.gather().await => since = now(),
                     Some(Event::Read | Event::Drained) => since = self.activity.read_at(),
                 }
                 if let Some(end) = self.wait_for_capacity().await? {
@@ -248,11 +251,26 @@ impl RespConnection {
             if self.session.close_after_reply {
                 break;
             }
+            if requests.is_empty() {
+                self.send_replies(client).await?;
+            }
             if let Some(end) = self.wait_for_capacity().await? {
                 return Ok(Some(end));
             }
         }
         Ok(None)
+    }
+
+    /// Starts to write, unless more replies are about to follow.
+    async fn send_replies(&mut self, client: &Client) -> io::Result<()> {
+        if !self.wire.input.is_empty()
+            || self.wire.output.is_empty()
+            || client.closing.is_cancelled()
+        {
+            return Ok(());
+        }
+        self.resp.front.gather().await;
+        poll_fn(|cx| Poll::Ready(self.wire.write_now(cx))).await
     }
 
     /// Waits until `CLIENT PAUSE` lets a command pass. Returns false if the client is gone.

@@ -99,6 +99,12 @@ impl Wire {
         self.failed.take().map_or(Ok(()), Err)
     }
 
+    /// Writes as much as the socket takes now.
+    pub(super) fn write_now(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.socket.uncork();
+        self.poll_write(cx).map(drop)
+    }
+
     /// Writes all that waits.
     pub(super) async fn drain(&mut self) -> io::Result<()> {
         poll_fn(|cx| self.poll_write(cx)?.map(Ok)).await

@@ -100,7 +100,7 @@ pub struct Activity {
     partial_us: AtomicU64,
     /// Requests whose answers are not wholly handed over.
     requests: AtomicUsize,
-    /// Last time a request began or ended.
+    /// Last time a request ended. It counts only while none is under way.
     used_us: AtomicU64,
     /// The connection's share of the reply budget.
     replies: Arc<ConnectionReplyBudget>,
@@ -197,7 +197,6 @@ impl Activity {
     /// A request begins.
     pub(crate) fn request_began(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.used_us.store(self.now_us(), Ordering::Relaxed);
         self.greeted.store(true, Ordering::Relaxed);
     }
 

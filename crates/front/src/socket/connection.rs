@@ -84,6 +84,11 @@ impl Connection {
         self.socket.as_ref().tcp().as_raw_fd()
     }
 
+    /// The next reply leaves without waiting for others.
+    pub(crate) fn uncork(&mut self) {
+        self.socket.uncork();
+    }
+
     #[inline]
     fn poll_socket(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if buf.remaining() <= self.read_bytes_max {

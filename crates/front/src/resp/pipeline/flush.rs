@@ -3,6 +3,8 @@
 //! A value is charged to the reply budget before it is read. If the budget is exhausted, the connection waits until
 //! its client has read the earlier replies, and retries. A command is refused only if it still does not fit.
 
+use std::iter::once;
+
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_core::redis::lowering::missing_result;
 use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
@@ -13,10 +15,27 @@ use crate::resp::parts::{Part, StepBatch};
 use crate::resp::reply_sink::ReplySink;
 
 impl<O: ReplySink> Pipeline<'_, O> {
-    /// Executes the batched steps and encodes the replies. Each part gets a new deadline unless it continues a
-    /// command, so a command has one deadline however many parts it takes.
+    /// Executes the batched steps and encodes the replies.
     pub(super) async fn flush(&mut self) {
         self.session.end_burst();
+        if self.queue.len() == 1 && self.steps.len() == 1 && self.sink.len() == 0 {
+            // One step cannot be split, and no earlier reply can make room for a retry.
+            let budget = self.reply_budget(self.session.limits.reads_reply_size_max);
+            let steps = std::mem::take(&mut self.steps);
+            let operation = self.join_steps(steps);
+            let response = self.execute_until(operation, &mut None, &budget).await;
+            let result = response.and_then(Response::into_shard);
+            self.encode_first(&mut once(result.inspect_err(|error| budget.refused(error))));
+            self.sink.charge();
+        } else {
+            self.flush_parts().await;
+        }
+        (self.reads, self.has_split_command, self.span) = (None, false, ShardSpan::Needed);
+    }
+
+    /// Each part gets a new deadline unless it continues a command, so a command has one deadline however many parts it
+    /// takes.
+    async fn flush_parts(&mut self) {
         let steps = std::mem::take(&mut self.steps);
         let mut work = StepBatch::new(steps, self.queue.iter().map(|queued| queued.reply.steps()));
         let limits = &self.resp.front.limits;
@@ -58,7 +77,6 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 Box::pin(self.prepare_retry(&mut work, (budget, is_alone), &error)).await;
             }
         }
-        (self.reads, self.has_split_command, self.span) = (None, false, ShardSpan::Needed);
     }
 
     /// The reply budget of a part, and whether its command has the output to itself. One that shares it with other
@@ -107,23 +125,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     fn encode_ready(&mut self, work: &mut StepBatch) {
         while let Some(queued) = self.queue.front() {
             let Some(mut results) = work.take_first(queued.reply.steps()) else { break };
-            let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front()
-            else {
-                break;
-            };
-            let value = reply.render(&mut results);
-            if let Some(tracking) = &mut self.session.tracking {
-                tracking.on_reply(command, &value);
-            }
-            if let RespValue::Error(text) = &value {
-                self.resp.front.oversized.on_error_text(command, text);
-                if !command.is_empty() {
-                    self.session.usage.of(command).failed += 1;
-                }
-            }
-            if !silent {
-                self.sink.put(value, protocol);
-            }
+            self.encode_first(&mut results);
         }
         self.sink.charge();
         match (&self.held, work.held_bytes()) {
@@ -132,6 +134,27 @@ impl<O: ReplySink> Pipeline<'_, O> {
             (None, bytes) => {
                 self.held = self.activity.map(|activity| activity.replies().hold(bytes))
             }
+        }
+    }
+
+    /// Encodes the reply at the front of the queue, from the results of its steps.
+    #[inline]
+    fn encode_first(&mut self, results: &mut impl Iterator<Item = Result<ShardAnswer, Error>>) {
+        let Some(QueuedReply { reply, protocol, silent, command }) = self.queue.pop_front() else {
+            return;
+        };
+        let value = reply.render(results);
+        if let Some(tracking) = &mut self.session.tracking {
+            tracking.on_reply(command, &value);
+        }
+        if let RespValue::Error(text) = &value {
+            self.resp.front.oversized.on_error_text(command, text);
+            if !command.is_empty() {
+                self.session.usage.of(command).failed += 1;
+            }
+        }
+        if !silent {
+            self.sink.put(value, protocol);
         }
     }
 
