@@ -16,6 +16,11 @@ entry() { names+=("$1"); times[$1]=$2; arguments[$1]=${*:3}; }
 for nemesis in kill restart pause partition slow lossy throttle damage disk slow-disk clock nodes shards; do
   entry "$nemesis" "$short" --nemesis "$nemesis"
 done
+resets=reset,reset-refuse,reset-one-sided
+entry resets "$short" --nemesis "$resets" --fault 2s --calm 2s
+entry lease "$short" --nemesis "$resets,kill,pause" --fault 2s --calm 2s --lease-reads
+entry lease-registers "$short" --nemesis reset-one-sided,kill --fault 2s --calm 2s --lease-reads \
+  --workload register --processes 18
 entry partition-five "$short" --nemesis partition --nodes 5
 entry restart-memory "$short" --nemesis restart --durability memory
 entry restart-wal-async "$short" --nemesis restart --durability wal-async

@@ -86,6 +86,7 @@ struct RunArgs {
     /// only --addr is given. `shards` (they come, are split and go) goes beside the others, on any cluster. On a cluster that
     /// is started here there are `slow` and `lossy` (links), `throttle` (a node gets a tenth of its time), `damage` (to the
     /// files of a node), `disk` (full), `slow-disk`, `clock` and, alone, `nodes` (they come, are drained, die, get new disks and go).
+    /// `reset`, `reset-refuse` and `reset-one-sided` end the peer connections of a living leader there.
     /// `upgrade` needs --old-binary, and goes alone or with `kill`, `partition` and `pause`.
     #[arg(long, value_parser = nemeses)]
     nemesis: Option<Several<Nemesis>>,
@@ -177,6 +178,9 @@ struct ClusterArgs {
     /// Durability of the cluster that is started.
     #[arg(long, default_value = "wal", value_parser = ["memory", "wal", "wal-async"])]
     durability: String,
+    /// The cluster that is started serves linearizable reads by the leader's lease.
+    #[arg(long, conflicts_with = "running")]
+    lease_reads: bool,
     #[command(flatten)]
     security: SecurityArgs,
 }
@@ -411,13 +415,14 @@ impl ClusterArgs {
         let adds = nemeses.contains(&Nemesis::Nodes) || nemeses.contains(&Nemesis::Upgrade);
         let upgrades = self.old_binary.is_some();
         let capacity = workloads.iter().find_map(|kind| kind.limits(upgrades));
+        let reads = self.lease_reads.then(|| "linearizable_reads = \"lease\"\n".to_owned());
         let shape = Shape {
             binary: binary::find(self.binary.as_deref())?,
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
             shards: self.shards,
-            limits: capacity,
+            limits: Some(reads.into_iter().chain(capacity).collect()),
             default_log_size: self.default_log_size,
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),

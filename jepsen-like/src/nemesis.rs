@@ -8,7 +8,7 @@ use rand::rngs::SmallRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
-use crate::cluster::{Cluster, Cuts, Damage, Impairment, SlowDisk};
+use crate::cluster::{Cluster, Cuts, Damage, Impairment, Reset, SlowDisk};
 use crate::nodes::{STEPS, perform};
 use crate::workloads::caller::Book;
 use crate::{shards, upgrade};
@@ -28,6 +28,12 @@ pub enum Nemesis {
     Slow,
     /// The links of a node lose packets, and some of its connections break.
     Lossy,
+    /// The peer connections of a leader are reset at both ends, and can be made again at once.
+    Reset,
+    /// The same, and the leader's peer port refuses connections. The leader still reaches the others.
+    ResetRefuse,
+    /// Only the others see the reset, and are refused: a leader that still serves clients looks dead to them.
+    ResetOneSided,
     /// A node gets a tenth of its time, in pieces.
     Throttle,
     /// Bits flip in the files of a node that was killed, or the files lose their ends; then it starts again.
@@ -51,6 +57,10 @@ impl Nemesis {
     pub const USUAL: [Nemesis; 4] =
         [Nemesis::Kill, Nemesis::Restart, Nemesis::Pause, Nemesis::Partition];
 
+    fn needs_leader(self) -> bool {
+        matches!(self, Nemesis::Reset | Nemesis::ResetRefuse | Nemesis::ResetOneSided)
+    }
+
     /// Whether it is done to processes only.
     pub fn needs_processes(self) -> bool {
         !Nemesis::USUAL.contains(&self) && self != Nemesis::Shards
@@ -66,6 +76,9 @@ impl fmt::Display for Nemesis {
             Nemesis::Partition => "partition",
             Nemesis::Slow => "slow",
             Nemesis::Lossy => "lossy",
+            Nemesis::Reset => "reset",
+            Nemesis::ResetRefuse => "reset-refuse",
+            Nemesis::ResetOneSided => "reset-one-sided",
             Nemesis::Throttle => "throttle",
             Nemesis::Damage => "damage",
             Nemesis::Disk => "disk",
@@ -204,6 +217,9 @@ pub(crate) fn begin(
         }
         Nemesis::Slow => cluster.impair(at, Impairment::Slow)?,
         Nemesis::Lossy => cluster.impair(at, Impairment::Lossy)?,
+        Nemesis::Reset => cluster.reset(at, Reset::BothEnds)?,
+        Nemesis::ResetRefuse => cluster.reset(at, Reset::Refusing)?,
+        Nemesis::ResetOneSided => cluster.reset(at, Reset::OneSided)?,
         Nemesis::Damage => {
             let (how, what) =
                 [(Damage::Flip, "bits"), (Damage::Truncate, "ends")][random.random_range(0..2)];
@@ -270,6 +286,19 @@ fn together(
     faults.into_iter().map(|(kind, at)| (kind, (at + shift) % nodes)).collect()
 }
 
+/// Moves the first of `faults` to the next node that leads a shard. A fault that has that node takes the other one.
+async fn move_to_leader(cluster: &Cluster, faults: &mut [(Nemesis, usize)]) {
+    let (nodes, drawn) = (cluster.nodes(), faults[0].1);
+    let table = match nodes[drawn].table().await {
+        Ok(table) => table,
+        Err(error) => return eprintln!("the next fault may miss the leaders: {error:#}"),
+    };
+    let mut candidates = (drawn..nodes.len()).chain(0..drawn);
+    let leader = candidates.find(|at| table.is_leader(*at as u64 + 1)).unwrap_or(drawn);
+    faults.iter_mut().filter(|fault| fault.1 == leader).for_each(|fault| fault.1 = drawn);
+    faults[0].1 = leader;
+}
+
 /// Those of `kinds` that are done to nodes in turn, each once.
 pub fn of_nodes(kinds: &[Nemesis]) -> Vec<Nemesis> {
     let first = |(at, kind): &(usize, &Nemesis)| !kinds[..*at].contains(kind);
@@ -324,7 +353,10 @@ async fn in_turn(
         // A kill would hide it: the node is started again afterwards.
         tokio::task::block_in_place(|| cluster.alive())?;
         let (from_us, nodes) = (book.now_us(), cluster.nodes().len());
-        let next = together(&mut random, (*kind, kinds), nodes, timing.at_once, turns);
+        let mut next = together(&mut random, (*kind, kinds), nodes, timing.at_once, turns);
+        if kind.needs_leader() {
+            move_to_leader(cluster, &mut next).await;
+        }
         missing.retain(|missed| next.iter().all(|(kind, _)| kind != missed));
         if let (Nemesis::Nodes, Cluster::Processes(processes)) = (kind, &mut *cluster) {
             let Some(step) = steps.next() else { break };

@@ -15,7 +15,7 @@ use anyhow::{Context as _, bail, ensure};
 pub use client_settings::{ClientSettings, SecurityArgs};
 pub use compose::Compose;
 pub use processes::{Build, Damage, Processes, Shape};
-pub use proxy::Impairment;
+pub use proxy::{Impairment, Reset};
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
 use raftcache_client::shared::clock::now;
@@ -166,6 +166,17 @@ impl Cluster {
         }
     }
 
+    /// The connections between a node and the others end.
+    pub fn reset(&mut self, at: usize, how: Reset) -> anyhow::Result<()> {
+        match self {
+            Cluster::Processes(processes) => {
+                processes.reset(at, how);
+                Ok(())
+            }
+            Cluster::Compose(_) | Cluster::Addresses(_) => nothing_can_be_done(),
+        }
+    }
+
     /// Nothing can be written to files by a node.
     pub fn fill_disk(&mut self, at: usize) -> anyhow::Result<()> {
         match self {
@@ -282,6 +293,11 @@ impl Table {
     /// Shards that have slots.
     pub fn shard_count(&self) -> usize {
         BTreeSet::from_iter(self.0.slots.iter().map(|range| range.shard_id)).len()
+    }
+
+    /// Whether the node with this id leads a shard.
+    pub fn is_leader(&self, node_id: u64) -> bool {
+        self.0.shards.iter().any(|shard| shard.leader == node_id)
     }
 
     /// The slot of a key.

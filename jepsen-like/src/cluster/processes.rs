@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 
 use super::proxy::Proxy;
-use super::{ClientSettings, Cuts, Impairment, Node, SlowDisk};
+use super::{ClientSettings, Cuts, Impairment, Node, Reset, SlowDisk};
 use crate::spilling;
 
 /// Shape of a cluster.
@@ -31,7 +31,7 @@ pub struct Shape {
     pub spares: usize,
     /// Shards.
     pub shards: u16,
-    /// Lines of the section `cluster` that replace the default limits.
+    /// Lines of the section `cluster` that replace defaults, such as limits.
     pub limits: Option<String>,
     /// `memory`, `wal` or `wal-async`.
     pub durability: String,
@@ -499,6 +499,10 @@ impl Processes {
 
     pub(super) fn impair(&self, at: usize, how: Impairment) {
         self.proxy.impair(at, how);
+    }
+
+    pub(super) fn reset(&self, at: usize, how: Reset) {
+        self.proxy.reset(at, how);
     }
 
     pub(super) fn pause(&mut self, at: usize, still: bool) -> anyhow::Result<()> {

@@ -3,6 +3,7 @@
 //! Each node tells the others the address of its proxy. Who connects to it is seen by whose process has the
 //! other end of the connection, which Linux tells under `/proc`. A cut link is silent: what was sent waits,
 //! as it would in a network that lost it and gets it again, and arrives when the link is whole.
+//! The port of a dead node refuses connections, as its own would.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,9 +13,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use raftcache_client::shared::task;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 
 use super::Cuts;
@@ -29,7 +30,35 @@ struct Shared {
     cuts: watch::Sender<Cuts>,
     /// The nodes whose links are impaired.
     impaired: Mutex<Vec<(usize, Impairment)>>,
+    /// By node.
+    ports: watch::Sender<Vec<PortState>>,
+    resets: broadcast::Sender<(usize, Reset)>,
 }
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum PortState {
+    Open,
+    /// Until the links are healed.
+    Refusing,
+    /// Until the node is started.
+    Dead,
+}
+
+/// How the connections of a living node end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Reset {
+    /// Both ends get a reset, and can connect again.
+    BothEnds,
+    /// The same, but the node's port refuses connections. The node can connect to the others.
+    Refusing,
+    /// The node's port refuses connections, and only the other ends get a reset. To them it looks dead.
+    OneSided,
+}
+
+/// More than can stand at once.
+const RESETS_QUEUED_MAX: usize = 16;
+/// Between two attempts to listen or to accept.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// What is wrong with a link that is not cut.
 #[derive(Clone, Copy, Debug)]
@@ -83,13 +112,20 @@ impl Proxy {
             processes: Mutex::new(vec![None; nodes.len()]),
             cuts: watch::Sender::new(Cuts::new()),
             impaired: Mutex::default(),
+            ports: watch::Sender::new(vec![PortState::Open; nodes.len()]),
+            resets: broadcast::Sender::new(RESETS_QUEUED_MAX),
         });
         let (mut listeners, mut addresses) = (Vec::new(), Vec::new());
         for (to, node) in nodes.iter().enumerate() {
-            let listener = TcpListener::bind(("127.0.0.1", 0)).await?;
-            addresses.push(listener.local_addr()?);
-            let serve = serve(listener, Arc::clone(&shared), to, *node);
-            listeners.push(task::spawn("proxy", serve));
+            // Keeps the port from other programs while nothing listens.
+            let reserved = bound(([127, 0, 0, 1], 0).into())?;
+            let address = reserved.local_addr()?;
+            addresses.push(address);
+            let serve = serve((listen(address)?, address), Arc::clone(&shared), to, *node);
+            listeners.push(task::spawn("proxy", async move {
+                let _reserved = reserved;
+                serve.await;
+            }));
         }
         Ok(Proxy { shared, listeners, addresses })
     }
@@ -97,6 +133,17 @@ impl Proxy {
     /// This process is that node from now on.
     pub fn runs(&self, node: usize, process: Option<u32>) {
         self.shared.processes.lock()[node] = process;
+        let state = if process.is_some() { PortState::Open } else { PortState::Dead };
+        self.shared.ports.send_modify(|ports| ports[node] = state);
+    }
+
+    /// Ends the connections from and to this node.
+    pub fn reset(&self, node: usize, how: Reset) {
+        if how != Reset::BothEnds {
+            self.shared.ports.send_modify(|ports| ports[node] = PortState::Refusing);
+        }
+        // Without a connection nobody receives it.
+        let _ = self.shared.resets.send((node, how));
     }
 
     /// These links are cut from now on and all others are whole.
@@ -113,14 +160,56 @@ impl Proxy {
     pub fn heal(&self) {
         self.cut(&Cuts::new());
         self.shared.impaired.lock().clear();
+        self.shared.ports.send_modify(|ports| {
+            for port in ports.iter_mut().filter(|port| **port == PortState::Refusing) {
+                *port = PortState::Open;
+            }
+        });
     }
 }
 
-async fn serve(listener: TcpListener, shared: Arc<Shared>, to: usize, node: SocketAddr) {
+fn bound(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+    bound(address)?.listen(128)
+}
+
+/// Listens whenever the port of the node `to` is open.
+async fn serve(
+    (first, address): (TcpListener, SocketAddr),
+    shared: Arc<Shared>,
+    to: usize,
+    node: SocketAddr,
+) {
+    let (mut ports, mut listener) = (shared.ports.subscribe(), Ok(first));
+    loop {
+        match listener {
+            Ok(listener) => tokio::select! {
+                _ = ports.wait_for(|ports| ports[to] != PortState::Open) => {}
+                () = accept(listener, Arc::clone(&shared), to, node) => {}
+            },
+            Err(error) => {
+                eprintln!("the proxy cannot listen at {address}: {error}");
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        }
+        if ports.wait_for(|ports| ports[to] == PortState::Open).await.is_err() {
+            return;
+        }
+        listener = listen(address);
+    }
+}
+
+async fn accept(listener: TcpListener, shared: Arc<Shared>, to: usize, node: SocketAddr) {
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             // Out of open files, most likely: the others will close some.
-            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+            tokio::time::sleep(RETRY_AFTER).await;
             continue;
         };
         let shared = Arc::clone(&shared);
@@ -130,32 +219,54 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>, to: usize, node: Sock
 }
 
 async fn join(
-    socket: TcpStream,
+    mut socket: TcpStream,
     shared: Arc<Shared>,
     to: usize,
     node: SocketAddr,
 ) -> io::Result<()> {
+    let resets = shared.resets.subscribe();
     let (near, far) = (socket.local_addr()?, socket.peer_addr()?);
     let processes = shared.processes.lock().clone();
     #[expect(clippy::disallowed_methods, reason = "this program has the system allocator")]
     let from = tokio::task::spawn_blocking(move || owner(&processes, far, near)).await??;
     let Some(from) = from else { return Ok(()) };
-    let behind = TcpStream::connect(node).await?;
+    let mut behind = TcpStream::connect(node).await?;
     socket.set_nodelay(true)?;
     behind.set_nodelay(true)?;
-    let ((there, back), (answer, ask)) = (socket.into_split(), behind.into_split());
+    let ((there, back), (answer, ask)) = (socket.split(), behind.split());
     let forth = pass(there, ask, &shared, (from, to));
     let back = pass(answer, back, &shared, (to, from));
     // One end that is gone takes the other with it.
-    tokio::select! {
-        ended = forth => ended,
-        ended = back => ended,
+    let (target, how) = tokio::select! {
+        ended = forth => return ended,
+        ended = back => return ended,
+        Some(reset) = next_reset(resets, [from, to]) => reset,
+    };
+    let (mut own, other) = if target == from { (socket, behind) } else { (behind, socket) };
+    other.set_zero_linger()?;
+    drop(other);
+    if how == Reset::OneSided {
+        // Silent, until the node gives the connection up.
+        tokio::io::copy(&mut own, &mut tokio::io::sink()).await?;
+    }
+    own.set_zero_linger()
+}
+
+async fn next_reset(
+    mut resets: broadcast::Receiver<(usize, Reset)>,
+    ends: [usize; 2],
+) -> Option<(usize, Reset)> {
+    loop {
+        let reset = resets.recv().await.ok()?;
+        if ends.contains(&reset.0) {
+            return Some(reset);
+        }
     }
 }
 
 async fn pass(
-    mut from: OwnedReadHalf,
-    mut to: OwnedWriteHalf,
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
     shared: &Shared,
     link: (usize, usize),
 ) -> io::Result<()> {
@@ -261,6 +372,29 @@ mod tests {
             socket.read_exact(&mut seen).await.unwrap();
         }
         assert!(began.elapsed() > SLOW_MAX, "{:?}", began.elapsed());
+    }
+
+    #[tokio::test]
+    async fn a_reset_reaches_one_end_or_both_and_may_close_the_port() {
+        let node = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy = Proxy::start(&[node.local_addr().unwrap(); 2]).await.unwrap();
+        proxy.runs(0, Some(std::process::id()));
+        let connect = || TcpStream::connect(proxy.addresses[1]);
+        for how in [Reset::OneSided, Reset::Refusing, Reset::BothEnds] {
+            let mut socket = loop {
+                match connect().await {
+                    Ok(socket) => break socket,
+                    Err(_) => tokio::task::yield_now().await,
+                }
+            };
+            let (mut behind, _) = node.accept().await.unwrap();
+            proxy.reset(1, how);
+            assert_eq!(socket.read_u8().await.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+            let noticed = tokio::time::timeout(Duration::from_millis(100), behind.read_u8()).await;
+            assert_eq!(noticed.is_err(), how == Reset::OneSided, "{how:?}");
+            assert_eq!(connect().await.is_ok(), how == Reset::BothEnds, "{how:?}");
+            proxy.heal();
+        }
     }
 
     /// Of 2,000 pieces 1,500 pass at once and 31 are lost, in the mean.
