@@ -152,7 +152,8 @@ async fn a_forwarded_write_is_one_trace_with_spans_of_two_nodes() {
     let rust = connect(&cluster).await;
     assert_eq!(rust.with_traceparent("00-1-2-01").unwrap_err().field, "traceparent");
     rust.with_traceparent(&traceparent(1)).unwrap().set("private", "private").await.unwrap();
-    let address = &cluster.members[0].http;
+    // A read at a follower carries its confirmation, and passes no barrier.
+    let address = &cluster.members[leader - 1].http;
     let mut http = tokio::net::TcpStream::connect(address).await.unwrap();
     let head = format!(
         "GET /cache/private?consistency=quorum HTTP/1.1\r\nhost: {address}\r\ntraceparent: {}\r\n\r\n",
@@ -160,7 +161,7 @@ async fn a_forwarded_write_is_one_trace_with_spans_of_two_nodes() {
     );
     http.write_all(head.as_bytes()).await.unwrap();
     assert!(receiver.paths(1, "apply").await.first().unwrap().ends_with(":set"));
-    assert!(receiver.paths(2, "read_barrier").await.contains("1:get"));
+    assert!(receiver.paths(2, "read_barrier").await.contains(&format!("{leader}:get")));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,6 +11,7 @@ mod book;
 mod bounded;
 mod busy_leaders;
 mod capacity;
+mod carried_reads;
 mod choose;
 mod client;
 mod cluster;

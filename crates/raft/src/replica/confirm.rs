@@ -109,8 +109,9 @@ impl<M: StateMachine> Replica<M> {
             let server = inner.raft.server_metrics();
             let seen = server.borrow_watched();
             let halves = seen.membership_config.membership().get_joint_config();
-            let counted = if is_disabled(Safeguard::CarriedBothSets) { 1 } else { halves.len() };
-            is_majority(&halves[..counted], |id| *id == own || *id == carried.voter)
+            let skipped =
+                if is_disabled(Safeguard::CarriedBothSets) { halves.len() / 2 } else { 0 };
+            is_majority(&halves[skipped..], |id| *id == own || *id == carried.voter)
         };
         is_same
             && (are_majority() || is_disabled(Safeguard::CarriedMajority))

@@ -1,6 +1,7 @@
 //! A test for each known pitfall of running Raft. Where a safeguard can be disabled, its test also runs without it and
 //! expects the violation.
 
+mod carried;
 mod digest;
 mod disk;
 mod election;
