@@ -25,6 +25,7 @@ pub mod metrics;
 mod raft_engine_directory;
 mod raft_engine_files;
 pub mod raft_engine_wal;
+mod raft_engine_zeros;
 mod reclaimer;
 pub mod replicas_started;
 pub mod scratch_file;

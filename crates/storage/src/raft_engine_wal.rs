@@ -36,6 +36,7 @@ use rustix::io::Errno;
 use crate::engine::{Change, Engine, LogPart, Numbered, ReclaimSizes, Visit, WriteLevel};
 use crate::engine_wal::EngineWal;
 use crate::raft_engine_directory::{self as directory, Directory, META};
+use crate::raft_engine_zeros::ZeroingFiles;
 use crate::wal::{Error, FlushMode, Wal};
 use crate::{raft_engine_files as files, store_record as record};
 
@@ -93,7 +94,7 @@ fn entry(value: Numbered) -> BytesValue {
 
 /// One store of raft-engine.
 pub struct RaftEngine {
-    engine: raft_engine::Engine,
+    engine: raft_engine::Engine<ZeroingFiles>,
     path: PathBuf,
     sizes: Sizes,
     /// Changed by the flusher alone; held briefly.
@@ -281,7 +282,8 @@ impl Engine for RaftEngine {
             enable_log_recycle: false,
             ..Config::default()
         };
-        let engine = raft_engine::Engine::open(config).map_err(|e| engine_error(path, e))?;
+        let engine = raft_engine::Engine::open_with_file_system(config, Arc::new(ZeroingFiles))
+            .map_err(|e| engine_error(path, e))?;
         File::open(&dir)?.sync_all()?;
         let directory = match engine.get(META, directory::KEY) {
             None => Directory::default(),
