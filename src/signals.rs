@@ -17,7 +17,7 @@ pub fn run_until_signal<F>(
 where
     F: Future<Output = anyhow::Result<()>>,
 {
-    let runtime = match settings.worker_threads {
+    let runtime = match settings.workers() {
         // One worker cannot steal work, and this scheduler avoids the atomics and wake-ups of work stealing.
         1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         workers => task::runtime(None, workers),

@@ -21,14 +21,24 @@ const STEP_MAX: f64 = 1.2;
 
 /// Runs until cancelled.
 pub(crate) async fn run(shedder: Arc<Shedder>, limits: AdmissionLimits, cancel: CancellationToken) {
-    let (mut control, mut last) = (CpuControl::new(&limits), (now(), cpu_seconds()));
+    let (mut control, mut last) =
+        (CpuControl::new(&limits), (now(), cpu_seconds(), only_worker_seconds()));
     while cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_some() {
-        let (at, seconds) = (now(), cpu_seconds());
+        let (at, process, worker) = (now(), cpu_seconds(), only_worker_seconds());
         // Read each time: a container's quota can change while it runs.
-        let available = (at - last.0).as_secs_f64() * available_cpus();
-        shedder.shed_for_cpu(1.0 - control.observe((seconds - last.1) / available));
-        last = (at, seconds);
+        let used = ((process - last.1) / available_cpus()).max(worker - last.2);
+        shedder.shed_for_cpu(1.0 - control.observe(used / (at - last.0).as_secs_f64()));
+        last = (at, process, worker);
     }
+}
+
+/// CPU time of a runtime's only worker, which is saturated while other CPUs are idle. 0 with several workers.
+fn only_worker_seconds() -> f64 {
+    if tokio::runtime::Handle::current().metrics().num_workers() > 1 {
+        return 0.0;
+    }
+    let used = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    used.tv_sec as f64 + used.tv_nsec as f64 / 1e9
 }
 
 /// All figures are shares, 0 to 1.

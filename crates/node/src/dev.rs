@@ -47,7 +47,7 @@ pub fn run(
     Box::pin(async move {
         let runtimes = configs
             .iter()
-            .map(|config| task::runtime(Some(config.node.id), config.runtime.worker_threads));
+            .map(|config| task::runtime(Some(config.node.id), config.runtime.workers()));
         let runtimes =
             runtimes.collect::<std::io::Result<Vec<_>>>().context("cannot start a runtime")?;
         let runtimes = Runtimes(runtimes);

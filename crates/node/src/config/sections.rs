@@ -263,7 +263,8 @@ pub enum WalEngine {
 section! {
     /// The threads of a node.
     pub struct Runtime {
-        /// Worker threads. 0 means one per core. If several nodes share a machine, divide the cores between them.
+        /// Worker threads. 0 means one per core, but one on two cores. If several nodes share a machine, divide the
+        /// cores between them.
         worker_threads: usize = 0, 0..=1_024;
         /// `/live` fails if no task has run for this time.
         #[serde(with = "time")]
@@ -276,6 +277,15 @@ section! {
 }
 
 impl Runtime {
+    /// Never 0. On two cores a second worker costs more than it adds (docs/adr/0009).
+    pub fn workers(&self) -> usize {
+        match (self.worker_threads, std::thread::available_parallelism().map_or(1, usize::from)) {
+            (0, ..=2) => 1,
+            (0, cores) => cores,
+            (chosen, _) => chosen,
+        }
+    }
+
     pub fn watchdog(&self) -> watchdog::Options {
         let abort = self.watchdog_abort;
         watchdog::Options { stall: self.watchdog_stall, abort: (!abort.is_zero()).then_some(abort) }
