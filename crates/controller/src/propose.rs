@@ -15,7 +15,7 @@ use tokio::time::timeout_at;
 
 use crate::handle::{Controller, internal};
 use crate::messages::{ControlAnswer, ControlRequest, decode, encode};
-use crate::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};
+use crate::timing::{ATTEMPT_TIMEOUT, ELECTION_PAUSE, RETRY_PAUSE};
 
 /// Changes nothing at any level. Its reply proves a quorum, and has the current epoch.
 pub(crate) const NO_OP: ClusterCommand = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
@@ -77,7 +77,7 @@ impl Controller {
         deadline: Instant,
     ) -> Result<Proposed<Bytes>, Error> {
         let mut unknown = false;
-        let mut turn = 0;
+        let (began, mut turn) = (now(), 0);
         while now() < deadline {
             if self.inner.cancel.is_cancelled() {
                 break;
@@ -102,7 +102,9 @@ impl Controller {
             turn += 1;
             // A hint is followed at once, but a circle of wrong hints must not spin.
             if hint.is_none() || turn % 3 == 0 {
-                self.wait_for_leader(deadline.min(now() + RETRY_PAUSE)).await;
+                let pause =
+                    if began.elapsed() < 2 * RETRY_PAUSE { ELECTION_PAUSE } else { RETRY_PAUSE };
+                self.wait_for_leader(deadline.min(now() + pause)).await;
             }
         }
         Err(Error::from(if unknown {

@@ -8,6 +8,8 @@ use raftcache_base::runtime::backoff::Backoff;
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before another attempt when there is no leader hint.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Replaces the first of these pauses, so that a node without a replica soon learns of an early election.
+pub(crate) const ELECTION_PAUSE: Duration = Duration::from_millis(20);
 /// Timeout of one report to the controller. The report is retried afterwards.
 pub(crate) const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time that a peer has to answer a hello.

@@ -9,7 +9,7 @@ use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record::Chunk;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
 use raftcache_core::shard::unfilled::Unfilled;
-use raftcache_core::types::wire;
+use raftcache_core::types::{Level, wire};
 
 use crate::state_machine::{Applied, Removed, Restorer, StateMachine};
 use crate::summary::Summary;
@@ -85,6 +85,10 @@ impl StateMachine for Machine {
 
     fn begin_term(&mut self) {
         self.drop_parts();
+    }
+
+    fn level(&self) -> Level {
+        Machine::level(self)
     }
 
     fn is_recording(&self) -> bool {

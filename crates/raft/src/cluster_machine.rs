@@ -8,7 +8,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
 use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::wire;
+use raftcache_core::types::{Level, wire};
 
 use crate::state_machine::{Applied, Restorer, StateMachine};
 
@@ -50,6 +50,10 @@ impl StateMachine for ClusterStateMachine {
         let reply = self.machine.apply(index, unix_ms, command);
         self.digest.take();
         Ok(Applied::Opaque(cluster_record::encode_reply(&reply)))
+    }
+
+    fn level(&self) -> Level {
+        self.table().level
     }
 
     fn check_format(payload: &Bytes) -> Result<(), wire::Newer> {
@@ -110,7 +114,6 @@ mod tests {
         ClusterCommand, ClusterReply, Form, Founder, LoadScript,
     };
     use raftcache_core::cluster::table::{LinearizableReads, OnMajorityLoss};
-    use raftcache_core::types::Level;
     use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
     use raftcache_core::types::{NodeId, RoutingEpoch};
 

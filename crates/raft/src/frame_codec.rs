@@ -52,6 +52,8 @@ pub struct AppendExtras {
     pub acknowledged: Option<LogId>,
     /// Digest of the leader's machine at an applied index (INV-3), if it has one to compare.
     pub checkpoint: Option<(u64, u64)>,
+    /// The promise that the leader wants, milliseconds. `None` below level 3, where every append gets the longest.
+    pub promise_ms: Option<u32>,
 }
 
 /// Fields of an append response beyond Raft's own.
@@ -149,6 +151,9 @@ pub fn encode_append(
             pieces.push(rest);
         }
     }
+    if let Some(promise_ms) = extras.promise_ms {
+        out.put_u32_le(promise_ms);
+    }
     pieces.push(out.freeze());
     pieces
 }
@@ -200,6 +205,8 @@ pub fn decode_append(
         }
         entries.push(decode_entry(id, input.split_to(len))?);
     }
+    let promise_ms =
+        input.has_remaining().then(|| wire::get_u32(&mut input, "promise")).transpose()?;
     wire::finish(&input, "append")?;
     let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit };
     let extras = AppendExtras {
@@ -210,6 +217,7 @@ pub fn decode_append(
         log_time,
         acknowledged,
         checkpoint,
+        promise_ms,
     };
     Ok((request, extras))
 }
@@ -309,6 +317,7 @@ mod tests {
             log_time: Some(LeaderLogTime { majority_us: 7, band_us: 8 }),
             acknowledged: Some(log_id(3, 9)),
             checkpoint: Some((64, 77)),
+            promise_ms: Some(100),
         };
         for n in [0, 1, 5, 40] {
             let sent = request(n);
@@ -360,6 +369,7 @@ mod tests {
             log_time: Some(LeaderLogTime { majority_us: 0x66, band_us: 0x77 }),
             acknowledged: Some(log_id(3, 8)),
             checkpoint: None,
+            promise_ms: None,
         };
         let bytes = encode_append(ReplicaId(2), &request, extras).joined();
         let (words, rest) = bytes[bytes.len() - 62..].split_at(40);
@@ -369,6 +379,9 @@ mod tests {
         assert_eq!(numbers(words), [0x11, 0x22, 0x33, 0x44, 0x55]);
         assert_eq!((rest[0], numbers(&rest[1..17])), (1, vec![0x66, 0x77]));
         assert_eq!(rest[17..], [1, 3, 8, 0, 0]);
+        let at_level_3 = AppendExtras { promise_ms: Some(100), ..extras };
+        let longer = encode_append(ReplicaId(2), &request, at_level_3).joined();
+        assert_eq!(longer, [&bytes[..], &[100, 0, 0, 0]].concat());
         let clock = LifeClock { life: 7, ms: 42 };
         let (estimate_us, promise_ms) = (Some(9), 750);
         let (reluctant, shortened) = (true, true);

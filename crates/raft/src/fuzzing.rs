@@ -61,6 +61,7 @@ pub fn sound() -> Vec<Vec<u8>> {
     let request = AppendEntriesRequest { vote, prev_log_id, entries: entries(), leader_commit };
     let clock = LifeClock { life: 7, ms: 300 };
     let extras = AppendExtras {
+        promise_ms: Some(100),
         echo: clock,
         quorum_age_ms: 2,
         complete_index: 3,

@@ -92,6 +92,10 @@ metric_set! {
         #[metric(section, "leaders")]
         pub leader_changes: IntCounterVec =
             r.counters(&format!("{of}_leader_changes_total"), "Leaders seen by the replica of this node", labels);
+        /// Elections that this replica began before its timeout, because the leader's node refused connections.
+        #[metric(section, "elections")]
+        pub early_elections: IntCounterVec =
+            r.counters(&format!("{of}_early_elections_total"), "Elections begun because the leader refused connections", labels);
         /// Raft term.
         #[metric(section, "terms")]
         pub term: IntGaugeVec = r.gauges(&format!("{of}_term"), "Raft term", labels);
@@ -123,6 +127,7 @@ impl RaftMetrics {
             has_quorum,
             quorum_age,
             leader_changes: _,
+            early_elections: _,
             term,
             applied,
             lag,

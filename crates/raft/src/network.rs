@@ -1,5 +1,6 @@
 //! openraft's network over the peer transport.
 
+mod leases;
 mod log_retention;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +30,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 use raftcache_storage::snapshot_files::SnapshotFiles;
 
+use self::leases::{FollowerLease, LeaseDemand};
 use crate::acknowledged::Acknowledged;
 use crate::append_pipeline::AppendPipeline;
 use crate::digests::Digests;
@@ -39,6 +41,7 @@ use crate::log::entry_codec::encode_vote;
 use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
 use crate::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
+use crate::promises::Promises;
 use crate::quorum::{QuorumTracker, majority_time};
 use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
@@ -79,9 +82,9 @@ pub struct NetworkContext {
     pub(crate) announced_commit: Arc<AtomicU64>,
     /// Held for moments.
     followers: Arc<Mutex<BTreeMap<ReplicaId, Arc<FollowerLock>>>>,
-    /// Shortest promise of this replica and of any follower that answered, milliseconds. Never grows: a follower's
-    /// longer promise after its restart counts only once this node has restarted too.
-    promise_ms: Arc<AtomicU64>,
+    pub(crate) lease_demand: Arc<LeaseDemand>,
+    /// This replica's promises as a voter. Held for moments.
+    pub(crate) promises: Arc<Mutex<Promises<Instant>>>,
 }
 
 /// Held for moments.
@@ -104,6 +107,7 @@ struct FollowerState {
     /// Of the newest append that it acknowledged: the term, and when it was sent, in microseconds of the boot clock.
     /// That clock counts through a suspend, as the promises of the others do.
     acked: Option<(u64, u64)>,
+    lease: FollowerLease,
     /// Of the first append since its last answer: the term, and when it was sent.
     unanswered: Option<(u64, Instant)>,
     /// The same since its last answer that can count for a majority: no refusal, and not of a shortened log.
@@ -195,7 +199,8 @@ impl NetworkContext {
             quorum: Arc::default(),
             announced_commit: Arc::default(),
             followers: Arc::default(),
-            promise_ms: Arc::new(AtomicU64::new(millis(settings.promise()))),
+            lease_demand: Arc::default(),
+            promises: Arc::new(Mutex::new(Promises::new(now()))),
         }
     }
 
@@ -240,11 +245,6 @@ impl NetworkContext {
             half.iter().filter(|id| answers(id)).count() <= half.len() / 2
         };
         answers(&follower) && self.clock.with_voters(|halves| halves.iter().any(is_silent))
-    }
-
-    /// The shortest promise of any follower that answered an append, and of this replica.
-    pub(crate) fn promise(&self) -> Duration {
-        Duration::from_millis(self.promise_ms.load(Ordering::Acquire))
     }
 
     fn follower(&self, target: ReplicaId) -> Arc<FollowerLock> {
@@ -338,7 +338,10 @@ impl<M: StateMachine> PeerNetwork<M> {
         // In this order: what this leader has applied by now holds every write it acknowledged
         // before the follower's clock showed the echo. A leader that has applied nothing of its
         // own term may not know yet what its predecessor acknowledged.
-        let echo = self.follower.lock().clock;
+        let (echo, promise_ms) = {
+            let state = self.follower.lock();
+            (state.clock, self.context.lease_demand.promise_ms(&state.lease))
+        };
         let quorum_age_ms = self.context.quorum_age_ms(term);
         let applied = (self.context.applied)();
         let (applied_term, complete_index) = applied.map_or((0, 0), |id| (term_of(&id), id.index));
@@ -351,6 +354,7 @@ impl<M: StateMachine> PeerNetwork<M> {
             log_time: self.context.clock.leader_log_time(term, self.target),
             acknowledged: self.follower.lock().acknowledged.must_hold(term, applied),
             checkpoint: self.context.digests.newest(),
+            promise_ms,
         }
     }
 
@@ -422,7 +426,6 @@ impl<M: StateMachine> PeerNetwork<M> {
         let (follower, lost) = (Arc::clone(&self.follower), self.context.lost.clone());
         let (key, node) = (LogKey { group: self.context.group, replica: self.target }, self.node);
         let (clock, asked_us) = (Arc::clone(&self.context.clock), extras.elapsed_us);
-        let shortest = Arc::clone(&self.context.promise_ms);
         Box::pin(async move {
             let answered = call.await;
             if last == prev {
@@ -441,9 +444,15 @@ impl<M: StateMachine> PeerNetwork<M> {
                 state.has_log_time = answer.estimate_us.is_some();
                 state.shortened |= answer.shortened || lacks;
                 if !state.shortened {
-                    // Before the acknowledgement counts.
-                    shortest.fetch_min(answer.promise_ms.into(), Ordering::AcqRel);
                     state.count(&response, term, last, asked_us);
+                    if response.is_success() {
+                        state.lease.on_acknowledged(
+                            term,
+                            asked_us,
+                            clock.boot_us(),
+                            answer.promise_ms,
+                        );
+                    }
                 }
                 state.shortened
             };
@@ -496,12 +505,16 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        let is_early = request.leadership_transfer
+            && self.context.promises.lock().has_joined(request.vote.leader_id.term)
+            && !is_disabled(Safeguard::EarlyVotesMarked);
+        let kind = if is_early { FrameKind::EarlyVote } else { FrameKind::Vote };
         let frame = match self.context.log.oldest() {
             // The voter may not know the members yet: `replica/first_vote.rs`.
             Some(entry) if request.last_log_id == Some(first_log_id()) => encode(&(request, entry)),
             _ => encode(&request),
         };
-        let bytes = self.call(FrameKind::Vote, frame, option.soft_ttl()).await?;
+        let bytes = self.call(kind, frame, option.soft_ttl()).await?;
         self.context.quorum.on_voter_contact(self.target);
         decode(&bytes, "vote response").map_err(|e| malformed(&e))
     }

@@ -3,6 +3,7 @@
 mod backup;
 mod confirm;
 mod disk_pressure;
+mod early_election;
 mod election_timer;
 mod first_vote;
 mod large_reply;
@@ -16,8 +17,8 @@ mod shortened;
 pub mod survivor;
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -160,6 +161,8 @@ struct Inner<M: StateMachine> {
     pressure: DiskPressure,
     /// Whether openraft's timer runs.
     elections: ElectionTimer,
+    /// Held for moments.
+    last_append: parking_lot::Mutex<Option<early_election::LastAppend>>,
     /// Until then this replica neither votes nor campaigns.
     guard_until: Option<Instant>,
     /// The log is shorter than what was acknowledged: it neither votes nor campaigns any more.
@@ -239,6 +242,7 @@ impl<M: StateMachine> Replica<M> {
             builds,
             pressure: DiskPressure::default(),
             elections: ElectionTimer::new(),
+            last_append: parking_lot::Mutex::default(),
             guard_until,
             shortened: AtomicBool::new(false),
             lost: deps.lost,
@@ -255,9 +259,21 @@ impl<M: StateMachine> Replica<M> {
 
     fn run(self, heartbeats: &Heartbeats, leader_view: watch::Sender<LeaderView>) -> Self {
         self.inner.tier.on_started();
-        heartbeats.join(Arc::downgrade(&self.inner) as std::sync::Weak<dyn Beat>);
+        heartbeats.join(Arc::downgrade(&self.inner) as Weak<dyn Beat>);
         self.spawn_tasks(leader_view);
+        self.spawn_restarted("early election", early_election::watch_refusals);
+        self.spawn_restarted("lease renewal", lease::renew_on_demand);
         self
+    }
+
+    fn spawn_restarted<F>(&self, name: &'static str, run: fn(Weak<Inner<M>>) -> F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (this, cancel) = (Arc::downgrade(&self.inner), self.inner.cancel.clone());
+        self.inner.tasks.spawn(task::inherited(name, async move {
+            cancel.run_until_cancelled(task::restarted(name, || run(this.clone()))).await;
+        }));
     }
 
     fn spawn_tasks(&self, leader_view: watch::Sender<LeaderView>) {
@@ -465,6 +481,7 @@ impl<M: StateMachine> Beat for Inner<M> {
     }
 
     fn time_elections(&self) {
+        self.enable_early_elections();
         let (interval, shortest) = (self.settings.heartbeat, self.settings.election_min);
         if let Some(runs) = self.elections.switch(self.leads(), interval, shortest) {
             self.raft.runtime_config().tick(runs);

@@ -113,7 +113,7 @@ impl RaftSettings {
         2 * self.heartbeat
     }
 
-    /// How long a follower votes for nobody else after it heard of its leader.
+    /// How long a follower refuses ordinary votes after it heard of its leader, and so its longest promise.
     pub fn promise(&self) -> Duration {
         Duration::from_millis(self.openraft_timeouts().1)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
 use raftcache_core::shard::unfilled::Unfilled;
-use raftcache_core::types::{Reply, wire};
+use raftcache_core::types::{Level, Reply, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::summary::Summary;
@@ -62,6 +62,9 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
 
     /// Applies the blank entry with which a leader begins its term.
     fn begin_term(&mut self) {}
+
+    /// The level that the group has applied.
+    fn level(&self) -> Level;
 
     /// Whether replicas record a change feed, from which a client can learn of an entry before the leader applies it.
     fn is_recording(&self) -> bool {

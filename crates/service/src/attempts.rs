@@ -23,6 +23,11 @@ const DISK_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// anyway.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(2), Duration::from_millis(128));
 
+/// Longest of the first pauses without a leader. They span an early election, of which a node without a replica learns
+/// only by asking.
+const ELECTION_PAUSE_MAX: Duration = Duration::from_millis(16);
+const ELECTION_PAUSES: u32 = 16;
+
 /// Longest pause while a slot migrates: the last steps of a migration do not change the routing table.
 const MOVED_PAUSE_MAX: Duration = Duration::from_millis(8);
 
@@ -189,6 +194,13 @@ impl Attempts {
             &self.last
         {
             return self.backoff.pause().min(MOVED_PAUSE_MAX);
+        }
+        if let Some(Error { reason: Reason::NotLeader { .. } | Reason::NoLeader { .. }, .. }) =
+            &self.last
+            && self.no_quorums_in_a_row == 0
+            && self.pauses() < ELECTION_PAUSES
+        {
+            return self.backoff.pause().min(ELECTION_PAUSE_MAX);
         }
         let asked = match &self.last {
             // An acknowledgement takes one commit.
@@ -386,8 +398,9 @@ mod tests {
         assert_eq!(attempts.failed(hint(1)), RetryDecision::Follow(NodeId(1)));
         assert_eq!(attempts.failed(hint(2)), RetryDecision::Follow(NodeId(2)));
         assert_eq!(attempts.failed(hint(1)), RetryDecision::Pause);
-        let pauses: Vec<Duration> = (0..9).map(|_| attempts.pause()).collect();
-        assert_eq!(pauses, [2, 4, 8, 16, 32, 64, 128, 128, 128].map(ms));
+        let pauses: Vec<Duration> = (0..18).map(|_| attempts.pause()).collect();
+        assert_eq!(pauses[..5], [2, 4, 8, 16, 16].map(ms));
+        assert_eq!(pauses[15..], [16, 128, 128].map(ms));
         assert_eq!(
             attempts.failed(hint(1)),
             RetryDecision::Follow(NodeId(1)),

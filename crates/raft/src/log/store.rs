@@ -226,6 +226,11 @@ impl LogStore {
         self.shared.state.lock().next_index().saturating_sub(1)
     }
 
+    /// Id of the last entry, or of the last purged one.
+    pub(crate) fn last_id(&self) -> Option<LogId> {
+        self.shared.state.lock().last()
+    }
+
     /// The oldest entry that is not purged, unless it has spilled.
     pub fn oldest(&self) -> Option<Entry> {
         self.shared.state.lock().oldest().cloned()

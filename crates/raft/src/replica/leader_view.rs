@@ -117,5 +117,7 @@ impl<M: StateMachine> Inner<M> {
     fn count_leader(&self) {
         let (group, labels) = self.metrics.of::<RaftMetrics>().group(self.key.group);
         group.leader_changes.with_label_values(&labels).inc();
+        // Exported from 0, so that `increase` sees the first one.
+        group.early_elections.with_label_values(&labels);
     }
 }

@@ -10,6 +10,7 @@ use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{NodeId, ReplicaId, wire};
 
+use super::early_election::LastAppend;
 use super::members::BEHIND_MAX;
 use super::{Replica, StateMachine};
 use crate::applied_by_all;
@@ -22,17 +23,17 @@ use crate::stored_formats::check_entry;
 use crate::types::{TypeConfig, first_log_id, term_of};
 
 impl<M: StateMachine> Replica<M> {
-    /// Serves a Raft frame (append, vote, pre-vote, transfer, confirmation, snapshot) of a peer.
+    /// Serves a Raft frame (append, vote, pre-vote, poll, transfer, confirmation, snapshot) of a peer.
     pub async fn handle(
         &self,
-        _from: NodeId,
+        from: NodeId,
         kind: FrameKind,
         payload: Bytes,
     ) -> Result<Bytes, PeerRefusal> {
         let raft = &self.inner.raft;
         let payload = take_target(payload, self.inner.key.replica)?;
         if kind == FrameKind::Append {
-            return self.handle_append(payload).await;
+            return self.handle_append(from, payload).await;
         }
         self.check_not_shortened()?;
         match kind {
@@ -51,6 +52,13 @@ impl<M: StateMachine> Replica<M> {
                 };
                 self.answered_candidate(theirs, answer.last_log_id);
                 Ok(encode(&answer))
+            }
+            FrameKind::Suspicion => decode_vote(payload)
+                .map(|leader| self.poll_answer(&leader).encode())
+                .map_err(refuse),
+            FrameKind::EarlyVote => {
+                self.check_guard()?;
+                Box::pin(self.vote_early(self.asked_for_vote(&payload, "early vote")?)).await
             }
             FrameKind::TransferLeader => {
                 self.check_guard()?;
@@ -111,7 +119,7 @@ impl<M: StateMachine> Replica<M> {
         Err(PeerRefusal(format!("the log holds {held} bytes, the bound is {bytes_max}")))
     }
 
-    async fn handle_append(&self, payload: Bytes) -> Result<Bytes, PeerRefusal> {
+    async fn handle_append(&self, from: NodeId, payload: Bytes) -> Result<Bytes, PeerRefusal> {
         let inner = &self.inner;
         let (began, arrived) = (now(), inner.freshness.arrived());
         let arrived_us = inner.context.clock.boot_us();
@@ -129,6 +137,7 @@ impl<M: StateMachine> Replica<M> {
             self.check_log_bound()?;
         }
         let leader = request.vote.leader_id;
+        let append = LastAppend { vote: request.vote, node: from, arrived: began };
         let (term, committed) = (leader.term, request.leader_commit.map_or(0, |id| id.index));
         let response = inner.raft.append_entries(request).await.map_err(refuse)?;
         let is_led = !matches!(response, AppendEntriesResponse::HigherVote(_));
@@ -162,14 +171,14 @@ impl<M: StateMachine> Replica<M> {
             self.is_reluctant() || self.check_guard().is_err() || self.replays(committed);
         let clock = inner.freshness.clock();
         let estimate_us = inner.context.clock.estimate_us();
-        let promise_ms = u32::try_from(inner.settings.promise().as_millis()).unwrap_or(u32::MAX);
+        let promise_ms = if is_led { self.grant_promise(append, extras.promise_ms) } else { 0 };
         let answer = AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened: false };
         Ok(encode_append_response(&response, answer))
     }
 
     /// True while much of the log up to `committed` is not applied. A new replica takes a long log far faster than it
     /// applies it, and a leader answers nobody before it has applied everything.
-    fn replays(&self, committed: u64) -> bool {
+    pub(super) fn replays(&self, committed: u64) -> bool {
         let applied = self.applied_index();
         committed.min(self.inner.log.last_index()).saturating_sub(applied) > BEHIND_MAX
     }
