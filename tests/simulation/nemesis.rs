@@ -2,6 +2,7 @@
 
 mod deposed;
 mod kinds;
+mod resets;
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -154,7 +155,7 @@ impl Nemesis {
             WrongRate | Leap if !plan.looks_for(Bug::MajorityClock) => Jump,
             LoseAll if !plan.looks_for(Bug::LostReplicaIds) => LoseMajority,
             LoseAll | LoseMajority if plan.nodes != 3 => Crash,
-            Ring | SlowLease | DeafHandOver | LateWatch if plan.nodes == 1 => Pause,
+            Ring | SlowLease | DeafHandOver | LateWatch | FeignedDeath if plan.nodes == 1 => Pause,
             // While one node has lost what it held, the other two must keep it.
             CrashMajority | PowerLoss if !self.cluster.lost().is_empty() => Crash,
             other => other,
@@ -188,6 +189,8 @@ impl Nemesis {
             SlowLease => self.slow_lease().await,
             DeafHandOver => self.deaf_hand_over().await,
             LateWatch => self.late_watch().await,
+            Resets => self.resets().await,
+            FeignedDeath => self.feigned_death().await,
             Lossy => self.cluster.network.set_drop_probability(0.25),
             Crash => self.crash(&[victim]).await,
             CrashLeader => {
@@ -331,9 +334,10 @@ impl Nemesis {
     }
 
     async fn crash(&mut self, ids: &[u64]) {
-        self.book.note(format_args!("crash {ids:?}"));
+        let is_kill = self.one_in(2);
+        self.book.note(format_args!("{} {ids:?}", if is_kill { "kill" } else { "crash" }));
         for id in ids {
-            self.cluster.crash(*id);
+            if is_kill { self.cluster.kill(*id) } else { self.cluster.crash(*id) }
         }
         self.rest(20, 2_000).await;
         for id in ids {

@@ -15,7 +15,7 @@ use raftcache_core::cluster::machine::{ChangeNode, ChangeShards, NodeChange, Ord
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::testing::probe;
 use raftcache_core::testing::probe::Probe;
-use raftcache_core::types::{Command, Error, GroupId, NodeId, ShardId};
+use raftcache_core::types::{Command, Error, GroupId, Level, NodeId, ShardId};
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::Response;
 use tokio::sync::oneshot;
@@ -424,9 +424,9 @@ async fn frames_come_late_and_twice_until_the_network_is_healed() {
 }
 
 /// For how long a leader has its lease, in true time after the last write that its voters heard of, as a share of
-/// their promise.
+/// their promise. At level 2 the length of that promise is fixed.
 fn lease_at(rate_ppm: u64) -> f64 {
-    simulate(3, async |cluster| {
+    simulate_plan(Plan { first_build: Level::TWO, ..Plan::new(5, Bug::None) }, async |cluster| {
         let (id, group) = leader(&cluster);
         cluster.set_clock_rate(id, rate_ppm);
         put(&cluster, id, "k", "v").await.unwrap();

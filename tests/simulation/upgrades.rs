@@ -40,6 +40,9 @@ pub fn assert_readable(build: Level, kind: FrameKind, payload: &Bytes) {
             let frame = forward::Request::decode(payload.clone());
             assert!(!frame.is_ok_and(|frame| frame.timing.is_some()), "level 1 has no timing");
         }
+        (_, FrameKind::Suspicion | FrameKind::EarlyVote) => {
+            panic!("a build of {build} gets {kind:?}")
+        }
         (_, FrameKind::Control) => {
             let request: ControlRequest = decode(payload, "control").unwrap();
             if let Ok(ClusterCommand::RegisterNode(node)) =

@@ -59,7 +59,7 @@ impl Nemesis {
         (0..self.cluster.plan.keys as usize).map(witness).collect()
     }
 
-    async fn contend(&self, old: u64, consistency: Consistency) {
+    pub(super) async fn contend(&self, old: u64, consistency: Consistency) {
         join_all(self.witnesses(old).into_iter().map(|witness| witness.contend(consistency))).await;
     }
 
@@ -67,6 +67,7 @@ impl Nemesis {
         let id = if self.one_in(4) { self.any() } else { self.leader() };
         let process = self.cluster.process(id);
         self.book.note(format_args!("n{id} is paused"));
+        self.cluster.request_leases(id).await;
         process.pause();
         self.rest(100, 4_000).await;
         let mut witnesses = self.witnesses(id);
@@ -85,10 +86,11 @@ impl Nemesis {
         let leader = self.leader();
         let bug = self.cluster.plan.bug;
         let rate_ppm = match bug {
-            Bug::BeyondMargin => 100_000,
+            Bug::BeyondMargin => 20_000,
             _ if self.one_in(2) => MARGIN_PPM,
             _ => MARGIN_PPM + self.random.bits() % (1_000_000 - MARGIN_PPM),
         };
+        self.cluster.request_leases(leader).await;
         self.set_rate(leader, rate_ppm);
         self.isolate(leader);
         // Or its own timer, which keeps the true rate, would tell it that its majority is gone.
@@ -102,6 +104,7 @@ impl Nemesis {
     pub(super) async fn deaf_hand_over(&mut self) {
         let leader = self.leader();
         self.book.note(format_args!("n{leader} hears nobody, and hands over"));
+        self.cluster.request_leases(leader).await;
         self.cluster.deafen(leader);
         self.contend_at_hand_over(leader, Consistency::Lease).await;
     }

@@ -27,6 +27,10 @@ pub enum Fault {
     DeafHandOver,
     /// A leader hands over and hears nothing but confirmations, while it and a voter are late to publish who leads.
     LateWatch,
+    /// Connections of a leader break, one direction at a time, and some redials are refused.
+    Resets,
+    /// A leader with leases refuses all redials and is cut off. Its clock may be slow, and a node may pause.
+    FeignedDeath,
     /// Many frames are lost.
     Lossy,
     /// One node crashes and starts again.
@@ -71,7 +75,10 @@ pub enum Fault {
     LoseAll,
 }
 
-pub const NO_CRASHES: [Fault; 20] = [
+pub const NO_CRASHES: [Fault; 23] = [
+    Resets,
+    FeignedDeath,
+    FeignedDeath,
     Ring,
     Duplicates,
     SlowLinks,
