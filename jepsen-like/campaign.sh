@@ -35,6 +35,8 @@ entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross
 entry cross-full "$short" --nemesis kill,partition,pause --workload cross-full
 entry cross-no-majority "$short" --nemesis kill,pause --workload cross --at-once 2
 entry tier "$short" --nemesis shards,kill,partition,pause,disk,damage --tier
+entry auto-shards "$short" --nemesis kill,partition,pause --fault 2s --calm 6s --auto-shards \
+  --workload register,counter,ttl,bank,list,queue
 entry follower "$short" --nemesis kill --workload follower
 entry capacity "$short" --nemesis shards --workload capacity
 entry capacity-faults "$short" --nemesis shards,kill,partition,pause --workload capacity

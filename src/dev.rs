@@ -14,7 +14,7 @@ use raftcache_core::text::units::size;
 use raftcache_core::types::{EvictionPolicy, limits};
 use raftcache_node as node;
 use raftcache_node::config::dev_cluster::DevOptions;
-use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG};
+use raftcache_node::config::{Config, Durability, Log, Runtime, SHARD_BYTES_FLAG, shard_count};
 
 use crate::signals;
 
@@ -23,8 +23,8 @@ pub struct Args {
     /// Number of nodes
     #[arg(long, value_name = "N", default_value_t = 3)]
     nodes: u16,
-    /// Number of shards
-    #[arg(long, value_name = "N", default_value_t = limits::SHARDS_DEFAULT)]
+    /// Number of shards, or auto
+    #[arg(long, value_name = "N", default_value_t = limits::SHARDS_DEFAULT, value_parser = shard_count::parse)]
     shards: u16,
     /// Where a write is stored before it is acknowledged
     #[arg(long, value_enum, ignore_case = true, default_value = "memory")]

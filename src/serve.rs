@@ -49,7 +49,7 @@ pub struct Args {
     /// Nodes to wait for before the cluster forms
     #[arg(long, value_name = "N")]
     expected_nodes: Option<String>,
-    /// Number of shards
+    /// Number of shards, or auto
     #[arg(long, value_name = "N")]
     shards: Option<String>,
     /// Replicas of each shard: 1, 3 or 5

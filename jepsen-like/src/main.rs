@@ -175,6 +175,9 @@ struct ClusterArgs {
     /// Shards of the cluster that is started.
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=1024))]
     shards: u16,
+    /// The cluster that is started begins with one shard, and must split by itself. For workloads within one slot.
+    #[arg(long, conflicts_with_all = ["running", "shards", "old_binary", "tier"])]
+    auto_shards: bool,
     /// Durability of the cluster that is started.
     #[arg(long, default_value = "wal", value_parser = ["memory", "wal", "wal-async"])]
     durability: String,
@@ -280,7 +283,11 @@ impl RunArgs {
                 "--workload: {kind} fills a cluster, and goes only without --addr and --compose-project"
             ));
         }
-        if *shards != capacity::SHARDS || *nodes > 3 || nemeses.contains(&Nemesis::Nodes) {
+        if *shards != capacity::SHARDS
+            || self.cluster.auto_shards
+            || *nodes > 3
+            || nemeses.contains(&Nemesis::Nodes)
+        {
             return Err(format!(
                 "--workload: {kind} needs {} shards on at most 3 nodes, without the nemesis nodes",
                 capacity::SHARDS
@@ -421,7 +428,7 @@ impl ClusterArgs {
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
-            shards: self.shards,
+            shards: if self.auto_shards { Shape::AUTO_SHARDS } else { self.shards },
             limits: Some(reads.into_iter().chain(capacity).collect()),
             default_log_size: self.default_log_size,
             durability: self.durability.clone(),

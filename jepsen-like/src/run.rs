@@ -21,6 +21,7 @@ use crate::history::{FAILED, Facts, History, Line, Protocol, SCRIPT_WORKLOADS, W
 use crate::near_limit::{self, Pass};
 use crate::nemesis::{self, Nemesis, Timing};
 use crate::recopying;
+use crate::shards;
 use crate::spilling;
 use crate::strategy;
 use crate::upgrade;
@@ -235,7 +236,7 @@ async fn work(
     if plan.nemeses.contains(&Nemesis::Upgrade) {
         upgrade::digests_agree(cluster).await?;
     }
-    Ok(())
+    shards::expect_splits(cluster, book).await
 }
 
 /// [`work`] in a cluster that is filled before, and whose backup is restored and read afterwards.

@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use raftcache_client::shared::clock::now;
 use serde_json::{Value, json};
 
-use crate::cluster::Node;
+use crate::cluster::{Cluster, Node, Shape};
 use crate::nemesis::Timing;
 use crate::wire::{NoRoom, order, page};
 use crate::workloads::caller::Book;
@@ -50,6 +50,17 @@ async fn look(node: &Node) -> anyhow::Result<Seen> {
     let epoch = status["table"]["epoch"].as_u64().context("no epoch")?;
     let shards = shards.iter().filter_map(|shard| shard["shard"].as_u64()).collect();
     Ok(Seen { shards, rests, epoch })
+}
+
+/// A run on automatic shards proves nothing unless they have split.
+pub(crate) async fn expect_splits(cluster: &Cluster, book: &Book) -> anyhow::Result<()> {
+    if matches!(cluster, Cluster::Processes(own) if own.shape().shards == Shape::AUTO_SHARDS) {
+        let shards = look(&cluster.nodes()[0]).await?.shards.len();
+        eprintln!("one shard has split into {shards}");
+        book.fact("automatic_shards", shards);
+        ensure!(shards > 1, "no automatic split has happened");
+    }
+    Ok(())
 }
 
 /// The orders that lead from these shards to what the step wants; none if they are there.

@@ -1,4 +1,4 @@
-//! Leaders are spread by load, from sampled requests to the transfer.
+//! Leaders are spread by load, or follow their clients, from sampled requests to the transfer.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use tokio::time::interval;
 use crate::cluster::Cluster;
 use crate::disks::ask;
 use crate::plan::{Bug, Plan};
-use crate::run::{in_virtual_time, started};
+use crate::run::{formed, in_virtual_time, simulate, started};
 
 /// Reads each shard 750 times a second through all nodes, long enough for one shift. Returns the shards' leaders.
 async fn leaders_under_load(cluster: &Cluster, shards: &[ShardId]) -> Vec<u64> {
@@ -57,4 +57,40 @@ fn busy_shards_part_once_the_operator_allows_it_and_then_stay() {
     };
     let ((), panics) = in_virtual_time(2, Box::pin(run));
     assert!(panics.is_empty(), "{panics:?}");
+}
+
+/// Reads 2,000 keys a second through node 2. Returns the shards that it then leads.
+async fn led_by_entry_node(cluster: &Cluster, seconds: u64) -> usize {
+    let get = |at| TransactionStep::Read(Query::Get(Get { key: Bytes::from(format!("k{at}")) }));
+    let (steps, mut ticks) =
+        (Vec::from_iter((0..400).map(get)), interval(Duration::from_millis(200)));
+    for _ in 0..5 * seconds {
+        ticks.tick().await;
+        let reads = Operation::Multi(Multi { steps: steps.clone(), ..Multi::default() });
+        ask(cluster, 2, reads).await.unwrap();
+    }
+    (0..6).filter(|shard| cluster.leader_of(GroupId::of_shard(ShardId(*shard))) == Some(2)).count()
+}
+
+#[test]
+fn leaders_follow_plain_clients_but_not_against_an_operator() {
+    simulate(Plan::steady(2, 6), async |cluster| {
+        let (service, node) = (cluster.life(1).unwrap().service.clone(), NodeId(1));
+        let order =
+            async |order| service.order(order, now() + Duration::from_secs(30)).await.unwrap();
+        let shard = cluster.table().unwrap().preferred_on(node).next().unwrap();
+        let pin = Order::TransferLeader(TransferLeader { shard, node });
+        order(pin).await;
+        assert_eq!(led_by_entry_node(&cluster, 20).await, 2);
+        assert_eq!(led_by_entry_node(&cluster, 30).await, 5);
+        let terms = cluster.terms();
+        assert_eq!(led_by_entry_node(&cluster, 140).await, 5);
+        assert_eq!(cluster.terms(), terms, "the spreading by load leaves them");
+
+        order(Order::SpreadLeaders).await;
+        // The order outlives the controller's leader, which forgets its cool-downs.
+        cluster.restart(&cluster.ids()).await;
+        formed(&cluster).await.unwrap();
+        assert_eq!(led_by_entry_node(&cluster, 60).await, 2);
+    });
 }

@@ -22,6 +22,8 @@ pub struct Plan {
     /// So many nodes form the cluster. The others join it, and get no replica of the controller.
     pub founders_max: u64,
     pub shards: u16,
+    /// With it, the shards are automatic, and split above this size. Needs `maxmemory`.
+    pub split_size: Option<u64>,
     pub shard_bytes: u64,
     /// Unless 0, it replaces `shard_bytes`, and the nodes watch their memory.
     pub maxmemory: u64,
@@ -91,6 +93,7 @@ impl Plan {
             founders_max: if matches!(seed % 50, 45 | 48) { 3 } else { 5 },
             shards: 2 + (random.bits() % 3) as u16,
             shard_bytes: 1 << 20,
+            split_size: None,
             maxmemory: 0,
             replicas: 3,
             durable,

@@ -49,6 +49,9 @@ pub struct NodeStatus {
     /// `tier.size_max`, if the node has a disk tier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tier_bytes_max: Option<u64>,
+    /// The node has `cluster.shards = "auto"`, and the cluster can split.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub auto_shards: bool,
     #[serde(flatten)]
     pub levels: NodeLevels,
     /// Replicas running here.

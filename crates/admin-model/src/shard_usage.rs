@@ -61,6 +61,12 @@ impl ShardUsage {
         ShardUsage { tiers, ..self }
     }
 
+    /// Whether every replica of every shard has answered.
+    pub fn is_complete(&self, table: &RoutingTable) -> bool {
+        let answered = |shard| self.shards.get(shard).map_or(0, Vec::len);
+        table.shards.iter().all(|(shard, of)| answered(shard) >= of.replicas.len())
+    }
+
     /// Logical bytes of each shard of which a replica answered.
     pub fn bytes(&self) -> BTreeMap<ShardId, u64> {
         self.held(CacheLimit::Size)

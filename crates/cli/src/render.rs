@@ -26,6 +26,9 @@ pub fn cluster(status: &ClusterStatus) -> String {
     text.push_str(&aligned(&head, nodes.collect()));
     text.push('\n');
     text.push_str(&shards(status));
+    if status.nodes.iter().filter_map(|node| node.status.as_ref()).any(|of| of.auto_shards) {
+        text.push_str("\nshards split automatically\n");
+    }
     let is_notable = |page: &&EvictionPage| {
         page.policy != "lru"
             || page.entries_max > 0

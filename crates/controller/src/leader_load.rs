@@ -1,4 +1,5 @@
-//! Spreads the preferred leaders by load. The controller's leader decides, and `balance` transfers the leaderships.
+//! Spreads the preferred leaders by load, except those that `leader_gathering` takes to their clients. The controller's
+//! leader decides, and `balance` transfers the leaderships.
 //!
 //! Every shift lowers the larger load of two nodes, so under a steady load the shifts end.
 
@@ -12,10 +13,12 @@ use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, LeaderShift
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Level, NodeId, ShardId};
 use raftcache_service::hot_keys::{HotKeys, HotView};
+use raftcache_service::metrics::balance_metrics::BalanceMetrics;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
+use crate::leader_gathering::LeaderGatherer;
 use crate::timing::REPORT_TIMEOUT;
 
 /// The time that the rates of a `HotView` cover.
@@ -38,6 +41,7 @@ type ShardRates = BTreeMap<ShardId, f64>;
 pub fn run(
     controller: Controller,
     hot_keys: Arc<HotKeys>,
+    metrics: BalanceMetrics,
     cancel: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -53,8 +57,8 @@ pub fn run(
                     continue;
                 }
                 let table = Arc::clone(&controller.inner.table.borrow());
-                if let Some(shift) = spreader.observe(now(), &table, &hot_keys.view()) {
-                    propose_shift(&controller, shift).await;
+                if let Some(due) = spreader.observe(now(), &table, &hot_keys.view()) {
+                    propose_move(&controller, due, &metrics).await;
                 }
             }
         };
@@ -62,16 +66,32 @@ pub fn run(
     })
 }
 
-async fn propose_shift(controller: &Controller, shift: LeaderShift) {
-    let command = ClusterCommand::Reconfigure(Reconfigure::ShiftLeaders(shift));
-    match controller.propose(&command, now() + REPORT_TIMEOUT).await {
+#[derive(Clone, Copy, Debug)]
+struct LeaderMove {
+    shift: LeaderShift,
+    /// To the shard's clients, rather than off a busy node.
+    gathers: bool,
+}
+
+async fn propose_move(
+    controller: &Controller,
+    LeaderMove { shift, gathers }: LeaderMove,
+    metrics: &BalanceMetrics,
+) {
+    let LeaderShift { shard, from, to, .. } = shift;
+    let (command, reason, purpose) = match gathers {
+        true => (Reconfigure::GatherLeader { shard, from, to }, "clients", "its clients"),
+        false => (Reconfigure::ShiftLeaders(shift), "load", "spread load"),
+    };
+    match controller.propose(&ClusterCommand::Reconfigure(command), now() + REPORT_TIMEOUT).await {
         Ok(ClusterReply::Done { .. }) => {
             for (shard, from, to) in shift.transfers() {
+                metrics.leader_moves.with_label_values(&[reason]).inc();
                 tracing::info!(
                     shard = shard.0,
                     from = from.0,
                     to = to.0,
-                    "moving a leader to spread load"
+                    "moving a leader to {purpose}"
                 );
             }
         }
@@ -87,24 +107,50 @@ struct LoadSpreader {
     /// Newest first.
     windows: VecDeque<ShardRates>,
     cooling_until: BTreeMap<ShardId, Instant>,
+    /// Clients have held these leaders in a recent reading. One reading of an overload must not release them.
+    held_until: BTreeMap<ShardId, Instant>,
+    gatherer: LeaderGatherer,
 }
 
 impl LoadSpreader {
     fn forget_load(&mut self) {
         (self.current, self.windows) = Default::default();
+        self.gatherer.forget_load();
     }
 
-    /// Takes one reading, and returns the shift that is due.
+    /// Takes one reading, and returns the move that is due.
     fn observe(
         &mut self,
         now: Instant,
         table: &RoutingTable,
         view: &HotView,
-    ) -> Option<LeaderShift> {
+    ) -> Option<LeaderMove> {
         if table.level < Level::TWO || !is_settled(table) || !view.missing_nodes.is_empty() {
             self.forget_load();
             return None;
         }
+        self.cooling_until.retain(|_, until| now < *until);
+        self.held_until.retain(|_, until| now < *until);
+        for &node in table.nodes.keys() {
+            let held = table
+                .preferred_on(node)
+                .filter(|shard| self.gatherer.holds(table, view, *shard, node));
+            self.held_until
+                .extend(held.map(|shard| (shard, now + READING_INTERVAL * WINDOW_READINGS)));
+        }
+        let may_move = |shard| !self.cooling_until.contains_key(&shard);
+        let due = match self.gatherer.observe(table, view, may_move) {
+            Some((shard, from, to)) => {
+                LeaderMove { shift: LeaderShift { shard, from, to, back: None }, gathers: true }
+            }
+            None => LeaderMove { shift: self.spread(table, view)?, gathers: false },
+        };
+        self.cooling_until.extend(due.shift.transfers().map(|(shard, ..)| (shard, now + COOLDOWN)));
+        (self.current, self.windows) = Default::default();
+        Some(due)
+    }
+
+    fn spread(&mut self, table: &RoutingTable, view: &HotView) -> Option<LeaderShift> {
         let (rates, readings) = &mut self.current;
         for (shard, rate) in &view.shards {
             *rates.entry(*shard).or_default() += *rate as f64 / f64::from(WINDOW_READINGS);
@@ -118,18 +164,17 @@ impl LoadSpreader {
         if self.windows.len() < WINDOWS {
             return None;
         }
-        self.cooling_until.retain(|_, until| now < *until);
-        let shift = self.best_shift(table)?;
-        self.cooling_until.extend(shift.transfers().map(|(shard, ..)| (shard, now + COOLDOWN)));
-        self.forget_load();
-        Some(shift)
+        self.best_shift(table)
     }
 
     /// The shift that gains most in its worst window. Of equal ones the first, so one transfer rather than two.
     fn best_shift(&self, table: &RoutingTable) -> Option<LeaderShift> {
         let loads = Vec::from_iter(self.windows.iter().map(|rates| WindowLoad::new(table, rates)));
-        let movable =
-            |node| table.preferred_on(node).filter(|shard| !self.cooling_until.contains_key(shard));
+        let movable = |node| {
+            table.preferred_on(node).filter(|shard| {
+                !self.cooling_until.contains_key(shard) && !self.held_until.contains_key(shard)
+            })
+        };
         let nodes = || table.nodes.keys().copied();
         let (mut best, mut best_gain) = (None, 0.0);
         for from in nodes().filter(|node| loads.iter().all(|load| load.is_busy(*node))) {
@@ -150,7 +195,7 @@ impl LoadSpreader {
 }
 
 /// False while slots or replicas move, or a preferred leader may be unable to lead.
-fn is_settled(table: &RoutingTable) -> bool {
+pub(crate) fn is_settled(table: &RoutingTable) -> bool {
     table.target.is_empty()
         && table.migrations.is_empty()
         && table.shards.values().all(|of| {
@@ -199,6 +244,7 @@ mod tests {
     use raftcache_base::runtime::random::Random;
     use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
     use raftcache_core::types::{Generation, ReplicaId};
+    use raftcache_service::hot_keys::NodeActivity;
 
     use super::*;
 
@@ -248,7 +294,7 @@ mod tests {
             for _ in 0..seconds / READING_INTERVAL.as_secs() {
                 self.time += READING_INTERVAL;
                 let shift = self.spreader.observe(self.time, &self.table, &self.view);
-                for (shard, _, to) in shift.into_iter().flat_map(LeaderShift::transfers) {
+                for (shard, _, to) in shift.into_iter().flat_map(|due| due.shift.transfers()) {
                     let of = self.table.shards.get_mut(&shard).unwrap();
                     of.replicas.sort_by_key(|placed| placed.node != to);
                     moved.push((shard.0, to.0));
@@ -256,6 +302,60 @@ mod tests {
             }
             moved
         }
+    }
+
+    /// Six shards whose clients all use node 0, beside some that route by themselves.
+    fn with_plain_clients() -> Scene {
+        let mut scene = Scene::new(6);
+        scene.table.level = Level::THREE;
+        let entry = entry_node(&mut scene);
+        entry.shards = (0..6).map(|shard| (ShardId(shard), 1_000)).collect();
+        (entry.process.forwarded, entry.process.has_routing_clients) = (4_000, true);
+        scene
+    }
+
+    fn entry_node(scene: &mut Scene) -> &mut NodeActivity {
+        scene.view.nodes.entry(NodeId(0)).or_default()
+    }
+
+    #[test]
+    fn leaders_come_to_plain_clients_one_by_one_and_stay_until_an_overload() {
+        let (mut scene, rates) = (with_plain_clients(), [1_000; 6]);
+        assert_eq!(scene.run(27, &rates), []);
+        assert_eq!(scene.run(3, &rates), [(1, 0)]);
+        assert_eq!(scene.run(3_600, &rates), [(2, 0), (4, 0), (5, 0)]);
+        scene.spreader = LoadSpreader::default();
+        for percent in [85, 99, 99].into_iter().cycle().take(600) {
+            entry_node(&mut scene).process.cpu_percent = percent;
+            assert_eq!(scene.run(3, &rates), [], "a new controller's leader, and peaks");
+        }
+        assert_eq!(scene.run(3_600, &rates).len(), 4);
+        entry_node(&mut scene).process.cpu_percent = 85;
+        assert_eq!(scene.run(3_600, &rates), []);
+    }
+
+    #[test]
+    fn operators_busy_nodes_and_other_clients_prevent_gathering() {
+        let obstacles: [fn(&mut Scene); 6] = [
+            |it| it.table.level = Level::TWO,
+            |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
+            |it| it.table.balancing.keeps_leaders_spread = true,
+            |it| entry_node(it).process.cpu_percent = 80,
+            |it| entry_node(it).process.forwarded = 0,
+            |it| entry_node(it).shards.values_mut().for_each(|rate| *rate = 600),
+        ];
+        for (at, obstacle) in obstacles.into_iter().enumerate() {
+            let mut scene = with_plain_clients();
+            obstacle(&mut scene);
+            assert_eq!(scene.run(600, &[1_000; 6]), [], "{at}");
+        }
+    }
+
+    #[test]
+    fn cluster_clients_hold_no_leader() {
+        let mut scene = with_plain_clients();
+        entry_node(&mut scene).shards = [0, 3].map(|shard| (ShardId(shard), 3_000)).into();
+        assert_eq!(scene.run(120, &SKEWED), [(0, 1), (1, 0)]);
     }
 
     #[test]

@@ -9,6 +9,7 @@
 
 mod alarms;
 mod answer;
+pub mod auto_split;
 pub mod balance;
 pub mod driver;
 mod empty_shards;
@@ -21,6 +22,7 @@ mod hello;
 pub mod host;
 mod join_state;
 mod leader;
+mod leader_gathering;
 pub mod leader_load;
 mod membership;
 mod memory_reports;
@@ -34,9 +36,11 @@ mod recovery;
 mod replacements;
 mod script_calls;
 pub mod settings;
+pub mod shard_count;
 mod shard_orders;
 mod shard_reconciler;
 mod silence;
+mod split_policy;
 mod table_sync;
 mod timing;
 mod upgrade;

@@ -210,7 +210,7 @@ impl Controller {
             cluster_id: founders.cluster_id(),
             founders: founders.members().to_vec(),
             nodes_min: u16::try_from(settings.cluster.expected()).unwrap_or(u16::MAX),
-            shards: settings.cluster.shards,
+            shards: settings.cluster.first_shards(),
             replicas: settings.cluster.replicas,
             bytes_max: settings.cluster.shard_bytes(),
             reads: settings.cluster.linearizable_reads,

@@ -5,6 +5,7 @@
 //! do no harm.
 
 mod settle;
+mod split_limits;
 mod stall;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -243,6 +244,9 @@ impl Migrations {
             ));
         }
         let slots = group.portion(&among, KEYS_MAX, self.portion_bytes(from));
+        if self.keep_large_slot(&slots, group).await? {
+            return Ok(());
+        }
         let start = StartMigration { from, to, slots, driver: draw() };
         let command = ClusterCommand::StartMigration(start.clone());
         let began = now();
@@ -381,7 +385,7 @@ impl Migrations {
     }
 
     fn portion_bytes(&self, from: ShardId) -> u64 {
-        let most = self.controller.table().borrow().migration_bytes_max();
+        let most = self.portion_bytes_max();
         self.portion_bytes.lock().get(&from).copied().unwrap_or(BYTES_MAX).min(most)
     }
 
@@ -434,11 +438,13 @@ impl Migrations {
             if !entry.target_ended {
                 self.propose_step(entry.to, step(MigrationStep::Own), now() + PART_TIMEOUT).await?;
             }
+            let moved_bytes = self.split_bytes(&slots, group);
             self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT).await?;
             while group.is_moving(migration) {
                 self.propose_step_here(group, step(MigrationStep::Drop), now() + PART_TIMEOUT)
                     .await?;
             }
+            self.give_up_bytes(entry.from, moved_bytes, group).await?;
             let is_emptied = group.replica().with_machine(|machine| {
                 machine.level() >= Level::THREE && machine.ownership().owned().is_empty()
             });

@@ -232,10 +232,12 @@ impl Quotas {
         if state.held.0 != stats.bytes {
             state.held = (stats.bytes, now());
         }
+        let is_shedding = is_shedding(table, shard, group);
+        let supply = if is_shedding { Supply::None } else { supply };
         let demand = Demand {
             bytes: used.max(table.quota_to_hold(shard, group.quota().demand())),
             staged_bytes: staged_bytes + arriving,
-            evicts: state.evicts,
+            evicts: state.evicts && !is_shedding,
             is_steady: quota != state.reported_quota || state.held.1.elapsed() >= IDLE_AFTER,
         };
         self.claim(table, shard, group, state).await?;
@@ -353,6 +355,15 @@ impl Quotas {
         state.evictions = group.replica().with_machine(Machine::removed).0;
         Ok(())
     }
+}
+
+/// Whether a source of an automatic split still has more than its new quota, and room for its writes. It must not ask for
+/// the quota that its slots need in the target.
+fn is_shedding(table: &RoutingTable, shard: ShardId, group: &ShardGroup) -> bool {
+    table.balancing.is_splitting
+        && group.quota().demand() == 0
+        && group.replica().with_machine(Machine::bytes_max) > table.shards[&shard].quota.bytes_max
+        && table.turns_before(shard).is_some()
 }
 
 fn is_overdrawn(group: &ShardGroup) -> bool {

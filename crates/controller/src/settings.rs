@@ -14,6 +14,8 @@ use raftcache_core::text::units::{size, time};
 use raftcache_core::types::{EvictionPolicy, limits};
 use serde::{Deserialize, Deserializer};
 
+use crate::shard_count;
+
 /// Beside a disk tier, data that cannot spill gets one part in this many of the memory.
 const UNSPILLABLE_SHARE: u64 = 3;
 
@@ -26,8 +28,15 @@ section! {
         seeds: Vec<String> = Vec::new();
         /// Nodes to wait for before the cluster forms.
         expected_nodes: u16 = 3, 1..=64;
-        /// Initial number of shards. Plan about two per node. `raftcache shard add` adds more later.
+        /// Initial number of shards. `auto` begins with one, and [splits as needed](docs/operate/auto-shards.md).
+        #[serde(with = "shard_count")]
         shards: u16 = limits::SHARDS_DEFAULT, 1..=limits::SHARDS_MAX;
+        /// With automatic shards, the average size above which they split.
+        #[serde(with = "size")]
+        split_size: u64 = 4 << 30, 1 << 10..=SHARD_BYTES_MAX;
+        /// With automatic shards, how long their size or load must call for a split. A full node waits a tenth of it.
+        #[serde(with = "time")]
+        split_after: Duration = time::secs(300), time::secs(1)..=time::secs(7 * 24 * 3600);
         /// Replicas per shard: 1, 3 or 5. At most `cluster.expected_nodes`.
         replicas: u16 = 3, 1..=5;
         /// The data that one node holds. `0B` takes it from [the memory](docs/operate/deploy.md#estimate-memory-and-disk).
@@ -56,8 +65,8 @@ section! {
         /// enough. Use the same value on every node.
         #[serde(with = "time")]
         replace_after: Duration = time::secs(300), time::secs(10)..=time::secs(7 * 24 * 3600);
-        /// [Spread the leaders by load](docs/operate/hot-keys.md#spread-leaders-by-load) as well as by number. Use the
-        /// same value on every node.
+        /// [Spread the leaders by load](docs/operate/hot-keys.md#spread-leaders-by-load) as well as by number, and move
+        /// them to plain clients. Use the same value on every node.
         spread_by_load: bool = true;
         /// [Shared secret](docs/operate/tls.md#use-a-secret-instead) for peers without TLS. The node dials with the
         /// first line and accepts both. Allowed: 1 or 2 lines of at least 16 bytes.
@@ -73,9 +82,20 @@ section! {
 }
 
 impl Cluster {
+    pub fn has_auto_shards(&self) -> bool {
+        self.shards == shard_count::AUTO
+    }
+
+    /// The shards of a new cluster.
+    pub fn first_shards(&self) -> u16 {
+        if self.has_auto_shards() { 1 } else { self.shards }
+    }
+
     /// The replicas on each founder, if they are spread evenly.
     pub fn replicas_per_node(&self) -> u64 {
-        (u64::from(self.shards) * u64::from(self.replicas)).div_ceil(self.expected() as u64).max(1)
+        (u64::from(self.first_shards()) * u64::from(self.replicas))
+            .div_ceil(self.expected() as u64)
+            .max(1)
     }
 
     /// What this node tells the controller. A configured size wins over the machine's.

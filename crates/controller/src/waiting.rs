@@ -10,6 +10,7 @@ use raftcache_core::types::Error;
 use crate::handle::Controller;
 use crate::join_state::JoinState;
 use crate::settings::Cluster;
+use crate::shard_count;
 use crate::timing::WARN_EVERY;
 
 /// Shorter waits are not logged: the other nodes may start a moment later, or be electing a leader.
@@ -75,9 +76,10 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
         0 => formed.bytes_max.saturating_mul(own.replicas_per_node()),
         bytes => bytes,
     };
+    let shards = if own.first_shards() == formed.shards { formed.shards } else { own.shards };
     let settings = [
         ("cluster.expected_nodes", own.expected().to_string(), formed.nodes_min.to_string()),
-        ("cluster.shards", own.shards.to_string(), formed.shards.to_string()),
+        ("cluster.shards", shard_count::print(shards), formed.shards.to_string()),
         ("cluster.replicas", own.replicas.to_string(), formed.replicas.to_string()),
         (
             "cluster.linearizable_reads",

@@ -102,6 +102,10 @@ impl StatusSource for NodeStatusSource {
         self.tier_bytes_max
     }
 
+    fn has_auto_shards(&self) -> bool {
+        self.controller.has_auto_shards()
+    }
+
     fn warnings(&self) -> Vec<String> {
         let mut warnings = self.host.warnings();
         warnings.extend(self.controller.ignored_settings());
@@ -241,7 +245,7 @@ impl Node {
         let guard = MemoryGuard::new(config, &host, &service, &controller);
         let guard = guard.run(environment.memory, driver_cancel.clone());
         guards.push(task::spawn("memory guard", guard));
-        guards.extend(balance_shards(&controller, &service, move_alarm, &driver_cancel));
+        guards.extend(balance_shards(&host, &controller, &service, move_alarm, &driver_cancel));
         guards.push(announce_long_work(&host, &controller, &service, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));

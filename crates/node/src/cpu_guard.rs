@@ -69,7 +69,7 @@ impl CpuControl {
     }
 }
 
-fn available_cpus() -> f64 {
+pub(crate) fn available_cpus() -> f64 {
     // It knows the affinity and the quota, but rounds a quota down to whole CPUs, and up to one.
     let whole = std::thread::available_parallelism().map_or(1, usize::from) as f64;
     let cgroups = read_to_string("/proc/self/cgroup").ok();

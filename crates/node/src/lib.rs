@@ -35,6 +35,7 @@ mod node_control;
 pub mod open_files;
 mod page_cache;
 mod peer_space;
+mod process_load;
 mod quorum_guard;
 pub mod serve;
 mod shard_tasks;

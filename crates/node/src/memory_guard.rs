@@ -10,6 +10,7 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_controller::Controller;
 use raftcache_core::text::units::size;
+use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_service::SharedService;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 use tokio::time::sleep;
@@ -78,7 +79,11 @@ pub(crate) fn fitted(config: &Config) -> Config {
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
     fit("resp.pubsub_size_max", &mut config.resp.pubsub_size_max, 16);
     fit("feed.buffers_size_max", &mut config.feed.buffers_size_max, 16);
-    let rings = u64::from(config.cluster.shards).max(1);
+    let rings = u64::from(if config.cluster.has_auto_shards() {
+        SHARDS_DEFAULT
+    } else {
+        config.cluster.shards
+    });
     fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, rings_share * rings);
     fit("admission.requests_size_max", &mut config.admission.requests_size_max, 8);
     config

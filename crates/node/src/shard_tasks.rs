@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use raftcache_base::runtime::task;
 use raftcache_base::transport::SharedTransport;
-use raftcache_controller::{Controller, Migrations, MoveAlarm, Quotas, ShardSetting, leader_load};
+use raftcache_controller::{
+    Controller, Migrations, MoveAlarm, Quotas, ShardSetting, auto_split, leader_load,
+};
 use raftcache_service::SharedService;
+use raftcache_service::metrics::ServiceMetrics;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::host::Host;
+use crate::process_load;
 
 /// Tells all nodes which local shards are doing long work.
 pub(crate) fn announce_long_work(
@@ -26,16 +30,26 @@ pub(crate) fn announce_long_work(
     })
 }
 
-/// Moves slots and memory from shard to shard, raises their levels, finds their hot keys, and spreads their leaders.
+/// Splits shards, moves slots and memory between them, raises their levels, finds their hot keys, and places their leaders.
 pub(crate) fn balance_shards(
+    host: &Arc<Host>,
     controller: &Controller,
     service: &SharedService,
     move_alarm: MoveAlarm,
     cancel: &CancellationToken,
-) -> [JoinHandle<Option<()>>; 6] {
+) -> [JoinHandle<Option<()>>; 8] {
     let migrations = Migrations::new(controller.clone(), service.clone());
     let hot_keys = Arc::clone(service.hot_keys());
-    let leaders = leader_load::run(controller.clone(), Arc::clone(&hot_keys), cancel.clone());
+    let metrics = || host.metrics.of::<ServiceMetrics>().balance.clone();
+    let leaders =
+        leader_load::run(controller.clone(), Arc::clone(&hot_keys), metrics(), cancel.clone());
+    let splits = auto_split::run(controller.clone(), service.clone(), metrics(), cancel.clone());
+    let load = process_load::run(
+        Arc::clone(host),
+        controller.clone(),
+        Arc::clone(&hot_keys),
+        cancel.clone(),
+    );
     let quotas = Quotas::new(controller.clone(), service.clone());
     let reconcile = |setting: ShardSetting| {
         setting.reconcile(controller.clone(), service.clone(), cancel.clone())
@@ -44,6 +58,8 @@ pub(crate) fn balance_shards(
         task::spawn("migrations", migrations.run(move_alarm, cancel.clone())),
         task::spawn("hot keys", hot_keys.run(controller.table(), cancel.clone())),
         task::spawn("leader load", leaders),
+        task::spawn("automatic splits", splits),
+        task::spawn("process load", load),
         task::spawn("roles", reconcile(ShardSetting::Role)),
         task::spawn("quotas", quotas.run(cancel.clone())),
         task::spawn("levels", reconcile(ShardSetting::Level)),

@@ -1,6 +1,8 @@
 //! When a replica's latest entries were flushed and applied. The batcher reads it for traces and the slow log.
 
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::Instant;
@@ -17,6 +19,7 @@ pub struct EntryTimer {
     is_durable: bool,
     flushed: Latest<Instant>,
     applied: Latest<(Instant, Instant)>,
+    applying_us: AtomicU64,
 }
 
 fn find<T: Copy>(latest: &Latest<T>, index: u64) -> Option<T> {
@@ -27,7 +30,12 @@ fn find<T: Copy>(latest: &Latest<T>, index: u64) -> Option<T> {
 
 impl EntryTimer {
     pub fn new(is_durable: bool) -> Self {
-        EntryTimer { is_durable, flushed: Mutex::new([None; _]), applied: Mutex::new([None; _]) }
+        EntryTimer {
+            is_durable,
+            flushed: Mutex::new([None; _]),
+            applied: Mutex::new([None; _]),
+            applying_us: AtomicU64::new(0),
+        }
     }
 
     pub fn on_flushed(&self, indexes: RangeInclusive<u64>, at: Instant) {
@@ -42,6 +50,12 @@ impl EntryTimer {
 
     pub fn on_applied(&self, index: u64, began: Instant, ended: Instant) {
         self.applied.lock()[index as usize % ENTRIES_KEPT] = Some((index, (began, ended)));
+        self.applying_us.fetch_add(micros(began, ended).into(), Ordering::Relaxed);
+    }
+
+    /// The time that the replica has spent applying its own proposals since the last call.
+    pub fn take_apply_time(&self) -> Duration {
+        Duration::from_micros(self.applying_us.swap(0, Ordering::Relaxed))
     }
 
     /// The times of an applied entry that this replica proposed; `None` if they are forgotten.

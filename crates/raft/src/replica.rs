@@ -334,7 +334,7 @@ impl<M: StateMachine> Replica<M> {
         &self.inner.context.clock
     }
 
-    pub(crate) fn timer(&self) -> &EntryTimer {
+    pub fn timer(&self) -> &EntryTimer {
         self.inner.log.timer()
     }
 

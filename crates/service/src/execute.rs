@@ -516,7 +516,11 @@ impl<G: LocalGroup> Inner<G> {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
         let (mut operation, caller) = split_request(request, bytes, level, &shards.options.limits);
-        let sampled = self.hot_keys.sampler.sample(&operation);
+        let sampled = self
+            .hot_keys
+            .sampler
+            .sample(&operation)
+            .inspect(|of| of.count_spanning(&operation, caller.span));
         compress(cache, || shards.router.table().level, &mut operation);
         let result = match operation {
             Operation::Shard(ShardOp::Write(Write {

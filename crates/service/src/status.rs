@@ -70,6 +70,11 @@ pub trait StatusSource: Send + Sync + 'static {
         0
     }
 
+    /// See `NodeStatus::auto_shards`.
+    fn has_auto_shards(&self) -> bool {
+        false
+    }
+
     /// See `NodeStatus::tier_bytes_max`.
     fn tier_bytes_max(&self) -> Option<u64> {
         None
@@ -165,6 +170,7 @@ pub(crate) fn assemble(
         peers_connected,
         snapshot_rate_max: source.snapshot_rate_max(),
         tier_bytes_max: source.tier_bytes_max(),
+        auto_shards: source.has_auto_shards(),
         levels: source.levels(),
         replicas: source.replicas(),
         counters: None,

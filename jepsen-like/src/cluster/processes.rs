@@ -29,7 +29,7 @@ pub struct Shape {
     pub nodes: usize,
     /// Nodes that may come and go beside them.
     pub spares: usize,
-    /// Shards.
+    /// Shards, or `AUTO_SHARDS`.
     pub shards: u16,
     /// Lines of the section `cluster` that replace defaults, such as limits.
     pub limits: Option<String>,
@@ -46,6 +46,19 @@ pub struct Shape {
 }
 
 impl Shape {
+    pub const AUTO_SHARDS: u16 = 0;
+
+    /// Automatic shards split every few seconds. They stop at 16, because each needs 1 MiB.
+    fn shard_settings(&self) -> String {
+        match self.shards {
+            Self::AUTO_SHARDS => {
+                "shards = 'auto'\nmaxmemory = '16MiB'\nsplit_size = '1KiB'\nsplit_after = '1s'"
+                    .to_owned()
+            }
+            shards => format!("shards = {shards}"),
+        }
+    }
+
     /// Whether this is an upgrade whose logs keep the entries of the old level to its end.
     pub fn keeps_old_entries(&self) -> bool {
         self.old_binary.is_some() && !(self.durability == "memory" && self.default_log_size)
@@ -235,9 +248,11 @@ impl Processes {
                 "durability = {:?}\n[node]\nid = {id}\nzone = \"zone{id}\"\ndata_dir = {data:?}\n\
                  [listen]\ngrpc = {grpc:?}\nhttp = {http:?}\nresp = {resp:?}\npeer = {peer:?}\n\
                  [advertise]\npeer = {advertised:?}\n\
-                 [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\nshards = {}\n\
+                 [cluster]\nseeds = {seeds:?}\nexpected_nodes = {}\n{}\n\
                  replace_after = {REPLACE_AFTER:?}\n{limit}{security}\n{tier}{raft}",
-                shape.durability, shape.nodes, shape.shards
+                shape.durability,
+                shape.nodes,
+                shape.shard_settings()
             );
             std::fs::write(&config, text)?;
             let (name, clients) = (format!("node {id}"), Arc::clone(&clients));
@@ -273,6 +288,8 @@ impl Processes {
 
     pub(super) fn describe(&self) -> String {
         let Shape { binary, durability, shards, .. } = &self.shape;
+        let shards =
+            if *shards == Shape::AUTO_SHARDS { "automatic".to_owned() } else { shards.to_string() };
         let count = self.nodes().len();
         let old = self.shape.old_binary.as_ref().map(|old| format!("{}, then ", old.display()));
         let old = old.unwrap_or_default();

@@ -52,6 +52,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         peers_connected: 2,
         snapshot_rate_max: 0,
         tier_bytes_max: None,
+        auto_shards: false,
         levels: Default::default(),
         counters: None,
         feeders: Vec::new(),

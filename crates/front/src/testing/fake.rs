@@ -230,6 +230,7 @@ impl FakeService for Fake {
             peers_connected: 1,
             snapshot_rate_max: 0,
             tier_bytes_max: None,
+            auto_shards: false,
             levels: Default::default(),
             counters: None,
             feeders: Vec::new(),

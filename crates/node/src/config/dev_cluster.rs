@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use raftcache_base::diagnostics::DebugOptions;
-use raftcache_controller::Cluster;
+use raftcache_controller::{Cluster, shard_count};
 use raftcache_core::types::{EvictionPolicy, limits};
 use raftcache_storage::tier::TierSettings;
 
@@ -19,7 +19,7 @@ const RESP_CLUSTER_OFFSET: u16 = 100;
 pub struct DevOptions {
     /// Nodes, 1..=64.
     pub nodes: u16,
-    /// Shards, 1..=1024.
+    /// Shards, 1..=1024, or `shard_count::AUTO`.
     pub shards: u16,
     pub durability: Durability,
     /// Parent of the nodes' directories `node1`, `node2`, ...
@@ -75,6 +75,14 @@ impl DevOptions {
         };
         if !(1..=64).contains(&self.nodes) {
             return Err(problem("--nodes", format!("is {}, but 1 to 64 are allowed", self.nodes)));
+        }
+        if self.shards == shard_count::AUTO
+            && (self.shard_size_max > 0 || self.tier_memory.is_some())
+        {
+            return Err(problem(
+                "--shards",
+                "is auto, but a tier or a shard size needs a number".to_owned(),
+            ));
         }
         let address = |key, first: u16, step: u16, i: u16| {
             let port = first.checked_add(step * i).ok_or_else(|| {

@@ -78,7 +78,12 @@ fn bounds<S: Section + Serialize>(name: &str, section: &S) -> Vec<KeyRange> {
     let bound = |bound: raftcache_core::types::section::Bound<S>| {
         let end = |section| plain(&table(section)[bound.key]);
         let range = format!("{} to {}", end(&bound.least), end(&bound.most));
-        KeyRange { key: format!("{name}.{}", bound.key), holds: bound.holds, range }
+        let key = format!("{name}.{}", bound.key);
+        if key == "cluster.shards" {
+            let holds = bound.holds || table(section)[bound.key].is_str();
+            return KeyRange { key, holds, range: format!("auto or {range}") };
+        }
+        KeyRange { key, holds: bound.holds, range }
     };
     section.bounds().into_iter().map(bound).collect()
 }

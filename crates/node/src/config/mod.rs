@@ -33,6 +33,7 @@ mod variables;
 pub use literal_values::url_scheme;
 pub use load::{Loaded, Override, Sources, load, load_for_process};
 pub use names::SHARD_BYTES_FLAG;
+pub use raftcache_controller::shard_count;
 pub use rules::Problem;
 pub use sections::{
     Addresses, Config, Durability, Listen, Log, LogFormat, Node, Runtime, Wal, WalEngine,

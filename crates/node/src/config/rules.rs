@@ -300,6 +300,19 @@ impl Config {
         });
     }
 
+    /// Replaces `auto` where each shard has its own size, because a split would then take more memory.
+    pub(super) fn normalize_shards(&mut self) -> Option<String> {
+        let (key, _) = [
+            ("cluster.shard_size_max", self.cluster.shard_size_max > 0),
+            ("cluster.shard_memory_max", self.cluster.shard_memory_max > 0),
+            ("tier.dir", self.tier.is_on()),
+        ]
+        .into_iter()
+        .find(|(_, is_set)| *is_set && self.cluster.has_auto_shards())?;
+        self.cluster.shards = Config::default().cluster.shards;
+        Some(format!("cluster.shards is auto, which means {} with {key}", self.cluster.shards))
+    }
+
     /// Settings that are allowed but probably unintended.
     pub(super) fn warnings(&self) -> Vec<String> {
         let mut warnings =

@@ -160,7 +160,7 @@ fn all_that_is_wrong_is_told_at_once_with_key_source_and_what_is_allowed() {
         "raft.heartbeat is 100, which needs a unit, for example \"100ms\"; 10ms to 10s is allowed \
          (from node.toml)",
         "raft.pre_vote is 2, not true or false (from node.toml)",
-        "cluster.shards is \"several\", not a whole number; 1 to 1024 is allowed (from environment \
+        "cluster.shards is \"several\", not a whole number; auto or 1 to 1024 is allowed (from environment \
          RAFTCACHE_CLUSTER__SHARDS)",
         "cluster.replicas is \"70000\", which is out of range; 1 to 5 is allowed (from environment \
          RAFTCACHE_CLUSTER__REPLICAS)",

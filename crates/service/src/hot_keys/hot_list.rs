@@ -10,6 +10,7 @@ use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::types::{Database, NodeId, ShardId};
 
 use super::load_report::{KeyAccess, KeyLoad, LoadReport, PERIODS, Subject};
+use super::node_load::NodeActivity;
 use super::sketch::RANKED_MAX;
 
 /// Fewer samples may be chance.
@@ -31,6 +32,8 @@ pub struct HotView {
     pub shards: BTreeMap<ShardId, u64>,
     /// The requests of their clients are not counted.
     pub missing_nodes: Vec<NodeId>,
+    /// Without the missing nodes, and those of older builds.
+    pub nodes: BTreeMap<NodeId, NodeActivity>,
 }
 
 /// The hot keys in stored form, for look-ups on the data path.
@@ -115,7 +118,7 @@ impl HotList {
             by_bytes: top(rates, false, |load| load.bytes),
             prefixes: top(rates, true, |load| load.requests),
             shards: rates.shards.clone(),
-            missing_nodes: Vec::new(),
+            ..HotView::default()
         }
     }
 

@@ -9,6 +9,8 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::ShardId;
 use serde::{Deserialize, Serialize};
 
+use super::node_load::NodeActivity;
+
 /// Rates are averages over this many periods.
 pub(super) const PERIODS: usize = 3;
 /// Bounds each of a report's two rankings, so that long keys do not fill the links between nodes.
@@ -81,12 +83,13 @@ impl LoadReport {
         }
     }
 
-    pub(super) fn encode(&self) -> Bytes {
-        postcard::to_allocvec(self).expect("numbers and bytes can be encoded").into()
+    pub(super) fn encode(&self, node: &NodeActivity) -> Bytes {
+        postcard::to_allocvec(&(self, node)).expect("numbers and bytes can be encoded").into()
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        postcard::from_bytes(bytes).ok()
+    pub(super) fn decode(bytes: &[u8]) -> Option<(Self, Option<NodeActivity>)> {
+        let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
+        Some((report, postcard::from_bytes(rest).ok()))
     }
 }
 

@@ -8,10 +8,12 @@ mod hot_list;
 pub(crate) mod hot_reads;
 mod load_report;
 pub(crate) mod mitigator;
+mod node_load;
 pub(crate) mod read_rounds;
 mod sampling;
 mod sketch;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -33,6 +35,7 @@ use self::hot_list::HotList;
 pub use self::hot_list::{HotSet, HotView};
 pub use self::load_report::{KeyAccess, KeyLoad, Subject};
 use self::load_report::{LoadReport, RecentLoad};
+pub use self::node_load::{NodeActivity, ProcessLoad};
 use self::sampling::KeySampler;
 
 use crate::metrics::ServiceMetrics;
@@ -48,6 +51,7 @@ pub struct HotKeys {
     set: RwLock<Arc<HotSet>>,
     view: RwLock<Arc<HotView>>,
     report: RwLock<Bytes>,
+    process: RwLock<ProcessLoad>,
     node: NodeId,
     transport: SharedTransport,
     metrics: HotKeyMetrics,
@@ -65,7 +69,8 @@ impl HotKeys {
             is_mitigating: AtomicBool::new(false),
             set: RwLock::default(),
             view: RwLock::default(),
-            report: RwLock::new(LoadReport::default().encode()),
+            report: RwLock::new(LoadReport::default().encode(&NodeActivity::default())),
+            process: RwLock::default(),
             node,
             transport: Arc::clone(transport),
             metrics: metrics.of::<ServiceMetrics>().hot_keys.clone(),
@@ -87,6 +92,11 @@ impl HotKeys {
 
     pub fn view(&self) -> Arc<HotView> {
         Arc::clone(&self.view.read())
+    }
+
+    /// Goes into the next reports.
+    pub fn set_process_load(&self, load: ProcessLoad) {
+        *self.process.write() = load;
     }
 
     /// The reply to `FrameKind::HotKeys`.
@@ -117,9 +127,13 @@ impl HotKeys {
             let counts = LoadReport { shards, ..self.sampler.end_period(&table.hot_keys) };
             let mut load = recent.push(counts, ended - started);
             started = ended;
-            *self.report.write() = load.encode();
-            let missing_nodes = self.add_peers(&table, &mut load).await;
-            let view = HotView { missing_nodes, ..list.update(&load, &table.hot_keys, ended) };
+            let (spanning, process) = (self.sampler.take_spanning(), *self.process.read());
+            let own = NodeActivity { shards: load.shards.clone(), spanning, process };
+            *self.report.write() = load.encode(&own);
+            let mut nodes = BTreeMap::from([(self.node, own)]);
+            let missing_nodes = self.add_peers(&table, &mut load, &mut nodes).await;
+            let view =
+                HotView { missing_nodes, nodes, ..list.update(&load, &table.hot_keys, ended) };
             self.measure(&view);
             self.publish(view.hot_set(table.hot_keys));
             *self.view.write() = Arc::new(view);
@@ -127,21 +141,29 @@ impl HotKeys {
     }
 
     /// Returns the peers that gave no report.
-    async fn add_peers(&self, table: &RoutingTable, load: &mut LoadReport) -> Vec<NodeId> {
+    async fn add_peers(
+        &self,
+        table: &RoutingTable,
+        load: &mut LoadReport,
+        nodes: &mut BTreeMap<NodeId, NodeActivity>,
+    ) -> Vec<NodeId> {
         let peers: Vec<NodeId> =
             table.nodes.keys().copied().filter(|peer| *peer != self.node).collect();
         let reports = join_all(peers.iter().map(|peer| self.fetch(*peer))).await;
         let mut missing = Vec::new();
         for (peer, report) in peers.into_iter().zip(reports) {
             match report {
-                Some(report) => load.add(&report),
+                Some((report, activity)) => {
+                    load.add(&report);
+                    nodes.extend(activity.map(|activity| (peer, activity)));
+                }
                 None => missing.push(peer),
             }
         }
         missing
     }
 
-    async fn fetch(&self, peer: NodeId) -> Option<LoadReport> {
+    async fn fetch(&self, peer: NodeId) -> Option<(LoadReport, Option<NodeActivity>)> {
         if !self.transport.is_connected(peer) {
             return None;
         }

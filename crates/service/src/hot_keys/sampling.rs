@@ -10,6 +10,7 @@ use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::database::split_stored_key;
+use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{ShardAnswer, ShardId, ShardOp, Slot};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -51,6 +52,8 @@ struct Period {
     sketches: [[Sketch; 2]; 2],
     /// Estimated operations.
     slots: BTreeMap<Slot, u64>,
+    /// Estimated operations of requests that span slots.
+    spanning: u64,
 }
 
 struct KeySample {
@@ -77,6 +80,7 @@ impl KeySampler {
             random,
             sketches: Default::default(),
             slots: BTreeMap::new(),
+            spanning: 0,
         });
         KeySampler { seen: AtomicU64::new(0), next: AtomicU64::new(0), period, seed }
     }
@@ -120,6 +124,11 @@ impl KeySampler {
         }
     }
 
+    /// Returns the estimated operations of requests that span slots, since the last call.
+    pub(super) fn take_spanning(&self) -> u64 {
+        mem::take(&mut self.period.lock().spanning)
+    }
+
     /// Returns each shard's estimated operations since the last call.
     pub(super) fn take_shard_counts(&self, table: &RoutingTable) -> BTreeMap<ShardId, u64> {
         let slots = mem::take(&mut self.period.lock().slots);
@@ -131,6 +140,19 @@ impl KeySampler {
         }
         shards
     }
+}
+
+fn is_atomic_over_slots(operation: &Operation, span: ShardSpan) -> bool {
+    let Operation::Multi(multi) = operation else { return false };
+    let others = multi.steps.iter().flat_map(|step| step.other_keys());
+    let keys = multi.steps.iter().filter_map(|step| step.key()).chain(others);
+    (multi.atomic || span == ShardSpan::Whole)
+        && spans_slots(keys.chain(multi.watches.iter().map(|watch| &watch.key)))
+}
+
+fn spans_slots<'a>(keys: impl Iterator<Item = &'a Bytes>) -> bool {
+    let mut slots = keys.map(|key| slot_of(key));
+    slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
 /// Adds a sample for each key of a step. The first key gets all bytes.
@@ -160,6 +182,20 @@ fn push_samples(operation: &Operation, at: usize, samples: &mut Vec<KeySample>) 
 }
 
 impl SampledRequest<'_> {
+    /// Counts the samples that would need a cross-shard batch if their slots were in different shards.
+    #[cold]
+    pub(crate) fn count_spanning(&self, operation: &Operation, span: ShardSpan) {
+        // The further keys of a step follow its first one.
+        let steps = self.samples.chunk_by(|_, next| next.step.is_none());
+        let spans =
+            |step: &&[KeySample]| step.len() > 1 && spans_slots(step.iter().map(|of| &of.key));
+        let spanning = match is_atomic_over_slots(operation, span) {
+            true => self.samples.len(),
+            false => steps.filter(spans).flatten().count(),
+        };
+        self.sampler.period.lock().spanning += self.stride * spanning as u64;
+    }
+
     /// Adds the bytes of the replies.
     #[cold]
     pub(crate) fn answered(mut self, response: &Response) {

@@ -53,9 +53,10 @@ impl Detectors {
     fn tick(&mut self) -> HotView {
         let mut all = LoadReport::default();
         for (sampler, recent) in &mut self.nodes {
-            let report = recent.push(sampler.end_period(&self.config), PERIOD).encode();
+            let report =
+                recent.push(sampler.end_period(&self.config), PERIOD).encode(&Default::default());
             assert!(report.len() <= 64 * 1024);
-            all.add(&LoadReport::decode(&report).unwrap());
+            all.add(&LoadReport::decode(&report).unwrap().0);
         }
         self.time += PERIOD;
         self.list.update(&all, &self.config, self.time)
@@ -157,4 +158,31 @@ fn a_report_keeps_its_bytes() {
     let bytes = LoadReport { requests: 9, rows, shards: [(ShardId(6), 7)].into() }.encode();
     assert_eq!(bytes[..], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5, 1, 6, 7]);
     assert_eq!(LoadReport::decode(&bytes[..9]), None);
+}
+
+#[test]
+fn only_atomic_requests_over_several_slots_count_as_spanning() {
+    use crate::ShardSpan::{Needed, Whole};
+    for (atomic, span, tag, spans) in [
+        (true, Needed, "", true),
+        (false, Whole, "", true),
+        (false, Needed, "", false),
+        (true, Needed, "{tag}", false),
+    ] {
+        let sampler = KeySampler::new(1);
+        let steps = (0..200).map(|at| read(format!("{tag}{at}"))).collect();
+        let operation = Operation::Multi(Multi { steps, atomic, ..Multi::default() });
+        sampler.sample(&operation).unwrap().count_spanning(&operation, span);
+        assert_eq!(sampler.take_spanning() > 0, spans);
+    }
+}
+
+#[test]
+fn reports_pass_between_older_and_newer_builds() {
+    let report = LoadReport { requests: 7, ..LoadReport::default() };
+    let node = NodeActivity { spanning: 3, ..NodeActivity::default() };
+    let (older, newer) = (postcard::to_allocvec(&report).unwrap(), report.encode(&node));
+    assert_eq!(postcard::from_bytes(&newer), Ok(report.clone()));
+    assert_eq!(LoadReport::decode(&older), Some((report.clone(), None)));
+    assert_eq!(LoadReport::decode(&newer), Some((report, Some(node))));
 }

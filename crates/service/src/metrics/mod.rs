@@ -1,5 +1,6 @@
 //! Metrics of operations, from admission to the reply.
 
+pub mod balance_metrics;
 pub mod cross_shard_metrics;
 pub mod feed_metrics;
 pub mod follow_metrics;
@@ -10,6 +11,7 @@ use raftcache_base::metric_set;
 use raftcache_base::metrics::{MetricSet, Metrics, Registrar, Section, WithZeros as _};
 pub use raftcache_raft::metrics::RaftMetrics;
 
+use self::balance_metrics::BalanceMetrics;
 use self::cross_shard_metrics::CrossShardMetrics;
 use self::feed_metrics::FeedMetrics;
 use self::follow_metrics::FollowMetrics;
@@ -69,6 +71,7 @@ metric_set! {
         /// Texts of the cached scripts, at most `limits.scripts_cached_size_max`.
         #[metric(Section::Connections, "bytes")]
         pub scripts_cached_bytes: IntGauge = r.gauge("scripts_cached_bytes", "Bytes of cached script texts");
+        pub balance: BalanceMetrics = BalanceMetrics::register(r);
         pub cross_shard: CrossShardMetrics = CrossShardMetrics::register(r);
         pub hot_keys: HotKeyMetrics = HotKeyMetrics::register(r);
         pub feed: FeedMetrics = FeedMetrics::register(r);

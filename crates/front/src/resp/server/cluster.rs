@@ -24,6 +24,7 @@ use raftcache_core::types::{
     Answer, Consistency, Database, Error, NodeId, Query, SLOTS, Scan, ShardAnswer, ShardId, Size,
     Slot,
 };
+use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{Operation, Response};
 
 use crate::resp::action::Action;
@@ -37,6 +38,7 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
     }
     if matches!(command.name, "cluster|slots" | "cluster|shards" | "cluster|nodes") {
         session.asked_slots = true;
+        resp.metrics.of::<ServiceMetrics>().balance.topology_requests.inc();
     }
     let map = || Topology::of(resp);
     Action::Reply(match command.name {

@@ -288,3 +288,22 @@ fn host_names_for_browsers_may_come_from_a_variable() {
     let loaded = with_variables(&[("RAFTCACHE_HTTP__ALLOWED_HOSTS", "cache.example, proxy")]);
     assert_eq!(loaded.config.http.allowed_hosts, ["cache.example", "proxy"]);
 }
+
+#[test]
+fn shards_may_be_auto_unless_each_has_a_size() {
+    for written in ["auto", "AUTO", "\"auto\""] {
+        let loaded = loaded(vec![set("cluster.shards", written)]);
+        assert!(loaded.config.cluster.has_auto_shards(), "{written}");
+        assert!(loaded.render().contains("\nshards = \"auto\""));
+    }
+    for wrong in ["0", "1025", "'automatic'"] {
+        let told = told(&format!("cluster.shards = {wrong}"), &[], vec![]);
+        assert!(told[0].contains("auto or 1 to 1024"), "{told:?}");
+    }
+    let sized = loaded(vec![set("cluster.shards", "auto"), set("cluster.shard_size_max", "8MiB")]);
+    assert_eq!(sized.config.cluster.shards, 6);
+    assert_eq!(
+        sized.warnings,
+        ["cluster.shards is auto, which means 6 with cluster.shard_size_max"]
+    );
+}

@@ -1,0 +1,100 @@
+//! Decides which leaders belong on the node of their plain clients, which saves the forwarding. Pure.
+//!
+//! A leader comes on stricter conditions than those on which it stays, so `leader_load` does not move it back.
+
+use std::collections::BTreeMap;
+
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{NodeId, ShardId};
+use raftcache_service::hot_keys::{HotView, NodeActivity};
+
+/// A node must attract a shard in this many consecutive readings.
+const READINGS: u32 = 10;
+/// Operations a second that its clients must send, over all shards.
+const RATE_MIN: u64 = 500;
+/// The share of a shard's operations that attracts its leader, and the share that holds it.
+const ATTRACTING_SHARE: f64 = 2.0 / 3.0;
+const HOLDING_SHARE: f64 = 0.5;
+/// The CPU use from which a node attracts no leader, and from which it holds none.
+const BUSY_PERCENT: u16 = 80;
+const OVERLOADED_PERCENT: u16 = 90;
+
+#[derive(Default)]
+pub(crate) struct LeaderGatherer {
+    /// The node that attracts each shard, and for how many readings it has.
+    attracted: BTreeMap<ShardId, (NodeId, u32)>,
+    /// The target of each shard's last move.
+    gathered: BTreeMap<ShardId, NodeId>,
+}
+
+impl LeaderGatherer {
+    pub(crate) fn forget_load(&mut self) {
+        self.attracted.clear();
+    }
+
+    /// Takes one reading, and returns the move that is due, as (shard, old leader, new leader).
+    pub(crate) fn observe(
+        &mut self,
+        table: &RoutingTable,
+        view: &HotView,
+        may_move: impl Fn(ShardId) -> bool,
+    ) -> Option<(ShardId, NodeId, NodeId)> {
+        let (earlier, mut due) = (std::mem::take(&mut self.attracted), None);
+        for (&to, of) in view.nodes.iter().filter(|(node, of)| wants_leaders(table, **node, of)) {
+            for &shard in
+                of.shards.keys().filter(|shard| share(view, of, **shard) >= ATTRACTING_SHARE)
+            {
+                let first = table.shards.get(&shard).and_then(|of| of.replicas.first());
+                let Some(from) = first.map(|placed| placed.node) else { continue };
+                if !table.may_gather_leader(shard, from, to) {
+                    continue;
+                }
+                let before = earlier.get(&shard).filter(|(node, _)| *node == to);
+                let readings = READINGS.min(1 + before.map_or(0, |(_, readings)| *readings));
+                self.attracted.insert(shard, (to, readings));
+                if readings == READINGS && may_move(shard) {
+                    due.get_or_insert((shard, from, to));
+                }
+            }
+        }
+        self.gathered.retain(|shard, _| table.shards.contains_key(shard));
+        self.gathered.extend(due.map(|(shard, _, to)| (shard, to)));
+        due
+    }
+
+    /// Whether the leader of `shard` stays on `node` for its clients. Clients that route by themselves are always at the
+    /// leader, so beside them only an earlier move counts. A new controller's leader sees that by the uneven numbers.
+    pub(crate) fn holds(
+        &self,
+        table: &RoutingTable,
+        view: &HotView,
+        shard: ShardId,
+        node: NodeId,
+    ) -> bool {
+        let has_plain_clients = || {
+            self.gathered.get(&shard) == Some(&node)
+                || view.nodes.values().all(|of| !of.process.has_routing_clients)
+                || table.preferred_on(node).count() > table.shards.len().div_ceil(table.nodes.len())
+        };
+        view.nodes.get(&node).is_some_and(|of| {
+            of.process.cpu_percent < OVERLOADED_PERCENT
+                && share(view, of, shard) >= HOLDING_SHARE
+                && has_plain_clients()
+        })
+    }
+}
+
+/// Reads from a follower's copy are not forwarded, and their clients would avoid the new leader again.
+fn wants_leaders(table: &RoutingTable, node: NodeId, of: &NodeActivity) -> bool {
+    let own = table.preferred_on(node).filter_map(|shard| of.shards.get(&shard).copied());
+    let foreign = of.operations() - own.fold(0, u64::saturating_add);
+    of.operations() >= RATE_MIN
+        && of.process.forwarded >= foreign / 4
+        && of.process.cpu_percent < BUSY_PERCENT
+}
+
+/// The share of a shard's operations that one node receives.
+fn share(view: &HotView, of: &NodeActivity, shard: ShardId) -> f64 {
+    let rate = |rates: &BTreeMap<ShardId, u64>| rates.get(&shard).copied().unwrap_or(0) as f64;
+    rate(&of.shards) / rate(&view.shards).max(1.0)
+}

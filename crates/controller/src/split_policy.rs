@@ -1,0 +1,205 @@
+//! Decides when automatic shards split, and into how many (docs/adr/0040-automatic-shards.md). Pure.
+//!
+//! Splits end under any load: each reason has a measure that a split improves and that the nodes bound.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::machine::preview::nodes_of_new_shards;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
+use raftcache_core::types::{Level, NodeId, ShardId};
+use raftcache_service::ShardUsage;
+use raftcache_service::hot_keys::{HotView, NodeActivity};
+
+use crate::leader_load::is_settled;
+
+/// Automatic splits stop here.
+const SHARDS_MAX: usize = 64;
+const FULL_PERCENT: u64 = 70;
+/// A split for memory must grow the cache by this much.
+const GROWTH_PERCENT_MIN: u64 = 10;
+/// A full node waits this many times shorter, because it is about to evict.
+const MEMORY_HASTE: u32 = 10;
+const BUSY_PERCENT: u16 = 70;
+const IDLE_PERCENT: u16 = 35;
+/// Splitting slows the requests that span slots. Above this share of operations, only memory is a reason.
+const SPANNING_PERCENT_MAX: u64 = 1;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum SplitReason {
+    Memory,
+    Size,
+    Load,
+}
+
+impl SplitReason {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            SplitReason::Memory => "memory",
+            SplitReason::Size => "size",
+            SplitReason::Load => "load",
+        }
+    }
+}
+
+/// From so many shards to so many.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct PlannedSplit {
+    pub(crate) from: u16,
+    pub(crate) to: u16,
+    pub(crate) reason: SplitReason,
+}
+
+/// The readings since a reason began to hold.
+struct SplitEvidence {
+    since: Instant,
+    operations: u64,
+    spanning: u64,
+}
+
+pub(crate) struct SplitPolicy {
+    split_bytes: u64,
+    split_after: Duration,
+    evidence: BTreeMap<SplitReason, SplitEvidence>,
+}
+
+/// Whether the cluster began with one shard, has cross-shard transactions, and has no limit that grows with each shard.
+pub(crate) fn can_split(table: &RoutingTable) -> bool {
+    table.formed.shards == 1
+        && table.level >= Level::THREE
+        && table.eviction.maxmemory > 0
+        && table.eviction.shard_memory == 0
+}
+
+impl SplitPolicy {
+    pub(crate) fn new(split_bytes: u64, split_after: Duration) -> Self {
+        SplitPolicy { split_bytes, split_after, evidence: BTreeMap::new() }
+    }
+
+    pub(crate) fn forget(&mut self) {
+        self.evidence.clear();
+    }
+
+    /// Takes one reading, and returns the split that is due.
+    pub(crate) fn observe(
+        &mut self,
+        now: Instant,
+        table: &RoutingTable,
+        usage: &ShardUsage,
+        view: &HotView,
+    ) -> Option<PlannedSplit> {
+        let is_heard =
+            |node: &NodeId| view.nodes.contains_key(node) || !table.takes_replicas(*node);
+        let is_healthy = usage.is_complete(table) && table.nodes.keys().all(is_heard);
+        if !can_split(table) || !is_settled(table) || !is_healthy {
+            self.forget();
+            return None;
+        }
+        let bytes = usage.bytes();
+        let is_large = bytes.values().sum::<u64>() > self.split_bytes * table.shards.len() as u64;
+        let reasons = [
+            (SplitReason::Memory, has_full_node(table, &bytes)),
+            (SplitReason::Size, is_large),
+            (SplitReason::Load, needs_more_cores(table, view)),
+        ];
+        let split = reasons.into_iter().find_map(|(reason, holds)| {
+            let to = holds.then(|| shards_for(table, reason)).flatten();
+            let is_due = self.has_lasted(now, reason, to.is_some(), view);
+            Some(PlannedSplit {
+                from: table.shards.len() as u16,
+                to: to.filter(|_| is_due)?,
+                reason,
+            })
+        })?;
+        self.forget();
+        Some(split)
+    }
+
+    fn has_lasted(
+        &mut self,
+        now: Instant,
+        reason: SplitReason,
+        holds: bool,
+        view: &HotView,
+    ) -> bool {
+        let earlier = self.evidence.remove(&reason);
+        if !holds {
+            return false;
+        }
+        let mut seen = earlier.unwrap_or(SplitEvidence { since: now, operations: 0, spanning: 0 });
+        for node in view.nodes.values() {
+            seen.operations = seen.operations.saturating_add(node.operations());
+            seen.spanning = seen.spanning.saturating_add(node.spanning);
+        }
+        let is_memory = reason == SplitReason::Memory;
+        if now < seen.since + self.split_after / if is_memory { MEMORY_HASTE } else { 1 } {
+            self.evidence.insert(reason, seen);
+            return false;
+        }
+        is_memory || seen.spanning <= seen.operations / 100 * SPANNING_PERCENT_MAX
+    }
+}
+
+fn has_full_node(table: &RoutingTable, bytes: &BTreeMap<ShardId, u64>) -> bool {
+    table.nodes.keys().any(|node| {
+        let here =
+            table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == *node));
+        let held: u64 = here.filter_map(|(shard, _)| bytes.get(shard)).sum();
+        100 * held > FULL_PERCENT * table.formed.bytes_max * table.held_by(*node) as u64
+    })
+}
+
+/// Whether another shard would put an idle core to work, on a busy leader's node or on a node that leads nothing.
+fn needs_more_cores(table: &RoutingTable, view: &HotView) -> bool {
+    // No split divides a key.
+    if view.hot.first().is_some_and(|(_, load)| load.requests > view.requests / 2) {
+        return false;
+    }
+    let leads = |node: NodeId| table.preferred_on(node).next().is_some();
+    let takers = || view.nodes.iter().filter(|(node, _)| table.takes_replicas(**node));
+    let has_idle_node = table.shards.len() < takers().count()
+        && takers().any(|(node, of)| !leads(*node) && of.process.cpu_percent < IDLE_PERCENT);
+    let has_routing_clients = view.nodes.values().any(|of| of.process.has_routing_clients);
+    let all = view.nodes.values().map(NodeActivity::operations).fold(0, u64::saturating_add);
+    view.nodes.iter().filter(|(node, _)| leads(**node)).any(|(node, of)| {
+        if of.process.cpu_percent < BUSY_PERCENT {
+            return of.process.apply_percent >= BUSY_PERCENT
+                && table.held_by(*node) < usize::from(of.process.cores);
+        }
+        // Forwarding its own plain clients to another leader would not relieve the node.
+        has_idle_node && (has_routing_clients || of.operations() < all / 2)
+    })
+}
+
+/// The smallest number of shards that helps. The cache must not shrink, and no node may exceed its memory. With four
+/// nodes and three replicas, for example, it takes four shards to gain room.
+fn shards_for(table: &RoutingTable, reason: SplitReason) -> Option<u16> {
+    let (shards, average) = (table.shards.len(), table.formed.bytes_max);
+    let total = average * shards as u64;
+    let wanted =
+        total + if reason == SplitReason::Memory { total / 100 * GROWTH_PERCENT_MIN } else { 0 };
+    let mut held: BTreeMap<NodeId, u64> =
+        table.nodes.keys().map(|node| (*node, table.held_by(*node) as u64)).collect();
+    let count = table.nodes.len().min(SHARDS_MAX.saturating_sub(shards));
+    let mut candidates =
+        nodes_of_new_shards(table, count as u16).into_iter().zip(shards as u64 + 1..);
+    candidates.find_map(|(nodes, shards)| {
+        nodes.into_iter().for_each(|node| *held.entry(node).or_default() += 1);
+        // As the controller will size them.
+        let each = (table.eviction.maxmemory / held.values().max()?).max(total / shards);
+        let fits = held.iter().all(|(node, replicas)| each * replicas <= room_of(table, *node));
+        (fits && each >= SHARD_BYTES_MAX_FLOOR.max(wanted / shards)).then_some(shards as u16)
+    })
+}
+
+/// The logical bytes that a split may give to a node. A node that joined may be smaller than `maxmemory`.
+fn room_of(table: &RoutingTable, node: NodeId) -> u64 {
+    let offer = table.memory.nodes.get(&node).map(|of| of.maxmemory.max(of.process_max / 2));
+    let offer = offer.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+    offer.min(table.eviction.maxmemory).max(table.formed.bytes_max * table.held_by(node) as u64)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,24 @@
+//! Metrics of automatic splits and leader moves.
+
+use prometheus::{IntCounter, IntCounterVec, IntGauge};
+use raftcache_base::metric_set;
+use raftcache_base::metrics::{Section, WithZeros as _};
+
+metric_set! {
+    pub struct BalanceMetrics(r) {
+        /// This node has [automatic shards](../operate/auto-shards.md), and the cluster can split.
+        #[metric(Section::Cluster, "0 or 1")]
+        pub auto_shards: IntGauge = r.gauge("auto_shards", "1 if shards split automatically");
+        /// Automatic splits that this node ordered as the controller's leader: for `memory`, `size` or `load`.
+        #[metric(Section::Cluster, "splits")]
+        pub splits: IntCounterVec =
+            r.counters("auto_splits_total", "Automatic splits", &["reason"]).with_zeros(["memory", "size", "load"]);
+        /// Leaders that this node moved as the controller's leader: to their `clients`, or to spread `load`.
+        #[metric(Section::Cluster, "leaders")]
+        pub leader_moves: IntCounterVec =
+            r.counters("auto_leader_moves_total", "Automatic leader moves", &["reason"]).with_zeros(["clients", "load"]);
+        /// `CLUSTER SLOTS`, `SHARDS` and `NODES`, by which cluster clients find the leaders.
+        #[metric(Section::Requests, "requests")]
+        pub topology_requests: IntCounter = r.counter("topology_requests_total", "Requests for the leaders of the slots");
+    }
+}

@@ -1,0 +1,159 @@
+//! Automatic shards in nearly full caches (docs/adr/0040-automatic-shards.md).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::random::Random;
+use raftcache_core::cluster::machine::{Order, TransferLeader};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{EvictionPolicy, GroupId, NodeId, ShardId};
+use tokio::time::sleep;
+
+use super::dataset::{Dataset, FAST_WRITERS};
+use super::{plan, try_seeds};
+use crate::book::Book;
+use crate::cluster::Cluster;
+use crate::plan::Plan;
+use crate::run::{Clients, formed, heals, simulate, started};
+
+const MAXMEMORY: u64 = 8 << 20;
+/// With its key, an entry takes about a thousandth of `MAXMEMORY`.
+const VALUE_BYTES: u64 = 8_304;
+
+fn automatic(plan: Plan, split_size: u64) -> Plan {
+    Plan { shards: 1, maxmemory: MAXMEMORY, split_size: Some(split_size), ..plan }
+}
+
+fn dataset(
+    cluster: &Arc<Cluster>,
+    book: &Arc<Book>,
+    count: usize,
+    prefix: impl Fn(usize) -> String,
+) -> Dataset {
+    let keys = (0..count).map(|at| Bytes::from(format!("{}-{at}", prefix(at))));
+    Dataset::of_keys(cluster, book, (Vec::new(), keys.collect()), VALUE_BYTES)
+}
+
+async fn table_where(
+    cluster: &Cluster,
+    holds: impl Fn(&RoutingTable) -> bool,
+) -> Arc<RoutingTable> {
+    let until = now() + Duration::from_secs(120);
+    loop {
+        let table = cluster.table().unwrap();
+        if holds(&table) {
+            return table;
+        }
+        assert!(now() < until, "liveness: {:?}, {:?}", table.balancing, table.shards);
+        sleep(Duration::from_millis(2)).await;
+    }
+}
+
+async fn split_into(cluster: &Cluster, shards: usize) -> Arc<RoutingTable> {
+    table_where(cluster, |table| table.shards.len() >= shards && !table.balancing.is_splitting)
+        .await
+}
+
+/// Writers take the cache from 90 to 96 % as the first split begins.
+async fn split_by_size(seed: u64) -> Result<Vec<String>, String> {
+    let eviction =
+        if seed.is_multiple_of(3) { EvictionPolicy::NoEviction } else { EvictionPolicy::Lru };
+    let plan = automatic(Plan { eviction, ..Plan::steady(seed, 1) }, MAXMEMORY / 3);
+    let (cluster, book) = (started(plan).await?, Book::new());
+    let (shard, node) = (ShardId(0), NodeId(3));
+    let pin = Order::TransferLeader(TransferLeader { shard, node });
+    let service = cluster.life(1).unwrap().service.clone();
+    let first = service.order(pin, now() + Duration::from_secs(30)).await.unwrap();
+    assert_eq!((first.shards.len(), first.shards[&shard].quota.bytes_max), (1, MAXMEMORY));
+
+    let dataset = dataset(&cluster, &book, 960, |_| "plain".to_owned());
+    dataset.insert(0..900, FAST_WRITERS).await?;
+    table_where(&cluster, |table| table.balancing.is_splitting).await;
+    dataset.insert(900..960, FAST_WRITERS).await?;
+    split_into(&cluster, 3).await;
+    sleep(Duration::from_secs(30)).await;
+    dataset.verify("two automatic splits").await?;
+
+    let table = cluster.table().unwrap();
+    assert_eq!(table.shards.len(), 3, "the splits end");
+    assert!(table.shards.values().map(|of| of.quota.bytes_max).sum::<u64>() <= MAXMEMORY);
+    assert!(table.shards[&shard].is_leader_pinned);
+    assert_eq!(cluster.leader_of(GroupId::of_shard(shard)), Some(node.0));
+    Ok(book.close(&cluster.plan).0)
+}
+
+#[test]
+fn a_split_of_a_nearly_full_cache_adds_no_quota_and_evicts_nothing() {
+    try_seeds(split_by_size);
+}
+
+/// Crashes or isolates a leader that a running migration needs. False if the split has ended.
+async fn disturb_migration(cluster: &Cluster, random: &mut Random) -> bool {
+    let table =
+        table_where(cluster, |of| !of.migrations.is_empty() || !of.balancing.is_splitting).await;
+    let Some(moving) = table.migrations.values().next_back() else { return false };
+    sleep(Duration::from_millis(random.bits() % 100)).await;
+    let groups =
+        [GroupId::CONTROLLER, GroupId::of_shard(moving.from), GroupId::of_shard(moving.to)];
+    let leader = cluster.leader_of(groups[random.bits() as usize % groups.len()]);
+    let victim = leader.unwrap_or(1 + random.bits() % cluster.plan.nodes);
+    if random.bits().is_multiple_of(2) {
+        cluster.restart(&[victim]).await;
+    } else {
+        cluster.isolate(victim);
+        sleep(Duration::from_millis(random.bits() % 2_000)).await;
+        cluster.network.heal();
+    }
+    true
+}
+
+/// One shard leaves some of four or five nodes empty. The clients' transactions do not prevent this split.
+async fn split_for_memory(seed: u64) -> Result<Vec<String>, String> {
+    let plan = Plan { nodes: 4 + seed % 2, reshards: true, ..plan(seed) };
+    let (cluster, book) = (started(automatic(plan, 4 << 30)).await?, Book::new());
+    let dataset = dataset(&cluster, &book, 1_100, |_| "plain".to_owned());
+    dataset.insert(0..690, FAST_WRITERS).await?;
+    let clients = Clients::start(&cluster, &book);
+    let disturb = async {
+        table_where(&cluster, |table| table.balancing.is_splitting).await;
+        let (mut random, mut faults) = (Random::new(seed), 0);
+        while faults < 6 && disturb_migration(&cluster, &mut random).await {
+            faults += 1;
+        }
+        assert!(faults > 0);
+    };
+    tokio::join!(Box::pin(dataset.insert(690..850, FAST_WRITERS)), Box::pin(disturb)).0?;
+    split_into(&cluster, 2).await;
+    clients.finish().await;
+    heals(&cluster, &book).await.into_iter().for_each(|problem| book.violated(problem));
+    dataset.insert(850..1_100, FAST_WRITERS).await?;
+    dataset.verify("more keys than one node holds").await?;
+    let table = cluster.table().unwrap();
+    assert!(table.nodes.keys().all(|node| table.budget_of(*node) == MAXMEMORY));
+    Ok(book.close(&cluster.plan).0)
+}
+
+#[test]
+fn a_full_shard_splits_onto_empty_nodes_under_faults() {
+    try_seeds(split_for_memory);
+}
+
+#[test]
+fn large_slots_stay_and_a_missing_node_delays_the_split() {
+    simulate(automatic(Plan::steady(1, 1), MAXMEMORY / 2), async |cluster| {
+        let dataset = dataset(&cluster, &Book::new(), 840, |at| format!("{{t{}}}", at % 6));
+        dataset.insert(0..840, FAST_WRITERS).await.unwrap();
+        cluster.crash(2);
+        sleep(Duration::from_secs(40)).await;
+        assert_eq!(cluster.table().unwrap().shards.len(), 1);
+        cluster.start(2).await;
+        formed(&cluster).await.unwrap();
+        let table = split_into(&cluster, 2).await;
+        dataset.verify("the split").await.unwrap();
+        assert!(table.owned_by(ShardId(1)).len() > 7_000);
+        let new = GroupId::of_shard(ShardId(1));
+        assert!(cluster.replicas().iter().all(|of| of.group != new || of.keys == 0));
+    });
+}
