@@ -133,7 +133,7 @@ metadata:
     app.kubernetes.io/name: raftcache
     app.kubernetes.io/instance: "raftcache"
   annotations:
-    raftcache/fixed: '{"cluster.replicas":3,"cluster.shardSize":"134Mi","cluster.shards":6,"durability":"wal","maxmemory":"806Mi","persistence.enabled":true,"persistence.size":"5Gi"}'
+    raftcache/fixed: '{"cluster.replicas":3,"cluster.shardSize":"806Mi","cluster.shards":"auto","durability":"wal","maxmemory":"806Mi","persistence.enabled":true,"persistence.size":"5Gi"}'
 spec:
   replicas: 3
   serviceName: raftcache-headless
@@ -265,7 +265,7 @@ spec:
             - name: RAFTCACHE_CLUSTER__SEEDS
               value: "raftcache-0.raftcache-headless.raftcache.svc.cluster.local:9001,raftcache-1.raftcache-headless.raftcache.svc.cluster.local:9001,raftcache-2.raftcache-headless.raftcache.svc.cluster.local:9001"
             - name: RAFTCACHE_CLUSTER__SHARDS
-              value: "6"
+              value: "auto"
             - name: RAFTCACHE_DURABILITY
               value: "wal"
             - name: RAFTCACHE_LISTEN__GRPC

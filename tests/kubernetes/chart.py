@@ -23,6 +23,7 @@ REFUSALS = {
     "cluster.minPods=4": "need at least 4",
     "cluster.shardSize=1GiB": "need 14608Mi",
     "maxmemory=1gb": "need 2551Mi",
+    "cluster.shards=many": "shards",
     "cluster.shards=1024": "below 1Mi",
     "tier.size=8Gi,cluster.shardSize=1GiB": "need 12288Mi",
     "tier.size=8Gi,persistence.size=8Gi": "must exceed tier.size",
@@ -38,6 +39,10 @@ SETTINGS = {
     "durability=memory,persistence.enabled=false,ipv6=true": 'maxmemory = "806MiB"',
     "resources.limits.memory=1.5G": 'maxmemory = "543MiB"',
     "resources.limits.memory=268435456": 'maxmemory = "44MiB"',
+    "replicaCount=5": 'shards = "auto"',
+    "cluster.shards=4": "shards = 4",
+    "cluster.pauseSplits=true": "shards = 1",
+    "cluster.shards=auto,tier.size=12Gi": "shards = 6",
     "maxmemory=100mb": 'maxmemory = "100MiB"',
     "maxmemoryPolicy=noeviction": 'eviction = "noeviction"',
     "replicaCount=9,cluster.minPods=9": 'shard_size_max = "403MiB"',
@@ -64,15 +69,20 @@ def template(values, chart=CHART):
     return "helm", "template", "shop", chart, "--namespace", "test", "--set", values
 
 
-def scale_down_limits(before, after):
-    """The limits of the Job from five pods to three. A file stands in for the installed StatefulSet."""
+def scaled_down(before: str, after: str) -> str:
+    """The manifests of an upgrade from five pods to three. A file stands in for the installed StatefulSet."""
     with tempfile.TemporaryDirectory() as directory:
         chart = shutil.copytree(CHART, Path(directory, "chart"))
         installed = output(*template(f"replicaCount=5,{before}"), "--show-only", "templates/statefulset.yaml")
         (chart / "installed.yaml").write_text(installed)
         sizes = chart / "templates/_sizes.tpl"
         sizes.write_text(re.sub(r"lookup [^|]*", '.Files.Get "installed.yaml" | fromYaml ', sizes.read_text()))
-        return dict(re.findall(r"--node-(\w+)-max=(\w+)", output(*template(f"replicaCount=3,{after}", chart))))
+        return str(output(*template(f"replicaCount=3,{after}", chart)))
+
+
+def scale_down_limits(before, after):
+    """The limits of the Job from five pods to three."""
+    return dict(re.findall(r"--node-(\w+)-max=(\w+)", scaled_down(before, after)))
 
 
 class Chart(unittest.TestCase):
@@ -101,6 +111,12 @@ class Chart(unittest.TestCase):
             ("tier.size=", "tier.size=12Gi", {"size": "806Mi", "memory": "682Mi"}),
         ]:
             self.assertEqual(scale_down_limits(before, after), limits, f"{before} to {after}")
+
+    def test_an_upgrade_keeps_the_installed_shards(self) -> None:
+        for shards in "6", "auto":
+            self.assertRegex(scaled_down(f"cluster.shards={shards}", "ipv6=false"), rf'CLUSTER__SHARDS\s+value: "{shards}"')
+        with self.assertRaisesRegex(AssertionError, "cluster.shards was 6 at the install"):
+            scaled_down("cluster.shards=6", "cluster.shards=auto")
 
     def test_the_rules_select_the_job_of_the_release(self):
         rendered = output(*template(SECURED))

@@ -14,7 +14,7 @@ from writer import Writer
 CHART = "deploy/helm/raftcache"
 SET = "statefulset/raftcache"
 # A CPU request that lets five pods share a small machine.
-SMALL = "resources.requests.cpu=100m,resources.limits.memory=1Gi"
+SMALL = "resources.requests.cpu=100m,resources.limits.memory=1Gi,cluster.shards=6"
 
 
 def get(what):

@@ -25,9 +25,12 @@ cluster:
   # The next three are fixed at the install.
   # Replicas of each shard: 1, 3 or 5.
   replicas: 3
-  shards: 6
+  # A number, or auto. Empty: as installed, or else auto. With shardSize, a tier or more minPods, auto means 6.
+  shards: ""
   # Empty: derived from maxmemory, or else from tier.size.
   shardSize: ""
+  # Stops automatic splits, as a tier does.
+  pauseSplits: false
 
 resources:
   requests:

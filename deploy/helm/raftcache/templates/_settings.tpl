@@ -22,8 +22,11 @@
 {{- end -}}
 {{- $own := dict "durability" .Values.durability "node.id" "from-hostname" "node.data_dir" "/var/lib/raftcache"
   "cluster.seeds" (join "," $seeds) "cluster.expected_nodes" (len $seeds) "cluster.replicas" (len $seeds)
-  "cluster.shards" .Values.cluster.shards
+  "cluster.shards" (get $fixed "cluster.shards")
   "shutdown.unready" "5s" "shutdown.heal_timeout" (printf "%vs" .Values.stopTimeoutSeconds) -}}
+{{- if and (kindIs "string" (get $fixed "cluster.shards")) (or (include "raftcache.tierMib" . | int) .Values.cluster.pauseSplits) -}}
+  {{- $_ := set $own "cluster.shards" 1 -}}
+{{- end -}}
 {{- if $fixed.maxmemory -}}
   {{- $_ := set $own "cluster.maxmemory" $fixed.maxmemory -}}
 {{- else -}}
