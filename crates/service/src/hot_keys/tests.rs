@@ -155,8 +155,9 @@ fn a_report_keeps_its_bytes() {
     let subject =
         Subject { access: KeyAccess::Write, is_prefix: false, database: 2, name: b"k".to_vec() };
     let rows = [(subject, KeyLoad { samples: 3, requests: 4, bytes: 5 })].into();
-    let bytes = LoadReport { requests: 9, rows, shards: [(ShardId(6), 7)].into() }.encode();
-    assert_eq!(bytes[..], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5, 1, 6, 7]);
+    let bytes = LoadReport { requests: 9, rows, shards: [(ShardId(6), 7)].into() }
+        .encode(&NodeActivity::default());
+    assert_eq!(bytes[..13], [9, 1, 1, 0, 2, 1, b'k', 3, 4, 5, 1, 6, 7]);
     assert_eq!(LoadReport::decode(&bytes[..9]), None);
 }
 
