@@ -6,7 +6,9 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Get, GroupId, NodeId, Query, ShardId, TransactionStep};
+use raftcache_core::types::{
+    Command, Condition, Consistency, Delete, Get, GroupId, NodeId, Query, ShardId, TransactionStep,
+};
 use raftcache_service::{Multi, Operation};
 use tokio::time::interval;
 
@@ -59,15 +61,18 @@ fn busy_shards_part_once_the_operator_allows_it_and_then_stay() {
     assert!(panics.is_empty(), "{panics:?}");
 }
 
-/// Reads 2,000 keys a second through node 2. Returns the shards that it then leads.
-async fn led_by_entry_node(cluster: &Cluster, seconds: u64) -> usize {
-    let get = |at| TransactionStep::Read(Query::Get(Get { key: Bytes::from(format!("k{at}")) }));
-    let (steps, mut ticks) =
-        (Vec::from_iter((0..400).map(get)), interval(Duration::from_millis(200)));
+/// Sends a pipeline on 400 keys five times a second through node 2. Returns the shards that it then leads.
+async fn led_by_entry_node(
+    cluster: &Cluster,
+    seconds: u64,
+    step: fn(Bytes) -> TransactionStep,
+) -> usize {
+    let steps = (0..400).map(|at| step(format!("k{at}").into())).collect();
+    let pipeline = Multi { steps, consistency: Consistency::Stale, ..Multi::default() };
+    let mut ticks = interval(Duration::from_millis(200));
     for _ in 0..5 * seconds {
         ticks.tick().await;
-        let reads = Operation::Multi(Multi { steps: steps.clone(), ..Multi::default() });
-        ask(cluster, 2, reads).await.unwrap();
+        ask(cluster, 2, Operation::Multi(pipeline.clone())).await.unwrap();
     }
     (0..6).filter(|shard| cluster.leader_of(GroupId::of_shard(ShardId(*shard))) == Some(2)).count()
 }
@@ -81,16 +86,21 @@ fn leaders_follow_plain_clients_but_not_against_an_operator() {
         let shard = cluster.table().unwrap().preferred_on(node).next().unwrap();
         let pin = Order::TransferLeader(TransferLeader { shard, node });
         order(pin).await;
-        assert_eq!(led_by_entry_node(&cluster, 20).await, 2);
-        assert_eq!(led_by_entry_node(&cluster, 30).await, 5);
+        let stale_read = |key| TransactionStep::Read(Query::Get(Get { key }));
+        let delete = |key| {
+            TransactionStep::Write(Command::Delete(Delete { key, condition: Condition::Always }))
+        };
+        assert_eq!(led_by_entry_node(&cluster, 45, stale_read).await, 2);
+        assert_eq!(led_by_entry_node(&cluster, 20, delete).await, 2);
+        assert_eq!(led_by_entry_node(&cluster, 30, delete).await, 5);
         let terms = cluster.terms();
-        assert_eq!(led_by_entry_node(&cluster, 140).await, 5);
+        assert_eq!(led_by_entry_node(&cluster, 140, delete).await, 5);
         assert_eq!(cluster.terms(), terms, "the spreading by load leaves them");
 
         order(Order::SpreadLeaders).await;
         // The order outlives the controller's leader, which forgets its cool-downs.
         cluster.restart(&cluster.ids()).await;
         formed(&cluster).await.unwrap();
-        assert_eq!(led_by_entry_node(&cluster, 60).await, 2);
+        assert_eq!(led_by_entry_node(&cluster, 60, delete).await, 2);
     });
 }

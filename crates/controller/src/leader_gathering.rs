@@ -89,7 +89,7 @@ fn wants_leaders(table: &RoutingTable, node: NodeId, of: &NodeActivity) -> bool 
     let own = table.preferred_on(node).filter_map(|shard| of.shards.get(&shard).copied());
     let foreign = of.operations() - own.fold(0, u64::saturating_add);
     of.operations() >= RATE_MIN
-        && of.process.forwarded >= foreign / 4
+        && of.mix.follower_reads <= foreign / 2
         && of.process.cpu_percent < BUSY_PERCENT
 }
 

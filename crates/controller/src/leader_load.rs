@@ -310,7 +310,7 @@ mod tests {
         scene.table.level = Level::THREE;
         let entry = entry_node(&mut scene);
         entry.shards = (0..6).map(|shard| (ShardId(shard), 1_000)).collect();
-        (entry.process.forwarded, entry.process.has_routing_clients) = (4_000, true);
+        entry.process.has_routing_clients = true;
         scene
     }
 
@@ -329,7 +329,8 @@ mod tests {
             entry_node(&mut scene).process.cpu_percent = percent;
             assert_eq!(scene.run(3, &rates), [], "a new controller's leader, and peaks");
         }
-        assert_eq!(scene.run(3_600, &rates).len(), 4);
+        scene.run(3_600, &rates);
+        assert_eq!([0, 1, 2].map(|id| scene.table.preferred_on(NodeId(id)).count()), [2; 3]);
         entry_node(&mut scene).process.cpu_percent = 85;
         assert_eq!(scene.run(3_600, &rates), []);
     }
@@ -341,7 +342,7 @@ mod tests {
             |it| it.table.shards.values_mut().for_each(|of| of.is_leader_pinned = true),
             |it| it.table.balancing.keeps_leaders_spread = true,
             |it| entry_node(it).process.cpu_percent = 80,
-            |it| entry_node(it).process.forwarded = 0,
+            |it| entry_node(it).mix.follower_reads = 4_000,
             |it| entry_node(it).shards.values_mut().for_each(|rate| *rate = 600),
         ];
         for (at, obstacle) in obstacles.into_iter().enumerate() {

@@ -131,7 +131,7 @@ impl SplitPolicy {
         let mut seen = earlier.unwrap_or(SplitEvidence { since: now, operations: 0, spanning: 0 });
         for node in view.nodes.values() {
             seen.operations = seen.operations.saturating_add(node.operations());
-            seen.spanning = seen.spanning.saturating_add(node.spanning);
+            seen.spanning = seen.spanning.saturating_add(node.mix.spanning);
         }
         let is_memory = reason == SplitReason::Memory;
         if now < seen.since + self.split_after / if is_memory { MEMORY_HASTE } else { 1 } {

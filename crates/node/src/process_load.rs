@@ -30,12 +30,12 @@ pub(crate) async fn run(
     let cores = if is_real { available_cpus().min(workers) } else { 1.0 };
     let metrics = host.metrics.of::<ServiceMetrics>();
     let grpc = host.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]);
-    let read = || (now(), if is_real { cpu_seconds() } else { 0.0 }, metrics.forwarded.get());
+    let read = || (now(), if is_real { cpu_seconds() } else { 0.0 });
     let mut last = read();
     while cancel.run_until_cancelled(sleep(PERIOD)).await.is_some() {
-        let (began, cpu_before, forwarded_before) = last;
+        let (began, cpu_before) = last;
         last = read();
-        let (ended, cpu, forwarded) = last;
+        let (ended, cpu) = last;
         let seconds = (ended - began).as_secs_f64();
         let percent = |busy_seconds: f64| (100.0 * busy_seconds / seconds) as u16;
         let groups = host.registry.all().into_iter();
@@ -46,7 +46,6 @@ pub(crate) async fn run(
             cores: cores.ceil() as u16,
             cpu_percent: percent((cpu - cpu_before) / cores),
             apply_percent: percent(applying.unwrap_or_default().as_secs_f64()),
-            forwarded: ((forwarded - forwarded_before) as f64 / seconds) as u64,
             has_routing_clients: metrics.balance.topology_requests.get() > 0 || grpc.get() > 0,
             has_auto_shards,
         });

@@ -520,7 +520,7 @@ impl<G: LocalGroup> Inner<G> {
             .hot_keys
             .sampler
             .sample(&operation)
-            .inspect(|of| of.count_spanning(&operation, caller.span));
+            .inspect(|of| of.classify(&operation, caller.span));
         compress(cache, || shards.router.table().level, &mut operation);
         let result = match operation {
             Operation::Shard(ShardOp::Write(Write {

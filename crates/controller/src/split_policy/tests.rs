@@ -104,9 +104,9 @@ impl SplitScene {
 fn size_splits_unless_requests_span_slots() {
     let mut scene = SplitScene::new(3);
     assert_eq!(scene.run(4 * GIB), []);
-    scene.leader().spanning = 101;
+    scene.leader().mix.spanning = 101;
     assert_eq!(scene.run(MAXMEMORY), []);
-    scene.leader().spanning = 100;
+    scene.leader().mix.spanning = 100;
     assert_eq!(scene.run(MAXMEMORY), [(300, 2), (300, 3)]);
 }
 
@@ -114,7 +114,7 @@ fn size_splits_unless_requests_span_slots() {
 fn a_full_node_splits_into_as_many_shards_as_gain_room() {
     for (nodes, shards) in [(4, 4), (5, 3), (6, 2), (9, 2)] {
         let mut scene = SplitScene::new(nodes);
-        scene.leader().spanning = 10_000;
+        scene.leader().mix.spanning = 10_000;
         assert_eq!(scene.run(8 * GIB), []);
         assert_eq!(scene.run(9 * GIB), [(30, shards)], "{nodes} nodes");
     }

@@ -349,6 +349,8 @@ const KEYS_ADDED_SINCE: &[&str] = &[
     "cluster.secret_file",
     "cluster.secret_required",
     "cluster.shard_memory_max",
+    "cluster.split_after",
+    "cluster.split_size",
     "cluster.spread_by_load",
     "debug.profiling",
     "feed.buffers_size_max",
@@ -507,7 +509,7 @@ fn every_number_is_bounded() {
             continue;
         }
         let range = ranges.remove(&key).unwrap_or_else(|| panic!("{key} has no bounds"));
-        let (least, most) = range.split_once(" to ").unwrap();
+        let (least, most) = range.trim_start_matches("auto or ").split_once(" to ").unwrap();
         // One less than the least, one more than the most.
         let end = |text: &str| text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         let (number, unit) = most.split_at(end(most));
@@ -578,7 +580,10 @@ fn dev_refuses_shapes_that_cannot_be() {
     assert!(dev_cluster::DevOptions { grpc_port: 65_534, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { http_port: 8080, ..new() }.configs().is_err());
     assert!(dev_cluster::DevOptions { resp_cluster_port: Some(7003), ..new() }.configs().is_err());
-    assert!(dev_cluster::DevOptions { shards: 0, ..new() }.configs().is_err());
+    assert!(dev_cluster::DevOptions { shards: 1_025, ..new() }.configs().is_err());
+    assert!(shard_count::parse("0").is_err());
+    let auto = dev_cluster::DevOptions { shards: shard_count::parse("auto").unwrap(), ..new() };
+    assert!(auto.configs().unwrap()[0].cluster.has_auto_shards());
     assert!(dev_cluster::DevOptions { nodes: 1, ..new() }.configs().is_ok());
 }
 

@@ -21,7 +21,7 @@ const MISTAKEN_FOR: [(&str, &[&str]); 3] = [
     ("RAFTCACHE_TLS", &["tls.cert"]),
 ];
 /// Earlier releases start with a misspelled variable for these keys, so it stays a warning.
-const LATER_KEYS: [&str; 21] = [
+const LATER_KEYS: [&str; 22] = [
     "admission.address_",
     "admission.burst",
     "admission.cpu_",
@@ -32,6 +32,7 @@ const LATER_KEYS: [&str; 21] = [
     "cluster.eviction",
     "cluster.maxmemory",
     "cluster.shard_memory_max",
+    "cluster.split_",
     "cluster.spread_by_load",
     "auth.",
     "debug.",

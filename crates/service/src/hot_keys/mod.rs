@@ -35,7 +35,7 @@ use self::hot_list::HotList;
 pub use self::hot_list::{HotSet, HotView};
 pub use self::load_report::{KeyAccess, KeyLoad, Subject};
 use self::load_report::{LoadReport, RecentLoad};
-pub use self::node_load::{NodeActivity, ProcessLoad};
+pub use self::node_load::{NodeActivity, OperationMix, ProcessLoad};
 use self::sampling::KeySampler;
 
 use crate::metrics::ServiceMetrics;
@@ -127,8 +127,8 @@ impl HotKeys {
             let counts = LoadReport { shards, ..self.sampler.end_period(&table.hot_keys) };
             let mut load = recent.push(counts, ended - started);
             started = ended;
-            let (spanning, process) = (self.sampler.take_spanning(), *self.process.read());
-            let own = NodeActivity { shards: load.shards.clone(), spanning, process };
+            let (mix, process) = (self.sampler.take_mix(), *self.process.read());
+            let own = NodeActivity { shards: load.shards.clone(), mix, process };
             *self.report.write() = load.encode(&own);
             let mut nodes = BTreeMap::from([(self.node, own)]);
             let missing_nodes = self.add_peers(&table, &mut load, &mut nodes).await;

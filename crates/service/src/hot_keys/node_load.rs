@@ -10,9 +10,17 @@ use serde::{Deserialize, Serialize};
 pub struct NodeActivity {
     /// Operations a second from this node's clients.
     pub shards: BTreeMap<ShardId, u64>,
-    /// Those of them that are part of an atomic request over several slots.
-    pub spanning: u64,
+    pub mix: OperationMix,
     pub process: ProcessLoad,
+}
+
+/// Estimated operations of the last second.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct OperationMix {
+    /// Parts of atomic requests over several slots.
+    pub spanning: u64,
+    /// Reads that any replica may answer.
+    pub follower_reads: u64,
 }
 
 /// The part that the node measures outside the service.
@@ -24,8 +32,6 @@ pub struct ProcessLoad {
     pub cpu_percent: u16,
     /// The share of the time in which the busiest shard that it leads applies entries.
     pub apply_percent: u16,
-    /// Operations a second that it forwards to leaders.
-    pub forwarded: u64,
     /// Some of its clients may find the leaders by themselves.
     pub has_routing_clients: bool,
     /// It has `cluster.shards = "auto"`, and the cluster can split.

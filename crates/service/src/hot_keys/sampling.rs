@@ -12,10 +12,11 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::database::split_stored_key;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{ShardAnswer, ShardId, ShardOp, Slot};
+use raftcache_core::types::{Consistency, ShardAnswer, ShardId, ShardOp, Slot};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load_report::{KeyAccess, LoadReport, Subject};
+use super::node_load::OperationMix;
 use super::sketch::Sketch;
 use crate::api::{Operation, Response};
 
@@ -52,8 +53,7 @@ struct Period {
     sketches: [[Sketch; 2]; 2],
     /// Estimated operations.
     slots: BTreeMap<Slot, u64>,
-    /// Estimated operations of requests that span slots.
-    spanning: u64,
+    mix: OperationMix,
 }
 
 struct KeySample {
@@ -80,7 +80,7 @@ impl KeySampler {
             random,
             sketches: Default::default(),
             slots: BTreeMap::new(),
-            spanning: 0,
+            mix: OperationMix::default(),
         });
         KeySampler { seen: AtomicU64::new(0), next: AtomicU64::new(0), period, seed }
     }
@@ -124,9 +124,9 @@ impl KeySampler {
         }
     }
 
-    /// Returns the estimated operations of requests that span slots, since the last call.
-    pub(super) fn take_spanning(&self) -> u64 {
-        mem::take(&mut self.period.lock().spanning)
+    /// Returns the estimates since the last call.
+    pub(super) fn take_mix(&self) -> OperationMix {
+        mem::take(&mut self.period.lock().mix)
     }
 
     /// Returns each shard's estimated operations since the last call.
@@ -140,6 +140,15 @@ impl KeySampler {
         }
         shards
     }
+}
+
+fn allows_followers(operation: &Operation) -> bool {
+    let consistency = match operation {
+        Operation::Multi(multi) => &multi.consistency,
+        Operation::Shard(ShardOp::Read { consistency, .. }) => consistency,
+        _ => return false,
+    };
+    matches!(consistency, Consistency::Stale | Consistency::Bounded { .. })
 }
 
 fn is_atomic_over_slots(operation: &Operation, span: ShardSpan) -> bool {
@@ -182,9 +191,9 @@ fn push_samples(operation: &Operation, at: usize, samples: &mut Vec<KeySample>) 
 }
 
 impl SampledRequest<'_> {
-    /// Counts the samples that would need a cross-shard batch if their slots were in different shards.
+    /// Adds the samples to the `OperationMix`.
     #[cold]
-    pub(crate) fn count_spanning(&self, operation: &Operation, span: ShardSpan) {
+    pub(crate) fn classify(&self, operation: &Operation, span: ShardSpan) {
         // The further keys of a step follow its first one.
         let steps = self.samples.chunk_by(|_, next| next.step.is_none());
         let spans =
@@ -193,7 +202,12 @@ impl SampledRequest<'_> {
             true => self.samples.len(),
             false => steps.filter(spans).flatten().count(),
         };
-        self.sampler.period.lock().spanning += self.stride * spanning as u64;
+        let mut period = self.sampler.period.lock();
+        period.mix.spanning += self.stride * spanning as u64;
+        if allows_followers(operation) {
+            let reads = self.samples.iter().filter(|sample| sample.access == KeyAccess::Read);
+            period.mix.follower_reads += self.stride * reads.count() as u64;
+        }
     }
 
     /// Adds the bytes of the replies.

@@ -173,15 +173,15 @@ fn only_atomic_requests_over_several_slots_count_as_spanning() {
         let sampler = KeySampler::new(1);
         let steps = (0..200).map(|at| read(format!("{tag}{at}"))).collect();
         let operation = Operation::Multi(Multi { steps, atomic, ..Multi::default() });
-        sampler.sample(&operation).unwrap().count_spanning(&operation, span);
-        assert_eq!(sampler.take_spanning() > 0, spans);
+        sampler.sample(&operation).unwrap().classify(&operation, span);
+        assert_eq!(sampler.take_mix().spanning > 0, spans);
     }
 }
 
 #[test]
 fn reports_pass_between_older_and_newer_builds() {
     let report = LoadReport { requests: 7, ..LoadReport::default() };
-    let node = NodeActivity { spanning: 3, ..NodeActivity::default() };
+    let node = NodeActivity { shards: [(ShardId(1), 3)].into(), ..NodeActivity::default() };
     let (older, newer) = (postcard::to_allocvec(&report).unwrap(), report.encode(&node));
     assert_eq!(postcard::from_bytes(&newer), Ok(report.clone()));
     assert_eq!(LoadReport::decode(&older), Some((report.clone(), None)));
