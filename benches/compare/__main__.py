@@ -26,12 +26,19 @@ def path(text):
     return Path(text).absolute()
 
 
+def shard_counts(text: str) -> list[int | str]:
+    return [part if part == "auto" else positive(part) for part in text.split(",")]
+
+
 def arguments():
     parser = argparse.ArgumentParser(prog="python3 -m benches.compare", description=__doc__)
     add, target = parser.add_argument, document.ROOT / "target"
     add("--binary", type=path, default=target / "release/raftcache", help="server and load generator")
     add("--against", type=path, metavar="BINARY", help="another build of the server as the peer; writes nothing")
     add("--rows", type=row_names.parse, default="compare", help=f"{row_names.CHOICES} (compare)")
+    add("--shards", type=shard_counts, default="auto,6", help="of the clusters in the suite valkey (auto,6)")
+    add("--settle", type=positive, default=70, help="most seconds for leaders to follow plain clients (70)")
+    add("--build-name", default="release build", help="how the tables name the build (release build)")
     add("--rounds", type=positive, default=5, help="runs of each side (5)")
     add("--fills", type=positive, default=5, help="turns of the rows key-memory and size-shift (5)")
     add("--seconds", type=positive, default=3, help="of a run, after a second of warm-up (3)")
@@ -46,6 +53,7 @@ def arguments():
 def measure(options, row, server):
     """Lines that were measured before a problem are kept."""
     result = {"lines": [], "problem": None, "broken": False, "build": builds.identify(server)}
+    result.update(build_name=options.build_name, cores=machine.CORES)
     with Bench(options, server) as bench:
         try:
             for line in ROWS[row](bench):
@@ -57,7 +65,7 @@ def measure(options, row, server):
             print(f"{row_names.NAMES[row]}: {error}", file=sys.stderr)
             result.update(problem=str(error).partition("\n")[0], broken=not isinstance(error, machine.LeftOut))
     result["conditions"] = [
-        f"{datetime.date.today()}, {machine.describe()}; the load generator runs on the same machine",
+        f"{datetime.date.today()}, {machine.describe()}; {options.build_name}; the load generator runs on the same machine",
         f"turns, each with new processes: {options.fills}" if row in row_names.FILLED_ONLY else
         f"{options.rounds} x {options.seconds} s a side, generator threads: {options.threads}; "
         f"{options.keys:,} uniform keys and values of 64 bytes unless said",

@@ -5,7 +5,7 @@ import subprocess
 from contextlib import ExitStack
 
 from . import machine
-from .clusters import Etcd, Raftcache, RedisCluster, SingleServer
+from .clusters import Etcd, Primary, Raftcache, RedisCluster, SingleServer
 
 WARMUP_S = 1
 RUN_TIMEOUT_S = 1800
@@ -27,10 +27,10 @@ class Bench(ExitStack):
     def raftcache(self, **settings):
         return self._start(Raftcache(self.options.data_dir, self.server, **settings))
 
-    def _peer(self, ours, make):
-        key = ours if self.options.against else None
+    def _peer(self, ours, make, kind=None):
+        key = ours if self.options.against else kind
         if key not in self.peers:
-            self.peers[key] = self._start(ours.with_binary(self.options.against) if key else make())
+            self.peers[key] = self._start(ours.with_binary(self.options.against) if key is ours else make())
             self.callback(self.peers.pop, key)
         return self.peers[key]
 
@@ -42,6 +42,10 @@ class Bench(ExitStack):
         """The peer of `ours`: a cluster of Valkey or Redis, or with --against the other build."""
         return self._peer(ours, lambda: RedisCluster(ours.parent))
 
+    def primary(self, ours: Raftcache) -> Raftcache | Primary:
+        """The peer of `ours`: Valkey or Redis with two replicas, or with --against the other build."""
+        return self._peer(ours, lambda: Primary(ours.parent, ours.durability == "wal"), ours.durability)
+
     def single_server(self, ours: Raftcache) -> Raftcache | SingleServer:
         """The peer of `ours`: one process of Valkey or Redis, or with --against the other build."""
         return self._peer(ours, lambda: SingleServer(ours.parent))
@@ -51,6 +55,8 @@ class Bench(ExitStack):
         flags = {"keys": options.keys, "warmup": WARMUP_S, "duration": options.seconds, **load}
         command = [options.binary, "bench", "--json", f"--threads={options.threads}"]
         command += cluster.target(flags.pop("via"))
+        if "node" in flags:
+            command[-1] = command[-1].split(",")[flags.pop("node")]
         command += [f"--{name.replace('_', '-')}={value}" for name, value in flags.items()]
         if cluster.filled_keys >= flags["keys"]:
             command.append("--no-fill")

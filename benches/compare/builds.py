@@ -4,7 +4,7 @@ import hashlib
 from pathlib import Path
 from typing import Any
 
-from . import report
+from . import wide_tables
 from .row_names import NAMES
 
 Results = dict[int, dict[str, Any]]
@@ -25,9 +25,9 @@ def labelled(results: Results, build: str) -> Results:
 def tables(results: Results, build: str) -> list[str]:
     current = {row: result for row, result in results.items() if result.get("build") == build}
     earlier = {row: result for row, result in results.items() if row not in current}
-    parts = [report.markdown(current)] if current else []
+    parts = [wide_tables.markdown(current)] if current else []
     if earlier:
         names = ",".join(NAMES[row] for row in earlier)
         command = f'make bench-compare BENCH_FLAGS="--rows {names}"'
-        parts += [f"**The next table is of an earlier build.** To measure it again, run\n`{command}`.", report.markdown(earlier)]
+        parts += [f"**The next table is of an earlier build.** To measure it again, run\n`{command}`.", wide_tables.markdown(earlier)]
     return parts

@@ -30,6 +30,8 @@ class Cluster:
     """A subclass has a `name`, and the methods `command`, `ready`, `target` and `describe`."""
 
     size = 3
+    # The node that plain clients connect to.
+    entry = 0
 
     def __init__(self, parent):
         self.parent = parent
@@ -89,15 +91,17 @@ class Cluster:
 
 
 class Raftcache(Cluster):
-    def __init__(self, parent, binary, reads="quorum", durability="memory", shards=6, settings=()):
+    def __init__(self, parent, binary, reads="quorum", durability="memory", shards=6, settings=(), size=3, is_column=False):
         super().__init__(parent)
         self.name = "raftcache"
+        # The table names its shards.
+        self.is_column = is_column
         self.binary, self.reads, self.durability = binary, reads, durability
-        self.shards, self.settings = shards, settings
-        self.ports = {listener: machine.free_ports(3) for listener in ("grpc", "http", "peer", "resp")}
+        self.shards, self.settings, self.size = shards, settings, size
+        self.ports = {listener: machine.free_ports(size) for listener in ("grpc", "http", "peer", "resp")}
 
     def with_binary(self, binary):
-        other = Raftcache(self.parent, binary, self.reads, self.durability, self.shards, self.settings)
+        other = Raftcache(self.parent, binary, self.reads, self.durability, self.shards, self.settings, self.size)
         other.name = "other build"
         return other
 
@@ -105,7 +109,7 @@ class Raftcache(Cluster):
         return [
             self.binary, "serve", "--node-id", node + 1, "--zone", f"zone{node}",
             "--durability", self.durability, "--data-dir", self.directory / f"data{node}",
-            "--expected-nodes", 3, "--seeds", addresses(self.ports["peer"]),
+            "--expected-nodes", self.size, "--seeds", addresses(self.ports["peer"]),
             *(f"--{listener}=127.0.0.1:{ports[node]}" for listener, ports in self.ports.items()),
             f"--set=runtime.worker_threads={WORKER_THREADS}",
             f"--set=cluster.shards={self.shards}",
@@ -122,13 +126,17 @@ class Raftcache(Cluster):
         # A leader that moves during a run makes cluster clients fail with MOVED.
         self.wait(self.balanced)
 
+    def led(self) -> list[int]:
+        """The number of shards that each node leads."""
+        return [int(sum(self.metric(node, "raftcache_shard_leader").values())) for node in range(self.size)]
+
     def balanced(self):
-        led = [sum(self.metric(node, "raftcache_shard_leader").values()) for node in range(self.size)]
-        return sum(led) == self.shards and max(led) - min(led) <= 1
+        led = self.led()
+        return (sum(led) > 0 if self.shards == "auto" else sum(led) == self.shards) and max(led) - min(led) <= 1
 
     def metric(self, node, name):
         """Values by the text of their labels."""
-        found = re.findall(rf"^{name}{{(.*)}} (\S+)$", http(self.ports["http"][node], "/metrics"), re.M)
+        found = re.findall(rf"^{name}(?:{{(.*)}})? (\S+)$", http(self.ports["http"][node], "/metrics"), re.M)
         return {labels: float(value) for labels, value in found}
 
     def target(self, via):
@@ -147,19 +155,12 @@ class Raftcache(Cluster):
     def write(self, node, key):
         http(self.ports["http"][node], f"/cache/{key}", "PUT", {"value": "value"})
 
-    def lease_ms(self):
-        """As crates/raft/src/settings.rs has it: three quarters of half of election_max, 750 ms at most."""
-        configuration = machine.output(*self.command(0), "--print-config")
-        found = re.search(r'election_max = "(\d+)(ms|s)"', configuration)
-        if not found:
-            raise RuntimeError("the configuration has no election_max")
-        return 0.75 * min(int(found[1]) * (1 if found[2] == "ms" else 1000) / 2, 1000)
-
     def describe(self):
         disk = "" if self.durability == "memory" else f" on {machine.file_system(self.parent)}"
+        shards = "" if self.is_column else f"shards: {self.shards}, "
         return (
             f"{self.name} {version(self.binary)}: {self.durability}{disk}, a write waits for 2 of 3 replicas, "
-            f"shards: {self.shards}, worker threads a node: {WORKER_THREADS}"
+            f"{shards}worker threads a node: {WORKER_THREADS}"
         )
 
 
@@ -243,6 +244,33 @@ class RedisCluster(Cluster):
             f"{self.name} {version(self.server)}: memory, 3 masters and 3 asynchronous replicas, "
             "a write waits for no replica"
         )
+
+
+class Primary(Cluster):
+    """Node 0 is the primary of the two others."""
+
+    def __init__(self, parent: Path, is_durable: bool) -> None:
+        super().__init__(parent)
+        self.server, self.ports = machine.peer_program("server"), machine.free_ports(self.size)
+        self.name, self.is_durable = self.server.removesuffix("-server").title(), is_durable
+
+    def command(self, node: int) -> list[object]:
+        (self.directory / f"data{node}").mkdir(exist_ok=True)
+        return [
+            self.server, "--bind", "127.0.0.1", "--port", self.ports[node], "--dir", f"data{node}",
+            "--save", "", "--repl-diskless-sync-delay", 0,
+            *(["--appendonly", "yes", "--appendfsync", "always"] if self.is_durable else []),
+            *(["--replicaof", "127.0.0.1", self.ports[0]] if node else []),
+        ]
+
+    def ready(self) -> bool:
+        return resp(self.ports[0], "INFO replication").count("state=online") == self.size - 1
+
+    def resp_ports(self) -> list[int]:
+        return self.ports[:1]
+
+    def describe(self) -> str:
+        return f"{self.name} {version(self.server)}: a primary and 2 asynchronous replicas; beside wal, all with appendfsync always"
 
 
 class SingleServer(Cluster):

@@ -3,8 +3,8 @@
 import json
 from pathlib import Path
 
-from . import builds, plots
-from .row_names import TABLES
+from . import builds, plots, wide_tables
+from .row_names import NAMES, TABLES
 
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = Path(__file__).with_name("results.json")
@@ -18,11 +18,19 @@ PLOTS = {
 def _section(suite, results, build):
     parts = builds.tables(results, build)
     for name, (field, title) in PLOTS.items():
-        if svg := plots.bars(builds.labelled(results, build), field, title):
+        if suite != "valkey" and (svg := plots.bars(builds.labelled(results, build), field, title)):
             path = f"../images/bench-{suite}-{name}.svg"
             (DOCUMENT.parent / path).write_text(svg)
             parts.append(f"![{title}]({path})")
     return "\n\n".join(parts)
+
+
+def _replace(path: Path, suite: str, section: str) -> None:
+    before, opening, rest = path.read_text().partition(f"<!-- bench-{suite} -->")
+    _, closing, after = rest.partition(f"<!-- /bench-{suite} -->")
+    if not closing:
+        raise SystemExit(f"{path} lacks the markers of bench-{suite}")
+    path.write_text(f"{before}{opening}\n\n{section}\n\n{closing}{after}")
 
 
 def update(row, result):
@@ -33,9 +41,7 @@ def update(row, result):
     RESULTS.write_text(f"{{\n{entries}\n}}\n")
 
     for suite, rows in TABLES.items():
-        before, opening, rest = DOCUMENT.read_text().partition(f"<!-- bench-{suite} -->")
-        _, closing, after = rest.partition(f"<!-- /bench-{suite} -->")
-        if not closing:
-            raise SystemExit(f"{DOCUMENT} lacks the markers of bench-{suite}")
-        section = _section(suite, {number: results[number] for number in rows if number in results}, result["build"])
-        DOCUMENT.write_text(f"{before}{opening}\n\n{section}\n\n{closing}{after}")
+        if shown := {number: results[number] for number in rows if number in results}:
+            _replace(DOCUMENT, suite, _section(suite, shown, result["build"]))
+    if NAMES[row] == "plain" and (section := wide_tables.readme(result)):
+        _replace(ROOT / "README.md", "valkey", section)

@@ -40,6 +40,8 @@ def sides(measured):
 
 
 def ratio(measured):
+    if "ratio" in measured:
+        return measured["ratio"]
     peer = measured["peer"]
     return measured["ours"]["median"] / peer["median"] if peer and peer["median"] else None
 

@@ -25,8 +25,9 @@ def _conditions(results):
     for row, result in sorted(results.items()):
         for text in result["conditions"]:
             rows_of.setdefault(re.sub(r"^\d{4}-\d\d-\d\d, ", "", text), []).append(row)
-    letters = iter(ascii_lowercase)
-    return [(next(letters) if len(rows) < len(results) else "", text, rows) for text, rows in rows_of.items()]
+    # Conditions of the same rows share a letter.
+    letters = dict(zip(dict.fromkeys(tuple(rows) for rows in rows_of.values() if len(rows) < len(results)), ascii_lowercase))
+    return [(letters.get(tuple(rows), ""), text, rows) for text, rows in rows_of.items()]
 
 
 def conditions(results):
@@ -36,7 +37,7 @@ def conditions(results):
 
 def label(results, row, line):
     """The workload, with the letters of its conditions."""
-    letters = [letter for letter, _, rows in _conditions(results) if letter and row in rows]
+    letters = sorted({letter for letter, _, rows in _conditions(results) if letter and row in rows})
     return f"{line['work']} [{','.join(letters)}]" if letters else line["work"]
 
 
@@ -87,9 +88,12 @@ def _budget(results):
     return [title, _table(["", *BUDGET_COLUMNS], rows)] if rows else []
 
 
+def notes(results):
+    return "\n".join(f"- {note}" for note in [*_problems(results), *conditions(results)])
+
+
 def markdown(results):
     head = ["workload", "raftcache", "baseline", "ratio", "CPU us/op", "failed"]
     table = _table(head, [_cells(label(results, row, line), line) for row, line in lines(results)])
     key = "Figures are medians, with the lowest and highest in brackets. The last two columns are raftcache / baseline."
-    notes = "\n".join(f"- {note}" for note in [*_problems(results), *conditions(results)])
-    return "\n\n".join([table, key, notes, *_budget(results)])
+    return "\n\n".join([table, key, notes(results), *_budget(results)])

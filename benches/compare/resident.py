@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from . import machine
+from . import machine, pairs
 from .bench import Bench
 from .clusters import Cluster
 from .figures import figure, line, rate
@@ -37,25 +37,34 @@ def _note_method(bench: Bench) -> None:
     bench.systems.add(f"resident memory of one process, its code included, after {SETTLE_S} s without load")
 
 
-def key_memory(bench: Bench) -> Iterator[dict[str, Any]]:
+def key_memory(bench: Bench, *, expires: bool = False) -> Iterator[dict[str, Any]]:
     _note_method(bench)
     keys = 10 * bench.options.keys
-    idle_mib: dict[str, list[float]] = defaultdict(list)
-    for kind, options, target in (("no TTL", [], "<= 1.2x"), ("with a TTL", [b"EX", b"3600"], "<= 1.1x")):
-        key_bytes: dict[str, list[float]] = defaultdict(list)
-        for _ in range(bench.options.fills):
-            ours = bench.raftcache(settings=NO_EVICTION)
-            sides = (ours, bench.single_server(ours))
-            idle = _settled_bytes(*sides)
-            for side in sides:
-                write_keys(side.resp_ports(), KEY_OF_16_BYTES, keys, 32, options)
-            for side, before, after in zip(sides, idle, _settled_bytes(*sides), strict=True):
-                idle_mib[side.name].append(before / MIB)
-                key_bytes[side.name].append((after - before) / keys)
-            bench.close()
-        work = f"memory a key, {keys:,} keys of 16 + 32 bytes, {kind}"
-        yield line(work, "B", *(figure(*side) for side in key_bytes.items()), target)
-    yield line("memory of an idle node", "MiB", *(figure(*side) for side in idle_mib.items()), "<= 30")
+    # By the place in --shards: the turns of raftcache, and those of its peer.
+    idle_mib: dict[int, tuple[list[float], list[float]]] = defaultdict(lambda: ([], []))
+    key_bytes = idle_mib.copy()
+    for _ in range(bench.options.fills):
+        both = [(ours, bench.single_server(ours)) for ours in pairs.clusters(bench)]
+        sides = list({side for pair in both for side in pair})
+        idle = dict(zip(sides, _settled_bytes(*sides), strict=True))
+        for side in sides:
+            write_keys(side.resp_ports(), KEY_OF_16_BYTES, keys, 32, [b"EX", b"3600"] if expires else [])
+        full = dict(zip(sides, _settled_bytes(*sides), strict=True))
+        for place, pair in enumerate(both):
+            for at, side in enumerate(pair):
+                idle_mib[place][at].append(idle[side] / MIB)
+                key_bytes[place][at].append((full[side] - idle[side]) / keys)
+        bench.close()
+    work = f"memory a key, {keys:,} keys of 16 + 32 bytes"
+    kinds = [(work, "B", key_bytes, "<= 1.2x"), ("memory of an idle node", "MiB", idle_mib, "<= 30")]
+    for name, unit, turns, target in [(f"{work}, with a TTL", "B", key_bytes, "<= 1.1x")] if expires else kinds:
+        for place, (ours, peer) in enumerate(both):
+            figures = map(figure, (ours.name, peer.name), turns[place])
+            yield pairs.of_cluster(ours, pairs.paired(line(name, unit, *figures, target), *turns[place]))
+
+
+def ttl_memory(bench: Bench) -> Iterator[dict[str, Any]]:
+    return key_memory(bench, expires=True)
 
 
 def size_shift(bench: Bench) -> Iterator[dict[str, Any]]:

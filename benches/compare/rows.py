@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from . import failover, machine, peer_speed, resident
+from . import failover, machine, peer_speed, plain_client, resident, scaling
 from .bench import Bench
 from .clusters import addresses
 from .figures import figure, latency_ms, line, rate
@@ -125,7 +125,6 @@ def hot_key(bench):
 
 def leader_loss(bench):
     ours = bench.raftcache(durability="wal")
-    median_target = f"< {ours.lease_ms() + 250:g}"
     times_ms = {ours: [], bench.etcd(ours): []}
     kills = bench.options.kills
     for kill in range(kills):
@@ -133,7 +132,7 @@ def leader_loss(bench):
             times.append(failover.kill_leader_ms(cluster, f"key{kill}"))
     work = f"kill -9 of a leader until writable, {kills} kills"
     medians = (figure(cluster.name, times) for cluster, times in times_ms.items())
-    yield line(f"{work}, p50", "ms", *medians, median_target)
+    yield line(f"{work}, p50", "ms", *medians, "<= 150")
     rank = math.ceil(0.99 * kills) - 1
     tails = (figure(cluster.name, [sorted(times)[rank]]) for cluster, times in times_ms.items())
     yield line(f"{work}, p99", "ms", *tails, "< 1200")
@@ -234,6 +233,7 @@ ROWS = {
     8: reads_under_writes, 9: open_loop, 10: hot_key, 11: leader_loss, 12: scale, 13: idle,
     14: large_values, 15: snapshot, 16: full_shards,
     17: peer_speed.throughput, 18: peer_speed.latency, 19: resident.key_memory, 20: resident.size_shift,
-    21: resident.many_keys,
+    21: resident.many_keys, 22: plain_client.rates, 23: peer_speed.leader_kill, 24: resident.ttl_memory,
+    25: scaling.nodes, 26: scaling.serial_share,
 }
-WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16, 20, 21}
+WITHOUT_PEER = {8, 9, 10, 12, 13, 15, 16, 20, 21, 23, 25, 26}
