@@ -7,6 +7,7 @@ use raftcache_core::types::ShardId;
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 
 use crate::load::{BRIEF, Load, Seen, patience};
+use crate::overload::watch::metric;
 use crate::turn;
 
 /// Every shard takes writes again within this, and what `patience` adds.
@@ -51,6 +52,11 @@ async fn kill_one(cluster: &mut ProcessCluster, shape: Shape) -> usize {
     cluster.kill(victim);
     let shards = load.writable_again().await;
     report(&format!("{}: node {} killed", shape.durability, victim + 1), led, &shards, calm);
+    let mut early = 0.0;
+    for at in cluster.up() {
+        early += metric(cluster, at, "raftcache_shard_early_elections_total").await;
+    }
+    assert!(early > 0.0, "every election waited for its timeout");
     load.acknowledged(20).await;
     print("killed", &load.finish(cluster).await);
     victim

@@ -36,7 +36,7 @@ section! {
         #[serde(with = "time")]
         election_min: Duration = time::ms(750), time::ms(30)..=time::secs(60);
         /// Longest election timeout. It must exceed `raft.election_min`, because random timeouts prevent split votes. A
-        /// follower keeps its vote for the leader for half of this time.
+        /// follower keeps its vote for a silent leader for half of this time.
         #[serde(with = "time")]
         election_max: Duration = time::ms(1_200), time::ms(30)..=time::secs(60);
         /// Enables Pre-Vote, so that a node that returns from a partition does not disrupt the leader.

@@ -10,4 +10,4 @@ mod resident;
 mod slow;
 mod storm;
 mod untaken;
-mod watch;
+pub mod watch;
