@@ -12,7 +12,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::database::split_stored_key;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Consistency, ShardAnswer, ShardId, ShardOp, Slot};
+use raftcache_core::types::{ShardAnswer, ShardId, ShardOp, Slot};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::load_report::{KeyAccess, LoadReport, Subject};
@@ -148,7 +148,7 @@ fn allows_followers(operation: &Operation) -> bool {
         Operation::Shard(ShardOp::Read { consistency, .. }) => consistency,
         _ => return false,
     };
-    matches!(consistency, Consistency::Stale | Consistency::Bounded { .. })
+    consistency.any_replica()
 }
 
 fn is_atomic_over_slots(operation: &Operation, span: ShardSpan) -> bool {
