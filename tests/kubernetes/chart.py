@@ -22,7 +22,7 @@ REFUSALS = {
     "replicaCount=2": "need at least 3",
     "cluster.minPods=4": "need at least 4",
     "cluster.shardSize=1GiB": "need 14608Mi",
-    "maxmemory=1gb": "need 2551Mi",
+    "maxmemory=1gb": "need 2560Mi",
     "cluster.shards=many": "shards",
     "cluster.shards=1024": "below 1Mi",
     "tier.size=8Gi,cluster.shardSize=1GiB": "need 12288Mi",
