@@ -516,11 +516,7 @@ impl<G: LocalGroup> Inner<G> {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
         let (mut operation, caller) = split_request(request, bytes, level, &shards.options.limits);
-        let sampled = self
-            .hot_keys
-            .sampler
-            .sample(&operation)
-            .inspect(|of| of.classify(&operation, caller.span));
+        let sampled = self.hot_keys.sampler.observe(&operation, caller.span);
         compress(cache, || shards.router.table().level, &mut operation);
         let result = match operation {
             Operation::Shard(ShardOp::Write(Write {

@@ -86,7 +86,16 @@ impl KeySampler {
     }
 
     #[inline]
-    pub(crate) fn sample(&self, operation: &Operation) -> Option<SampledRequest<'_>> {
+    pub(crate) fn observe(
+        &self,
+        operation: &Operation,
+        span: ShardSpan,
+    ) -> Option<SampledRequest<'_>> {
+        self.sample(operation).inspect(|sampled| sampled.classify(operation, span))
+    }
+
+    #[inline]
+    pub(super) fn sample(&self, operation: &Operation) -> Option<SampledRequest<'_>> {
         let steps = operation.weight() as u64;
         let first = self.seen.fetch_add(steps, Ordering::Relaxed);
         let end = first + steps;
@@ -193,7 +202,7 @@ fn push_samples(operation: &Operation, at: usize, samples: &mut Vec<KeySample>) 
 impl SampledRequest<'_> {
     /// Adds the samples to the `OperationMix`.
     #[cold]
-    pub(crate) fn classify(&self, operation: &Operation, span: ShardSpan) {
+    pub(super) fn classify(&self, operation: &Operation, span: ShardSpan) {
         // The further keys of a step follow its first one.
         let steps = self.samples.chunk_by(|_, next| next.step.is_none());
         let spans =
