@@ -432,3 +432,28 @@ fn span(kind: OperationKind, sampled: Option<u128>, trace: Option<&str>) -> (Spa
 fn trace_id(traceparent: &str) -> Option<u128> {
     Traceparent::parse(traceparent).map(|parsed| parsed.trace_id)
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::join_all;
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::testing::fake::Fake;
+
+    #[tokio::test]
+    async fn only_a_busy_node_reads_all_ready_connections_before_it_executes() {
+        let front = FrontEnd::new("resp", Fake::new(), FrontLimits::default(), &Metrics::new());
+        for (in_flight, expected) in [(0, "rxrxrx"), (GATHER_IN_FLIGHT_MIN, "rrrxxx")] {
+            front.in_flight.set(in_flight);
+            let steps = Mutex::new(String::new());
+            let connection = async |_| {
+                steps.lock().push('r');
+                assert_eq!(front.gather().await, in_flight > 0);
+                steps.lock().push('x');
+            };
+            join_all((0..3).map(connection)).await;
+            assert_eq!(*steps.lock(), expected);
+        }
+    }
+}
