@@ -150,8 +150,7 @@ fn golden_bytes() {
         deferred,
     };
     let response = Response { epoch: RoutingEpoch(1), results, times: None };
-    let golden = "0101020102030402000209010501 76 02 ac0205 01";
-    assert_eq!(hex(&response.encode()), golden.replace(' ', ""));
+    assert_eq!(hex(&response.encode()), "01010201020304020002090105017602ac020501");
     let answers = vec![Answer::Value(Some(some)), Answer::Size(7)];
     let results = Results::Reads { answers, freshness, deferred: Deferred::default() };
     let response = Response { epoch: RoutingEpoch(1), results, times: None };

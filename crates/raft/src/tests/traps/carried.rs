@@ -104,7 +104,7 @@ impl Scene {
         });
     }
 
-    async fn add_learner(&mut self) {
+    async fn join_as_learner(&mut self) {
         self.cluster.join(LEARNER).await;
         let seen = self.replica(self.old).configuration().unwrap();
         let mut members = seen.members.clone();
@@ -160,7 +160,7 @@ async fn without_the_same_vote_a_successors_follower_confirms() {
 #[tokio::test(start_paused = true)]
 async fn without_a_majority_a_learner_confirms() {
     is_stale_only_without(Safeguard::CarriedMajority, async |mut scene| {
-        scene.add_learner().await;
+        scene.join_as_learner().await;
         scene.write_with(scene.third).await;
         scene.forward(LEARNER, scene.old).await
     })
@@ -170,7 +170,7 @@ async fn without_a_majority_a_learner_confirms() {
 #[tokio::test(start_paused = true)]
 async fn without_both_voter_sets_a_joining_voter_confirms() {
     is_stale_only_without(Safeguard::CarriedBothSets, async |mut scene| {
-        scene.add_learner().await;
+        scene.join_as_learner().await;
         scene.write_with(scene.third).await;
         let seen = scene.replica(scene.old).configuration().unwrap();
         let mut joint = seen.members.clone();
