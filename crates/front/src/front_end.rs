@@ -1,6 +1,5 @@
 //! The wrapper around every call, for all protocols: deadline, metrics, tracing and panic recovery.
 
-use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -15,7 +14,6 @@ use raftcache_base::runtime::task;
 use raftcache_base::spare_memory::SpareMemory;
 use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
 use raftcache_client::shared::traceparent::Traceparent;
-use raftcache_client::shared::yield_once::YieldOnce;
 use raftcache_core::acl::{Access, Rights};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
@@ -38,9 +36,6 @@ const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(20);
 
 /// Estimated bytes of one failed result in a reply.
 const FAILURE_BYTES_MAX: usize = 256;
-
-/// With fewer requests in flight, a batch is too small to pay for a yield.
-const GATHER_IN_FLIGHT_MIN: i64 = 2;
 
 /// An operation and the identity under which it may be retried.
 pub type Checked = (Operation, Option<CallerRequestId>);
@@ -249,19 +244,6 @@ impl FrontEnd {
         activity.replies().budget(bytes_max).counted_twice()
     }
 
-    /// On a busy node, lets the other ready connections reach this step too. Returns whether it has yielded.
-    ///
-    /// Their commands then run as one batch, with no system call between them that evicts the code from the
-    /// processor's caches (docs/adr/0041-command-path.md).
-    pub(crate) fn gather(&self) -> impl Future<Output = bool> + use<> {
-        let (mut step, is_busy) =
-            (YieldOnce::default(), self.in_flight.get() >= GATHER_IN_FLIGHT_MIN);
-        if !is_busy {
-            step.skip();
-        }
-        poll_fn(move |cx| step.poll(cx).map(|()| is_busy))
-    }
-
     /// The routing table, for hints in errors.
     pub fn table(&self) -> Arc<RoutingTable> {
         self.service.table()
@@ -431,29 +413,4 @@ fn span(kind: OperationKind, sampled: Option<u128>, trace: Option<&str>) -> (Spa
 
 fn trace_id(traceparent: &str) -> Option<u128> {
     Traceparent::parse(traceparent).map(|parsed| parsed.trace_id)
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::future::join_all;
-    use parking_lot::Mutex;
-
-    use super::*;
-    use crate::testing::fake::Fake;
-
-    #[tokio::test]
-    async fn only_a_busy_node_reads_all_ready_connections_before_it_executes() {
-        let front = FrontEnd::new("resp", Fake::new(), FrontLimits::default(), &Metrics::new());
-        for (in_flight, expected) in [(0, "rxrxrx"), (GATHER_IN_FLIGHT_MIN, "rrrxxx")] {
-            front.in_flight.set(in_flight);
-            let steps = Mutex::new(String::new());
-            let connection = async |_| {
-                steps.lock().push('r');
-                assert_eq!(front.gather().await, in_flight > 0);
-                steps.lock().push('x');
-            };
-            join_all((0..3).map(connection)).await;
-            assert_eq!(*steps.lock(), expected);
-        }
-    }
 }

@@ -58,7 +58,6 @@ impl Http {
         kind: OperationKind,
         checked: Result<Checked, Error>,
     ) -> Result<service::Response, Problem> {
-        self.front.gather().await;
         let result = match head.call(&self.front) {
             Ok(call) => self.front.run(kind, checked, call, &head.budget).await,
             // Counted as any bad input is.

@@ -58,12 +58,6 @@ const REFUSED_LINGER: Duration = Duration::from_secs(1);
 /// Most commands that get memory before they are parsed.
 const REQUESTS_RESERVED_MAX: usize = 128;
 
-/// For measurement only: no batches of reads, and of writes.
-static TRIAL: std::sync::LazyLock<(bool, bool)> = std::sync::LazyLock::new(|| {
-    let trial = std::env::var("PATH_TRIAL").unwrap_or_default();
-    (trial.contains("noread"), trial.contains("nowrite"))
-});
-
 /// Why a connection ends.
 enum Exit {
     /// All replies are sent.
@@ -167,12 +161,9 @@ impl RespConnection {
                     None => closing.run(pin!(self.wire.next(output_bytes_max))).await,
                     Some(_) => closing.run(Box::pin(self.next_subscribed()).as_mut()).await,
                 };
-                let event = event.transpose()?;
-                match event {
+                match event.transpose()? {
                     None => return Ok(self.exit_reason()),
                     Some(Event::End) => return Ok(Exit::Done),
-                    // One turn of the scheduler is no sign of overload.
-                    Some(Event::Read) if !TRIAL.0 && resp.front.gather().await => since = now(),
                     Some(Event::Read | Event::Drained) => since = self.activity.read_at(),
                 }
                 if let Some(end) = self.wait_for_capacity().await? {
@@ -274,9 +265,6 @@ impl RespConnection {
             || client.closing.is_cancelled()
         {
             return Ok(());
-        }
-        if !TRIAL.1 {
-            self.resp.front.gather().await;
         }
         poll_fn(|cx| Poll::Ready(self.wire.write_now(cx))).await
     }

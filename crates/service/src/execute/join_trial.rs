@@ -47,15 +47,6 @@ pub(super) fn join<G: LocalGroup>(
         *open = (Vec::with_capacity(16), Vec::with_capacity(16));
         let inner = Arc::clone(inner);
         spawn("join", async move {
-            let mut has_yielded = false;
-            std::future::poll_fn(|cx| {
-                if std::mem::replace(&mut has_yielded, true) {
-                    return std::task::Poll::Ready(());
-                }
-                cx.waker().wake_by_ref();
-                std::task::Poll::Pending
-            })
-            .await;
             let (steps, senders) = std::mem::take(&mut *OPEN[at].lock());
             request.operation = Operation::Multi(Multi { steps, ..Multi::default() });
             if let Ok(Response::Multi(results)) = Box::pin(inner.execute(request)).await {
