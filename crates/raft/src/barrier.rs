@@ -17,7 +17,6 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
-use crate::runtime::yield_to_clients;
 use crate::settings::RaftSettings;
 use crate::state_machine::StateMachine;
 
@@ -101,7 +100,7 @@ impl Barrier {
         loop {
             self.queued.notified().await;
             // Lets ready tasks join this barrier, and sends the confirmations of all groups together.
-            yield_to_clients().await;
+            tokio::task::yield_now().await;
             let began = now();
             let waiting = self.take(began);
             if waiting.is_empty() {

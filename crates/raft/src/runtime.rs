@@ -136,18 +136,3 @@ impl AsyncRuntime for SeededRuntime {
         self.inner.block_on(future)
     }
 }
-
-/// Lets the commands that have reached the node's sockets reach their queues.
-pub(crate) async fn yield_to_clients() {
-    tokio::task::yield_now().await;
-    // The connections have read now, and yield once before they execute. This yield polls no sockets.
-    let mut has_yielded = false;
-    std::future::poll_fn(|cx| {
-        if std::mem::replace(&mut has_yielded, true) {
-            return std::task::Poll::Ready(());
-        }
-        cx.waker().wake_by_ref();
-        std::task::Poll::Pending
-    })
-    .await;
-}

@@ -4,7 +4,6 @@ use raftcache_core::types::limits::BATCH_WRITES_MAX;
 
 use super::limit::Decision;
 use super::{Batcher, retry_horizon, script_entry};
-use crate::runtime::yield_to_clients;
 
 /// Turns of the scheduler an entry waits at most for operations that are about to be queued.
 const GATHER_TURNS_MAX: usize = 4;
@@ -60,7 +59,7 @@ impl Batcher {
     pub(super) async fn gather(&mut self) {
         for _ in 0..GATHER_TURNS_MAX {
             let before = self.backlog.len();
-            yield_to_clients().await;
+            tokio::task::yield_now().await;
             while self.backlog.len() < BATCH_WRITES_MAX
                 && let Ok(next) = self.rx.try_recv()
             {
