@@ -1,11 +1,13 @@
-"""Instructions and allocations of a Redis command in one node, from socket to socket, counted by callgrind.
+"""Instructions and allocations of a Redis command in three nodes together, from socket to socket, counted by callgrind.
 
-`make bench-instructions` runs it with --check.
+The instructions leave out openraft's own functions.
+`make bench-instructions` runs it with --check. If that fails, it prints the counts in the form of EXPECTED.
 """
 
 import argparse
 import platform
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -13,129 +15,168 @@ import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from local_cluster import free_ports
+from local_cluster import LISTENERS, LocalCluster, Node, unused_ports
 
-KEYS = 1_024
-ROUNDS = 5
+KEYS = 256
+# A row takes at least this long, and this many commands.
+ROW_S = 2
+ROW_COMMANDS = 4 * KEYS
+IDLE_S = 4
 VALUE = b"v" * 64
 READY_S = 180
-# Timers are rare, so that the count does not depend on the machine's speed.
-SETTINGS = (
-    "runtime.worker_threads=1", "cluster.shards=1", "cluster.replicas=1", "cluster.expected_nodes=1",
-    "raft.heartbeat=1s", "raft.election_min=5s", "raft.election_max=8s",
-)
+# Timers are rare and no request counts as slow, so that the count does not depend on the machine's speed.
+SETTINGS: dict[str, object] = {
+    "cluster.shards": 1, "raft.heartbeat": "1s", "raft.election_min": "5s", "raft.election_max": "8s",
+    "raft.queue_delay_target": "1m", "admission.delay_target": "1m", "slowlog.threshold": "1m", "memory.verify_every": "0ms",
+}
+# In the dev profile, openraft's checks of its own state cost more than all the rest of a write.
+UNCOUNTED = re.compile(r"<?(openraft|validit)::")
+OWN_COUNTS = re.compile(r"^[-+*\d]+ (\d+)$", re.MULTILINE)
 ALLOCATIONS = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
 
 
 class Cost(NamedTuple):
-    """Of one command."""
+    """Of one command, or of one idle second."""
 
     instructions: float
     allocations: float
 
 
-PIPELINED = 16
-# Of pipelined commands: Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
-EXPECTED = {"SET": Cost(49_100, 4.1), "GET": Cost(10_600, 1.8)}
+class Load(NamedTuple):
+    connections: int
+    depth: int
+    at_leader: bool
+
+
+LOADS = {
+    "pipelined": Load(1, 32, at_leader=True),
+    "unpipelined": Load(32, 1, at_leader=True),
+    "forwarded": Load(32, 1, at_leader=False),
+    "alone": Load(1, 1, at_leader=True),
+    "alone and forwarded": Load(1, 1, at_leader=False),
+}
+# Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
+EXPECTED = {
+    ("SET", "pipelined"): Cost(44_300, 5.5),
+    ("GET", "pipelined"): Cost(10_900, 1.3),
+    ("SET", "unpipelined"): Cost(84_200, 14.0),
+    ("GET", "unpipelined"): Cost(45_500, 10.1),
+    ("SET", "forwarded"): Cost(95_400, 14.4),
+    ("GET", "forwarded"): Cost(47_400, 10.4),
+}
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
 ALLOCATIONS_TOLERANCE = 0.5
+# The slower follower gets fewer appends on a faster machine.
+ALLOCATIONS_SHARE = 0.06
 
 
 def encode(*words: bytes) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-def run_on_all_keys(connection: socket.socket, name: str, depth: int) -> None:
-    arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
-    with connection.makefile("rb") as replies:
-        for first in range(0, KEYS, depth):
-            keys = (b"key-%012d" % number for number in range(first, first + depth))
-            connection.sendall(b"".join(encode(name.encode(), key, *arguments) for key in keys))
-            if (received := replies.read(len(reply) * depth)) != reply * depth:
-                raise RuntimeError(f"{name} was answered with {received!r}")
+class CountedCluster(LocalCluster):
+    def program(self, node: Node) -> list[str | Path]:
+        flags = ["--quiet", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no"]
+        return ["valgrind", *flags, f"--callgrind-out-file={node.data}-dump", self.binary]
 
+    def control(self, *command: str) -> None:
+        calls = [subprocess.Popen(["vgdb", f"--pid={node.pid}", *command], stderr=subprocess.DEVNULL) for node in self.processes]
+        if any(call.wait(READY_S) for call in calls):
+            raise RuntimeError(f"vgdb failed to send {command}")
 
-def connect_when_ready(node: subprocess.Popen[bytes], port: int) -> socket.socket:
-    deadline = time.monotonic() + READY_S
-    while node.poll() is None and time.monotonic() < deadline:
-        connection = socket.socket()
-        connection.settimeout(READY_S)
-        if connection.connect_ex(("127.0.0.1", port)) == 0:
-            connection.sendall(encode(b"DEL", b"absent"))
-            if connection.recv(1024) == b":0\r\n":
-                return connection
-        connection.close()
-        time.sleep(0.2)
-    raise TimeoutError("the node did not become ready")
+    def dump_counts(self) -> str:
+        """The profiles of all nodes since the last `zero`."""
+        self.control("dump")
+        profiles = ""
+        for node in self.nodes:
+            (file,) = node.data.parent.glob(f"{node.data.name}-dump.*")
+            profiles += file.read_text()
+            file.unlink()
+        return profiles
 
 
 @contextmanager
-def counted_node(binary: str, directory: Path) -> Iterator[tuple[int, socket.socket]]:
-    ports = {name: ports[0] for name, ports in free_ports().items()}
-    command = ["valgrind", "--quiet", "--tool=callgrind", "--compress-strings=no", f"--callgrind-out-file={directory}/dump"]
-    command += [binary, "serve", "--node-id=1", f"--data-dir={directory}/data", "--durability=memory", "--log-filter=error"]
-    command += [f"--{name}=127.0.0.1:{port}" for name, port in ports.items()]
-    with subprocess.Popen(command + [f"--set={setting}" for setting in SETTINGS]) as node:
-        try:
-            with connect_when_ready(node, ports["resp"]) as connection:
-                # Under valgrind every request is slow. A build without a slow log refuses this, which does no harm.
-                connection.sendall(encode(b"CONFIG", b"SET", b"slowlog-log-slower-than", b"60000000"))
-                connection.recv(1024)
-                yield node.pid, connection
-        finally:
-            node.kill()
+def counted_cluster(binary: str) -> Iterator[CountedCluster]:
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        ports = unused_ports()
+        nodes = [Node(number, ports, Path(directory), LISTENERS) for number in (1, 2, 3)]
+        cluster = CountedCluster(binary, nodes, ["--durability=memory", "--log-filter=error,openraft=off"], isolated=False)
+        cluster.settings = SETTINGS
+        stack.callback(cluster.stop)
+        for node in nodes:
+            cluster.launch(node)
+        for node in nodes:
+            cluster.wait(f"node {node.number} to answer", partial(cluster.key_count, node), READY_S)
+        yield cluster
 
 
-def dump_counts(pid: int, directory: Path) -> str:
-    """The profile since the last call."""
-    subprocess.run(["vgdb", f"--pid={pid}", "dump"], check=True, capture_output=True, timeout=READY_S)
-    (file,) = directory.glob("dump.*")
-    profile = file.read_text()
-    file.unlink()
-    return profile
+def run_on_all_keys(node: Node, connections: list[socket.socket], name: str, depth: int) -> None:
+    assert node.process
+    arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
+    keys = (b"key-%012d" % number for number in range(KEYS))
+    for _ in range(KEYS // len(connections) // depth):
+        # The node finds all commands at once, so the size of a batch does not depend on the scheduler.
+        node.process.send_signal(signal.SIGSTOP)
+        for connection in connections:
+            connection.sendall(b"".join(encode(name.encode(), next(keys), *arguments) for _ in range(depth)))
+        node.process.send_signal(signal.SIGCONT)
+        for connection in connections:
+            with connection.makefile("rb") as replies:
+                if (received := replies.read(len(reply) * depth)) != reply * depth:
+                    raise RuntimeError(f"{name} was answered with {received!r}")
 
 
-def cost_of(profile: str) -> Cost:
-    (instructions,) = re.findall(r"^totals: (\d+)", profile, re.MULTILINE)
-    return Cost(int(instructions) / KEYS, sum(map(int, ALLOCATIONS.findall(profile))) / KEYS)
-
-
-def by_function(profile: str) -> str:
-    """Each function's own instructions for one command. callgrind_annotate misreads calls that span dumps."""
+def by_function(profile: str) -> Counter[str]:
+    """Each function's own instructions. callgrind_annotate misreads calls that span dumps."""
     own: Counter[str] = Counter()
     for function in re.sub(r"\ncalls=.*\n.*", "", profile).split("\nfn=")[1:]:
-        own[function.partition("\n")[0]] += sum(map(int, re.findall(r"^[-+*\d]+ (\d+)$", function, re.MULTILINE)))
-    return "".join(f"{count / KEYS:7.0f} {name}\n" for name, count in own.most_common())
+        own[function.partition("\n")[0]] += sum(map(int, OWN_COUNTS.findall(function)))
+    return own
 
 
-def measure(binary: str, depths: list[int]) -> Iterator[tuple[str, int, Cost, str]]:
-    """Command, depth, cost and profile of each row."""
-    with tempfile.TemporaryDirectory() as directory, counted_node(binary, Path(directory)) as (pid, connection):
-        for depth in depths:
-            for name in EXPECTED:
-                rounds, idle = [], []
-                for _ in range(ROUNDS):
-                    started = time.monotonic()
-                    run_on_all_keys(connection, name, depth)
-                    seconds = time.monotonic() - started
-                    rounds.append(dump_counts(pid, Path(directory)))
-                    # The node's timers add more on a slower machine. An idle time of the same length counts them.
-                    time.sleep(seconds)
-                    idle.append(cost_of(dump_counts(pid, Path(directory))))
-                # Rare timers and first uses only add to a round.
-                profile = min(rounds, key=cost_of)
-                yield name, depth, Cost(*(total - timers for total, timers in zip(cost_of(profile), min(idle), strict=True))), profile
+def cost_of(profile: str, units: float) -> Cost:
+    instructions = sum(count for name, count in by_function(profile).items() if not UNCOUNTED.match(name))
+    return Cost(instructions / units, sum(map(int, ALLOCATIONS.findall(profile))) / units)
+
+
+def idle_cost(cluster: CountedCluster) -> Cost:
+    """The nodes' timers, which add more to a command on a slower machine."""
+    # Valgrind first translates their code.
+    time.sleep(ROW_S)
+    started = time.monotonic()
+    cluster.control("zero")
+    time.sleep(IDLE_S)
+    seconds = time.monotonic() - started
+    return cost_of(cluster.dump_counts(), seconds)
+
+
+def measure(cluster: CountedCluster, node: Node, name: str, load: Load, idle: Cost) -> tuple[Cost, str]:
+    """The cost of one command, and its flat profile."""
+    with ExitStack() as stack:
+        address = ("127.0.0.1", node.port["resp"])
+        connections = [stack.enter_context(socket.create_connection(address, READY_S)) for _ in range(load.connections)]
+        # First uses cost more.
+        run_on_all_keys(node, connections, name, load.depth)
+        started, commands = time.monotonic(), 0
+        cluster.control("zero")
+        while (seconds := time.monotonic() - started) < ROW_S or commands < ROW_COMMANDS:
+            run_on_all_keys(node, connections, name, load.depth)
+            commands += KEYS
+        profile = cluster.dump_counts()
+    cost = Cost(*(total - timers * seconds / commands for total, timers in zip(cost_of(profile, commands), idle, strict=True)))
+    return cost, "".join(f"{count / commands:7.0f} {function}\n" for function, count in by_function(profile).most_common())
 
 
 def is_near(cost: Cost, expected: Cost) -> bool:
     return (
         abs(cost.instructions - expected.instructions) <= INSTRUCTIONS_TOLERANCE * expected.instructions
-        and abs(cost.allocations - expected.allocations) <= ALLOCATIONS_TOLERANCE
+        and abs(cost.allocations - expected.allocations) <= ALLOCATIONS_TOLERANCE + ALLOCATIONS_SHARE * expected.allocations
     )
 
 
@@ -143,19 +184,26 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("binary")
     parser.add_argument("profiles", nargs="?", type=Path, help="a directory that receives a flat profile of each row")
-    parser.add_argument("--check", action="store_true", help="fail if a pipelined command is off its expected cost")
+    parser.add_argument("--check", action="store_true", help="fail if a command is off its expected cost")
     options = parser.parse_args()
-    off = {}
-    for name, depth, cost, profile in measure(options.binary, [PIPELINED] if options.check else [PIPELINED, 1]):
-        print(f"{name}, {depth:2} in flight: {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations")
-        if options.profiles:
-            options.profiles.mkdir(parents=True, exist_ok=True)
-            (options.profiles / f"{name}-{depth}").write_text(by_function(profile))
-        if options.check and not is_near(cost, EXPECTED[name]):
-            off[name] = EXPECTED[name]
+    rows = list(EXPECTED) if options.check else [(name, load) for load in LOADS for name in ("SET", "GET")]
+    costs = {}
+    with counted_cluster(options.binary) as cluster:
+        by_role = {any(node.metrics("shard_leader").values()): node for node in cluster.nodes}
+        cluster.control("instrumentation", "on")
+        idle = idle_cost(cluster)
+        for name, load in rows:
+            cost, profile = measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load], idle)
+            costs[name, load] = cost
+            print(f"{name}, {load + ':':20} {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations", flush=True)
+            if options.profiles:
+                options.profiles.mkdir(parents=True, exist_ok=True)
+                (options.profiles / f"{name}-{load}").write_text(profile)
     if options.check and platform.machine() != "x86_64":
         print("not compared: the expected costs are those of x86-64")
-    elif off:
+    elif options.check and (off := [row for row in rows if not is_near(costs[row], EXPECTED[row])]):
+        for (name, load), cost in costs.items():
+            print(f'    ("{name}", "{load}"): Cost({round(cost.instructions, -2):_.0f}, {cost.allocations:.1f}),')
         sys.exit(f"off the costs that {__file__} expects: {off}")
 
 
