@@ -310,7 +310,8 @@ impl Waiters {
         if !matches!(available.first(), Some(Some(1..))) {
             available = read(Consistency::Linearizable).await?;
         }
-        if pops && self.has_missed(group, &check, arrived) {
+        let are_empty = available.iter().all(|count| count.unwrap_or(0) == 0);
+        if pops && are_empty && self.has_missed(group, &check, arrived) {
             self.send(&mut self.state.lock(), from, WaitNotice::Missed, check.waiter);
         }
         let (list, id) = (&mut self.state.lock().list, (from, check.waiter));
