@@ -33,7 +33,7 @@ pub(crate) async fn run(shedder: Arc<Shedder>, limits: AdmissionLimits, cancel: 
 }
 
 /// CPU time of a runtime's only worker, which is saturated while other CPUs are idle. 0 with several workers.
-fn only_worker_seconds() -> f64 {
+pub(crate) fn only_worker_seconds() -> f64 {
     if tokio::runtime::Handle::current().metrics().num_workers() > 1 {
         return 0.0;
     }

@@ -13,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::cpu_guard::available_cpus;
+use crate::cpu_guard::{available_cpus, only_worker_seconds};
 use crate::host::Host;
 
 const PERIOD: Duration = Duration::from_secs(2);
@@ -27,15 +27,19 @@ pub(crate) async fn run(
 ) {
     let is_real = !host.shard_files.is_simulated();
     let workers = Handle::current().metrics().num_workers() as f64;
-    let cores = if is_real { available_cpus().min(workers) } else { 1.0 };
+    let cpus = if is_real { available_cpus() } else { 1.0 };
+    let cores = cpus.min(workers);
+    // A single worker is measured by itself, because the log and scripts run beside it on other CPUs.
+    let process_cores = if workers > 1.0 { cores } else { cpus };
     let metrics = host.metrics.of::<ServiceMetrics>();
     let grpc = host.metrics.of::<FrontMetrics>().connections.with_label_values(&["grpc"]);
-    let read = || (now(), if is_real { cpu_seconds() } else { 0.0 });
+    let read =
+        || (now(), if is_real { (cpu_seconds(), only_worker_seconds()) } else { (0.0, 0.0) });
     let mut last = read();
     while cancel.run_until_cancelled(sleep(PERIOD)).await.is_some() {
-        let (began, cpu_before) = last;
+        let (began, (cpu_before, worker_before)) = last;
         last = read();
-        let (ended, cpu) = last;
+        let (ended, (cpu, worker)) = last;
         let seconds = (ended - began).as_secs_f64();
         let percent = |busy_seconds: f64| (100.0 * busy_seconds / seconds) as u16;
         let groups = host.registry.all().into_iter();
@@ -44,7 +48,7 @@ pub(crate) async fn run(
         metrics.balance.auto_shards.set(has_auto_shards.into());
         hot_keys.set_process_load(ProcessLoad {
             cores: cores.ceil() as u16,
-            cpu_percent: percent((cpu - cpu_before) / cores),
+            cpu_percent: percent(((cpu - cpu_before) / process_cores).max(worker - worker_before)),
             apply_percent: percent(applying.unwrap_or_default().as_secs_f64()),
             has_routing_clients: metrics.balance.topology_requests.get() > 0 || grpc.get() > 0,
             has_auto_shards,
