@@ -35,6 +35,8 @@ REMOVAL_ROW = "node-redis: createCluster"
 PAGE = Path(__file__).parents[2] / "docs/reference/libraries.md"
 # Their versions are those of the machine.
 DEBIAN_PACKAGES = ("phpredis", "node-redis", "Laravel", "Symfony", "Sidekiq")
+# A waiter fails after redis-py's 5 s in one BLPOP. On a saturated machine, the three holders before it take that long.
+LOCK_ROW = "python-redis-lock: Lock"
 BULK_ROW = "bullmq: addBulk"
 ROWS = [*CHECKS, *probes.PROBES, BULK_ROW, *sentinels.USES]
 
@@ -113,7 +115,7 @@ def run_libraries(report, target, selected, cluster=None, kills=0):
         deadline = time.monotonic() + 2 * PATIENCE_S
         for worker in workers:
             assert worker.warm.wait(deadline - time.monotonic()), f"{worker.name} hangs in its first round"
-        for node in islice(cycle(cluster.nodes[1:]), kills) if cluster else []:
+        for node in islice(cycle(cluster.nodes[1:]), kills) if cluster and workers else []:
             cluster.kill_leader(node)
             for worker in workers:
                 worker.kills += 1
@@ -133,7 +135,7 @@ def run_cluster(report, cluster, selected, kills):
     def run():
         cluster.settings["cluster.eviction"] = "noeviction"
         cluster.start()
-        run_libraries(report, target, selected, cluster, kills)
+        run_libraries(report, target, lambda name: selected(name) and name != LOCK_ROW, cluster, kills)
         cluster.assert_alive()
 
     report.run(target.label, "the cluster", run)
@@ -176,10 +178,13 @@ def run_clusters(report, binary, selected, kills):
             thread.start()
         for thread in threads:
             thread.join()
-        # Its scripts share one limit of wall time, and the clusters and workers above saturate a small machine.
-        for cluster in clusters[: len(SHARDS)] if selected(BULK_ROW) else []:
+        # These rows have limits of wall time, and the clusters and workers above saturate a small machine.
+        for cluster in clusters[: len(SHARDS)]:
             target = Target(f"shards={cluster.shards}", cluster.entry.address["resp"], None, cluster.shards)
-            report.run(target.label, BULK_ROW, lambda target=target: queues.bulk(target))
+            if selected(BULK_ROW):
+                report.run(target.label, BULK_ROW, partial(queues.bulk, target))
+            if selected(LOCK_ROW):
+                report.run(target.label, "the cluster", partial(run_libraries, report, target, LOCK_ROW.__eq__, cluster, kills))
         for name in filter(selected, sentinels.USES):
             cluster = clusters[len(SHARDS) - 1]
             report.run(f"shards={cluster.shards}", name, partial(sentinels.run, name, cluster, fresh_key))

@@ -24,12 +24,19 @@ def length(texts):
     return sum(map(len, texts))
 
 
+def poll(wait_one_second):
+    """With any server, redis-py gives up on a blocking command after its socket timeout of 5 s. A worker may start later."""
+    for _ in range(PATIENCE_S):
+        if (result := wait_one_second()) is not None:
+            return result
+    raise TimeoutError(f"no result within {PATIENCE_S} s")
+
+
 # A worker imports only its own library. `enqueue` returns a function that waits for the job's result.
 class Celery:
     def __init__(self, url, name):
         import celery
 
-        url = url.split("?")[0]
         self.app = celery.Celery(name, broker=url, backend=url, set_as_current=False)
         self.task = self.app.task(job, name="job", shared=False)
         self.text = self.app.task(text, name="text", shared=False)
@@ -57,7 +64,7 @@ class Rq:
 
     def enqueue(self, *args):
         queued = self.queue.enqueue("job_apps.job", *args)
-        return lambda: queued.latest_result(timeout=PATIENCE_S - 1).return_value
+        return lambda: poll(lambda: queued.latest_result(timeout=1)).return_value
 
     def work(self):
         import rq
@@ -92,7 +99,15 @@ class Dramatiq:
 
     def enqueue(self, *args):
         message = self.actor.send(*args)
-        return lambda: message.get_result(backend=self.results, block=True, timeout=(PATIENCE_S - 1) * 1000)
+        return lambda: poll(lambda: self.result(message))
+
+    def result(self, message):
+        import dramatiq.results
+
+        try:
+            return message.get_result(backend=self.results, block=True, timeout=1000)
+        except dramatiq.results.ResultTimeout:
+            return None
 
     def work(self):
         import dramatiq
