@@ -551,8 +551,8 @@ mod tests {
         );
         assert!(rate("0").is_err() && rate("NaN").is_err() && rate("20").is_ok());
         let wrong = several::<Nemesis>("kill,rain").unwrap_err();
-        let known = "kill, restart, pause, partition, slow, lossy, throttle, damage, disk, \
-                     slow-disk, clock, nodes, shards, upgrade";
+        let known = "kill, restart, pause, partition, slow, lossy, reset, reset-refuse, reset-one-sided, \
+                     throttle, damage, disk, slow-disk, clock, nodes, shards, upgrade";
         assert!(wrong.ends_with(&format!("there are {known}, all and none")), "{wrong}");
         let run =
             |args: &[&str]| Cli::try_parse_from([&["raftcache-jepsen", "run"], args].concat());
