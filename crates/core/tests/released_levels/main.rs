@@ -117,9 +117,11 @@ impl Pinned for Machine {
     }
 
     /// Each replica writes cache entries in the order of its own memory, and every release reads them in any order. So
-    /// they are sorted here. All other records keep their place.
+    /// they are sorted here, the consecutive pages of a large collection as one.
+    /// All other records keep their place.
     fn canonical(snapshot: Bytes) -> Vec<Bytes> {
-        let (chunks, mut all) = (records(snapshot), Vec::new());
+        let (chunks, mut all) = (records(snapshot), Vec::<(bool, Vec<u8>)>::new());
+        let mut paged_key = None;
         for (at, (_, bytes)) in chunks.iter().enumerate() {
             let Chunk { level, tag, sequence, last, records: mut rest } =
                 Chunk::open(bytes.clone()).unwrap();
@@ -127,19 +129,26 @@ impl Pinned for Machine {
             assert_eq!(tag, Chunk::open(chunks[0].1.clone()).unwrap().tag);
             while !rest.is_empty() {
                 let before = rest.clone();
-                let is_entry = if all.is_empty() {
+                let (is_entry, key) = if all.is_empty() {
                     assert_eq!(Header::decode(&mut rest, level).unwrap().tag(), tag);
-                    false
+                    (false, None)
                 } else {
-                    matches!(get_record(&mut rest).unwrap(), Record::Entry(_))
+                    match get_record(&mut rest).unwrap() {
+                        Record::Page(page) => (true, Some(page.entry.parts().key.to_vec())),
+                        other => (matches!(other, Record::Entry(_)), None),
+                    }
                 };
-                all.push((is_entry, before.slice(..before.len() - rest.len())));
+                if key.is_none() || key != paged_key {
+                    all.push((is_entry, Vec::new()));
+                }
+                all.last_mut().unwrap().1.extend(&before[..before.len() - rest.len()]);
+                paged_key = key;
             }
         }
         all.chunk_by_mut(|a, b| a.0 && b.0).for_each(<[_]>::sort);
         // The magic number and the format.
-        all.push((false, chunks[0].1.slice(..5)));
-        all.into_iter().map(|(_, bytes)| bytes).collect()
+        all.push((false, chunks[0].1[..5].to_vec()));
+        all.into_iter().map(|(_, bytes)| bytes.into()).collect()
     }
 
     fn replay(&mut self, index: u64, entry: Bytes) -> (u64, u64) {
