@@ -18,6 +18,8 @@ from raw_client import OK, RawClient, command
 
 ROUNDS = 3
 TURN_S = 1.5
+# Otherwise leaders would move to the clients' node during some rows, and in only one of two compared clusters.
+FIXED_LEADERS = "cluster.spread_by_load=false"
 # The shape of a queue library's script: ten calls on seven keys, one of them undeclared.
 QUEUE_SCRIPT = """
 local id = redis.call('INCR', KEYS[1])
@@ -147,19 +149,19 @@ def measure_latency(node: Node, keys: list[str]) -> None:
 
 
 def main(binary: str) -> None:
-    with running(binary) as cluster:
+    with running(binary, [FIXED_LEADERS]) as cluster:
         keys, (_, node) = cluster.key_of_each_shard(), coordinator_and_other(cluster)
         measure_latency(node, keys)
         tagged, spread = rates(queue_load(node, keys, f"{{{keys[0]}}}"), queue_load(node, keys))
         print(f"queue script: {spread:.0f}/s, {spread / tagged:.2f} of {tagged:.0f}/s with a hash tag")
-        with running(binary, ["resp.cross_shard=per-shard"]) as other:
+        with running(binary, [FIXED_LEADERS, "resp.cross_shard=per-shard"]) as other:
             for name, args in COMPARED.items():
                 split, atomic = rates((coordinator_and_other(other)[1], args), (node, args))
                 print(f"{name}: {atomic:.0f}/s, {atomic / split:.2f} of {split:.0f}/s with per-shard")
         for name, exchanges in {"SET": [write(key) for key in keys], "transaction": [transaction(keys)] * len(keys)}.items():
             waits = sorted(kill_coordinator_s(cluster, exchanges) for _ in range(ROUNDS))
             print(f"coordinator killed: the longest wait of a {name} was", ", ".join(f"{wait:.2f} s" for wait in waits))
-    with running(binary, ["cluster.expected_nodes=5"], count=5) as cluster:
+    with running(binary, [FIXED_LEADERS, "cluster.expected_nodes=5"], count=5) as cluster:
         [remote] = rates(queue_load(coordinator_and_other(cluster)[1], cluster.key_of_each_shard()))
         print(f"queue script on five nodes: {remote:.0f}/s")
 
