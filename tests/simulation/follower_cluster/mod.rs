@@ -62,7 +62,16 @@ impl Site {
             ..order
         };
         let life = self.cluster.life(1).unwrap();
-        Box::pin(order.perform(&*life.service, now() + PATIENCE)).await.unwrap();
+        // The check for keys reads every database. If a lossy network drops a frame, that read waits for its deadline.
+        let mut retries = if self.cluster.plan.drop_probability > 0.0 { 0..8 } else { 0..0 };
+        while let Err(error) =
+            Box::pin(order.clone().perform(&*life.service, now() + PATIENCE)).await
+        {
+            assert!(
+                error.reason == Reason::DeadlineBeforePropose && retries.next().is_some(),
+                "{error}"
+            );
+        }
     }
 
     async fn promote(&self) {
