@@ -62,12 +62,12 @@ LOADS = {
 }
 # Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(44_300, 5.5),
-    ("GET", "pipelined"): Cost(10_900, 1.3),
-    ("SET", "unpipelined"): Cost(84_200, 14.0),
-    ("GET", "unpipelined"): Cost(45_500, 10.1),
-    ("SET", "forwarded"): Cost(95_400, 14.4),
-    ("GET", "forwarded"): Cost(47_400, 10.4),
+    ("SET", "pipelined"): Cost(44_000, 5.6),
+    ("GET", "pipelined"): Cost(10_500, 1.4),
+    ("SET", "unpipelined"): Cost(77_500, 13.9),
+    ("GET", "unpipelined"): Cost(39_200, 10.3),
+    ("SET", "forwarded"): Cost(87_000, 14.3),
+    ("GET", "forwarded"): Cost(40_800, 10.4),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
