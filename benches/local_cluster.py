@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 LISTENERS = ("grpc", "http", "resp", "peer")
 # Below the ephemeral ports, which any connection could take while a node is down, and above raftcache-jepsen's.
@@ -175,18 +175,31 @@ def bench(binary: str, cluster: LocalCluster, *load: str, seconds: int = TURN_S)
     return report
 
 
+AnyCluster = TypeVar("AnyCluster", bound=LocalCluster)
+
+
 @contextmanager
-def running(binary: str, settings: Sequence[str] = (), client_flags: Sequence[str] = (), count: int = 3) -> Iterator[LocalCluster]:
+def running_as(
+    kind: type[AnyCluster], binary: str, settings: dict[str, object], ready_s: int, client_flags: Sequence[str] = (), count: int = 3
+) -> Iterator[AnyCluster]:
     """Nodes with durability `memory`, once each of them reaches every shard."""
     with tempfile.TemporaryDirectory() as data, ExitStack() as stack:
         ports = unused_ports()
         nodes = [Node(number, ports, Path(data), LISTENERS) for number in range(1, count + 1)]
-        cluster = LocalCluster(binary, nodes, ["--durability=memory", "--log-filter=error,openraft=off"], isolated=False)
+        cluster = kind(binary, nodes, ["--durability=memory", "--log-filter=error,openraft=off"], isolated=False)
         cluster.client_flags = client_flags
-        cluster.settings = {key: value for key, value in (setting.split("=", 1) for setting in settings)}
+        cluster.settings = settings
         stack.callback(cluster.stop)
         for node in nodes:
             cluster.launch(node)
         for node in nodes:
-            cluster.wait(f"node {node.number} to answer", partial(cluster.key_count, node), READY_S)
+            cluster.wait(f"node {node.number} to answer", partial(cluster.key_count, node), ready_s)
+        yield cluster
+
+
+@contextmanager
+def running(binary: str, settings: Sequence[str] = (), client_flags: Sequence[str] = (), count: int = 3) -> Iterator[LocalCluster]:
+    """As `running_as`, with settings in the form KEY=VALUE."""
+    pairs = (setting.split("=", 1) for setting in settings)
+    with running_as(LocalCluster, binary, {key: value for key, value in pairs}, READY_S, client_flags, count) as cluster:
         yield cluster

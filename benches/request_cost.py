@@ -11,16 +11,13 @@ import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from functools import partial
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from local_cluster import LISTENERS, LocalCluster, Node, unused_ports
+from local_cluster import LocalCluster, Node, running_as
 
 KEYS = 256
 # A row takes at least this long, and this many commands.
@@ -101,21 +98,6 @@ class CountedCluster(LocalCluster):
         return profiles
 
 
-@contextmanager
-def counted_cluster(binary: str) -> Iterator[CountedCluster]:
-    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
-        ports = unused_ports()
-        nodes = [Node(number, ports, Path(directory), LISTENERS) for number in (1, 2, 3)]
-        cluster = CountedCluster(binary, nodes, ["--durability=memory", "--log-filter=error,openraft=off"], isolated=False)
-        cluster.settings = SETTINGS
-        stack.callback(cluster.stop)
-        for node in nodes:
-            cluster.launch(node)
-        for node in nodes:
-            cluster.wait(f"node {node.number} to answer", partial(cluster.key_count, node), READY_S)
-        yield cluster
-
-
 def run_on_all_keys(node: Node, connections: list[socket.socket], name: str, depth: int) -> None:
     assert node.process
     arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
@@ -188,7 +170,7 @@ def main() -> None:
     options = parser.parse_args()
     rows = list(EXPECTED) if options.check else [(name, load) for load in LOADS for name in ("SET", "GET")]
     costs = {}
-    with counted_cluster(options.binary) as cluster:
+    with running_as(CountedCluster, options.binary, SETTINGS, READY_S) as cluster:
         by_role = {any(node.metrics("shard_leader").values()): node for node in cluster.nodes}
         cluster.control("instrumentation", "on")
         idle = idle_cost(cluster)
