@@ -74,6 +74,7 @@ pub struct StateStore<M: StateMachine> {
     log: Option<LogStore>,
     /// Of the last walk, until apply finds that it has ended.
     pace: Option<Arc<WalkPace>>,
+    yielded_for: u64,
 }
 
 impl<M: StateMachine> StateStore<M> {
@@ -111,6 +112,7 @@ impl<M: StateMachine> StateStore<M> {
             on_demand_build: None,
             log: None,
             pace: None,
+            yielded_for: 0,
         }
     }
 
@@ -375,6 +377,17 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let (mut count, mut turn_began) = (0, now());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+            if raftcache_base::runtime::trial::on(4)
+                && responder.is_none()
+                && entry.log_id.index > self.yielded_for
+                && let Some(log) = &self.log
+            {
+                tokio::task::yield_now().await;
+                if log.is_durable() {
+                    tokio::task::yield_now().await;
+                }
+                self.yielded_for = log.committed().map_or(0, |id| id.index);
+            }
             if self.pace.is_some() {
                 self.keep_pace(entry_bytes(&entry)).await;
             }
