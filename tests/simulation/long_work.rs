@@ -33,7 +33,7 @@ fn alone(line: &str, consistency: Consistency) -> Operation {
 
 fn pipelined(line: &str, consistency: Consistency) -> Operation {
     let steps = vec![redis_step(line)];
-    Operation::Multi(Multi { steps, atomic: false, watches: Vec::new(), consistency })
+    Operation::Multi(Multi { steps, consistency, ..Multi::default() })
 }
 
 fn command(line: &str) -> Operation {

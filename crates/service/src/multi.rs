@@ -2,6 +2,7 @@
 
 use std::iter::repeat;
 use std::mem::discriminant;
+use std::ops::Range;
 
 use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
@@ -32,7 +33,7 @@ impl<G: LocalGroup> Shards<G> {
         caller: Caller,
         hot: Option<&HotSet>,
     ) -> Result<Response, Error> {
-        let Multi { steps, atomic, watches, consistency } = multi;
+        let Multi { steps, atomic, watches, consistency, command_ranges } = multi;
         let table = self.placed(caller.deadline).await?;
         if atomic {
             self.limit_steps(hot, &steps)?;
@@ -46,7 +47,9 @@ impl<G: LocalGroup> Shards<G> {
         if needs_one_order(&table, &steps, &caller) && self.may_span(&caller) {
             self.limit_steps(hot, &steps)?;
             let caller = Caller { span: ShardSpan::Whole, ..caller };
-            let results = Box::pin(self.writes(Placed::whole(steps), consistency, &caller)).await;
+            let results =
+                Box::pin(self.writes(Placed::whole(steps), &command_ranges, consistency, &caller))
+                    .await;
             return Ok(Response::Multi(Placed::merge(vec![results])));
         }
         let mut refused = Placed::with_capacity(0);
@@ -61,7 +64,8 @@ impl<G: LocalGroup> Shards<G> {
                 self.reads_at_once(&table, parts, consistency, &caller).await,
             ));
         }
-        let run = |(shard, part)| self.part(shard, part, consistency, &caller, hot);
+        let run =
+            |(shard, part)| self.part(shard, part, &command_ranges, consistency, &caller, hot);
         let mut results = match parts.len() {
             1 => vec![run(parts.remove(0)).await],
             _ => join_all(parts.into_iter().map(run)).await,
@@ -105,6 +109,7 @@ impl<G: LocalGroup> Shards<G> {
         &self,
         shard: ShardId,
         part: Placed<TransactionStep>,
+        commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
         hot: Option<&HotSet>,
@@ -114,7 +119,7 @@ impl<G: LocalGroup> Shards<G> {
         }
         if part.items.iter().any(|step| step.write().is_some()) {
             // Boxed: reads would carry its size.
-            return Box::pin(self.writes(part, consistency, caller)).await;
+            return Box::pin(self.writes(part, commands, consistency, caller)).await;
         }
         let mut queries = Vec::with_capacity(part.items.len());
         queries.extend(part.items.into_iter().map(|step| match step {
@@ -169,6 +174,7 @@ impl<G: LocalGroup> Shards<G> {
     async fn writes(
         &self,
         part: Placed<TransactionStep>,
+        commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
     ) -> Placed<StepResult> {
@@ -197,7 +203,7 @@ impl<G: LocalGroup> Shards<G> {
                         if !has_caller_id && may_pass_in_halves(&error, &items, span) =>
                     {
                         let mut first = Placed { places, items };
-                        let second = first.split_off(middle(&first.items, span));
+                        let second = first.split_off(middle(&first, commands, span));
                         left.extend([second, first]);
                         None
                     }
@@ -385,12 +391,19 @@ fn command_start(steps: &[TransactionStep], at: usize) -> usize {
     (1..=at).rfind(|at| !may_continue_command(steps, *at)).unwrap_or(0)
 }
 
-/// Where to halve at least two steps. For `Whole` that is between two commands, if any are known to be two.
-fn middle(steps: &[TransactionStep], span: ShardSpan) -> usize {
-    let half = steps.len() / 2;
-    let borders =
-        (1..steps.len()).filter(|at| span == ShardSpan::Whole && !may_continue_command(steps, *at));
-    borders.min_by_key(|at| at.abs_diff(half)).unwrap_or(half)
+/// Where to halve at least two steps. That is inside one of `commands` only if it has them all. `Whole` prefers a change
+/// of the steps' kind, which leaves reads outside the transaction.
+fn middle(steps: &Placed<TransactionStep>, commands: &[Range<usize>], span: ShardSpan) -> usize {
+    let Placed { places, items } = steps;
+    let half = items.len() / 2;
+    let is_border = |at: &usize| {
+        let command = commands.get(commands.partition_point(|range| range.end <= places[*at]));
+        command.is_none_or(|range| range.start > places[at - 1])
+    };
+    let rank = |at: &usize| {
+        (span == ShardSpan::Whole && may_continue_command(items, *at), at.abs_diff(half))
+    };
+    (1..items.len()).filter(is_border).min_by_key(rank).unwrap_or(half)
 }
 
 /// Whether a step and the one before it may be of one command, such as `MSET` or `MGET`.
@@ -519,9 +532,14 @@ mod tests {
         let get = TransactionStep::Read(Query::Get(Get { key: "k".into() }));
         let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
         let steps = [vec![TransactionStep::Write(delete); 2], vec![get; 6]].concat();
-        assert_eq!(middle(&steps, ShardSpan::Whole), 2);
-        assert_eq!(middle(&steps, ShardSpan::Needed), 4);
-        assert_eq!(middle(&steps[..2], ShardSpan::Whole), 1, "an oversized command is split");
+        let mut placed = Placed::whole(steps.clone());
+        assert_eq!(middle(&placed, &[], ShardSpan::Whole), 2);
+        assert_eq!(middle(&placed, &[], ShardSpan::Needed), 4);
+        let (reads, commands) = (placed.split_off(2), [0..2, 2..6, 6..8]);
+        for span in [ShardSpan::Whole, ShardSpan::Needed] {
+            assert_eq!(middle(&reads, &commands, span), 4, "adjacent commands of one kind");
+            assert_eq!(middle(&placed, &commands, span), 1, "an oversized command is split");
+        }
         assert_eq!([0, 1, 2, 7].map(|at| command_start(&steps, at)), [0, 0, 2, 2]);
     }
 }

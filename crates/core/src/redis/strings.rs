@@ -406,7 +406,7 @@ fn all_or_none(steps: Vec<TransactionStep>, condition: &Condition, context: &Con
     let keys = steps.iter().filter_map(TransactionStep::key);
     let watches = keys.map(|key| Watch::new(key.clone(), condition.clone())).collect();
     let consistency = context.consistency;
-    let multi = Multi { steps, atomic: true, watches, consistency };
+    let multi = Multi { steps, atomic: true, watches, consistency, ..Multi::default() };
     Plan::operation(Operation::Multi(multi), set_all)
 }
 

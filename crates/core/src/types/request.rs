@@ -1,5 +1,7 @@
 //! A client's operation as every front end builds it, and its response.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::commands::level_of;
@@ -59,6 +61,9 @@ pub struct Multi {
     pub watches: Vec<Watch>,
     /// Consistency of reads on shards that the request does not write to; the other reads are linearizable.
     pub consistency: Consistency,
+    /// The steps of each command that has several, such as `MSET`, ascending. A request that exceeds a limit is halved
+    /// between commands.
+    pub command_ranges: Vec<Range<usize>>,
 }
 
 /// One page of a scan over the keys of a database. See docs/adr/0008-scan.md.

@@ -149,7 +149,7 @@ fn operation(
     if body.atomic && consistency != Consistency::Linearizable {
         return Err(invalid("consistency", "is always linearizable for an atomic batch"));
     }
-    let multi = Multi { steps, atomic: body.atomic, watches, consistency };
+    let multi = Multi { steps, atomic: body.atomic, watches, consistency, ..Multi::default() };
     with_id(head, Operation::Multi(multi))
 }
 

@@ -157,6 +157,15 @@ impl StepBatch {
         })
     }
 
+    /// See `Multi::command_ranges`.
+    pub(super) fn command_ranges(&self, part: &Part) -> Vec<Range<usize>> {
+        let end = part.indices.last().map_or(0, |last| last + 1);
+        let position = |step: usize| part.indices.partition_point(|at| *at < step);
+        let commands = self.commands.iter().take_while(|steps| steps.start < end);
+        let several = commands.filter(|steps| steps.len() > 1);
+        several.map(|steps| position(steps.start)..position(steps.end)).collect()
+    }
+
     /// Records the results of a part. Steps that did not fit the reply budget stay open for a retry. In a read-only
     /// part so do the steps after them, which would hold the budget that the first needs. Returns the error of the
     /// first step to retry.

@@ -144,7 +144,7 @@ impl Exec {
         session.publish_queued();
         let asks = !steps.is_empty() || !watches.is_empty();
         let consistency = Consistency::Linearizable;
-        let multi = Multi { steps, atomic: true, watches, consistency };
+        let multi = Multi { steps, atomic: true, watches, consistency, ..Multi::default() };
         Ok(Exec {
             operation: asks.then_some(Operation::Multi(multi)),
             commands,

@@ -144,3 +144,18 @@ async fn a_pipeline_with_long_replies_returns_every_element_in_order() {
         assert!(done[1..4] == elements && done[4] == RespValue::Integer(0));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn adjacent_commands_past_the_work_limit_stay_whole() {
+    let pair = with_large_value().await;
+    let command_ranges = vec![0..40, 40..80, 80..120];
+    let multi = Multi { steps: appends(120), command_ranges, ..Multi::default() };
+    let response = pair.ask(0, Operation::Multi(multi)).await.unwrap();
+    assert!(matches!(response, Response::Multi(done) if done.iter().all(Result::is_ok)));
+    let writes = pair.groups.iter().flat_map(|group| group.state.lock().writes.clone());
+    let sizes = writes.filter_map(|write| match write.command {
+        Command::Transaction(transaction) => Some(transaction.steps.len()),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(sizes), [120, 40, 80, 40, 40], "120 and 80 are refused");
+}

@@ -60,7 +60,10 @@ impl<O: ReplySink> Pipeline<'_, O> {
                 1 => ShardSpan::Needed,
                 _ => self.resp.front.pipeline_span(&part.steps, self.has_split_command),
             };
-            let operation = self.join_steps(std::mem::take(&mut part.steps));
+            let mut operation = self.join_steps(std::mem::take(&mut part.steps));
+            if let Operation::Multi(multi) = &mut operation {
+                multi.command_ranges = work.command_ranges(&part);
+            }
             // A command is shed whole or not at all.
             let response = match shed.filter(|_| part.continues) {
                 Some(refusal) => Err(refusal),
@@ -167,8 +170,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
             }
             (last, _) => {
                 steps.extend(last);
-                let watches = Vec::new();
-                Operation::Multi(Multi { steps, atomic: false, watches, consistency })
+                Operation::Multi(Multi { steps, consistency, ..Multi::default() })
             }
         }
     }

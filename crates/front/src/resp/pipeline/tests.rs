@@ -191,3 +191,17 @@ async fn only_consecutive_cross_shard_scripts_share_a_request() {
     ask(&resp, &mut session(&resp), &[apart, apart, apart, local, local, apart, "GET a"]).await;
     assert_eq!(Vec::from_iter(service.seen.lock().iter().map(keys)), [3, 1, 1, 1, 1]);
 }
+
+#[tokio::test]
+async fn a_request_names_the_steps_of_each_mset() {
+    let (resp, service) = front(FrontLimits::default());
+    // The longer `DEL` fills a request of its own.
+    for (del, ranges) in [(1, [1..3, 3..6]), (1_024, [0..2, 2..5])] {
+        let del = line("DEL", del);
+        ask(&resp, &mut session(&resp), &[&del, "MSET a 1 b 1", "MSET a 2 b 2 c 2", "SET a 3"])
+            .await;
+        let operation = service.seen.lock().pop().expect("a request").operation;
+        let Operation::Multi(multi) = operation else { panic!("{operation:?}") };
+        assert_eq!(multi.command_ranges, ranges);
+    }
+}
