@@ -145,3 +145,48 @@ pub(super) fn piece_record(piece: &[u8]) -> Bytes {
     put_bytes(&mut out, piece);
     out.freeze()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::batch_commit::{BatchDecision, BatchId, Participant};
+    use crate::types::commands::PrepareBody;
+    use crate::types::{Generation, RoutingEpoch, ShardId, Slot, wire};
+
+    #[test]
+    fn golden_bytes() {
+        let [earlier, batch] = [1, 2].map(|counter| BatchId { seed: 1, counter });
+        let participants =
+            Vec::from([4, 5].map(|n| Participant { shard: ShardId(n), generation: Generation(1) }));
+        let mut ledger = BatchLedger::default();
+        ledger.prepare(earlier, &participants, None).unwrap();
+        assert!(ledger.finish(earlier, BatchDecision::Commit { witness: None }));
+        ledger.prepare(batch, &participants, None).unwrap();
+        ledger.record_losses(batch, &[ShardId(5)]);
+        let body = PrepareBody {
+            after_index: 7,
+            log_time_ms: 8,
+            last_version: 9,
+            slots: [Slot(5)].into_iter().collect(),
+            growth_bytes: 10,
+            growth_keys: 11,
+            is_long: true,
+            ..PrepareBody::default()
+        };
+        let prepare = Prepare { batch, participants, epoch: RoutingEpoch(3), body };
+        let mut prepared = PreparedBatch::new(Arc::new(prepare), 6, 12);
+        prepared.guessed_ms = 13;
+        let state = BatchState { ledger, prepared: Some(prepared), is_committing: false };
+        let golden = [
+            "2943 02 0401ID01 0501ID01 01 ID02 0204010501 0105 060c0d",
+            "2922 ID02 0204010501 03 07080009 010500 0a0b01 00",
+        ];
+        let seed = format!("01{}", "00".repeat(15));
+        let pieces = Vec::from(state.export());
+        assert_eq!(
+            Vec::from_iter(pieces.iter().map(|piece| wire::hex(&piece_record(piece)))),
+            golden.map(|text| text.replace("ID", &seed).replace(' ', ""))
+        );
+        assert_eq!(BatchState::import(pieces.concat().into()).unwrap().export(), pieces);
+    }
+}

@@ -385,6 +385,8 @@ fn golden_bytes() {
         ),
         (BatchRecord::Inquire { batch: BATCH, lost: vec![ShardId(4)] }, "3302 ID02 0104"),
         (BatchRecord::Finish { batch: BATCH, decision }, "3303 ID02 0204"),
+        (BatchRecord::Finish { batch: BATCH, decision: COMMIT }, "3303 ID02 01"),
+        (BatchRecord::Finish { batch: BATCH, decision: BatchDecision::Abort }, "3303 ID02 00"),
     ] {
         let (command, mut out) = (Command::from(record), BytesMut::new());
         command.encode(&mut out);
