@@ -125,6 +125,10 @@ pub struct ShardRecovery {
     /// Keys that the cluster evicted meanwhile.
     #[serde(default)]
     pub evicted: u64,
+    /// Writes over several shards that the replica had prepared but not committed. They are not restored, although other
+    /// shards may have committed their parts. A total, not a count for this call.
+    #[serde(default)]
+    pub undecided: u64,
     /// The cursor for the next call; `None` when done.
     pub next: Option<u32>,
 }

@@ -137,7 +137,15 @@ pub fn slots(page: &SlotsPage) -> String {
 /// Renders the result of a shard's recovery from its replica on `from`.
 pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     let ShardRecovery {
-        shard, replica, set_aside_unix_ms, written, present, refused, evicted, ..
+        shard,
+        replica,
+        set_aside_unix_ms,
+        written,
+        present,
+        refused,
+        evicted,
+        undecided,
+        ..
     } = recovery;
     let mut text = format!(
         "shard {} has recovered {written} keys from replica {}, set aside on node {} at {}\n",
@@ -152,6 +160,10 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     }
     if *refused > 0 {
         writeln!(text, "{refused} are LOST: they are too large for the shard")
+            .expect("writing to a String cannot fail");
+    }
+    if *undecided > 0 {
+        writeln!(text, "{undecided} undecided writes are DROPPED: other shards may keep their half of a transaction")
             .expect("writing to a String cannot fail");
     }
     if *evicted > 0 {

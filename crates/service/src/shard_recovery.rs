@@ -106,6 +106,7 @@ impl<G: LocalGroup> Inner<G> {
             present: 0,
             refused: 0,
             evicted: 0,
+            undecided: survivor.state.as_ref().map_or(0, |state| undecided_writes(&state.machine)),
             next: Some(next),
         };
         let Some(state) = &survivor.state else { return Ok(recovery) };
@@ -196,5 +197,52 @@ impl<G: LocalGroup> Inner<G> {
 
     async fn check_needs(&self, needs: &ImportNeeds) -> ImportCheck {
         self.check_import(&needs.bytes, &needs.keys).await.with_unspillable(&needs.unspillable)
+    }
+}
+
+/// The writes of the prepared batch. The other participants may have aborted it, so it is never restored (INV-9).
+fn undecided_writes(machine: &Machine) -> u64 {
+    machine.prepared().map_or(0, |prepare| prepare.body.writes().count() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::shard::machine::MachineConfig;
+    use raftcache_core::types::batch_commit::{BatchDecision, BatchId, Participant};
+    use raftcache_core::types::commands::{
+        BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
+    };
+    use raftcache_core::types::{Batch, Command, Condition, Delete, Level, RoutingEpoch};
+
+    use super::*;
+
+    #[test]
+    fn the_writes_of_a_batch_are_undecided_until_it_finishes() {
+        let mut machine = Machine::new(MachineConfig {
+            bytes_max: 1 << 20,
+            hash_seed: 1,
+            owned: SlotSet::all(),
+            versions_from: 0,
+            migrations_after: Default::default(),
+            level: Level::THREE,
+        });
+        let command = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
+        let writes = [1, 2].map(|version| PreparedWrite { version, command: command.clone() });
+        let body = PrepareBody {
+            last_version: 2,
+            slots: SlotSet::all(),
+            requests: vec![PreparedRequest { writes: writes.into(), reply: None }],
+            ..PrepareBody::default()
+        };
+        let participants =
+            [0, 1].map(|n| Participant { shard: ShardId(n), generation: Generation(1) }).into();
+        let batch = BatchId::default();
+        let prepare = Arc::new(Prepare { batch, participants, epoch: RoutingEpoch(1), body });
+        let finish = BatchRecord::Finish { batch, decision: BatchDecision::Abort };
+        for (index, record, undecided) in [(1, BatchRecord::Prepare(prepare), 2), (2, finish, 0)] {
+            let entry = Batch { writes: vec![Command::from(record).into()], ..Batch::default() };
+            machine.apply_at(index, &entry, &mut Vec::new());
+            assert_eq!(undecided_writes(&machine), undecided);
+        }
     }
 }

@@ -201,3 +201,13 @@ fn times_are_those_of_the_calendar() {
         assert_eq!(utc(unix_s * 1_000), shown);
     }
 }
+
+#[test]
+fn a_recovery_reports_the_undecided_writes_that_it_drops() {
+    let of_older_node =
+        r#"{"shard":0,"replica":1,"set_aside_unix_ms":0,"written":5,"present":0,"refused":0}"#;
+    let whole: ShardRecovery = serde_json::from_str(of_older_node).unwrap();
+    assert_eq!(recovery(&whole, NodeId(3)).lines().count(), 1);
+    let text = recovery(&ShardRecovery { undecided: 2, ..whole }, NodeId(3));
+    assert!(text.contains("\n2 undecided writes are DROPPED"), "{text}");
+}
