@@ -55,6 +55,10 @@ pub struct Sentinel {
     named_masters: Mutex<BTreeSet<String>>,
     /// A client has sent `SENTINEL` to some node.
     is_used: AtomicBool,
+    /// The members that this node has chosen as master while `is_used`. A client may stay with any of them.
+    chosen_nodes: Mutex<BTreeSet<NodeId>>,
+    /// Some node has chosen this one, so Sentinel clients may be connected.
+    was_master: AtomicBool,
 }
 
 impl Sentinel {
@@ -76,12 +80,26 @@ impl Sentinel {
 
     fn record(&self, node: NodeId, report: SentinelReport) {
         self.is_used.fetch_or(report.is_used, Ordering::Relaxed);
+        self.was_master.fetch_or(report.has_named_receiver, Ordering::Relaxed);
         self.reports.lock().insert(node, (report, now()));
     }
 
+    /// This node's report as `receiver` gets it.
+    fn report_for(&self, receiver: NodeId, report: &SentinelReport) -> SentinelReport {
+        let has_named_receiver = self.chosen_nodes.lock().contains(&receiver);
+        SentinelReport { has_named_receiver, ..report.clone() }
+    }
+
     /// Remembers the name in a client's command and the master in its reply, for `+switch-master`.
-    pub(super) fn on_command(&self, name: Option<&Bytes>, master: Option<&SentinelReport>) {
-        self.named_masters.lock().extend(master.map(SentinelReport::host_and_port));
+    pub(super) fn on_command(
+        &self,
+        name: Option<&Bytes>,
+        master: Option<(NodeId, &SentinelReport)>,
+    ) {
+        if let Some((node, report)) = master {
+            self.chosen_nodes.lock().insert(node);
+            self.named_masters.lock().insert(report.host_and_port());
+        }
         self.is_used.store(true, Ordering::Relaxed);
         let Some(name) = name else { return };
         if name.len() > SENTINEL_NAME_BYTES_MAX || self.listed_names.contains(name) {
@@ -134,8 +152,13 @@ mod tests {
     #[test]
     fn the_master_is_the_fittest_node_that_stays() {
         let master = |all: [Fitness; 3], draining: &[u64]| {
-            let report =
-                |fitness| SentinelReport { fitness, is_used: true, host: String::new(), port: 1 };
+            let report = |fitness| SentinelReport {
+                fitness,
+                is_used: true,
+                has_named_receiver: false,
+                host: String::new(),
+                port: 1,
+            };
             let reports = (1..).map(NodeId).zip(all.map(report)).collect();
             let draining = draining.iter().copied().map(NodeId).collect();
             let table = RoutingTable { draining, ..RoutingTable::default() };
@@ -159,5 +182,25 @@ mod tests {
         let names = sentinel.asked_names.lock();
         assert_eq!(names.len(), SENTINEL_NAMES_MAX);
         assert_eq!(names[0], "1");
+    }
+
+    #[test]
+    fn only_a_node_that_was_named_expects_sentinel_clients() {
+        let (asked, host) = (Sentinel::default(), String::new());
+        let report = SentinelReport {
+            fitness: Ready,
+            is_used: true,
+            has_named_receiver: false,
+            host,
+            port: 1,
+        };
+        asked.on_command(None, Some((NodeId(2), &report)));
+        for (node, was_master) in [(2, true), (3, false)] {
+            let peer = Sentinel::default();
+            peer.receive(NodeId(1), &asked.report_for(NodeId(node), &report).encode()).unwrap();
+            peer.receive(NodeId(4), &report.encode()).unwrap();
+            assert!(peer.is_used.load(Ordering::Relaxed));
+            assert_eq!(peer.was_master.load(Ordering::Relaxed), was_master, "node {node}");
+        }
     }
 }

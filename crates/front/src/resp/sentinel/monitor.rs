@@ -37,9 +37,9 @@ impl SentinelMonitor {
         while !resp.cancel.is_cancelled() {
             let table = resp.front.table();
             let report = self.report(&resp, &table);
-            self.sentinel.record(resp.node, report.clone());
+            self.sentinel.record(resp.node, self.sentinel.report_for(resp.node, &report));
             let has_quorum = report.fitness != Fitness::NoQuorum;
-            if report.is_used && had_quorum && !has_quorum {
+            if self.sentinel.was_master.load(Ordering::Relaxed) && had_quorum && !has_quorum {
                 // Such a client asks again only when it reconnects, and its connection looks like any other.
                 let closed = resp.clients.close_writers(resp.port);
                 tracing::warn!(
@@ -50,6 +50,11 @@ impl SentinelMonitor {
             had_quorum = has_quorum;
             let reports = live_reports(&resp);
             if let Some(node) = choose_master(resp.node, &reports, &table) {
+                if report.is_used {
+                    let mut chosen = self.sentinel.chosen_nodes.lock();
+                    chosen.retain(|earlier| table.nodes.contains_key(earlier));
+                    chosen.insert(node);
+                }
                 let new = reports[&node].host_and_port();
                 let named = std::mem::replace(
                     &mut *self.sentinel.named_masters.lock(),
@@ -65,7 +70,7 @@ impl SentinelMonitor {
             let next = now() + if is_idle { IDLE_INTERVAL } else { INTERVAL };
             let pause = async {
                 if table.level >= Level::THREE {
-                    self.send(&resp, &table, report.encode(), next).await;
+                    self.send(&resp, &table, &report, next).await;
                 }
                 tokio::time::sleep_until(next).await;
             };
@@ -88,19 +93,26 @@ impl SentinelMonitor {
         SentinelReport {
             fitness,
             is_used: self.sentinel.is_used.load(Ordering::Relaxed),
+            has_named_receiver: false,
             host: host.to_owned(),
             port: if port == 0 { resp.port } else { port },
         }
     }
 
-    async fn send(&self, resp: &Resp, table: &RoutingTable, frame: Bytes, deadline: Instant) {
+    async fn send(
+        &self,
+        resp: &Resp,
+        table: &RoutingTable,
+        report: &SentinelReport,
+        deadline: Instant,
+    ) {
         let (group, mut calls) = (GroupId::CONTROLLER, Vec::new());
         for peer in table.nodes.keys().filter(|peer| **peer != resp.node) {
             calls.push(self.transport.call(
                 *peer,
                 group,
                 FrameKind::Sentinel,
-                frame.clone(),
+                self.sentinel.report_for(*peer, report).encode(),
                 deadline,
             ));
         }

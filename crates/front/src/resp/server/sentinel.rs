@@ -14,7 +14,7 @@ pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
     }
     let (table, reports) = (resp.front.table(), live_reports(resp));
     let master = choose_master(resp.node, &reports, &table);
-    resp.sentinel.on_command(args.get(2), master.map(|node| &reports[&node]));
+    resp.sentinel.on_command(args.get(2), master.map(|node| (node, &reports[&node])));
     let run_id = |node: NodeId| format!("{:040x}", node.0);
     let describe = |node: NodeId, name: Bytes, flags: &str| {
         let mut fields = vec![
