@@ -182,7 +182,11 @@ async fn a_wait_ends_if_its_element_expires_before_the_pop() {
         waiters.push(block(&cluster, 0, &[line]).await);
     }
     let mut of_other_type = block(&cluster, 0, &["BLPOP c 0"]).await;
+    let mut beside_ready = block(&cluster, 0, &["BLPOP a {a}ready 0"]).await;
+    let mut over_shards = block(&cluster, 0, &["BLPOP a b ready 0"]).await;
     call::<()>(here, "CLIENT PAUSE 600000 WRITE");
+    call::<()>(there, "RPUSH {a}ready kept");
+    call::<()>(there, "RPUSH ready kept");
     for line in ["RPUSH a x", "RPUSH b x", "ZADD c 1 x", "EXPIRE a 1", "EXPIRE b 1", "EXPIRE c 1"] {
         call::<()>(there, line);
     }
@@ -193,6 +197,12 @@ async fn a_wait_ends_if_its_element_expires_before_the_pop() {
     for waiter in &mut waiters {
         assert_eq!(receive::<redis::Value>(waiter).unwrap(), redis::Value::Nil);
     }
+    assert_eq!(popped(&mut beside_ready), "kept");
+    // The notice of one shard races with the answer of the other. After a nil, the element is still there.
+    let delivered = receive::<Option<(String, String)>>(&mut over_shards).unwrap();
+    let mut elements: Vec<String> = call(there, "LRANGE ready 0 -1");
+    elements.extend(delivered.map(|(_, element)| element));
+    assert_eq!(elements, ["kept"]);
     // This timeout outlasts the next check of the two that have missed nothing.
     assert_eq!(call::<redis::Value>(there, "BLPOP unused 1.5"), redis::Value::Nil);
     call::<()>(there, "RPUSH a y");

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_admin_model::StatusPage;
-use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
@@ -60,6 +60,32 @@ impl From<String> for Obstacle {
     }
 }
 
+/// The time since a backup last made progress.
+struct StallTimer {
+    progressed_at: Instant,
+    unreachable_since: Option<Instant>,
+}
+
+impl StallTimer {
+    fn start() -> Self {
+        StallTimer { progressed_at: now(), unreachable_since: None }
+    }
+
+    /// Records a round that copied none of the `missing` slots. Fails if the command should give up.
+    fn check(&mut self, obstacle: Obstacle, missing: usize, per_shard: bool) -> Result<(), Error> {
+        let Obstacle { text, unreachable } = obstacle;
+        self.unreachable_since = unreachable.then(|| self.unreachable_since.unwrap_or_else(now));
+        if self.unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
+            || now() - self.progressed_at > STALLED_MAX
+        {
+            let hint = if per_shard || unreachable { "" } else { PER_SHARD_HINT };
+            let text = format!("{missing} slots are missing, run it again: {text}{hint}");
+            return Err(Error::Unavailable(text));
+        }
+        Ok(())
+    }
+}
+
 /// How a copy of all shards as of one instant has ended.
 enum InstantCopy {
     Complete,
@@ -105,25 +131,17 @@ pub async fn run_create(
 
 impl Backup<'_, '_> {
     async fn copy_all(&mut self) -> anyhow::Result<()> {
-        let (mut progressed_at, mut unreachable_since) = (now(), None);
+        let mut stall = StallTimer::start();
         poll_until(RETRY_PAUSE, async |_| {
             while !self.directory.missing().is_empty() {
                 let missing = self.directory.missing().len();
                 let obstacle = self.copy_round().await?;
                 if self.directory.missing().len() < missing {
-                    (progressed_at, unreachable_since) = (now(), None);
+                    stall = StallTimer::start();
                     continue;
                 }
-                let Obstacle { text, unreachable } =
-                    obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
-                unreachable_since = unreachable.then(|| unreachable_since.unwrap_or_else(now));
-                if unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
-                    || now() - progressed_at > STALLED_MAX
-                {
-                    let hint = if self.per_shard || unreachable { "" } else { PER_SHARD_HINT };
-                    let text = format!("{missing} slots are missing, run it again: {text}{hint}");
-                    return Err(Error::Unavailable(text).into());
-                }
+                let obstacle = obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
+                stall.check(obstacle, missing, self.per_shard)?;
                 return Ok(None);
             }
             Ok(Some(()))
@@ -369,4 +387,31 @@ fn summary(manifest: &BackupManifest) -> String {
     let bytes: u64 = manifest.parts.iter().map(|part| part.bytes).sum();
     let shards: BTreeSet<ShardId> = manifest.parts.iter().map(|part| part.shard).collect();
     format!("{keys} keys of {} shards, {}\n", shards.len(), size::print_rounded(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backup_without_progress_fails_after_five_minutes() {
+        for (per_shard, unreachable_s, limit_s, hint) in [
+            (false, 0..0, 300, PER_SHARD_HINT),
+            (true, 0..0, 300, ""),
+            (false, 10..40, 300, PER_SHARD_HINT),
+            (false, 10..50, 40, ""),
+        ] {
+            let (mut stall, began) = (StallTimer::start(), now());
+            let rounds = poll_until(RETRY_PAUSE, async |_| {
+                assert!(began.elapsed() < 2 * STALLED_MAX, "it never gives up");
+                let unreachable = unreachable_s.contains(&began.elapsed().as_secs());
+                let obstacle = Obstacle { text: "why".to_owned(), unreachable };
+                Ok(stall.check(obstacle, 7, per_shard).err())
+            });
+            let error = rounds.await.unwrap();
+            assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
+            assert_eq!(error.to_string(), format!("7 slots are missing, run it again: why{hint}"));
+            assert_eq!(began.elapsed().as_secs(), limit_s);
+        }
+    }
 }
