@@ -6,7 +6,8 @@
 //! The port of a dead node refuses connections, as its own would.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Shutdown, SocketAddr};
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -179,6 +180,12 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     bound(address)?.listen(128)
 }
 
+/// Closing is not enough: a child process that is being started holds a copy of the socket until the end of its `exec`.
+/// On Linux, shutdown(2) ends the listening of all copies.
+fn stop_listening(listener: TcpListener) -> io::Result<()> {
+    std::net::TcpStream::from(OwnedFd::from(listener.into_std()?)).shutdown(Shutdown::Both)
+}
+
 /// Listens whenever the port of the node `to` is open.
 async fn serve(
     (first, address): (TcpListener, SocketAddr),
@@ -189,10 +196,15 @@ async fn serve(
     let (mut ports, mut listener) = (shared.ports.subscribe(), Ok(first));
     loop {
         match listener {
-            Ok(listener) => tokio::select! {
-                _ = ports.wait_for(|ports| ports[to] != PortState::Open) => {}
-                () = accept(listener, Arc::clone(&shared), to, node) => {}
-            },
+            Ok(listener) => {
+                tokio::select! {
+                    _ = ports.wait_for(|ports| ports[to] != PortState::Open) => {}
+                    () = accept(&listener, Arc::clone(&shared), to, node) => {}
+                }
+                if let Err(error) = stop_listening(listener) {
+                    eprintln!("the proxy cannot stop listening at {address}: {error}");
+                }
+            }
             Err(error) => {
                 eprintln!("the proxy cannot listen at {address}: {error}");
                 tokio::time::sleep(RETRY_AFTER).await;
@@ -205,7 +217,7 @@ async fn serve(
     }
 }
 
-async fn accept(listener: TcpListener, shared: Arc<Shared>, to: usize, node: SocketAddr) {
+async fn accept(listener: &TcpListener, shared: Arc<Shared>, to: usize, node: SocketAddr) {
     loop {
         let Ok((socket, _)) = listener.accept().await else {
             // Out of open files, most likely: the others will close some.
@@ -395,6 +407,18 @@ mod tests {
             assert_eq!(connect().await.is_ok(), how == Reset::BothEnds, "{how:?}");
             proxy.heal();
         }
+    }
+
+    #[tokio::test]
+    async fn a_port_closes_and_opens_while_a_copy_of_its_socket_exists() {
+        let reserved = bound(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = reserved.local_addr().unwrap();
+        let listener = listen(address).unwrap();
+        let _inherited = std::os::fd::AsFd::as_fd(&listener).try_clone_to_owned().unwrap();
+        stop_listening(listener).unwrap();
+        let refused = TcpStream::connect(address).await.unwrap_err();
+        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        listen(address).unwrap();
     }
 
     /// Of 2,000 pieces 1,500 pass at once and 31 are lost, in the mean.
