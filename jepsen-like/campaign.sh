@@ -17,6 +17,7 @@ for nemesis in kill restart pause partition slow lossy throttle damage disk slow
   entry "$nemesis" "$short" --nemesis "$nemesis"
 done
 resets=reset,reset-refuse,reset-one-sided
+entry reset "$short" --nemesis reset --fault 500ms --calm 500ms
 entry resets "$short" --nemesis "$resets" --fault 2s --calm 2s
 entry lease "$short" --nemesis "$resets,kill,pause" --fault 2s --calm 2s --lease-reads
 entry lease-registers "$short" --nemesis reset-one-sided,kill --fault 2s --calm 2s --lease-reads \

@@ -37,6 +37,7 @@ pub mod report;
 pub mod run;
 mod shards;
 pub mod spilling;
+mod steady_leaders;
 pub mod strategy;
 pub mod upgrade;
 pub mod wire;

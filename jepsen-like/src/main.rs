@@ -423,13 +423,15 @@ impl ClusterArgs {
         let upgrades = self.old_binary.is_some();
         let capacity = workloads.iter().find_map(|kind| kind.limits(upgrades));
         let reads = self.lease_reads.then(|| "linearizable_reads = \"lease\"\n".to_owned());
+        // Such a run takes every election for a failure.
+        let steady = (*nemeses == [Nemesis::Reset]).then(|| "spread_by_load = false\n".to_owned());
         let shape = Shape {
             binary: binary::find(self.binary.as_deref())?,
             old_binary: self.old_binary.as_deref().map(Path::canonicalize).transpose()?,
             nodes: usize::from(self.nodes),
             spares: if adds { demo::SPARES } else { 0 },
             shards: if self.auto_shards { Shape::AUTO_SHARDS } else { self.shards },
-            limits: Some(reads.into_iter().chain(capacity).collect()),
+            limits: Some(reads.into_iter().chain(steady).chain(capacity).collect()),
             default_log_size: self.default_log_size,
             durability: self.durability.clone(),
             own_clocks: nemeses.contains(&Nemesis::Clock),

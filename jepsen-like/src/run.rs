@@ -23,6 +23,7 @@ use crate::nemesis::{self, Nemesis, Timing};
 use crate::recopying;
 use crate::shards;
 use crate::spilling;
+use crate::steady_leaders::Terms;
 use crate::strategy;
 use crate::upgrade;
 use crate::wire::{Grpc, Http, Resp, Wire};
@@ -182,6 +183,7 @@ async fn work(
     client: &Client,
     book: &Arc<Book>,
 ) -> anyhow::Result<()> {
+    let terms = Terms::if_steady(cluster, &plan.nemeses).await?;
     let start = |library: &Library| Foreign::start(*library, name, nodes, plan.deadline, book);
     let foreign = plan.foreign.iter().map(start).collect::<anyhow::Result<Vec<Foreign>>>()?;
     let ends = now() + plan.time;
@@ -235,6 +237,9 @@ async fn work(
     faults.and(whole).and(ready).and(alive).and(read.flatten()).and(foreign)?;
     if plan.nemeses.contains(&Nemesis::Upgrade) {
         upgrade::digests_agree(cluster).await?;
+    }
+    if let Some(terms) = terms {
+        terms.expect_unchanged(nodes).await?;
     }
     shards::expect_splits(cluster, book).await
 }

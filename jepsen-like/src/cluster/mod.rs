@@ -300,6 +300,11 @@ impl Table {
         self.0.shards.iter().any(|shard| shard.leader == node_id)
     }
 
+    /// Whether each shard is led by its first replica.
+    pub fn has_preferred_leaders(&self) -> bool {
+        self.0.shards.iter().all(|shard| shard.replicas.first() == Some(&shard.leader))
+    }
+
     /// The slot of a key.
     pub fn slot_of(key: &str) -> u32 {
         u32::from(slot_of(key.as_bytes()).0)
