@@ -44,10 +44,9 @@ fn a_read_at_a_follower_needs_no_round_of_the_leader() {
 /// The leader hands over and hears only forwarded frames. A follower with an outdated view still forwards to it.
 fn read_through_an_outdated_follower(is_stale: bool) {
     simulate(true, |cluster| async move {
-        // Followers learn log time from the appends. Without it, a successor writes only after the old leader has given up.
-        for _ in 0..100 {
-            put(&cluster, 1, "k", "old").await.unwrap();
-        }
+        put(&cluster, 1, "k", "old").await.unwrap();
+        // Without log time, a successor writes only after the old leader has given up.
+        cluster.await_successors().await;
         let old = cluster.leading(b"k").unwrap().1;
         let [next, follower] = cluster.others(old)[..] else { panic!("three nodes") };
         assert!(shows_old(&cluster, follower).await);

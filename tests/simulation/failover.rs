@@ -14,10 +14,10 @@ use raftcache_raft::metrics::RaftMetrics;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
-use crate::disks::{get, put};
+use crate::disks::{get, put, until};
 use crate::nemesis::MARGIN_PPM;
 use crate::plan::Plan;
-use crate::run::{self, first_seeds};
+use crate::run::{self, caught_up, first_seeds};
 
 pub const PROMISE_RULES: [Safeguard; 5] = [
     Safeguard::LeaseByPromise,
@@ -36,9 +36,16 @@ fn plan(seed: u64, shards: u16) -> Plan {
 /// Runs `test` with the leader of the key `k`, once the leaderships have come to rest.
 fn simulate<T>(plan: Plan, test: impl AsyncFnOnce(&Cluster, u64) -> T) -> T {
     run::simulate(plan, async |cluster| {
-        sleep(ms(10_000)).await;
+        until("the preferred replicas lead", || {
+            cluster.table().unwrap().shards.iter().all(|(shard, of)| {
+                cluster.leader_of(GroupId::of_shard(*shard)) == Some(of.replicas[0].node.0)
+            })
+        })
+        .await;
         put(&cluster, 1, "k", "old").await.unwrap();
-        sleep(ms(200)).await;
+        caught_up(&cluster, &cluster.replicas()).await.unwrap();
+        let is_early = timeout(ms(5_000), cluster.await_successors()).await.is_ok();
+        assert_eq!(is_early, cluster.plan.first_build >= Level::THREE);
         test(&cluster, cluster.leading(b"k").unwrap().1).await
     })
 }
@@ -101,6 +108,8 @@ fn level_2_waits_for_the_timer() {
 fn elections_after_resets() -> u64 {
     simulate(plan(1, 6), async |cluster, leader| {
         let (terms, peers) = (cluster.terms(), cluster.others(leader));
+        // Each fault lasts for more than a heartbeat. The calm after it gives an election time to show.
+        let (fault, calm) = (ms(200), ms(400));
         for round in 0..8 {
             for peer in &peers {
                 cluster.network.reset(NodeId(leader), NodeId(*peer));
@@ -108,9 +117,9 @@ fn elections_after_resets() -> u64 {
             }
             cluster.network.cut(NodeId(leader), NodeId(peers[round % 2]));
             cluster.network.refuse_redial(NodeId(peers[round % 2]), NodeId(leader));
-            sleep(ms(200)).await;
+            sleep(fault).await;
             cluster.network.heal();
-            sleep(ms(400)).await;
+            sleep(calm).await;
             assert_eq!(get(cluster, peers[0], "k").await.unwrap().unwrap(), "old");
         }
         cluster.terms() - terms
@@ -167,6 +176,7 @@ fn a_lease_lasts_while_reads_arrive_also_on_slow_links() {
         };
         for delay in [ms(1), ms(40)] {
             cluster.network.set_delay(delay..delay);
+            // The idle time under test. A look at the lease would request one.
             sleep(ms(5_000)).await;
             assert!(!is_leased().await, "nothing is promised without reads");
             for pause_ms in [500, 900].into_iter().chain([7; 100]) {

@@ -33,6 +33,11 @@ impl<T: Copy + Ord> Promises<T> {
         self.until
     }
 
+    /// The end of the last promise.
+    pub(crate) fn until(&self) -> T {
+        self.until
+    }
+
     /// Whether this replica has joined an early election of `term`, or of a later one.
     pub fn has_joined(&self, term: u64) -> bool {
         term <= self.early_term

@@ -21,6 +21,8 @@ use crate::run::{Clients, formed, heals, simulate, started};
 const MAXMEMORY: u64 = 8 << 20;
 /// With its key, an entry takes about a thousandth of `MAXMEMORY`.
 const VALUE_BYTES: u64 = 8_304;
+/// Twice `cluster.split_after`: a split that was due would have begun.
+const NO_SPLIT_WINDOW: Duration = Duration::from_secs(40);
 
 fn automatic(plan: Plan, split_size: u64) -> Plan {
     Plan { shards: 1, maxmemory: MAXMEMORY, split_size: Some(split_size), ..plan }
@@ -73,7 +75,7 @@ async fn split_by_size(seed: u64) -> Result<Vec<String>, String> {
     table_where(&cluster, |table| table.balancing.is_splitting).await;
     dataset.insert(900..960, FAST_WRITERS).await?;
     split_into(&cluster, 3).await;
-    sleep(Duration::from_secs(30)).await;
+    sleep(NO_SPLIT_WINDOW).await;
     dataset.verify("two automatic splits").await?;
 
     let table = cluster.table().unwrap();
@@ -146,7 +148,7 @@ fn large_slots_stay_and_a_missing_node_delays_the_split() {
         let dataset = dataset(&cluster, &Book::new(), 840, |at| format!("{{t{}}}", at % 6));
         dataset.insert(0..840, FAST_WRITERS).await.unwrap();
         cluster.crash(2);
-        sleep(Duration::from_secs(40)).await;
+        sleep(NO_SPLIT_WINDOW).await;
         assert_eq!(cluster.table().unwrap().shards.len(), 1);
         cluster.start(2).await;
         formed(&cluster).await.unwrap();

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 
 use super::{MARGIN_PPM, Nemesis};
 use crate::cluster::Cluster;
+use crate::disks::until;
 
 /// Longer than a promise on demand.
 const PROMISE_OVER: Duration = Duration::from_millis(150);
@@ -28,12 +29,31 @@ impl Cluster {
         }
     }
 
-    /// Has the node's leaders keep leases for the next second, as a lease read does.
+    /// Has the node's leaders keep leases for the next second, as a lease read does. Returns when all have one, or
+    /// gives up: a fault may prevent it.
     pub async fn request_leases(&self, id: u64) {
-        for (_, group) in self.groups().iter().filter(|(node, _)| *node == id) {
-            group.replica().leased_term();
+        for _ in 0..PROMISE_OVER.as_millis() {
+            let mut waiting = self.groups();
+            waiting.retain(|(node, group)| {
+                *node == id
+                    && group.replica().is_leader()
+                    && group.replica().leased_term().is_none()
+            });
+            if waiting.is_empty() {
+                return;
+            }
+            sleep(Duration::from_millis(1)).await;
         }
-        sleep(Duration::from_millis(20)).await;
+    }
+
+    /// Waits until every follower of a shard could be elected early, and write at once.
+    pub async fn await_successors(&self) {
+        until("the followers can succeed their leaders", || {
+            let groups = self.groups();
+            let mut replicas = groups.iter().map(|(_, group)| group.replica());
+            replicas.all(|replica| replica.is_leader() || replica.can_succeed_early())
+        })
+        .await;
     }
 
     /// Makes a node with leases look dead. It loses its link to `first` so early that those promises are over, and its

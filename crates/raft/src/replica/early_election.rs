@@ -72,10 +72,25 @@ impl<M: StateMachine> Replica<M> {
         (is_recent && refused_at >= last.arrived).then_some(last)
     }
 
+    /// Whether this follower could replace its leader without a timer: it may vote, the leader allows early elections,
+    /// no promise is left, and log time has arrived.
+    pub fn can_succeed_early(&self) -> bool {
+        let last = *self.inner.last_append.lock();
+        let promised_until = self.inner.context.promises.lock().until();
+        last.is_some_and(|last| self.inner.log.holds_vote(&last.vote))
+            && self.may_vote()
+            && promised_until <= now()
+            && self.clock().estimate_us().is_some()
+    }
+
+    fn may_vote(&self) -> bool {
+        !self.in_restart_guard() && !self.is_shortened() && self.votes()
+    }
+
     /// This replica's answer to a poll about `leader`.
     pub(super) fn poll_answer(&self, leader: &Vote) -> PollAnswer {
         let (log, next_term) = (&self.inner.log, leader.leader_id.term.saturating_add(1));
-        let may_vote = !self.in_restart_guard() && !self.is_shortened() && self.votes();
+        let may_vote = self.may_vote();
         let has_joined = self.inner.context.promises.lock().has_joined(next_term);
         let stance = if has_joined || log.votes_above(leader) {
             Stance::Elects
