@@ -29,6 +29,18 @@ pub enum Bug {
     BeyondMargin,
     /// A voter confirms a leader by what a watch has published, not by the vote in its log.
     ConfirmedByWatch,
+    /// A lease outlasts the promises that the voters reported.
+    LeaseByPromise,
+    /// A replica goes on promising after it has joined an early election.
+    PromisesStop,
+    /// The candidate of an early election does not wait for the end of its promise.
+    CandidateKeepsPromise,
+    /// A voter in an early election does not wait for the end of its promise.
+    VoterKeepsPromise,
+    /// Voters take an early election for a transfer, which ends their promises.
+    EarlyVotesMarked,
+    /// A forwarded read is confirmed by a vote for the leader's successor.
+    CarriedSameVote,
     /// A node that lost its logs starts again under its old replica ids.
     BlankRestart,
     /// Reads skip the barrier.
@@ -74,7 +86,7 @@ const fn of_the_world(bug: Bug, seeds: u64) -> Mutant {
     Mutant { bug, safeguards: &[], fixed: true, seeds, wanted: &["not linearizable"] }
 }
 
-pub const MUTANTS: [Mutant; 18] = [
+pub const MUTANTS: [Mutant; 24] = [
     Mutant {
         safeguards: &[Safeguard::FlushFirst],
         wanted: &["not linearizable", "INV-6: counter"],
@@ -83,6 +95,21 @@ pub const MUTANTS: [Mutant; 18] = [
     Mutant { safeguards: &[Safeguard::LeaseAfterRead], ..of_the_world(Bug::LeaseAfterRead, 20) },
     Mutant { safeguards: &[Safeguard::LeaseEnds], ..of_the_world(Bug::LeaseAtHandOver, 20) },
     Mutant { safeguards: &[Safeguard::ConfirmedByVote], ..of_the_world(Bug::ConfirmedByWatch, 20) },
+    Mutant { safeguards: &[Safeguard::LeaseByPromise], ..of_the_world(Bug::LeaseByPromise, 100) },
+    Mutant { safeguards: &[Safeguard::PromisesStop], ..of_the_world(Bug::PromisesStop, 100) },
+    Mutant {
+        safeguards: &[Safeguard::CandidateKeepsPromise],
+        ..of_the_world(Bug::CandidateKeepsPromise, 100)
+    },
+    Mutant {
+        safeguards: &[Safeguard::VoterKeepsPromise],
+        ..of_the_world(Bug::VoterKeepsPromise, 100)
+    },
+    Mutant {
+        safeguards: &[Safeguard::EarlyVotesMarked],
+        ..of_the_world(Bug::EarlyVotesMarked, 100)
+    },
+    Mutant { safeguards: &[Safeguard::CarriedSameVote], ..of_the_world(Bug::CarriedSameVote, 100) },
     of_the_world(Bug::BeyondMargin, 20),
     Mutant {
         // A counter that misses an increment has lost a write as well.
@@ -240,6 +267,36 @@ fn finds_a_clock_beyond_the_margin() {
 #[test]
 fn finds_a_confirmation_from_a_watch() {
     finds(Bug::ConfirmedByWatch);
+}
+
+#[test]
+fn finds_a_lease_beyond_its_promises() {
+    finds(Bug::LeaseByPromise);
+}
+
+#[test]
+fn finds_a_promise_during_an_early_election() {
+    finds(Bug::PromisesStop);
+}
+
+#[test]
+fn finds_a_candidate_that_breaks_its_promise() {
+    finds(Bug::CandidateKeepsPromise);
+}
+
+#[test]
+fn finds_a_voter_that_breaks_its_promise() {
+    finds(Bug::VoterKeepsPromise);
+}
+
+#[test]
+fn finds_an_unmarked_early_vote() {
+    finds(Bug::EarlyVotesMarked);
+}
+
+#[test]
+fn finds_a_carried_vote_for_another_leader() {
+    finds(Bug::CarriedSameVote);
 }
 
 #[test]

@@ -100,7 +100,12 @@ impl Nemesis {
             Bug::SkipFsync | Bug::AckBeforeFlush => return PowerLoss,
             Bug::LeaseAfterRead | Bug::LeaseAtHandOver => return DeafHandOver,
             Bug::BeyondMargin => return SlowLease,
-            Bug::ConfirmedByWatch => return LateWatch,
+            Bug::ConfirmedByWatch | Bug::CarriedSameVote => return LateWatch,
+            Bug::LeaseByPromise
+            | Bug::PromisesStop
+            | Bug::CandidateKeepsPromise
+            | Bug::VoterKeepsPromise
+            | Bug::EarlyVotesMarked => return FeignedDeath,
             Bug::StaleReads => return IsolateLeader,
             Bug::UnknownAsRejected => return if even { CrashLeader } else { IsolateLeader },
             Bug::EchoLife => return RestartAlone,

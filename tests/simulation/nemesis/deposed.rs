@@ -106,18 +106,18 @@ impl Nemesis {
         self.book.note(format_args!("n{leader} hears nobody, and hands over"));
         self.cluster.request_leases(leader).await;
         self.cluster.deafen(leader);
-        self.contend_at_hand_over(leader, Consistency::Lease).await;
+        self.contend_at_hand_over(leader, leader, Consistency::Lease).await;
     }
 
     /// Only a successor that need not wait for an election writes soon enough: later the old leader has no log time
     /// any more, and reads nothing for that reason alone.
-    async fn contend_at_hand_over(&mut self, leader: u64, consistency: Consistency) {
+    async fn contend_at_hand_over(&mut self, leader: u64, reader: u64, consistency: Consistency) {
         let (groups, deadline) = (self.cluster.groups(), now() + Duration::from_secs(1));
         let own = groups.iter().filter(|(id, _)| *id == leader);
         let handed = join_all(own.map(|(_, group)| group.replica().hand_over(deadline)));
         let contend = async {
             self.rest(10, 100).await;
-            self.contend(leader, consistency).await;
+            self.contend(reader, consistency).await;
         };
         // Whether they were taken over, it cannot know.
         drop(tokio::join!(handed, contend));
@@ -130,10 +130,16 @@ impl Nemesis {
         self.book.note(format_args!("n{leader} and n{voter} do not publish who leads"));
         let late = [leader, voter].map(|id| self.cluster.process(id));
         late.iter().for_each(|process| process.starve("leader watch"));
+        let is_forwarded = match self.cluster.plan.bug {
+            Bug::None => self.one_in(2),
+            bug => bug == Bug::CarriedSameVote,
+        };
+        let (heard, reader) =
+            if is_forwarded { (FrameKind::Forward, voter) } else { (FrameKind::Confirm, leader) };
         self.cluster
             .network
-            .set_filter(Box::new(move |_, to, kind| kind == FrameKind::Confirm || to.0 != leader));
-        self.contend_at_hand_over(leader, Consistency::Quorum).await;
+            .set_filter(Box::new(move |_, to, kind| kind == heard || to.0 != leader));
+        self.contend_at_hand_over(leader, reader, Consistency::Quorum).await;
         late.iter().for_each(|process| process.resume(false));
     }
 }

@@ -25,7 +25,8 @@ pub enum Fault {
     SlowLease,
     /// A leader hands over and hears nothing of what follows.
     DeafHandOver,
-    /// A leader hands over and hears nothing but confirmations, while it and a voter are late to publish who leads.
+    /// A leader hands over and hears only confirmations, or only forwarded operations. It and a voter are late to publish
+    /// who leads.
     LateWatch,
     /// Connections of a leader break, one direction at a time, and some redials are refused.
     Resets,
