@@ -12,6 +12,7 @@ mod clock_guard;
 pub mod config;
 pub mod core;
 mod cpu_guard;
+mod cpu_meter;
 pub mod dev;
 mod disk_checkup;
 pub mod environment;

@@ -1,4 +1,4 @@
-//! Automatic shards in nearly full caches (docs/adr/0040-automatic-shards.md).
+//! Automatic shards in nearly full or busy caches (docs/adr/0040-automatic-shards.md).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,8 @@ use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{EvictionPolicy, GroupId, NodeId, ShardId};
+use raftcache_service::hot_keys::ProcessLoad;
+use raftcache_service::metrics::ServiceMetrics;
 use tokio::time::sleep;
 
 use super::dataset::{Dataset, FAST_WRITERS};
@@ -157,5 +159,34 @@ fn large_slots_stay_and_a_missing_node_delays_the_split() {
         assert!(table.owned_by(ShardId(1)).len() > 7_000);
         let new = GroupId::of_shard(ShardId(1));
         assert!(cluster.replicas().iter().all(|of| of.group != new || of.keys == 0));
+    });
+}
+
+/// Virtual time uses no CPU, so the test sets the leader's reading. The reports, the decision and the split are real.
+#[test]
+fn a_busy_leader_splits_until_each_node_can_lead() {
+    simulate(automatic(Plan::steady(1, 1), 4 << 30), async |cluster| {
+        let dataset = dataset(&cluster, &Book::new(), 50, |_| "plain".to_owned());
+        dataset.insert(0..50, FAST_WRITERS).await.unwrap();
+        let stays_at = async |shards: usize| {
+            sleep(Duration::from_secs(30)).await;
+            assert_eq!(cluster.table().unwrap().shards.len(), shards);
+        };
+        stays_at(1).await;
+        let leader = cluster.leader_of(GroupId::of_shard(ShardId(0))).unwrap();
+        cluster.life(leader).unwrap().service.hot_keys().set_process_load(ProcessLoad {
+            cores: 1,
+            cpu_percent: 95,
+            apply_percent: 0,
+            has_routing_clients: true,
+            has_auto_shards: true,
+        });
+        split_into(&cluster, 3).await;
+        stays_at(3).await;
+        let by_load = cluster.counted(|metrics| {
+            metrics.of::<ServiceMetrics>().balance.splits.with_label_values(&["load"]).get()
+        });
+        assert_eq!(by_load, 2);
+        dataset.verify("two splits by load").await.unwrap();
     });
 }
