@@ -41,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 use crate::checkup::Checkup;
 use crate::config::Config;
 use crate::environment::Environment;
+use crate::feed_rings::RingBudget;
 use crate::handler::PeerHandler;
 use crate::host::Host;
 use crate::host_roles::ControlHost;
@@ -413,6 +414,7 @@ fn spawn_guards(
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),
         task::spawn("memory check", check),
+        task::spawn("feed rings", RingBudget::of(config).run(host(), cancel())),
     ];
     let storage = Arc::clone(&host().storage);
     if !storage.disk.simulated() && page_cache::is_scarce(config) {

@@ -16,6 +16,7 @@ mod cpu_meter;
 pub mod dev;
 mod disk_checkup;
 pub mod environment;
+mod feed_rings;
 mod handler;
 mod host;
 mod host_lost;

@@ -10,13 +10,13 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::now;
 use raftcache_controller::Controller;
 use raftcache_core::text::units::size;
-use raftcache_core::types::limits::SHARDS_DEFAULT;
 use raftcache_service::SharedService;
 use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::feed_rings;
 use crate::host::Host;
 use crate::memory_pressure::MemoryPressure;
 use crate::memory_shares::MemoryShares;
@@ -73,18 +73,14 @@ pub(crate) fn fitted(config: &Config) -> Config {
         }
     };
     // With a tier, the values always fill their share.
-    let (replies_share, rings_share) = if config.tier.is_on() { (8, 32) } else { (4, 8) };
+    let replies_share = if config.tier.is_on() { 8 } else { 4 };
     fit("clients.replies_size_max", &mut config.clients.replies_size_max, replies_share);
     fit("clients.http_bodies_size_max", &mut config.clients.http_bodies_size_max, 16);
     fit("resp.buffers_size_max", &mut config.resp.buffers_size_max, 16);
     fit("resp.pubsub_size_max", &mut config.resp.pubsub_size_max, 16);
     fit("feed.buffers_size_max", &mut config.feed.buffers_size_max, 16);
-    let rings = u64::from(if config.cluster.has_auto_shards() {
-        SHARDS_DEFAULT
-    } else {
-        config.cluster.shards
-    });
-    fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, rings_share * rings);
+    let ring_share = feed_rings::share(&config) * u64::from(config.cluster.first_shards());
+    fit("raft.feed_ring_size", &mut config.raft.feed_ring_size, ring_share);
     fit("admission.requests_size_max", &mut config.admission.requests_size_max, 8);
     config
 }

@@ -62,7 +62,7 @@ impl ShardGroup {
         inner.barrier.pass(deadline).await
     }
 
-    #[cfg(any(test, feature = "testing"))]
+    /// Sets the size of this replica's ring, and drops the oldest changes beyond it. Blocks during a long entry.
     pub fn resize_ring(&self, bytes: usize) {
         self.inner.replica.with_machine_mut(|machine| machine.set_feed_bytes_max(bytes));
     }
