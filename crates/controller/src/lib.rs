@@ -40,6 +40,7 @@ pub mod shard_count;
 mod shard_orders;
 mod shard_reconciler;
 mod silence;
+mod split_overflow;
 mod split_policy;
 mod table_sync;
 mod timing;

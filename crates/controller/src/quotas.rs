@@ -25,6 +25,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
+use crate::split_overflow::SplitOverflow;
 use crate::timing::REPORT_TIMEOUT;
 
 /// How often a leader checks its group when nothing wakes it.
@@ -46,6 +47,7 @@ pub struct Quotas {
     service: SharedService,
     /// The pool of the newest table, computed once for all groups. Held briefly, never across an await.
     pool: Mutex<(Arc<RoutingTable>, QuotaPool)>,
+    overflow: SplitOverflow,
 }
 
 /// The state that a shard's leader keeps between two checks.
@@ -130,13 +132,14 @@ impl LeaderState {
 
 impl Quotas {
     pub fn new(controller: Controller, service: SharedService) -> Self {
-        Quotas { controller, service, pool: Mutex::default() }
+        Quotas { controller, service, pool: Mutex::default(), overflow: SplitOverflow::default() }
     }
 
     /// Runs until cancelled.
     pub fn run(self, cancel: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let registry = self.service.registry();
+            let mut overflow = Box::pin(self.overflow.watch(&self.controller, &self.service));
             loop {
                 let seen = registry.change();
                 let groups = registry.all().into_iter();
@@ -146,6 +149,7 @@ impl Quotas {
                     biased;
                     () = cancel.cancelled() => return,
                     () = registry.changed(seen) => {}
+                    () = &mut overflow => return,
                     Some(()) = all.next() => return,
                 }
             }
@@ -170,8 +174,9 @@ impl Quotas {
                 let mut state =
                     leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));
                 let awaits = state.as_mut().is_some_and(|state| state.awaits_source(&table, shard));
+                let may_grow = supply != Supply::None || awaits;
                 // Also on a follower, so that it has the plan before its first write as leader.
-                group.quota().follow(plan(&table, shard, supply != Supply::None || awaits, &group));
+                group.quota().follow(self.plan(&table, shard, may_grow, &group));
                 if let Some(state) = state
                     && let Err(error) = self.lead(&table, shard, supply, &group, state).await
                 {
@@ -187,6 +192,27 @@ impl Quotas {
                 () = sleep(CHECK_EVERY), if leads => {}
             }
         }
+    }
+
+    fn plan(
+        &self,
+        table: &RoutingTable,
+        shard: ShardId,
+        may_grow: bool,
+        group: &ShardGroup,
+    ) -> LimitPlan {
+        let step = table.quota_step();
+        // Rounded to whole steps, or the limit would change with every lock.
+        let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
+        let usable = table.usable_quota(shard);
+        if self.overflow.affects(table, shard) {
+            // The batcher lowers the limit only as far as the shard's size, so this evicts nothing by itself.
+            let bytes_max = table.quota_floor(shard).min(usable).max(least);
+            return LimitPlan { bytes_max, step, may_grow: false, keeps_limit: false };
+        }
+        let is_pressed = usable < table.shards[&shard].quota.bytes_max;
+        let keeps_limit = table.balancing.is_splitting && !is_pressed;
+        LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit }
     }
 
     fn supply(&self, table: &Arc<RoutingTable>, shard: ShardId) -> Supply {
@@ -393,14 +419,4 @@ fn overdraft_allowed(
 /// Whether a source still holds keys that another shard owns by now.
 fn holds_keys_twice(table: &RoutingTable) -> bool {
     table.migrations.values().any(|entry| entry.phase == Phase::Committed && !entry.source_ended)
-}
-
-fn plan(table: &RoutingTable, shard: ShardId, may_grow: bool, group: &ShardGroup) -> LimitPlan {
-    let step = table.quota_step();
-    // Rounded to whole steps, or the limit would change with every lock.
-    let least = group.replica().with_machine(Machine::bytes_max_least).next_multiple_of(step);
-    let usable = table.usable_quota(shard);
-    let is_pressed = usable < table.shards[&shard].quota.bytes_max;
-    let keeps_limit = table.balancing.is_splitting && !is_pressed;
-    LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit }
 }

@@ -142,11 +142,15 @@ impl SplitPolicy {
     }
 }
 
+/// The sum of `bytes` over the shards with a replica on `node`.
+pub(crate) fn bytes_on(table: &RoutingTable, bytes: &BTreeMap<ShardId, u64>, node: NodeId) -> u64 {
+    let here = table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == node));
+    here.filter_map(|(shard, _)| bytes.get(shard)).sum()
+}
+
 fn has_full_node(table: &RoutingTable, bytes: &BTreeMap<ShardId, u64>) -> bool {
     table.nodes.keys().any(|node| {
-        let here =
-            table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == *node));
-        let held: u64 = here.filter_map(|(shard, _)| bytes.get(shard)).sum();
+        let held = bytes_on(table, bytes, *node);
         100 * held > FULL_PERCENT * table.formed.bytes_max * table.held_by(*node) as u64
     })
 }

@@ -6,12 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
+use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{Order, TransferLeader};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{EvictionPolicy, GroupId, NodeId, ShardId};
 use raftcache_service::hot_keys::ProcessLoad;
 use raftcache_service::metrics::ServiceMetrics;
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
 use super::dataset::{Dataset, FAST_WRITERS};
 use super::{plan, try_seeds};
@@ -91,6 +94,46 @@ async fn split_by_size(seed: u64) -> Result<Vec<String>, String> {
 #[test]
 fn a_split_of_a_nearly_full_cache_adds_no_quota_and_evicts_nothing() {
     try_seeds(split_by_size);
+}
+
+/// The split stalls after one migration. Writers then offer the new shard its whole quota, which would take the nodes
+/// to 1.3 times `MAXMEMORY`.
+async fn overfill_a_split(cluster: Arc<Cluster>) {
+    let node = NodeId(cluster.leader_of(GroupId::CONTROLLER).unwrap() % 3 + 1);
+    let pin = Order::TransferLeader(TransferLeader { shard: ShardId(0), node });
+    let service = cluster.life(1).unwrap().service.clone();
+    service.order(pin, now() + Duration::from_secs(30)).await.unwrap();
+    let book = Book::new();
+    let old = dataset(&cluster, &book, 950, |_| "plain".to_owned());
+    old.insert(0..950, FAST_WRITERS).await.unwrap();
+    table_where(&cluster, |table| table.balancing.is_splitting).await;
+    let table = table_where(&cluster, |table| table.slots.contains(&ShardId(1))).await;
+    cluster.network.set_filter(Box::new(|_, _, kind| kind != FrameKind::Control));
+
+    let keys = (0..).map(|at| Bytes::from(format!("new-{at}")));
+    let moved = keys.filter(|key| table.owner(slot_of(key)) == Some(ShardId(1))).take(400);
+    let new = Dataset::of_keys(&cluster, &book, (Vec::new(), moved.collect()), VALUE_BYTES);
+    new.offer(Duration::from_secs(2), &CancellationToken::new()).await;
+    assert!(cluster.table().unwrap().slots == table.slots, "the split stalls");
+    let replicas = service.status().replicas;
+    let held: u64 =
+        replicas.iter().filter(|of| of.group.shard().is_some()).map(|of| of.bytes).sum();
+    assert!((95..123).contains(&(100 * held / MAXMEMORY)), "a node holds {held} bytes");
+
+    cluster.network.heal();
+    split_into(&cluster, 2).await;
+    if cluster.plan.eviction == EvictionPolicy::NoEviction {
+        old.verify("an overfilled split").await.unwrap();
+        new.verify("an overfilled split").await.unwrap();
+    }
+}
+
+#[test]
+fn a_new_shard_stops_growing_on_an_overfilled_node() {
+    for eviction in [EvictionPolicy::Lru, EvictionPolicy::NoEviction] {
+        let plan = Plan { eviction, ..Plan::steady(1, 1) };
+        simulate(automatic(plan, MAXMEMORY / 4 * 3), overfill_a_split);
+    }
 }
 
 /// Crashes or isolates a leader that a running migration needs. False if the split has ended.

@@ -9,12 +9,11 @@ use raftcache_core::types::{Command, Error, SetLimit, ShardId, SlotSet};
 use raftcache_raft::shard_group::ShardGroup;
 
 use super::{Migrations, PART_TIMEOUT};
+use crate::split_overflow::SLOT_SHARE;
 use crate::timing::REPORT_TIMEOUT;
 
 /// A slot with more keys stays, because it would pause its target.
 const SLOT_KEYS_MAX: usize = 128 * 1024;
-/// So does a slot above one part in this many of `maxmemory`: a node holds it twice while it moves.
-const SLOT_SHARE: u64 = 8;
 
 impl Migrations {
     /// Takes an oversized slot out of an automatic split, and returns whether `portion` was one. It is always alone.
