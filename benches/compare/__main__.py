@@ -6,7 +6,6 @@ The exit code is 1 if an operation failed or a row ended with an error. A missed
 import argparse
 import datetime
 import signal
-import subprocess
 import sys
 from pathlib import Path
 
@@ -52,18 +51,20 @@ def arguments():
 
 def measure(options, row, server):
     """Lines that were measured before a problem are kept."""
-    result = {"lines": [], "problem": None, "broken": False, "build": builds.identify(server)}
+    result = {"lines": [], "build": builds.identify(server)}
     result.update(build_name=options.build_name, cores=machine.CORES)
-    with Bench(options, server) as bench:
+    bench, left_out = Bench(options, server), []
+    with bench.noting_failure("ended early"), bench:
         try:
             for line in ROWS[row](bench):
                 result["lines"].append(line)
                 medians = " / ".join(report.number(side["median"]) for side in sides(line))
                 met = f" (target {line['target']}: {verdict(line)})" if line["target"] and not options.against else ""
                 print(f"{row_names.NAMES[row]}: {line['work']}: {medians} {line['unit']}{met}", file=sys.stderr)
-        except (machine.LeftOut, RuntimeError, OSError, subprocess.TimeoutExpired) as error:
+        except machine.LeftOut as error:
             print(f"{row_names.NAMES[row]}: {error}", file=sys.stderr)
-            result.update(problem=str(error).partition("\n")[0], broken=not isinstance(error, machine.LeftOut))
+            left_out.append(str(error))
+    result.update(problem="; ".join(bench.failures + left_out) or None, broken=bool(bench.failures))
     result["conditions"] = [
         f"{datetime.date.today()}, {machine.describe()}; {options.build_name}; the load generator runs on the same machine",
         f"turns, each with new processes: {options.fills}" if row in row_names.FILLED_ONLY else
@@ -93,6 +94,8 @@ def main():
     # Unwinds, so that the clusters are stopped.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     options.data_dir.mkdir(parents=True, exist_ok=True)
+    if not options.no_write and not options.against:
+        document.check_markers()
     results = {}
     for row in options.rows:
         if options.against:

@@ -2,7 +2,9 @@
 
 import json
 import subprocess
-from contextlib import ExitStack
+import traceback
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 
 from . import machine
 from .clusters import Etcd, Primary, Raftcache, RedisCluster, SingleServer
@@ -19,6 +21,16 @@ class Bench(ExitStack):
         self.options, self.server = options, server
         self.systems = set()
         self.peers = {}
+        self.failures = []
+
+    @contextmanager
+    def noting_failure(self, work: str) -> Iterator[None]:
+        """Prints and records an error, so that the run goes on. The row then counts as broken."""
+        try:
+            yield
+        except Exception as error:
+            traceback.print_exc()
+            self.failures.append(f"{work}: {error}".partition("\n")[0])
 
     def _start(self, cluster):
         self.systems.add(cluster.describe())

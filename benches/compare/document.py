@@ -1,6 +1,7 @@
 """Keeps the newest result of each row, and writes them all into docs/operate/performance.md."""
 
 import json
+import sys
 from pathlib import Path
 
 from . import builds, plots, wide_tables
@@ -9,6 +10,7 @@ from .row_names import NAMES, TABLES
 ROOT = Path(__file__).resolve().parents[2]
 RESULTS = Path(__file__).with_name("results.json")
 DOCUMENT = ROOT / "docs/operate/performance.md"
+README = ROOT / "README.md"
 PLOTS = {
     "rates": ("median", "operations a second (more is better)"),
     "cpu": ("cpu_us", "microseconds of server CPU an operation (less is better)"),
@@ -25,12 +27,25 @@ def _section(suite, results, build):
     return "\n\n".join(parts)
 
 
-def _replace(path: Path, suite: str, section: str) -> None:
+def _around(path: Path, suite: str) -> tuple[str, str]:
+    """The text before and after a generated section, with its markers."""
     before, opening, rest = path.read_text().partition(f"<!-- bench-{suite} -->")
     _, closing, after = rest.partition(f"<!-- /bench-{suite} -->")
     if not closing:
         raise SystemExit(f"{path} lacks the markers of bench-{suite}")
-    path.write_text(f"{before}{opening}\n\n{section}\n\n{closing}{after}")
+    return before + opening, closing + after
+
+
+def _replace(path: Path, suite: str, section: str) -> None:
+    before, after = _around(path, suite)
+    path.write_text(f"{before}\n\n{section}\n\n{after}")
+
+
+def check_markers() -> None:
+    """Fails before anything is measured."""
+    _around(README, "valkey")
+    for suite in TABLES:
+        _around(DOCUMENT, suite)
 
 
 def update(row, result):
@@ -43,5 +58,9 @@ def update(row, result):
     for suite, rows in TABLES.items():
         if shown := {number: results[number] for number in rows if number in results}:
             _replace(DOCUMENT, suite, _section(suite, shown, result["build"]))
-    if NAMES[row] == "plain" and (section := wide_tables.readme(result)):
-        _replace(ROOT / "README.md", "valkey", section)
+    if NAMES[row] != "plain":
+        return
+    if section := wide_tables.readme(result):
+        _replace(README, "valkey", section)
+    else:
+        print("README.md keeps its old table: a line of the new one is missing, or its operations failed", file=sys.stderr)

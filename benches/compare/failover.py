@@ -9,13 +9,15 @@ from .protocols import TIMEOUT_S
 
 ATTEMPT_EVERY_S = 0.01
 GIVE_UP_S = 30
+# A restarted node does not vote for an election timeout, and then takes its leaderships back.
+SETTLE_S = 3
 SIGTERM_LOAD_S = 8
 
 
 def kill_leader_ms(cluster, key):
     """Time from kill -9 of the key's leader until another node acknowledges a write. Restarts the node."""
     # Lets the last restart settle, and puts the kill anywhere between two heartbeats.
-    time.sleep(random.uniform(0.5, 0.8))
+    time.sleep(SETTLE_S + random.uniform(0, 0.3))
     cluster.write(0, key)
     leader = cluster.leader(key)
     acknowledged = []

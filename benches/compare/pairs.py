@@ -7,6 +7,7 @@ from typing import Any
 from .bench import Bench
 from .clusters import Cluster, Raftcache
 from .figures import figure, line
+from .peer_generator import PeerGenerator
 
 Line = dict[str, Any]
 Report = dict[str, Any]
@@ -16,6 +17,12 @@ FIXED_SHARDS_SHARE = 0.8
 
 def clusters(bench: Bench, **settings: object) -> list[Raftcache]:
     return [bench.raftcache(shards=shards, is_column=True, **settings) for shards in bench.options.shards]
+
+
+def generator(bench: Bench, *, is_plain: bool) -> PeerGenerator:
+    chosen = PeerGenerator(bench.options.keys, bench.options.seconds, is_plain=is_plain)
+    bench.systems.add(chosen.describe())
+    return chosen
 
 
 def of_cluster(ours: Raftcache, measured: Line) -> Line:
@@ -34,19 +41,26 @@ def paired(measured: Line, ours: Sequence[float], peer: Sequence[float]) -> Line
 
 
 class Comparison:
-    """Measures rates, or with the unit "ms" the p99. A peer that the clusters share runs once a turn."""
+    """Starts the clusters, and measures rates, or with the unit "ms" the p99. A peer that they share runs once a turn."""
 
     def __init__(
-        self, bench: Bench, peers: dict[Raftcache, Cluster], run: Callable[[Cluster, Any], Report], unit: str = "op/s"
+        self, bench: Bench, peer_of: Callable[[Raftcache], Cluster], run: Callable[[Cluster, Any], Report],
+        unit: str = "op/s", **settings: object,
     ) -> None:
-        self.bench, self.peers, self.run, self.unit = bench, peers, run, unit
+        self.bench, self.run, self.unit = bench, run, unit
+        self.peers = {ours: peer_of(ours) for ours in clusters(bench, **settings)}
+        self.clusters: set[Cluster] = {*self.peers, *self.peers.values()}
 
     def _values(self, runs: list[Report]) -> list[float]:
         return [run["latency_us"]["p99"] / 1000 if self.unit == "ms" else run["operations_per_second"] for run in runs]
 
     def lines(self, work: str, load: object, target: str | None, *more: tuple[str, object, str | None]) -> Iterator[Line]:
-        """Each of `more` has another load for the peer, with its own name and target."""
-        variants = [(work, load, target), *more]
+        """Each of `more` has another load for the peer, with its own name and target. A failure costs only these lines."""
+        with self.bench.noting_failure(work):
+            yield from self._measure([(work, load, target), *more])
+
+    def _measure(self, variants: list[tuple[str, object, str | None]]) -> Iterator[Line]:
+        work, load, _ = variants[0]
         sides: dict[tuple[Cluster, str], tuple[Cluster, object]] = {}
         for ours, peer in self.peers.items():
             sides[ours, work] = (ours, load)

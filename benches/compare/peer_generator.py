@@ -67,8 +67,9 @@ class PeerGenerator:
             raise RuntimeError(f"{self.program} against {cluster.name}: {done.stderr or done.stdout}")
         return float(list(csv.reader(done.stdout.strip().splitlines()))[-1][1])
 
-    def fill(self, cluster: Cluster) -> None:
-        self._rate(cluster, Load(SET, depth=self.fill_depth), "-n", FILL_WRITES * self.keys)
+    def fill(self, clusters: set[Cluster]) -> None:
+        for cluster in clusters:
+            self._rate(cluster, Load(SET, depth=self.fill_depth), "-n", FILL_WRITES * self.keys)
 
     def run(self, cluster: Cluster, load: Load) -> dict[str, Any]:
         """A report with the fields of `raftcache bench --json`. An error reply raises RuntimeError."""
@@ -81,7 +82,7 @@ class PeerGenerator:
         cpu_s, commands, misses = (now - then for now, then in zip(_counters(cluster, name), before, strict=True))
         return {
             "operations_per_second": per_second,
-            "cpu_us_per_operation": cpu_s * 1e6 / commands,
+            "cpu_us_per_operation": cpu_s * 1e6 / commands if commands else None,
             "missed": misses if load.command == GET and misses > MISSED_SHARE_MAX * commands else 0,
             "errors": 0,
             "unsent": 0,

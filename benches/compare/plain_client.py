@@ -7,7 +7,7 @@ from . import pairs
 from .bench import Bench
 from .clusters import Raftcache
 from .pairs import Comparison, Line
-from .peer_generator import GET, SET, Load, PeerGenerator
+from .peer_generator import GET, SET, Load
 
 KEY = "key:__rand_int__"
 ZADD = ("zadd", "scores", "__rand_int__", "member:__rand_int__")
@@ -36,15 +36,10 @@ def _note_leaders(bench: Bench, when: str, comparison: Comparison) -> None:
 
 
 def rates(bench: Bench) -> Iterator[Line]:
-    generator = PeerGenerator(bench.options.keys, bench.options.seconds, is_plain=True)
-    bench.systems.add(generator.describe())
-    memory, wal = (
-        Comparison(bench, {ours: bench.primary(ours) for ours in pairs.clusters(bench, durability=mode)}, generator.run)
-        for mode in ("memory", "wal")
-    )
-    clusters = [side for pair in (memory.peers | wal.peers).items() for side in pair if isinstance(side, Raftcache)]
-    for cluster in {side for pair in memory.peers.items() for side in pair}:
-        generator.fill(cluster)
+    generator = pairs.generator(bench, is_plain=True)
+    memory, wal = (Comparison(bench, bench.primary, generator.run, durability=mode) for mode in ("memory", "wal"))
+    generator.fill(memory.clusters)
+    clusters = [side for side in memory.clusters | wal.clusters if isinstance(side, Raftcache)]
     for cluster in clusters:
         led = cluster.led()
         cluster.entry = led.index(min(led))

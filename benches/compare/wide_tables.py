@@ -48,10 +48,11 @@ def markdown(results: Results) -> str:
 
 
 def readme(result: dict[str, Any]) -> str | None:
-    """From the row of plain clients. None unless it is complete, and no operation failed."""
-    lines = {(line["workload"], line["shards"]): line for line in result["lines"]}
-    failed = any(side["failed"] or side["missed"] for line in lines.values() for side in sides(line))
-    if result["problem"] or failed or any(("plain SET, beside WAIT 1", shards) not in lines for shards in ("auto", "6")):
+    """From the row of plain clients. None if a line that it shows is missing, or had failures or misses."""
+    sound = (line for line in result["lines"] if not any(side["failed"] or side["missed"] for side in sides(line)))
+    lines = {(line["workload"], line["shards"]): line for line in sound}
+    shown = {name for _, work, _, wait in README_ROWS for name in (work, f"{work}, beside {wait}" if wait else work)}
+    if any((name, shards) not in lines for name in shown for shards in ("auto", "6")):
         return None
 
     def rate(work: str, side: str, shards: str = "auto") -> str:
