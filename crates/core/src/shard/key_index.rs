@@ -2,6 +2,9 @@
 //!
 //! A hash table that grows reads the key of every element. So a table of the largest size splits in two instead, and
 //! the work of one insert does not depend on the number of keys (extendible hashing: Fagin and others 1979).
+//!
+//! Tables with equal shares of the hashes would all split at about the same size of the shard, which doubles the index
+//! at once. So the shares differ (`skew`), and the index grows in step with the keys.
 
 use hashbrown::HashTable;
 
@@ -18,14 +21,14 @@ const SPARSE_TABLE: usize = 8;
 #[derive(Debug, Default)]
 struct IndexTable {
     ids: HashTable<EntryId>,
-    /// How many of the highest bits its hashes have in common.
+    /// How many of the highest bits its skewed hashes have in common.
     shared_bits: u32,
 }
 
 /// `hash_of`, where a method takes it, gives the hash of an id in the index.
 #[derive(Debug)]
 pub struct KeyIndex {
-    /// Numbers of tables, by the highest bits of a hash. Invariant: its length is a power of two.
+    /// Numbers of tables, by the highest bits of a skewed hash. Invariant: its length is a power of two.
     directory: Vec<u32>,
     tables: Vec<IndexTable>,
 }
@@ -33,6 +36,13 @@ pub struct KeyIndex {
 /// Spreads a hash over the 64 bits that a table uses (it takes the highest 7 and the lowest).
 fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// Maps the fraction x to x(2 + x)/3, which is close to 2^x - 1: the lowest results are twice as dense as the highest.
+#[inline(always)]
+fn skew(hash: u32) -> u64 {
+    let hash = u64::from(hash);
+    (2 * hash + ((hash * hash) >> 32)) / 3
 }
 
 impl Default for KeyIndex {
@@ -44,7 +54,7 @@ impl Default for KeyIndex {
 impl KeyIndex {
     #[inline(always)]
     fn place(&self, hash: u32) -> usize {
-        ((u64::from(hash) * self.directory.len() as u64) >> 32) as usize
+        ((skew(hash) * self.directory.len() as u64) >> 32) as usize
     }
 
     #[inline(always)]
@@ -139,6 +149,16 @@ mod tests {
             }
         }
         assert!(index.tables.iter().all(|table| table.ids.num_buckets() <= SPARSE_TABLE));
+    }
+
+    #[test]
+    fn the_index_is_more_than_half_full_at_every_size() {
+        let (mut index, hash) = (KeyIndex::default(), |id: EntryId| mix(id.into()) as u32);
+        for id in 0..80_000 {
+            index.insert(hash(id), id, hash);
+            let percent = 100 * id as usize / (index.tables.len() * BUCKETS_MAX);
+            assert!(id < 20_000 || percent >= 56, "{percent} % at {id} keys");
+        }
     }
 
     #[test]
