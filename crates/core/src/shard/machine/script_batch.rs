@@ -99,6 +99,9 @@ impl ScriptBatch {
         let scripts = &self.batch.writes;
         let (mut overlay, mut budget) = shell
             .with_machine(|shard| (Overlay::new(shard, &self.batch), OverlayBudget::new(shard)));
+        if crate::collection::trial::on(3) {
+            shell.with_machine(|shard| shard.prefetch_writes(scripts));
+        }
         // Such an entry extends the locks, which the overlay does not see.
         let mut is_full = self.batch.clock.counted_ms.is_some();
         let (mut ids, began_us) = (BTreeSet::new(), shell.now_us());
@@ -138,6 +141,9 @@ impl ScriptBatch {
                     || now_us.saturating_sub(began_us) >= SCRIPT_BUSY_MS * 1_000;
             }
             writes.push(Write { request_id, command: Command::ScriptResult(Box::new(result)) });
+        }
+        if crate::collection::trial::on(4) {
+            overlay.touches.clear();
         }
         let is_long = overlay.machine.is_long() && budget.needs_long();
         ScriptsRun { writes, touches: overlay.touches, published, is_long }
