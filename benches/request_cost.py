@@ -39,6 +39,8 @@ SETTINGS: dict[str, object] = {
     "cluster.shards": 1, "raft.heartbeat": "1s", "raft.election_min": "5s", "raft.election_max": "8s",
     "raft.queue_delay_target": "1m", "admission.delay_target": "1m", "slowlog.threshold": "1m", "memory.verify_every": "0ms",
     "cluster.spread_by_load": "false",
+    # The first command waits for valgrind to translate its code.
+    "clients.deadline_default": "1m", "peer.keepalive_timeout": "1m",
 }
 # In the dev profile, openraft's checks of its own state cost more than all the rest of a write.
 UNCOUNTED = re.compile(r"<?(openraft|validit)::")
