@@ -65,7 +65,7 @@ impl ScriptRunner {
         earlier: Vec<Write>,
     ) -> Result<ScriptsRun, Error> {
         let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
-        if self.is_simulated || raftcache_core::collection::trial::on(8) {
+        if self.is_simulated {
             return self.shell.run(scripts, &earlier).ok_or_else(interpreter_failed);
         }
         let jobs = match self.jobs.take() {

@@ -107,15 +107,6 @@ impl Large {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
-    /// Loads the pages that new scores of these members will change.
-    pub fn prefetch_scored(&self, members: &[(&[u8], f64)]) {
-        let Some(scores) = &self.0.scores else { return };
-        let orders = Vec::from_iter(members.iter().map(|(member, _)| self.0.order_of(member)));
-        let old = self.0.elements.prefetch(&orders).into_iter().map(|old| old.score());
-        let both = old.chain(members.iter().map(|(_, score)| *score));
-        scores.prefetch(&Vec::from_iter(both.map(super::element::score_order)));
-    }
-
     pub(super) fn edit(&mut self) -> &mut Trees {
         Arc::make_mut(&mut self.0)
     }
@@ -216,24 +207,6 @@ impl Trees {
             self.elements.replace(rank, &element, of);
         }
         is_new
-    }
-
-    /// As `put`, with the rank and the score that `find` gave.
-    pub fn put_scored(&mut self, rank: usize, old: Option<f64>, key: &[u8], value: &[u8]) {
-        let (of, blob) = (self.collection_type, self.blob_for(key, value));
-        let element = Element { order: self.order_of(key), key, value, blob: blob.as_ref() };
-        if let Some(scores) = &mut self.scores {
-            if let Some(old) = old {
-                remove_member(scores, super::element::score_order(old), key);
-            }
-            let scored = element.by_score();
-            scores.insert(scores.search(scored.order, key).0, &scored, of);
-        }
-        if old.is_none() {
-            self.elements.insert(rank, &element, of);
-        } else {
-            self.elements.replace(rank, &element, of);
-        }
     }
 
     /// Adds a member of a set at the rank that `find` gave.

@@ -29,7 +29,6 @@ mod stream_id;
 mod string_value;
 mod summary;
 mod tree;
-pub mod trial;
 
 pub use forms::{Collection, CollectionRef, ElementIter, Form};
 pub use hash::{HashMut, HashRef};

@@ -65,16 +65,6 @@ impl SortedSetMut<'_> {
     /// write makes a value that a restore would refuse.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
         let score = if score.is_nan() { 0.0 } else { score };
-        if let Form::Large(large) = &self.0.form
-            && crate::collection::trial::on(1)
-        {
-            let (rank, old) = large.0.find(member);
-            let old = old.map(|old| old.score());
-            if old != Some(score) {
-                self.0.edit_large().put_scored(rank, old, member, &score.to_le_bytes());
-            }
-            return old;
-        }
         let (old, value) = (self.view().score(member), score.to_le_bytes());
         if old == Some(score) {
             return old;

@@ -160,63 +160,8 @@ impl Tree {
                     Err(index) => return (before + index, None),
                 },
             };
-            if crate::collection::trial::on(0) {
-                let (index, skipped) = child_for(children, order, key);
-                (tree, before) = (&children[index], before + skipped);
-                continue;
-            }
-            let index = children[1..].partition_point(|child| {
-                child.first_order < order
-                    || (child.first_order == order && child.leaf_at(0).0.get(0).key <= key)
-            });
-            before += children[..index].iter().map(Tree::len).sum::<usize>();
-            tree = &children[index];
-        }
-    }
-
-    /// Loads the paths to these orders into the processor's cache, level by level, so that their misses overlap.
-    /// Returns an element of each order that its leaf has.
-    pub fn prefetch(&self, orders: &[u64]) -> Vec<Element<'_>> {
-        let mut pages: Vec<&TreePage> = vec![&*self.page; orders.len()];
-        let mut found = Vec::with_capacity(orders.len());
-        loop {
-            std::hint::black_box(pages.iter().map(|page| page.width()).sum::<usize>());
-            let mut sum = 0_u64;
-            for page in &pages {
-                match page {
-                    TreePage::Branch(children) => {
-                        children.iter().for_each(|child| sum ^= child.first_order)
-                    }
-                    TreePage::Leaf(leaf) => {
-                        leaf.locators.iter().step_by(5).for_each(|locator| sum ^= locator.order)
-                    }
-                }
-            }
-            std::hint::black_box(sum);
-            let is_last = !matches!(pages.first(), Some(TreePage::Branch(_)));
-            for (page, &order) in pages.iter_mut().zip(orders) {
-                match *page {
-                    TreePage::Branch(children) => {
-                        *page = &children
-                            [children[1..].partition_point(|child| child.first_order <= order)]
-                        .page;
-                    }
-                    TreePage::Leaf(leaf) => {
-                        let index =
-                            leaf.locators.binary_search_by_key(&order, |locator| locator.order);
-                        found.extend(index.ok().map(|index| leaf.get(index)));
-                    }
-                }
-            }
-            if is_last {
-                std::hint::black_box(
-                    found
-                        .iter()
-                        .filter_map(|element| element.key.first())
-                        .fold(0_u8, |sum, byte| sum ^ byte),
-                );
-                return found;
-            }
+            let (index, skipped) = child_for(children, order, key);
+            (tree, before) = (&children[index], before + skipped);
         }
     }
 

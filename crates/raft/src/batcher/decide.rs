@@ -62,9 +62,7 @@ impl Batcher {
         }
         for _ in 0..if raftcache_base::runtime::trial::on(9) { 16 } else { GATHER_TURNS_MAX } {
             let before = self.backlog.len();
-            if !raftcache_core::collection::trial::on(6) {
-                tokio::task::yield_now().await;
-            }
+            tokio::task::yield_now().await;
             while self.backlog.len() < BATCH_WRITES_MAX
                 && let Ok(next) = self.rx.try_recv()
             {

@@ -24,9 +24,6 @@ impl Batcher {
         let (mut writes, mut taken, mut bytes, mut callers) =
             (Vec::new(), 0, 0, Callers::default());
         let (mut has_scripts, mut form) = (false, EntryForm::Shared);
-        if raftcache_core::collection::trial::on(5) {
-            allowed = allowed.min(25);
-        }
         let max = self.replica.settings();
         let mut units_left = self.units_within_work();
         while let Some(next) = self.backlog.front().filter(|_| allowed > 0) {

@@ -44,9 +44,6 @@ impl ShardGroup {
         mut writes: Vec<Write>,
         deadline: Instant,
     ) -> Result<Vec<Reply>, Error> {
-        if raftcache_core::collection::trial::on(7) {
-            return self.inner.queue.enqueue(writes, true, EntryForm::Shared, deadline).await;
-        }
         // A kill is answered here: the batcher may be waiting for a script.
         let is_kill = |write: &Write| write.command == Command::KillScript;
         let kills = writes.iter().enumerate().filter(|(_, write)| is_kill(write));

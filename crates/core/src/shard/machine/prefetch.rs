@@ -14,27 +14,10 @@ pub(super) const GROUP: usize = 16;
 
 impl Machine {
     pub(super) fn prefetch_writes(&self, writes: &[Write]) {
-        if crate::collection::trial::on(2) {
-            let (mut members, mut key) = (Vec::new(), None);
-            for write in writes {
-                if let Command::Call(call) = &write.command
-                    && let [score, member] = &call.args[..]
-                    && let Some(score) = crate::types::double::parse_double(score)
-                {
-                    members.push((&member[..], score));
-                    key = write.command.key();
-                }
-            }
-            if let Some(entry) = key.and_then(|key| self.entry(key))
-                && let Some(tree) = entry.tree()
-            {
-                members.chunks(GROUP).for_each(|group| tree.prefetch_scored(group));
-            }
-        }
         self.prefetch(writes.iter().flat_map(|write| {
             let (key, steps) = match &write.command {
                 Command::Transaction(transaction) => (None, &transaction.steps[..]),
-                Command::ScriptResult(result) if crate::collection::trial::on(3) => {
+                Command::ScriptResult(result) => {
                     (result.writes.first().and_then(Command::key), &[][..])
                 }
                 command => (command.key(), &[][..]),

@@ -30,7 +30,7 @@ pub struct ScriptBatch {
 pub struct ScriptsRun {
     /// A `ScriptResult` for each script, in order. They must stand first in the entry.
     pub writes: Vec<Write>,
-    /// Recency hints for the keys that were used.
+    /// Recency hints for the keys that were only read.
     pub touches: Vec<u32>,
     pub published: ScriptMessages,
     /// The results exceed the budget of an ordinary entry. Never below level 3.
@@ -77,6 +77,19 @@ fn interruption_of(write: &Write) -> Option<&Refusal> {
     interruption(&result.reply)
 }
 
+/// A logged write promotes its key without a touch. A command with several keys may only read some of them.
+fn unwritten_touches(mut overlay: Overlay, results: &[Write]) -> Vec<u32> {
+    let commands = results.iter().flat_map(|write| match &write.command {
+        Command::ScriptResult(result) => &result.writes[..],
+        _ => &[][..],
+    });
+    let keys = commands.filter(|command| command.keys().nth(1).is_none()).filter_map(Command::key);
+    let mut written = Vec::from_iter(keys.map(|key| overlay.machine.keyspace.hash_of(key)));
+    written.sort_unstable();
+    overlay.touches.retain(|hash| written.binary_search(hash).is_err());
+    overlay.touches
+}
+
 impl ScriptBatch {
     /// Runs the scripts until the entry is full or has taken `SCRIPT_BUSY_MS`. The others, and those that may have been
     /// applied before, get `RunAgain`.
@@ -97,11 +110,10 @@ impl ScriptBatch {
         interpreter: &mut dyn Interpreter,
     ) -> ScriptsRun {
         let scripts = &self.batch.writes;
-        let (mut overlay, mut budget) = shell
-            .with_machine(|shard| (Overlay::new(shard, &self.batch), OverlayBudget::new(shard)));
-        if crate::collection::trial::on(3) {
-            shell.with_machine(|shard| shard.prefetch_writes(scripts));
-        }
+        let (mut overlay, mut budget) = shell.with_machine(|shard| {
+            shard.prefetch_writes(scripts);
+            (Overlay::new(shard, &self.batch), OverlayBudget::new(shard))
+        });
         // Such an entry extends the locks, which the overlay does not see.
         let mut is_full = self.batch.clock.counted_ms.is_some();
         let (mut ids, began_us) = (BTreeSet::new(), shell.now_us());
@@ -142,11 +154,8 @@ impl ScriptBatch {
             }
             writes.push(Write { request_id, command: Command::ScriptResult(Box::new(result)) });
         }
-        if crate::collection::trial::on(4) {
-            overlay.touches.clear();
-        }
         let is_long = overlay.machine.is_long() && budget.needs_long();
-        ScriptsRun { writes, touches: overlay.touches, published, is_long }
+        ScriptsRun { touches: unwritten_touches(overlay, &writes), writes, published, is_long }
     }
 }
 

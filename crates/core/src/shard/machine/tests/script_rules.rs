@@ -125,6 +125,17 @@ fn value(machine: &Machine, key: &str) -> Option<Bytes> {
 }
 
 #[test]
+fn a_script_touches_only_the_keys_that_it_does_not_write() {
+    let mut machine = shard();
+    eval(&mut machine, vec![script(1, "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1")]);
+    let batch = Batch { writes: vec![script(2, "INCR a; GET b; SET c 2 NX")], ..Batch::default() };
+    let ran = ScriptBatch { after_index: INDEX, batch }
+        .run(&TestShell(&machine, Cell::new(0)), &mut Commands);
+    assert!(machine.wants_touch(b"a").is_some());
+    assert_eq!(ran.touches, [machine.hash_of(b"b"), machine.hash_of(b"c")]);
+}
+
+#[test]
 fn scripts_see_those_before_and_change_nothing_until_their_entry_is_applied() {
     let mut machine = shard();
     let before = machine.digest();
