@@ -47,8 +47,6 @@ pub(crate) struct AppendPipeline<'s, S, M> {
     commit_sent: u64,
     pause: Option<AppendPause>,
     skips_pause: bool,
-    resumes: bool,
-    held: (Option<LogId>, tokio::time::Instant),
 }
 
 impl<'s, S, M> AppendPipeline<'s, S, M>
@@ -69,8 +67,6 @@ where
             commit_sent: 0,
             pause: None,
             skips_pause: false,
-            resumes: false,
-            held: (None, now()),
         }
     }
 
@@ -110,38 +106,17 @@ where
         }
     }
 
-    fn push(&mut self, mut request: AppendEntriesRequest<TypeConfig>) {
+    fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|e| e.log_id).or(prev);
-        let bytes = request.entries.iter().map(entry_bytes).sum::<u64>();
-        if raftcache_base::runtime::trial::on(5)
-            && request.entries.len() == 1
-            && bytes < 1024
-            && request.leader_commit < last
-            && now() < self.held.1
-        {
-            request.leader_commit = self.held.0;
-        } else {
-            self.held = (request.leader_commit, now() + Duration::from_millis(3));
-        }
         self.commit_sent = request.leader_commit.min(last).map_or(0, |id| id.index);
         // Heartbeats, and commit indices that waited, need no wait after them.
         self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
         if self.idle_after.is_some() {
             self.commit_due.as_mut().reset(now() + self.network.context.spares.lag_max());
         }
-        let is_small =
-            (1..=if raftcache_base::runtime::trial::on(7) { 256 } else { SPARE_ENTRIES_MAX })
-                .contains(&request.entries.len())
-                && bytes
-                    <= if raftcache_base::runtime::trial::on(11) {
-                        256 << 10
-                    } else {
-                        SPARE_BYTES_MAX
-                    };
-        if std::mem::take(&mut self.resumes) && is_small && raftcache_base::runtime::trial::on(6) {
-            self.pause = last.map(|last| self.network.context.spares.pause(last.index));
-        }
+        let is_small = (1..=SPARE_ENTRIES_MAX).contains(&request.entries.len())
+            && request.entries.iter().map(entry_bytes).sum::<u64>() <= SPARE_BYTES_MAX;
         let response = self.network.send_append(&request, self.soft_ttl);
         self.in_flight.push_back(Box::pin(async move {
             AppendOutcome { is_small, prev, last, response: response.await }
@@ -190,10 +165,8 @@ where
             }
             let spares = &self.network.context.spares;
             let hurried = spares.hurried(self.network.node, self.commit_sent);
-            let expected = pause.expected;
             if timeout_at(pause.check_at, hurried).await.is_ok() || !spares.extend(pause) {
                 self.skips_pause = pause.ends_in_contest;
-                self.resumes = !self.skips_pause && !spares.is_needed(expected);
                 self.pause = None;
             }
         }

@@ -351,10 +351,7 @@ impl Batcher {
             let log_full = !self.replica.log_has_capacity();
             let in_flight_max = self.replica.settings().batches_in_flight;
             let can_propose = self.in_flight.len() < in_flight_max && !log_full;
-            if can_propose
-                && self.in_flight.len() <= usize::from(raftcache_base::runtime::trial::on(10))
-                && !self.backlog.is_empty()
-            {
+            if can_propose && self.in_flight.is_empty() && !self.backlog.is_empty() {
                 self.gather().await;
             }
             let decision = if can_propose { self.decide() } else { Decision::Wait };
@@ -365,8 +362,7 @@ impl Batcher {
             }
             needs_stamp |= self.begin_term().await;
             let clock = Arc::clone(self.replica.clock());
-            let gather = !log_full
-                && self.in_flight.len() <= usize::from(raftcache_base::runtime::trial::on(10));
+            let gather = !log_full && self.in_flight.is_empty();
             tokio::select! {
                 biased;
                 Some((result, callers, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {

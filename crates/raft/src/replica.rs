@@ -156,7 +156,6 @@ struct Inner<M: StateMachine> {
     handed_over: AtomicU64,
     /// The voters that `confirm` asks first. Held for moments.
     fastest: parking_lot::Mutex<confirm::Fastest>,
-    hedge_timers: raftcache_base::runtime::timers::Timers,
     builds: Arc<BuildStatus>,
     /// Reasons for this replica not to lead.
     pressure: DiskPressure,
@@ -240,7 +239,6 @@ impl<M: StateMachine> Replica<M> {
             leads_term: AtomicU64::new(0),
             handed_over: AtomicU64::new(0),
             fastest: parking_lot::Mutex::default(),
-            hedge_timers: Default::default(),
             builds,
             pressure: DiskPressure::default(),
             elections: ElectionTimer::new(),

@@ -54,7 +54,7 @@ pub(crate) struct AppendPause {
     /// Index that the follower has acknowledged.
     matched: u64,
     /// Index that must be committed at the next check.
-    pub(crate) expected: u64,
+    expected: u64,
 }
 
 impl Spares {
@@ -127,18 +127,11 @@ impl Spares {
         }
     }
 
-    pub(crate) fn is_needed(&self, expected: u64) -> bool {
-        self.log.committed().is_none_or(|id| id.index < expected)
-            || self.handed_over.load(Ordering::Relaxed) >= self.log.vote_term()
-    }
-
     /// Call it at `check_at`. False if the pause is over.
     pub(crate) fn extend(&self, pause: &mut AppendPause) -> bool {
         let last = self.log.last_index();
         let is_needed = self.log.committed().is_none_or(|id| id.index < pause.expected)
-            || last
-                >= pause.matched
-                    + if raftcache_base::runtime::trial::on(7) { 128 } else { WITHHELD_MAX }
+            || last >= pause.matched + WITHHELD_MAX
             || self.handed_over.load(Ordering::Relaxed) >= self.log.vote_term();
         let at = now();
         while pause.check_at <= at.min(pause.until) {

@@ -42,6 +42,8 @@ use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 const APPLIED_IN_A_ROW_MAX: usize = 16;
 /// The same in time: an ordinary entry with 10,000 elements takes many milliseconds.
 const APPLY_TURN_MAX: Duration = Duration::from_millis(2);
+/// A smaller entry applies in about the time of a yield: see `StateStore::yield_to_append`.
+const YIELD_BYTES_MIN: u64 = 2 * 1024;
 
 /// openraft's view of the machine.
 pub struct StateStore<M: StateMachine> {
@@ -70,10 +72,11 @@ pub struct StateStore<M: StateMachine> {
     promised: Option<LogId>,
     /// The last build that was started for a follower.
     on_demand_build: Option<OnDemandBuild>,
-    /// Has the budget of a walk.
+    /// Has the budget of a walk, and the commit index.
     log: Option<LogStore>,
     /// Of the last walk, until apply finds that it has ended.
     pace: Option<Arc<WalkPace>>,
+    /// The commit index after the last yield of `yield_to_append`.
     yielded_for: u64,
 }
 
@@ -227,6 +230,16 @@ impl<M: StateMachine> StateStore<M> {
         }
     }
 
+    /// Lets a follower first answer the append that committed `index`: the leader waits for that answer, not for apply.
+    /// One yield serves all that is committed, so apply cannot fall behind. With a flush before the answer it gains nothing.
+    async fn yield_to_append(&mut self, index: u64) {
+        let Some(log) = self.log.as_ref().filter(|log| !log.is_durable()) else { return };
+        if index > self.yielded_for {
+            tokio::task::yield_now().await;
+            self.yielded_for = log.committed().map_or(0, |id| id.index);
+        }
+    }
+
     /// Waits until the walk lets an entry of `bytes` apply. Abandons a stuck walk, which frees its memory.
     async fn keep_pace(&mut self, bytes: u64) {
         let Some(pace) = &self.pace else { return };
@@ -377,16 +390,8 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         let (mut count, mut turn_began) = (0, now());
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            if raftcache_base::runtime::trial::on(4)
-                && responder.is_none()
-                && entry.log_id.index > self.yielded_for
-                && let Some(log) = &self.log
-            {
-                tokio::task::yield_now().await;
-                if log.is_durable() {
-                    tokio::task::yield_now().await;
-                }
-                self.yielded_for = log.committed().map_or(0, |id| id.index);
+            if responder.is_none() && entry_bytes(&entry) >= YIELD_BYTES_MIN {
+                self.yield_to_append(entry.log_id.index).await;
             }
             if self.pace.is_some() {
                 self.keep_pace(entry_bytes(&entry)).await;
@@ -488,9 +493,11 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
 
 #[cfg(test)]
 mod tests {
-    use openraft::storage::RaftSnapshotBuilder;
+    use futures_util::FutureExt;
+    use openraft::storage::{RaftLogStorage, RaftSnapshotBuilder};
     use raftcache_core::types::{GroupId, ReplicaId};
     use raftcache_storage::sim_files::SimFiles;
+    use raftcache_storage::wal::Recovered;
 
     use super::*;
     use crate::cluster_machine::ClusterStateMachine;
@@ -530,7 +537,7 @@ mod tests {
         let shared = store.shared();
         let slow = |index| {
             // The first poll moves the clock.
-            futures_util::FutureExt::now_or_never(tokio::time::advance(APPLY_TURN_MAX));
+            tokio::time::advance(APPLY_TURN_MAX).now_or_never();
             Ok((Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }, None))
         };
         let replay = store.apply(futures_util::stream::iter((1..=4).map(slow)));
@@ -548,6 +555,17 @@ mod tests {
         replayed.unwrap();
         assert_eq!(seen, Some(log_id(1, APPLIED_IN_A_ROW_MAX as u64)));
         assert_eq!(shared.read().applied, Some(log_id(1, 64)));
+    }
+
+    #[tokio::test]
+    async fn a_follower_yields_once_for_all_that_is_committed() {
+        let store = store();
+        let mut log = LogStore::open(store.key, None, Recovered::default()).unwrap();
+        let mut store = store.paced_by(&log);
+        log.save_committed(Some(log_id(1, 3))).await.unwrap();
+        store.yield_to_append(1).await;
+        let yields = [2, 3, 4].map(|index| store.yield_to_append(index).now_or_never().is_none());
+        assert_eq!(yields, [false, false, true]);
     }
 
     /// INV-8. The rest of an abandoned walk would look like its end.

@@ -112,7 +112,7 @@ impl FlusherShared {
     /// Lets the other groups of this scheduler turn join the flush. Only for a flusher that lingers, which wakes by
     /// itself if the runtime stands still.
     fn wake_after_ready_tasks(self: &Arc<Self>) {
-        if raftcache_base::runtime::trial::on(8) || tokio::runtime::Handle::try_current().is_err() {
+        if tokio::runtime::Handle::try_current().is_err() {
             self.wake.notify_one();
             return;
         }

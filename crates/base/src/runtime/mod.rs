@@ -12,7 +12,6 @@ pub mod sim_process;
 pub mod striped;
 pub mod task;
 pub mod timers;
-pub mod trial;
 pub mod watch;
 pub mod watchdog;
 

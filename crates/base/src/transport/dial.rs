@@ -223,11 +223,7 @@ impl OutboundConnection {
             match self.link.poll_queue(self.generation, cx.waker()) {
                 QueueStatus::Empty => return Ok(()),
                 QueueStatus::Closed => return Err("the connection was closed".to_owned()),
-                QueueStatus::Frames
-                    if !crate::runtime::trial::on(2) && self.step.poll(cx).is_pending() =>
-                {
-                    return Ok(());
-                }
+                QueueStatus::Frames if self.step.poll(cx).is_pending() => return Ok(()),
                 QueueStatus::Frames => self.step.again(),
             }
             let frames = self.link.take(self.generation);

@@ -253,10 +253,7 @@ impl InboundConnection {
         if self.ended {
             return Poll::Ready(Ok(()));
         }
-        if !self.outbox.is_empty()
-            && self.outbox_bytes < GATHERED_BYTES
-            && !(crate::runtime::trial::on(3) && self.running.is_empty())
-        {
+        if !self.outbox.is_empty() && self.outbox_bytes < GATHERED_BYTES {
             ready!(self.step.poll(cx));
         }
         self.step.again();

@@ -57,10 +57,7 @@ impl Batcher {
     /// Yields to the tasks that are ready, for as long as that brings more operations: on a
     /// busy node an entry carries more, on an idle one this comes back at once.
     pub(super) async fn gather(&mut self) {
-        if raftcache_base::runtime::trial::on(1) {
-            return;
-        }
-        for _ in 0..if raftcache_base::runtime::trial::on(9) { 16 } else { GATHER_TURNS_MAX } {
+        for _ in 0..GATHER_TURNS_MAX {
             let before = self.backlog.len();
             tokio::task::yield_now().await;
             while self.backlog.len() < BATCH_WRITES_MAX

@@ -168,12 +168,6 @@ impl<M: StateMachine> Replica<M> {
         while !is_majority(halves, |id| confirmed.contains(id)) {
             let answer = match spared.is_empty() {
                 true => answers.next().await,
-                false if raftcache_base::runtime::trial::on(0) => inner
-                    .hedge_timers
-                    .timeout_at(asked + HEDGE_AFTER, answers.next())
-                    .await
-                    .ok()
-                    .flatten(),
                 false => timeout_at(asked + HEDGE_AFTER, answers.next()).await.ok().flatten(),
             };
             match answer {
