@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use raftcache_core::types::NodeId;
 use tokio::net::TcpStream;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -165,6 +166,7 @@ impl Dialer {
             metrics: Arc::clone(&self.metrics),
             answers: VecDeque::new(),
             step: YieldOnce::default(),
+            yields: Handle::current().runtime_flavor() != RuntimeFlavor::CurrentThread,
         })
     }
 
@@ -200,6 +202,8 @@ struct OutboundConnection {
     answers: VecDeque<Frame>,
     /// Lets other tasks queue more frames for the next write.
     step: YieldOnce,
+    /// False on a single thread, where a woken task already runs after those that were ready.
+    yields: bool,
 }
 
 impl OutboundConnection {
@@ -223,7 +227,9 @@ impl OutboundConnection {
             match self.link.poll_queue(self.generation, cx.waker()) {
                 QueueStatus::Empty => return Ok(()),
                 QueueStatus::Closed => return Err("the connection was closed".to_owned()),
-                QueueStatus::Frames if self.step.poll(cx).is_pending() => return Ok(()),
+                QueueStatus::Frames if self.yields && self.step.poll(cx).is_pending() => {
+                    return Ok(());
+                }
                 QueueStatus::Frames => self.step.again(),
             }
             let frames = self.link.take(self.generation);

@@ -253,7 +253,8 @@ impl InboundConnection {
         if self.ended {
             return Poll::Ready(Ok(()));
         }
-        if !self.outbox.is_empty() && self.outbox_bytes < GATHERED_BYTES {
+        if !self.outbox.is_empty() && self.outbox_bytes < GATHERED_BYTES && !self.running.is_empty()
+        {
             ready!(self.step.poll(cx));
         }
         self.step.again();
