@@ -19,12 +19,7 @@ where
 {
     let runtime = match settings.workers() {
         // One worker cannot steal work, and this scheduler avoids the atomics and wake-ups of work stealing.
-        1 => tokio::runtime::Builder::new_current_thread()
-            .event_interval(
-                std::env::var("TRIAL_EVENTS").ok().and_then(|it| it.parse().ok()).unwrap_or(61),
-            )
-            .enable_all()
-            .build(),
+        1 => tokio::runtime::Builder::new_current_thread().enable_all().build(),
         workers => task::runtime(None, workers),
     };
     let runtime = runtime.context("cannot start the runtime")?;

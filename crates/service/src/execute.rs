@@ -11,7 +11,6 @@
 //! once).
 
 mod admin_calls;
-mod join_trial;
 mod start_waits;
 
 use std::sync::Arc;
@@ -272,9 +271,6 @@ impl<G: LocalGroup> Service<G> {
 
 impl<G: LocalGroup> Execute for Service<G> {
     fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>> {
-        if join_trial::takes(&request) {
-            return join_trial::join(&self.inner, request);
-        }
         Box::pin(self.inner.execute(request))
     }
 

@@ -58,17 +58,6 @@ const REFUSED_LINGER: Duration = Duration::from_secs(1);
 /// Most commands that get memory before they are parsed.
 const REQUESTS_RESERVED_MAX: usize = 128;
 
-/// For measurement only: batches of reads, and of writes.
-static TRIAL: std::sync::LazyLock<(bool, bool)> = std::sync::LazyLock::new(|| {
-    let trial = std::env::var("PATH_TRIAL").unwrap_or_default();
-    (trial.contains("read"), trial.contains("write"))
-});
-
-async fn gather() {
-    let mut step = raftcache_client::shared::yield_once::YieldOnce::default();
-    poll_fn(|cx| step.poll(cx)).await;
-}
-
 /// Why a connection ends.
 enum Exit {
     /// All replies are sent.
@@ -177,9 +166,6 @@ impl RespConnection {
                     Some(Event::End) => return Ok(Exit::Done),
                     Some(Event::Read | Event::Drained) => since = self.activity.read_at(),
                 }
-                if TRIAL.0 {
-                    gather().await;
-                }
                 if let Some(end) = self.wait_for_capacity().await? {
                     return Ok(end);
                 }
@@ -279,9 +265,6 @@ impl RespConnection {
             || client.closing.is_cancelled()
         {
             return Ok(());
-        }
-        if TRIAL.1 {
-            gather().await;
         }
         poll_fn(|cx| Poll::Ready(self.wire.write_now(cx))).await
     }
