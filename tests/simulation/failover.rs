@@ -11,6 +11,7 @@ use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::text::units::time::ms;
 use raftcache_core::types::{GroupId, Level, NodeId};
 use raftcache_raft::metrics::RaftMetrics;
+use raftcache_raft::settings::RaftSettings;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
@@ -65,6 +66,8 @@ async fn write_everything(cluster: &Cluster, id: u64) {
 /// The time from the kill of the controller's leader until every node has written everything.
 fn failover(plan: Plan, has_leases: bool) -> Duration {
     simulate(plan, async |cluster, _| {
+        // The controller's first appends precede its level, so they got promises of full length.
+        sleep(RaftSettings::default().promise()).await;
         let victim = cluster.leader_of(GroupId::CONTROLLER).unwrap();
         assert!(
             cluster.groups().iter().any(|(id, group)| *id == victim && group.replica().is_leader())
