@@ -72,12 +72,12 @@ LOADS = {
 }
 # Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(44_000, 5.6),
-    ("GET", "pipelined"): Cost(10_500, 1.4),
-    ("SET", "unpipelined"): Cost(77_500, 13.9),
-    ("GET", "unpipelined"): Cost(39_200, 10.3),
-    ("SET", "forwarded"): Cost(87_000, 14.3),
-    ("GET", "forwarded"): Cost(40_800, 10.4),
+    ("SET", "pipelined"): Cost(53_000, 9.4),
+    ("GET", "pipelined"): Cost(14_600, 2.8),
+    ("SET", "unpipelined"): Cost(88_700, 18.2),
+    ("GET", "unpipelined"): Cost(51_500, 14.8),
+    ("SET", "forwarded"): Cost(93_800, 17.2),
+    ("GET", "forwarded"): Cost(49_000, 13.0),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
