@@ -1,16 +1,10 @@
 """Instructions and allocations of a Redis command in three nodes together, from socket to socket, counted by callgrind.
 
 The instructions leave out openraft's own functions.
-
-A leader sends more messages when a batch is slow, as it is on a busy machine. So every batch here outlasts those timers: both
-followers confirm each batch of reads at the leader, and get each entry and its commit index in an append of their own.
-
 `make bench-instructions` runs it with --check. If that fails, it prints the counts in the form of EXPECTED.
 """
 
 import argparse
-import json
-import os
 import platform
 import re
 import signal
@@ -19,39 +13,32 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
 from local_cluster import LocalCluster, Node, running_as
 
 KEYS = 256
-ROW_BATCHES = 64
+# A row takes at least this long, and this many commands.
+ROW_S = 2
+ROW_COMMANDS = 4 * KEYS
 IDLE_S = 4
-# Above HEDGE_AFTER of crates/raft/src/replica/confirm.rs, and SHARD_LAG_US of crates/raft/src/spare.rs.
-HEDGE_S = 0.006
-COMMIT_LAG_S = 0.03
 VALUE = b"v" * 64
 READY_S = 180
 # Timers are rare and no request counts as slow, so that the count does not depend on the machine's speed.
 SETTINGS: dict[str, object] = {
     "cluster.shards": 1, "raft.heartbeat": "1s", "raft.election_min": "5s", "raft.election_max": "8s",
     "raft.queue_delay_target": "1m", "admission.delay_target": "1m", "slowlog.threshold": "1m", "memory.verify_every": "0ms",
-    "cluster.spread_by_load": "false",
-    # The first command waits for valgrind to translate its code.
-    "clients.deadline_default": "1m", "peer.keepalive_timeout": "1m",
 }
 # In the dev profile, openraft's checks of its own state cost more than all the rest of a write.
 UNCOUNTED = re.compile(r"<?(openraft|validit)::")
-# The work of this periodic task is a profile's clock. Wall time is none: vgdb is late, and a starved node skips ticks.
-CLOCK_TASK = "raftcache_node::memory_guard::"
 OWN_COUNTS = re.compile(r"^[-+*\d]+ (\d+)$", re.MULTILINE)
 ALLOCATIONS = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
 
 
 class Cost(NamedTuple):
-    """Of one command, or of the timers for each instruction of CLOCK_TASK."""
+    """Of one command, or of one idle second."""
 
     instructions: float
     allocations: float
@@ -72,16 +59,17 @@ LOADS = {
 }
 # Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(53_000, 9.4),
-    ("GET", "pipelined"): Cost(14_600, 2.8),
-    ("SET", "unpipelined"): Cost(88_700, 18.2),
-    ("GET", "unpipelined"): Cost(51_500, 14.8),
-    ("SET", "forwarded"): Cost(93_800, 17.2),
-    ("GET", "forwarded"): Cost(49_000, 13.0),
+    ("SET", "pipelined"): Cost(44_000, 5.6),
+    ("GET", "pipelined"): Cost(10_500, 1.4),
+    ("SET", "unpipelined"): Cost(77_500, 13.9),
+    ("GET", "unpipelined"): Cost(39_200, 10.3),
+    ("SET", "forwarded"): Cost(87_000, 14.3),
+    ("GET", "forwarded"): Cost(40_800, 10.4),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
 ALLOCATIONS_TOLERANCE = 0.5
+# The slower follower gets fewer appends on a faster machine.
 ALLOCATIONS_SHARE = 0.06
 
 
@@ -93,13 +81,6 @@ class CountedCluster(LocalCluster):
     def program(self, node: Node) -> list[str | Path]:
         flags = ["--quiet", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no"]
         return ["valgrind", *flags, f"--callgrind-out-file={node.data}-dump", self.binary]
-
-    def preferred_leader(self) -> Node:
-        """Waits until it leads. Another winner of the first election would hand over during the count."""
-        (shard,) = json.loads(self.nodes[0].request("/status"))["table"]["shards"]
-        node: Node = self.nodes[shard["replicas"][0]["node"] - 1]
-        self.wait("the preferred leader", lambda: any(node.metrics("shard_leader").values()), READY_S)
-        return node
 
     def control(self, *command: str) -> None:
         calls = [subprocess.Popen(["vgdb", f"--pid={node.pid}", *command], stderr=subprocess.DEVNULL) for node in self.processes]
@@ -117,58 +98,20 @@ class CountedCluster(LocalCluster):
         return profiles
 
 
-@contextmanager
-def stopped(nodes: list[Node]) -> Iterator[None]:
-    pids = [node.process.pid for node in nodes if node.process]
-    for pid in pids:
-        os.kill(pid, signal.SIGSTOP)
-    for pid in pids:
-        # The signal takes effect only when the process gets a CPU.
-        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
-    yield
-    for pid in pids:
-        os.kill(pid, signal.SIGCONT)
-
-
-def is_runnable(node: Node) -> bool:
+def run_on_all_keys(node: Node, connections: list[socket.socket], name: str, depth: int) -> None:
     assert node.process
-    try:
-        return any(") R " in (thread / "stat").read_text() for thread in Path(f"/proc/{node.process.pid}/task").iterdir())
-    except (FileNotFoundError, ProcessLookupError):
-        # A thread has just ended.
-        return True
-
-
-def outlast_timers(nodes: list[Node], seconds: float) -> None:
-    """The nodes finish their work, and then that of the timers which it has set."""
-    deadline = time.monotonic() + READY_S
-    for pause in (0, seconds):
-        time.sleep(pause)
-        for node in nodes:
-            while is_runnable(node):
-                if time.monotonic() > deadline:
-                    raise TimeoutError(f"node {node.number} never becomes idle")
-                time.sleep(0.001)
-
-
-def run_on_all_keys(cluster: CountedCluster, node: Node, connections: list[socket.socket], name: str, load: Load) -> None:
-    depth = load.depth
-    late = [other for other in cluster.nodes if other is not node] if name == "GET" and load.at_leader else []
     arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
     keys = (b"key-%012d" % number for number in range(KEYS))
     for _ in range(KEYS // len(connections) // depth):
-        with stopped(late):
-            # The node finds all commands at once, so the size of a batch does not depend on the scheduler.
-            with stopped([node]):
-                for connection in connections:
-                    connection.sendall(b"".join(encode(name.encode(), next(keys), *arguments) for _ in range(depth)))
-            if late:
-                outlast_timers([node], HEDGE_S)
+        # The node finds all commands at once, so the size of a batch does not depend on the scheduler.
+        node.process.send_signal(signal.SIGSTOP)
+        for connection in connections:
+            connection.sendall(b"".join(encode(name.encode(), next(keys), *arguments) for _ in range(depth)))
+        node.process.send_signal(signal.SIGCONT)
         for connection in connections:
             with connection.makefile("rb") as replies:
                 if (received := replies.read(len(reply) * depth)) != reply * depth:
                     raise RuntimeError(f"{name} was answered with {received!r}")
-        outlast_timers(cluster.nodes, COMMIT_LAG_S if name == "SET" else 0)
 
 
 def by_function(profile: str) -> Counter[str]:
@@ -184,40 +127,31 @@ def cost_of(profile: str, units: float) -> Cost:
     return Cost(instructions / units, sum(map(int, ALLOCATIONS.findall(profile))) / units)
 
 
-def clock_of(profile: str) -> int:
-    count = sum(count for name, count in by_function(profile).items() if CLOCK_TASK in name)
-    if not count:
-        raise RuntimeError(f"the profile has no function of {CLOCK_TASK}")
-    return count
-
-
 def idle_cost(cluster: CountedCluster) -> Cost:
     """The nodes' timers, which add more to a command on a slower machine."""
+    # Valgrind first translates their code.
+    time.sleep(ROW_S)
+    started = time.monotonic()
     cluster.control("zero")
     time.sleep(IDLE_S)
-    profile = cluster.dump_counts()
-    return cost_of(profile, clock_of(profile))
+    seconds = time.monotonic() - started
+    return cost_of(cluster.dump_counts(), seconds)
 
 
-def measure(cluster: CountedCluster, node: Node, name: str, load: Load) -> tuple[str, int]:
-    """A profile, and the number of its commands."""
+def measure(cluster: CountedCluster, node: Node, name: str, load: Load, idle: Cost) -> tuple[Cost, str]:
+    """The cost of one command, and its flat profile."""
     with ExitStack() as stack:
         address = ("127.0.0.1", node.port["resp"])
         connections = [stack.enter_context(socket.create_connection(address, READY_S)) for _ in range(load.connections)]
         # First uses cost more.
-        run_on_all_keys(cluster, node, connections, name, load)
-        commands = 0
+        run_on_all_keys(node, connections, name, load.depth)
+        started, commands = time.monotonic(), 0
         cluster.control("zero")
-        while commands < ROW_BATCHES * load.connections * load.depth:
-            run_on_all_keys(cluster, node, connections, name, load)
+        while (seconds := time.monotonic() - started) < ROW_S or commands < ROW_COMMANDS:
+            run_on_all_keys(node, connections, name, load.depth)
             commands += KEYS
-        return cluster.dump_counts(), commands
-
-
-def per_command(profile: str, commands: int, idle: Cost) -> tuple[Cost, str]:
-    """The cost of one command without the timers, and its flat profile with them."""
-    clock = clock_of(profile) / commands
-    cost = Cost(*(total - timers * clock for total, timers in zip(cost_of(profile, commands), idle, strict=True)))
+        profile = cluster.dump_counts()
+    cost = Cost(*(total - timers * seconds / commands for total, timers in zip(cost_of(profile, commands), idle, strict=True)))
     return cost, "".join(f"{count / commands:7.0f} {function}\n" for function, count in by_function(profile).most_common())
 
 
@@ -237,21 +171,16 @@ def main() -> None:
     rows = list(EXPECTED) if options.check else [(name, load) for load in LOADS for name in ("SET", "GET")]
     costs = {}
     with running_as(CountedCluster, options.binary, SETTINGS, READY_S) as cluster:
-        leader = cluster.preferred_leader()
-        by_role, terms = {node is leader: node for node in cluster.nodes}, leader.metrics("shard_term")
+        by_role = {any(node.metrics("shard_leader").values()): node for node in cluster.nodes}
         cluster.control("instrumentation", "on")
-        counted = {(name, load): measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load]) for name, load in rows}
-        # Last, when valgrind has translated the code of all timers.
         idle = idle_cost(cluster)
         for name, load in rows:
-            cost, profile = per_command(*counted[name, load], idle)
+            cost, profile = measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load], idle)
             costs[name, load] = cost
             print(f"{name}, {load + ':':20} {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations", flush=True)
             if options.profiles:
                 options.profiles.mkdir(parents=True, exist_ok=True)
                 (options.profiles / f"{name}-{load}").write_text(profile)
-        if leader.metrics("shard_term") != terms:
-            sys.exit("an election has disturbed the count")
     if options.check and platform.machine() != "x86_64":
         print("not compared: the expected costs are those of x86-64")
     elif options.check and (off := [row for row in rows if not is_near(costs[row], EXPECTED[row])]):
