@@ -58,13 +58,14 @@ LOADS = {
     "alone and forwarded": Load(1, 1, at_leader=False),
 }
 # Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
+# The middle of the counts on two machines, which were up to 13 % apart.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(44_000, 5.6),
-    ("GET", "pipelined"): Cost(10_500, 1.4),
-    ("SET", "unpipelined"): Cost(77_500, 13.9),
-    ("GET", "unpipelined"): Cost(39_200, 10.3),
-    ("SET", "forwarded"): Cost(87_000, 14.3),
-    ("GET", "forwarded"): Cost(40_800, 10.4),
+    ("SET", "pipelined"): Cost(46_800, 6.0),
+    ("GET", "pipelined"): Cost(10_900, 1.4),
+    ("SET", "unpipelined"): Cost(80_600, 14.3),
+    ("GET", "unpipelined"): Cost(41_800, 10.8),
+    ("SET", "forwarded"): Cost(90_800, 14.8),
+    ("GET", "forwarded"): Cost(42_700, 10.6),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
