@@ -58,14 +58,14 @@ LOADS = {
     "alone and forwarded": Load(1, 1, at_leader=False),
 }
 # Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
-# The middle of the counts on two machines, which were up to 13 % apart.
+# The mean of two runs: on a slow machine, the counts of one binary differ by up to 17 %.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(46_800, 6.0),
+    ("SET", "pipelined"): Cost(45_900, 5.9),
     ("GET", "pipelined"): Cost(10_900, 1.4),
-    ("SET", "unpipelined"): Cost(80_600, 14.3),
-    ("GET", "unpipelined"): Cost(41_800, 10.8),
-    ("SET", "forwarded"): Cost(90_800, 14.8),
-    ("GET", "forwarded"): Cost(42_700, 10.6),
+    ("SET", "unpipelined"): Cost(79_900, 14.2),
+    ("GET", "unpipelined"): Cost(41_700, 10.8),
+    ("SET", "forwarded"): Cost(90_300, 14.8),
+    ("GET", "forwarded"): Cost(42_600, 10.5),
 }
 # Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
