@@ -291,7 +291,9 @@ fn operation_of(
         Ok(_) => error_reply(&ShardAnswer::mismatch()),
         Err(error) => error_reply(&error),
     };
-    (Operation::Multi(Multi { steps, consistency, ..Multi::default() }), Box::new(render))
+    let command_ranges = Vec::from_iter(Some(0..steps.len()));
+    let multi = Multi { steps, consistency, command_ranges, ..Multi::default() };
+    (Operation::Multi(multi), Box::new(render))
 }
 
 /// Whether Redis refuses the command in the same way, because of the stored value.

@@ -192,15 +192,18 @@ impl<G: LocalGroup> Shards<G> {
                 && items.iter().all(reads_one_key)
                 && self.may_span(&caller)
             {
-                Box::pin(self.later_reads(Placed { places, items }, &caller, &mut results)).await
+                let reads = Placed { places, items };
+                Box::pin(self.later_reads(reads, commands, &caller, &mut results)).await
             } else {
-                match self.together(items, caller).await {
+                let start_of = |at| command_start(&places, commands, at);
+                let is_divisible = span == ShardSpan::Whole && start_of(places.len() - 1) > 0;
+                match self.together(items, start_of, caller).await {
                     Ok((replies, items)) => {
                         record_replies(Placed { places, items }, replies, &mut results, &mut left);
                         None
                     }
                     Err((error, items))
-                        if !has_caller_id && may_pass_in_halves(&error, &items, span) =>
+                        if !has_caller_id && may_pass_in_halves(&error, is_divisible) =>
                     {
                         let mut first = Placed { places, items };
                         let second = first.split_off(middle(&first, commands, span));
@@ -241,6 +244,7 @@ impl<G: LocalGroup> Shards<G> {
     async fn later_reads(
         &self,
         reads: Placed<TransactionStep>,
+        commands: &[Range<usize>],
         caller: &Caller,
         results: &mut Placed<StepResult>,
     ) -> Option<Error> {
@@ -249,12 +253,12 @@ impl<G: LocalGroup> Shards<G> {
             Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
         };
         let owners = Vec::from_iter(reads.items.iter().map(owner));
-        let parts = Placed::whole(reads.items.clone()).split(&owners);
+        let parts = Placed::whole(reads.items).split(&owners);
         let mut found = self.reads_at_once(&table, parts, Consistency::Linearizable, caller).await;
         let first = found.iter().position(|one| one.as_ref().is_err_and(is_over_budget));
         let error = first.and_then(|at| {
             let refusal = found[at].clone();
-            found[command_start(&reads.items, at)..].fill(refusal.clone());
+            found[command_start(&reads.places, commands, at)..].fill(refusal.clone());
             refusal.err()
         });
         results.extend(&reads.places, found.into_iter());
@@ -304,6 +308,7 @@ impl<G: LocalGroup> Shards<G> {
     async fn together(
         &self,
         mut steps: Vec<TransactionStep>,
+        command_start: impl Fn(usize) -> usize,
         caller: Caller,
     ) -> Result<(Vec<Reply>, Vec<TransactionStep>), (Error, Vec<TransactionStep>)> {
         // A caller's request id allows a shard one write.
@@ -343,7 +348,7 @@ impl<G: LocalGroup> Shards<G> {
                 if unit.caller.budget.is_waiting() {
                     let end = first_read_to_repeat(&steps, &all);
                     let stops_at_read = spans && steps.get(end).is_some_and(reads_one_key);
-                    all.truncate(if stops_at_read { command_start(&steps, end) } else { end });
+                    all.truncate(if stops_at_read { command_start(end) } else { end });
                 }
                 Ok((all, steps))
             }
@@ -378,17 +383,17 @@ fn reads_one_key(step: &TransactionStep) -> bool {
 }
 
 /// Whether a refused transaction runs again in halves. A command that is too large fails no other command.
-fn may_pass_in_halves(error: &Error, steps: &[TransactionStep], span: ShardSpan) -> bool {
+fn may_pass_in_halves(error: &Error, is_divisible: bool) -> bool {
     is_too_much_work(error)
         || is_over_budget(error)
-        || span == ShardSpan::Whole
+        || is_divisible
             && matches!(error.reason, Reason::TooLarge { .. } | Reason::InvalidArgument { .. })
-            && command_start(steps, steps.len() - 1) > 0
 }
 
-/// The first step that may be of the same command as this one.
-fn command_start(steps: &[TransactionStep], at: usize) -> usize {
-    (1..=at).rfind(|at| !may_continue_command(steps, *at)).unwrap_or(0)
+/// The index in `places` of the first step of the same command as the step at index `at`.
+fn command_start(places: &[usize], commands: &[Range<usize>], at: usize) -> usize {
+    let command = commands.get(commands.partition_point(|range| range.end <= places[at]));
+    command.map_or(at, |range| places[..at].partition_point(|place| *place < range.start))
 }
 
 /// Where to halve at least two steps. That is inside one of `commands` only if it has them all. `Whole` prefers a change
@@ -396,18 +401,14 @@ fn command_start(steps: &[TransactionStep], at: usize) -> usize {
 fn middle(steps: &Placed<TransactionStep>, commands: &[Range<usize>], span: ShardSpan) -> usize {
     let Placed { places, items } = steps;
     let half = items.len() / 2;
-    let is_border = |at: &usize| {
-        let command = commands.get(commands.partition_point(|range| range.end <= places[*at]));
-        command.is_none_or(|range| range.start > places[at - 1])
-    };
-    let rank = |at: &usize| {
-        (span == ShardSpan::Whole && may_continue_command(items, *at), at.abs_diff(half))
-    };
+    let is_border = |at: &usize| command_start(places, commands, *at) == *at;
+    let rank =
+        |at: &usize| (span == ShardSpan::Whole && repeats_kind(items, *at), at.abs_diff(half));
     (1..items.len()).filter(is_border).min_by_key(rank).unwrap_or(half)
 }
 
-/// Whether a step and the one before it may be of one command, such as `MSET` or `MGET`.
-fn may_continue_command(steps: &[TransactionStep], at: usize) -> bool {
+/// Whether a typed step is of the same kind as the one before it.
+fn repeats_kind(steps: &[TransactionStep], at: usize) -> bool {
     use TransactionStep::{Read, Write};
     steps[at].call().is_none()
         && match (&steps[at - 1], &steps[at]) {
@@ -532,7 +533,7 @@ mod tests {
         let get = TransactionStep::Read(Query::Get(Get { key: "k".into() }));
         let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
         let steps = [vec![TransactionStep::Write(delete); 2], vec![get; 6]].concat();
-        let mut placed = Placed::whole(steps.clone());
+        let mut placed = Placed::whole(steps);
         assert_eq!(middle(&placed, &[], ShardSpan::Whole), 2);
         assert_eq!(middle(&placed, &[], ShardSpan::Needed), 4);
         let (reads, commands) = (placed.split_off(2), [0..2, 2..6, 6..8]);
@@ -540,6 +541,10 @@ mod tests {
             assert_eq!(middle(&reads, &commands, span), 4, "adjacent commands of one kind");
             assert_eq!(middle(&placed, &commands, span), 1, "an oversized command is split");
         }
-        assert_eq!([0, 1, 2, 7].map(|at| command_start(&steps, at)), [0, 0, 2, 2]);
+        assert_eq!(
+            [0, 3, 4, 5].map(|at| command_start(&reads.places, &commands, at)),
+            [0, 0, 4, 4]
+        );
+        assert_eq!(command_start(&reads.places, &commands[2..], 3), 3, "a command of one step");
     }
 }
