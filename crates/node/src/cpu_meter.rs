@@ -2,37 +2,57 @@
 
 use std::fs::read_to_string;
 use std::path::Path;
+use std::time::Duration;
 
 use raftcache_base::metrics::process::cpu_seconds;
 use raftcache_base::runtime::clock::{Instant, now};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Handle;
 
+/// A container's quota can change while it runs, but reading it opens several files.
+const QUOTA_AGE_MAX: Duration = Duration::from_secs(10);
+
 /// Use it in a task of the node's runtime: with a single worker, it reads the calling thread's clock.
 pub(crate) struct CpuMeter {
+    last: CpuClocks,
+    available: f64,
+    available_at: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct CpuClocks {
     at: Instant,
     process_seconds: f64,
     thread_seconds: f64,
 }
 
-impl CpuMeter {
-    pub(crate) fn start() -> Self {
+impl CpuClocks {
+    fn read() -> Self {
         let thread = clock_gettime(ClockId::ThreadCPUTime);
         let thread_seconds = thread.tv_sec as f64 + thread.tv_nsec as f64 / 1e9;
-        CpuMeter { at: now(), process_seconds: cpu_seconds(), thread_seconds }
+        CpuClocks { at: now(), process_seconds: cpu_seconds(), thread_seconds }
+    }
+}
+
+impl CpuMeter {
+    pub(crate) fn start() -> Self {
+        CpuMeter { available: available_cpus(), available_at: now(), last: CpuClocks::read() }
     }
 
     /// The use since the last call.
     pub(crate) fn take(&mut self) -> CpuUse {
-        let before = std::mem::replace(self, CpuMeter::start());
-        let seconds = (self.at - before.at).as_secs_f64();
+        let after = CpuClocks::read();
+        let before = std::mem::replace(&mut self.last, after);
+        if after.at - self.available_at >= QUOTA_AGE_MAX {
+            (self.available, self.available_at) = (available_cpus(), after.at);
+        }
+        let seconds = (after.at - before.at).as_secs_f64();
         let workers = Handle::current().metrics().num_workers();
-        let thread = (self.thread_seconds - before.thread_seconds) / seconds;
+        let thread = (after.thread_seconds - before.thread_seconds) / seconds;
         CpuUse {
-            // Read each time: a container's quota can change while it runs.
-            available: available_cpus(),
+            available: self.available,
             workers,
-            process: (self.process_seconds - before.process_seconds) / seconds,
+            process: (after.process_seconds - before.process_seconds) / seconds,
             only_worker: (workers == 1).then_some(thread),
         }
     }
@@ -123,13 +143,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_single_worker_is_measured_without_the_other_threads() {
         let work = || {
-            let until = CpuMeter::start().thread_seconds + 0.05;
-            while CpuMeter::start().thread_seconds < until {}
+            let until = CpuClocks::read().thread_seconds + 0.05;
+            while CpuClocks::read().thread_seconds < until {}
         };
         let mut meter = CpuMeter::start();
         work();
         std::thread::spawn(work).join().unwrap();
-        tokio::time::advance(std::time::Duration::from_millis(100)).await;
+        tokio::time::advance(Duration::from_millis(100)).await;
         let used = meter.take();
         assert!((0.49..0.9).contains(&used.only_worker.unwrap()), "{used:?}");
         assert!(used.process > 0.9, "{used:?}");
