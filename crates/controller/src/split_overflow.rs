@@ -32,7 +32,8 @@ impl SplitOverflow {
             && table.shards[&shard].all().any(|placed| nodes.contains(&placed.node))
     }
 
-    /// Polls the usage of the shards during each split, until the node stops.
+    /// Polls the usage of the shards during each split, until the node stops. Every node polls, because a follower
+    /// needs its limit before its first write as leader.
     pub(crate) async fn watch(&self, controller: &Controller, service: &SharedService) {
         let mut tables = controller.table();
         loop {

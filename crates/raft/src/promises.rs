@@ -34,6 +34,7 @@ impl<T: Copy + Ord> Promises<T> {
     }
 
     /// The end of the last promise.
+    #[cfg(any(test, feature = "testing"))]
     pub(crate) fn until(&self) -> T {
         self.until
     }

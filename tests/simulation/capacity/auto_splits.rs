@@ -212,7 +212,7 @@ fn a_busy_leader_splits_until_each_node_can_lead() {
         let dataset = dataset(&cluster, &Book::new(), 50, |_| "plain".to_owned());
         dataset.insert(0..50, FAST_WRITERS).await.unwrap();
         let stays_at = async |shards: usize| {
-            sleep(Duration::from_secs(30)).await;
+            sleep(NO_SPLIT_WINDOW).await;
             assert_eq!(cluster.table().unwrap().shards.len(), shards);
         };
         stays_at(1).await;

@@ -74,6 +74,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether this follower could replace its leader without a timer: it may vote, the leader allows early elections,
     /// no promise is left, and log time has arrived.
+    #[cfg(any(test, feature = "testing"))]
     pub fn can_succeed_early(&self) -> bool {
         let last = *self.inner.last_append.lock();
         let promised_until = self.inner.context.promises.lock().until();
