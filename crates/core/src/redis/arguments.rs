@@ -120,7 +120,7 @@ fn numkeys<'a>(row: &Row, args: &'a [Bytes]) -> &'a [u8] {
     let arg = match row.key_positions {
         KeyPositions::Counted { count_at, .. } => args.get(count_at),
         KeyPositions::DestinationAndCounted => args.get(2),
-        KeyPositions::None | KeyPositions::Range { .. } | KeyPositions::Streams => None,
+        _ => None,
     };
     arg.map_or(&[], |arg| arg)
 }

@@ -12,7 +12,7 @@ use super::parse::key;
 use super::plan::{Context, Plan};
 use super::pops::IfAbandoned;
 use super::render;
-use super::row::Row;
+use super::row::{KeyPositions, Row};
 use crate::collection::{Collection, CollectionRef, StringValue};
 use crate::types::limits::CALL_KEYS_MAX;
 use crate::types::{
@@ -229,6 +229,9 @@ pub(super) fn plan(
             Some(_) => keys.push(key(arg, context)?),
             None => others.push(arg.clone()),
         }
+    }
+    if let KeyPositions::SourceAndStore(_) = row.key_positions {
+        others = args[2..].to_vec();
     }
     // All keys of a waiter travel in one small frame.
     if keys.len() > CALL_KEYS_MAX && call.blocking.is_some() {

@@ -17,6 +17,7 @@ pub mod error_reply;
 mod expiry;
 mod hashes;
 pub mod key_calls;
+mod key_positions;
 mod keys;
 mod lists;
 pub mod lowering;

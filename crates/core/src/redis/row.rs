@@ -1,14 +1,13 @@
 //! One row of the command table: all that is known about a command.
 
-use std::ops::Range;
-
 use bytes::Bytes;
 
 use super::blocking_command::BlockingFn;
 use super::call::{self, CallFn, CallRow, ReadFn, WriteFn};
 use super::cause::Cause;
 use super::key_calls::KeyCallsFn;
-use super::parse::{is, parse_i64, printable, syntax_error};
+pub use super::key_positions::{KeyPositions, StoreOption};
+use super::parse::{printable, syntax_error};
 use super::plan::{Context, Plan};
 use super::pops::IfAbandoned;
 use super::server::ServerCommand;
@@ -63,41 +62,6 @@ impl ChangeProof {
                 | (Self::Positive, RespValue::Integer(1..))
         )
     }
-}
-
-/// Where the keys stand among the arguments. Index 0 is the command's name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum KeyPositions {
-    None,
-    /// From `first` to `last`, which counts from the end if it is negative.
-    Range {
-        first: usize,
-        last: i32,
-        step: usize,
-    },
-    /// Argument `count_at` says how many keys follow it.
-    Counted {
-        count_at: usize,
-        step: usize,
-    },
-    /// Argument 1 is a key, and argument 2 says how many more follow it: at least one.
-    DestinationAndCounted,
-    /// The first half of the arguments after `STREAMS`.
-    Streams,
-}
-
-/// The arguments that `args[count_at]` announces; empty if the count is invalid.
-fn counted_range(args: &[Bytes], count_at: usize, step: usize) -> Range<usize> {
-    let count = parse_i64(&args[count_at]).ok().and_then(|n| usize::try_from(n).ok());
-    let end = count.and_then(|count| count.checked_mul(step)?.checked_add(count_at + 1));
-    count_at + 1..end.filter(|end| *end <= args.len()).unwrap_or(0)
-}
-
-/// The keys of `XREAD`; empty unless each has an id. Every option before `STREAMS` has one value.
-fn streams_range(args: &[Bytes]) -> Range<usize> {
-    let first = (1..args.len()).step_by(2).find(|at| is(&args[*at], "streams")).map(|at| at + 1);
-    let first = first.filter(|first| (args.len() - first).is_multiple_of(2));
-    first.map_or(0..0, |first| first..first + (args.len() - first) / 2)
 }
 
 /// One command, or one subcommand of a container. See <https://redis.io/docs/latest/commands/command/>.
@@ -237,6 +201,12 @@ impl Row {
 
     pub(super) const fn stream_keys(self, access: &'static [KeyAccess]) -> Self {
         Row { key_positions: KeyPositions::Streams, access, ..self }
+    }
+
+    /// It reads its first argument, and overwrites the key that `store` finds.
+    pub const fn source_and_store(self, store: &'static StoreOption) -> Self {
+        let access = &[access::READ, access::OVERWRITE];
+        Row { key_positions: KeyPositions::SourceAndStore(store), access, ..self }
     }
 
     pub(super) const fn keys_error(self, keys_error: fn(&Row, &[Bytes]) -> RespValue) -> Self {
@@ -391,47 +361,17 @@ impl Row {
 
     /// The indices of its keys; none if the number of arguments or of keys is wrong.
     pub fn key_indices(&self, args: &[Bytes]) -> impl Iterator<Item = usize> + use<> {
-        let (range, step) = match self.key_positions {
-            _ if !self.has_arity(args.len()) => (0..0, 1),
-            KeyPositions::None => (0..0, 1),
-            KeyPositions::Range { first, last, step } => match usize::try_from(last) {
-                Ok(last) => (first..(last + 1).min(args.len()), step),
-                Err(_) => {
-                    (first..(args.len() + 1).saturating_sub(last.unsigned_abs() as usize), step)
-                }
-            },
-            KeyPositions::Counted { count_at, step } => (counted_range(args, count_at, step), step),
-            KeyPositions::DestinationAndCounted => (counted_range(args, 2, 1), 1),
-            KeyPositions::Streams => (streams_range(args), 1),
-        };
-        let has_destination =
-            matches!(self.key_positions, KeyPositions::DestinationAndCounted) && !range.is_empty();
-        has_destination.then_some(1).into_iter().chain(range.step_by(step))
+        let positions =
+            if self.has_arity(args.len()) { &self.key_positions } else { &KeyPositions::None };
+        positions.indices(args)
     }
 
-    /// Whether a command line of this row splits into `keys` keys and these `others`. A logged call is checked so,
-    /// in constant time, before its function indexes the arguments.
+    /// Whether a command line of this row splits into `keys` keys and these `others`. A logged call is checked so
+    /// before its function indexes the arguments.
     pub(super) fn takes(&self, keys: usize, others: &[Bytes]) -> bool {
-        let total = 1 + keys + others.len();
-        let counts = |at: usize, keys: usize| {
-            others.get(at).is_some_and(|arg| parse_i64(arg) == Ok(keys as i64))
-        };
-        if keys == 0 || !self.has_arity(total) {
-            return false;
-        }
-        match self.key_positions {
-            KeyPositions::None => false,
-            KeyPositions::Range { first, last, step } => {
-                let last = if last < 0 { total as i64 + i64::from(last) } else { last.into() };
-                let last_key = (first + (keys - 1) * step) as i64;
-                (last_key..last_key + step as i64).contains(&last)
-            }
-            KeyPositions::Counted { count_at, .. } => counts(count_at - 1, keys),
-            KeyPositions::DestinationAndCounted => keys > 1 && counts(0, keys - 1),
-            KeyPositions::Streams => {
-                others.len().checked_sub(keys + 1).is_some_and(|at| is(&others[at], "streams"))
-            }
-        }
+        keys > 0
+            && self.has_arity(1 + keys + others.len())
+            && self.key_positions.takes(keys, others)
     }
 
     /// The keys among its arguments; see `key_indices`.
@@ -441,19 +381,7 @@ impl Row {
 
     /// Whether argument `at` may be a key, for any number of arguments.
     pub fn has_key_at(&self, at: usize) -> bool {
-        match self.key_positions {
-            KeyPositions::None | KeyPositions::Streams => false,
-            KeyPositions::DestinationAndCounted => at == 1,
-            // With a step of 1, keys cannot be told from the arguments that follow them.
-            KeyPositions::Counted { count_at, step } => {
-                step > 1 && at > count_at && (at - count_at - 1).is_multiple_of(step)
-            }
-            KeyPositions::Range { first, last, step } => {
-                let within =
-                    at >= first && usize::try_from(last).ok().is_none_or(|last| at <= last);
-                within && (at - first).is_multiple_of(step)
-            }
-        }
+        self.key_positions.has_key_at(at)
     }
 
     /// How it uses the key at place `at` among its own.
@@ -468,7 +396,7 @@ impl Row {
 
     /// ACL categories (`@string`), each once, in the order of Redis 7.0.
     pub fn acl_categories(&self) -> Vec<&'static str> {
-        const ORDER: [&str; 19] = [
+        const ORDER: [&str; 21] = [
             "@keyspace",
             "@write",
             "@read",
@@ -478,6 +406,8 @@ impl Row {
             "@hash",
             "@string",
             "@bitmap",
+            "@hyperloglog",
+            "@geo",
             "@stream",
             "@pubsub",
             "@admin",

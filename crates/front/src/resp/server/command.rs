@@ -115,7 +115,7 @@ fn info(command: &'static Row) -> RespValue {
     let integer = |number: i32| RespValue::Integer(i64::from(number));
     let (first, last, step) = match command.key_positions {
         KeyPositions::Range { first, last, step } => (first as i32, last, step as i32),
-        KeyPositions::DestinationAndCounted => (1, 1, 1),
+        KeyPositions::DestinationAndCounted | KeyPositions::SourceAndStore(_) => (1, 1, 1),
         KeyPositions::None | KeyPositions::Counted { .. } | KeyPositions::Streams => (0, 0, 0),
     };
     RespValue::Array(vec![
@@ -150,7 +150,14 @@ fn key_specs(command: &Row) -> Vec<RespValue> {
         }
         KeyPositions::Streams => {
             let first_half = ("range", [("lastkey", -1), ("keystep", 1), ("limit", 2)]);
-            vec![key_spec(command, 1, first_half, 0)]
+            // The shortest command line ends with the keyword, a key and an id.
+            vec![spec_behind(Some("streams"), command, -command.arity - 3, first_half, 0)]
+        }
+        KeyPositions::SourceAndStore(store) => {
+            let stores = store.keywords.iter().map(|keyword| {
+                spec_behind(Some(keyword), command, store.options_at as i32, range(0, 1), 1)
+            });
+            [key_spec(command, 1, range(0, 1), 0)].into_iter().chain(stores).collect()
         }
         KeyPositions::Range { first, last, step } => {
             // The last specification covers all further keys: counted from its first key, or from the end if negative.
@@ -174,13 +181,27 @@ fn key_specs(command: &Row) -> Vec<RespValue> {
 /// How the keys from `first` on are found: the kind, and its numbers.
 type Find = (&'static str, [(&'static str, i32); 3]);
 
-fn key_spec(command: &Row, first: i32, (kind, numbers): Find, at: usize) -> RespValue {
+fn key_spec(command: &Row, first: i32, find: Find, at: usize) -> RespValue {
+    spec_behind(None, command, first, find, at)
+}
+
+/// With a keyword, the keys follow it, and the search for it starts at `first`.
+fn spec_behind(
+    keyword: Option<&str>,
+    command: &Row,
+    first: i32,
+    (kind, numbers): Find,
+    at: usize,
+) -> RespValue {
     let pair = |key: &str, value| (RespValue::text(key), value);
     let integer = |number: i32| RespValue::Integer(i64::from(number));
-    let (search, spec) = if command.key_positions == KeyPositions::Streams {
+    let (search, spec) = if let Some(keyword) = keyword.map(str::to_ascii_uppercase) {
         (
             "keyword",
-            vec![pair("keyword", RespValue::text("STREAMS")), pair("startfrom", integer(first))],
+            vec![
+                pair("keyword", RespValue::text(keyword.as_str())),
+                pair("startfrom", integer(first)),
+            ],
         )
     } else {
         ("index", vec![pair("index", integer(first))])
