@@ -7,6 +7,25 @@ use raftcache_test_support::ports::free_ports;
 
 use crate::resp_differential::client::{Client, words};
 
+/// The server whose replies a test expects.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Oracle {
+    Redis7,
+    Redis8,
+    Valkey9,
+}
+
+impl Oracle {
+    /// The name on `PATH`, and the start of the version.
+    fn program(self) -> (&'static str, &'static str) {
+        match self {
+            Oracle::Redis7 => ("redis-server", "7.0"),
+            Oracle::Redis8 => ("redis-server-8", "8.8"),
+            Oracle::Valkey9 => ("valkey-server", "9.1"),
+        }
+    }
+}
+
 /// A redis-server on loopback without persistence, killed when it is dropped.
 pub struct Redis {
     child: Child,
@@ -24,16 +43,22 @@ impl Drop for Redis {
 impl Redis {
     /// Starts one; `None`, loudly, where there is no redis-server 7.0.
     pub async fn start() -> Option<Redis> {
-        let version = Command::new("redis-server").arg("--version").output();
+        Redis::start_as(Oracle::Redis7).await
+    }
+
+    /// Starts `oracle`, or reports a skip if it is not installed.
+    pub async fn start_as(oracle: Oracle) -> Option<Redis> {
+        let (program, wanted) = oracle.program();
+        let version = Command::new(program).arg("--version").output();
         let version = version.map(|out| String::from_utf8_lossy(&out.stdout).into_owned());
         let version = version.unwrap_or_else(|error| error.to_string());
-        if !version.contains("v=7.0.") {
-            raftcache_test_support::skip::missing(format!("redis-server 7.0, found: {version}"));
+        if !version.contains(&format!("v={wanted}.")) {
+            raftcache_test_support::skip::missing(format!("{program} {wanted}, found: {version}"));
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
         let port = free_ports(1, 1)[0];
-        let child = Command::new("redis-server")
+        let child = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--save", ""])
             .args(["--appendonly", "no", "--hz", "100"])
             .arg("--dir")
@@ -47,9 +72,9 @@ impl Redis {
                 client.ask(&words("PING")).await;
                 return Some(redis);
             }
-            assert_eq!(redis.child.try_wait().unwrap(), None, "redis-server ended");
+            assert_eq!(redis.child.try_wait().unwrap(), None, "{program} ended");
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        panic!("redis-server does not listen on {port}")
+        panic!("{program} does not listen on {port}")
     }
 }

@@ -17,6 +17,9 @@ while at <= #ARGV do
 end
 return out";
 
+/// Differences of one command that a run reports.
+const REPORTS_PER_COMMAND: usize = 4;
+
 /// How a batch of commands is sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wrapping {
@@ -45,6 +48,10 @@ pub struct Comparison {
     document: String,
     /// The batches since the last `reset`.
     history: Vec<String>,
+    /// See [`super::Family::normalize`].
+    pub normalize: fn(&Words, Reply) -> Reply,
+    /// The command name and the report of each difference.
+    differences: Vec<(String, String)>,
 }
 
 impl Comparison {
@@ -58,7 +65,26 @@ impl Comparison {
             allows_other_layout: false,
             document: document(),
             history: Vec::new(),
+            normalize: |_, reply| reply,
+            differences: Vec::new(),
         }
+    }
+
+    /// Records a difference. The first has the commands that led to it; later ones may be its consequences.
+    pub fn report(&mut self, name: &str, difference: &str) {
+        let history = if self.differences.is_empty() { &self.history[..] } else { &[] };
+        let report = format!("{}\nRESP{}, {difference}", history.join("\n"), self.protocol);
+        let entry = (name.to_owned(), report);
+        let earlier = self.differences.iter().filter(|(other, _)| other == name).count();
+        if earlier < REPORTS_PER_COMMAND && !self.differences.contains(&entry) {
+            self.differences.push(entry);
+        }
+    }
+
+    /// All reports; empty if the servers agreed.
+    #[must_use]
+    pub fn finish(self) -> String {
+        self.differences.into_iter().map(|(_, report)| report + "\n").collect()
     }
 
     /// Removes all keys, then runs `setup`.
@@ -80,20 +106,28 @@ impl Comparison {
         let (ours, theirs) = match replies {
             (Ok(ours), Ok(theirs)) if ours.len() == theirs.len() => (ours, theirs),
             (ours, theirs) => {
-                assert_eq!(ours, theirs, "{wrapping:?}:\n{}", self.history.join("\n"));
+                if ours != theirs {
+                    let batch = self.history.last().expect("this batch");
+                    let replies = format!("  ours:  {ours:?}\n  Redis: {theirs:?}");
+                    self.report("batch", &format!("{wrapping:?}: {batch}\n{replies}"));
+                }
                 return Vec::new();
             }
         };
         for (command, (ours, theirs)) in batch.iter().zip(ours.iter().zip(&theirs)) {
+            let [ours, theirs] =
+                &[ours, theirs].map(|reply| (self.normalize)(command, reply.clone()));
             if ours == theirs {
                 continue;
             }
             let Some(sentence) = self.excuse(command, ours, theirs).await else {
-                let (history, protocol, command) =
-                    (self.history.join("\n"), self.protocol, typed(command));
-                panic!(
-                    "{history}\n\nRESP{protocol}, {wrapping:?}: {command}\n  ours:  {ours:?}\n  Redis: {theirs:?}"
+                let [ours, theirs] = [ours, theirs].map(|reply| format!("{reply:?}"));
+                let replies = format!("  ours:  {ours:.2000}\n  Redis: {theirs:.2000}");
+                self.report(
+                    &name(command),
+                    &format!("{wrapping:?}: {}\n{replies}", typed(command)),
                 );
+                continue;
             };
             assert!(self.document.contains(sentence), "the reference does not say {sentence:?}");
         }

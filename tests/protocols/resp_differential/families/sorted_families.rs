@@ -1,6 +1,7 @@
 //! Input for sorted sets and streams.
 
 use super::Family;
+use super::templates::GENERIC;
 
 /// Lexicographical ranges are defined only for equal scores, so they have fixed cases. They follow `$fill`.
 macro_rules! lex_case {
@@ -18,7 +19,6 @@ macro_rules! lex_case {
 
 #[rustfmt::skip]
 pub const SORTED_SETS: Family = Family {
-    group: "sorted-set",
     fill: "ZADD $key",
     element: "# m#",
     dump: "ZRANGE $key 0 -1 WITHSCORES",
@@ -93,11 +93,12 @@ pub const SORTED_SETS: Family = Family {
         "ZADD k 1 a 2 b 3 c 4 d\nSET s v\nBZPOPMIN none k s 0\nBZPOPMAX s k 0\nBZMPOP 0 2 none k MAX COUNT 2\n\
          BZPOPMAX k 0\nBZPOPMIN k 0.01\nBZMPOP 0.01 1 k MIN",
     ],
+    generic: GENERIC,
+    ..Family::DEFAULT
 };
 
 #[rustfmt::skip]
 pub const STREAMS: Family = Family {
-    group: "stream",
     fill: "XADD $key #-1 f v#",
     element: "",
     dump: "XINFO STREAM $key FULL COUNT 0",
@@ -139,4 +140,6 @@ pub const STREAMS: Family = Family {
          XREAD BLOCK 0 STREAMS none k 0 0\nXREAD BLOCK 10 STREAMS k $\n\
          EVAL return(redis.call('XREAD','STREAMS',KEYS[1],0)) 1 k",
     ],
+    generic: GENERIC,
+    ..Family::DEFAULT
 };

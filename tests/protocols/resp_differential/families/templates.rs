@@ -37,11 +37,16 @@ const RULES: &[(&str, &[&str])] = &[
 
 /// Commands for keys of any type, and string commands, which must refuse or replace a collection.
 #[rustfmt::skip]
-const GENERIC: &[&str] = &[
+pub const GENERIC: &[&str] = &[
     "TYPE|TTL|PERSIST $key", "EXISTS|TOUCH $key+", "DEL|UNLINK $key", "EXPIRE $key 1000 NX|XX?", "EXPIRE $key -1",
     "RENAME|RENAMENX $key $key", "COPY $key $key REPLACE?", "OBJECT ENCODING|REFCOUNT $key", "MEMORY USAGE $key",
     "GET|GETDEL|GETEX|STRLEN|INCR|BITCOUNT $key", "APPEND|GETSET|SETNX|INCRBYFLOAT|GETBIT $key 1", "MGET $key+",
     "GETRANGE|SETRANGE $key 0 1", "SET $key 1 NX|XX|GET|KEEPTTL?", "MSET $key 1", "GETEX $key PERSIST",
+];
+/// Commands on whole keys, which every oracle answers alike.
+#[rustfmt::skip]
+pub const KEYSPACE: &[&str] = &[
+    "TYPE|TTL|PERSIST $key", "DEL|EXISTS $key", "RENAME $key $key", "COPY $key $key REPLACE?",
 ];
 const GENERIC_PER_PASS: usize = 6;
 
@@ -80,8 +85,8 @@ impl Templates {
                 commands.push(self.with_mistake(command));
             }
         }
-        for _ in 0..GENERIC_PER_PASS {
-            let template = self.pick(GENERIC);
+        for _ in 0..GENERIC_PER_PASS.min(self.family.generic.len()) {
+            let template = self.pick(self.family.generic);
             commands.push(self.expand(template));
         }
         commands.sort_by_cached_key(|_| self.random.bits());
@@ -97,6 +102,9 @@ impl Templates {
     }
 
     fn with_mistake(&mut self, mut command: Words) -> Words {
+        if command.len() == 1 {
+            return command;
+        }
         let (at, junk) = (1 + self.below(command.len() - 1), self.pick(&JUNK).into());
         match self.below(5) {
             0 => command.truncate(at),

@@ -1,10 +1,10 @@
 //! Templates and edge cases of hashes, lists and sets.
 
 use super::Family;
+use super::templates::GENERIC;
 
 #[rustfmt::skip]
 pub const HASHES: Family = Family {
-    group: "hash",
     fill: "HSET $key",
     element: "m# #",
     dump: "HGETALL $key",
@@ -31,11 +31,12 @@ pub const HASHES: Family = Family {
         "HSET h a 1\nCOPY h g\nHSET g b 2\nHGETALL h\nMOVE h 1\nMSETNX g 1\nSETBIT g 0 1\nBITOP NOT d g\n\
          SET s v\nBITOP NOT g s\nTYPE g\nSELECT 1\nHGETALL h\nSELECT 0",
     ],
+    generic: GENERIC,
+    ..Family::DEFAULT
 };
 
 #[rustfmt::skip]
 pub const LISTS: Family = Family {
-    group: "list",
     fill: "RPUSH $key",
     element: "m# m3",
     dump: "LRANGE $key 0 -1",
@@ -68,11 +69,12 @@ pub const LISTS: Family = Family {
         "RPUSH l a\nWATCH l\nLREM l 0 b\nLPOP l 0\nLINSERT l AFTER b c\nMULTI\nLLEN l\nEXEC\n\
          WATCH l\nRPOPLPUSH l l\nMULTI\nLLEN l\nEXEC",
     ],
+    generic: GENERIC,
+    ..Family::DEFAULT
 };
 
 #[rustfmt::skip]
 pub const SETS: Family = Family {
-    group: "set",
     fill: "SADD $key",
     element: "m#",
     dump: "SMEMBERS $key",
@@ -93,4 +95,6 @@ pub const SETS: Family = Family {
          SRANDMEMBER a -3\nSPOP a 9223372036854775807\nEXISTS a",
         "SADD a x\nSADD b x\nWATCH a\nSADD a x\nSREM a y\nSMOVE b a x\nMULTI\nSCARD a\nEXEC",
     ],
+    generic: GENERIC,
+    ..Family::DEFAULT
 };
