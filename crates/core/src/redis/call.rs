@@ -81,6 +81,10 @@ pub trait View {
     /// A number in `0..bound`, or 0. For a logged call it is the same on every replica and on a script's overlay.
     fn random_below(&self, bound: usize) -> usize;
 
+    /// The level in the call's record. A function knows an option only from the level that added it, so older
+    /// records apply as before. See `Row::level_of_options`.
+    fn call_level(&self) -> Level;
+
     /// The cluster's hash seed.
     fn seed(&self) -> u64;
 
@@ -197,6 +201,8 @@ pub struct CallRow {
     pub(super) key_calls: Option<KeyCallsFn>,
     /// See `Row::makes_length`.
     pub(super) length: Option<fn(&[Bytes]) -> u64>,
+    /// See `Row::level_of_options`.
+    pub(super) level_of_options: Option<fn(&[Bytes]) -> Level>,
 }
 
 impl CallRow {
@@ -211,6 +217,7 @@ impl CallRow {
             blocking: None,
             key_calls: None,
             length: None,
+            level_of_options: None,
         }
     }
 }
@@ -243,7 +250,7 @@ pub(super) fn plan(
         call.length.map(|length| length(&others)).filter(|n| *n <= context.limits.value_max as u64);
     let logged = Arc::new(Call {
         id: call.id,
-        level: call.level,
+        level: call.level_of_options.map_or(call.level, |of| of(&others).max(call.level)),
         keys,
         args: others,
         length_max: length.unwrap_or(0) as usize,

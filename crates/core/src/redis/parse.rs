@@ -47,6 +47,11 @@ pub fn syntax_error() -> RespValue {
     RespValue::error("ERR syntax error")
 }
 
+/// Redis's error for a wrong number of arguments. `name` is that of a row.
+pub fn wrong_arity(name: &str) -> RespValue {
+    RespValue::error(format!("ERR wrong number of arguments for '{name}' command"))
+}
+
 /// Parses an integer as Redis does (`string2ll`): no space, no `+`, no leading zero, no `-0`.
 ///
 /// # Errors

@@ -7,7 +7,7 @@ use super::call::{self, CallFn, CallRow, ReadFn, WriteFn};
 use super::cause::Cause;
 use super::key_calls::KeyCallsFn;
 pub use super::key_positions::{KeyPositions, StoreOption};
-use super::parse::{printable, syntax_error};
+use super::parse::{printable, syntax_error, wrong_arity};
 use super::plan::{Context, Plan};
 use super::pops::IfAbandoned;
 use super::server::ServerCommand;
@@ -223,6 +223,12 @@ impl Row {
         Row { run: Run::Call(CallRow { length: Some(length), ..self.call() }), ..self }
     }
 
+    /// For a released call that gained options: the level that its arguments besides the keys need. The record carries
+    /// that level, so a lower cluster refuses it, and the function reads it from `View::call_level`.
+    pub(super) const fn level_of_options(self, level: fn(&[Bytes]) -> Level) -> Self {
+        Row { run: Run::Call(CallRow { level_of_options: Some(level), ..self.call() }), ..self }
+    }
+
     /// The log holds the effect with each call. The default suits only a read of collections.
     pub(super) const fn effect(self, effect: CallEffect) -> Self {
         Row { run: Run::Call(CallRow { effect, ..self.call() }), ..self }
@@ -338,7 +344,7 @@ impl Row {
 
     /// Redis's error where the number of arguments is wrong.
     pub fn wrong_arity(&self) -> RespValue {
-        RespValue::error(format!("ERR wrong number of arguments for '{}' command", self.name))
+        wrong_arity(self.name)
     }
 
     /// Plans a resolved command.

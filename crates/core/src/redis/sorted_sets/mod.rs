@@ -15,7 +15,7 @@ use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{is_scanned, number};
-use super::parse::{is, syntax_error};
+use super::parse::{is, syntax_error, wrong_arity};
 use super::picks;
 use super::pops::IfAbandoned::{PutBack, PutBackByKey};
 use super::row::access::{DELETE, LENGTH, OVERWRITE, POP, READ, READ_UPDATE, UPDATE};
@@ -142,9 +142,10 @@ pub(super) const ROWS: &[Row] = &[
         .flags(&["write", "denyoom"]).keys(1, 2, 1, &[OVERWRITE, READ])
         .about(GROUP, "Store a range of members")
         .effect(Stores).cause(Cause::ZRANGESTORE),
-    Row::read("zrank", 3, 422, Level::TWO, |view, keys, args| rank(view, keys, args, Ascending))
+    Row::read("zrank", -3, 422, Level::TWO, |view, keys, args| rank(view, keys, args, Ascending))
         .flags(&["readonly", "fast"]).key(&[READ])
-        .about(GROUP, "Get the rank of a member, from the lowest score"),
+        .about(GROUP, "Get the rank of a member, from the lowest score")
+        .level_of_options(rank_level).note("`WITHSCORE` needs level 3."),
     Row::write("zrem", -3, 423, Level::TWO, remove)
         .flags(&["write", "fast"]).key(&[DELETE])
         .about(GROUP, "Remove members")
@@ -173,9 +174,10 @@ pub(super) const ROWS: &[Row] = &[
         |view, keys, args| ranges::read(view, keys, args, Some((RangeBy::Score, Descending))))
         .flags(&["readonly"]).key(&[READ])
         .about(GROUP, "Get the members in a range of scores, highest first"),
-    Row::read("zrevrank", 3, 430, Level::TWO, |view, keys, args| rank(view, keys, args, Descending))
+    Row::read("zrevrank", -3, 430, Level::TWO, |view, keys, args| rank(view, keys, args, Descending))
         .flags(&["readonly", "fast"]).key(&[READ])
-        .about(GROUP, "Get the rank of a member, from the highest score"),
+        .about(GROUP, "Get the rank of a member, from the highest score")
+        .level_of_options(rank_level).note("`WITHSCORE` needs level 3."),
     Row::read("zscan", -3, 431, Level::TWO, scan)
         .flags(&["readonly"]).key(&[READ])
         .about(GROUP, "Iterate over members and their scores")
@@ -335,15 +337,36 @@ fn scores(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
     Ok(reply.finish())
 }
 
+fn rank_level(args: &[Bytes]) -> Level {
+    if args.len() > 1 { Level::THREE } else { Level::TWO }
+}
+
 fn rank(
     view: &dyn View,
     keys: &[Bytes],
     args: &[Bytes],
     order: ScoreOrder,
 ) -> Result<RespValue, RespValue> {
+    let with_score = match &args[1..] {
+        [] => false,
+        [option] if view.call_level() >= Level::THREE => {
+            is(option, "withscore").then_some(true).ok_or_else(syntax_error)?
+        }
+        _ => {
+            return Err(wrong_arity(match order {
+                Ascending => "zrank",
+                Descending => "zrevrank",
+            }));
+        }
+    };
     let set = sorted_set(view, &keys[0])?;
     let rank = set.rank(&args[0]).map(|rank| order.window(0..set.len(), rank, 1).start);
-    Ok(rank.map_or(RespValue::Null, number))
+    if !with_score {
+        return Ok(rank.map_or(RespValue::Null, number));
+    }
+    Ok(rank.zip(set.score(&args[0])).map_or(RespValue::NullArray, |(rank, score)| {
+        RespValue::Array(vec![number(rank), RespValue::Double(score)])
+    }))
 }
 
 fn random_members(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {

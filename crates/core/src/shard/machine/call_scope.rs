@@ -16,7 +16,7 @@ use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
 use crate::shard::popped_keys::PoppedKey;
 use crate::types::limits::{WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
 use crate::types::{
-    Call, CallEffect, CallOrigin, CollectionType, Condition, Refusal, RespValue, ValueKind,
+    Call, CallEffect, CallOrigin, CollectionType, Condition, Level, Refusal, RespValue, ValueKind,
 };
 
 /// The elements of a reply share buffers of this size.
@@ -86,6 +86,10 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         let draw = self.draws.replace(self.draws.get() + 1);
         let random = fold(&[self.seed(), self.machine.log_time_ms, source, draw]);
         ((u128::from(random) * bound as u128) >> u64::BITS) as usize
+    }
+
+    fn call_level(&self) -> Level {
+        self.call.level
     }
 
     fn seed(&self) -> u64 {

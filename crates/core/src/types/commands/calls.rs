@@ -19,7 +19,7 @@ pub(super) const ARGUMENT_BYTES: usize = 8;
 pub struct Call {
     /// The row's stable id.
     pub id: u16,
-    /// The row's level.
+    /// The level of the row, or of its newest option in `args`.
     pub level: Level,
     /// Invariant: 1 to `RequestLimits::steps`.
     pub keys: Vec<Bytes>,
