@@ -11,6 +11,7 @@
 //! feed                   the change feed: effects, cursors and their reader
 //! acl                    a user's rights, in the rules of Redis
 //! redis                  the command table: a row and a function for each Redis command
+//! rdb                    values in the format of Redis's `DUMP`
 //! collection             hashes, lists, sets, sorted sets and streams, small and large
 //! testing                probes and switches for known bugs; empty without the feature `testing`
 //! types                  ids, commands (the log format), replies, errors, limits
@@ -25,6 +26,7 @@ pub mod cluster;
 pub mod codec;
 pub mod collection;
 pub mod feed;
+pub mod rdb;
 pub mod redis;
 pub mod shard;
 pub mod testing;

@@ -13,6 +13,7 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
             &["text"],
             &["types"],
             &["testing", "collection"],
+            &["rdb"],
             &["redis"],
             &["acl", "feed"],
             &["shard", "cluster", "time"],

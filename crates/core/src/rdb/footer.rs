@@ -1,0 +1,27 @@
+//! The end of a payload: the RDB version, and a CRC-64 of everything before the checksum. Both are little-endian.
+
+use crc::{CRC_64_REDIS, Crc, Table};
+
+use super::error::Error;
+
+static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+
+/// Appends the footer.
+pub fn seal(out: &mut Vec<u8>, version: u16) {
+    out.extend(version.to_le_bytes());
+    let checksum = CHECKSUM.checksum(out);
+    out.extend(checksum.to_le_bytes());
+}
+
+/// The bytes before the footer, and their version. Any version passes, because a changed layout gets a new type.
+///
+/// # Errors
+/// `Footer`.
+pub fn unseal(payload: &[u8]) -> Result<(&[u8], u16), Error> {
+    let (covered, checksum) = payload.split_last_chunk().ok_or(Error::Footer)?;
+    let (body, version) = covered.split_last_chunk().ok_or(Error::Footer)?;
+    if CHECKSUM.checksum(covered) != u64::from_le_bytes(*checksum) {
+        return Err(Error::Footer);
+    }
+    Ok((body, u16::from_le_bytes(*version)))
+}
