@@ -13,6 +13,7 @@ use futures_util::{FutureExt as _, StreamExt as _, stream};
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
+use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
@@ -103,7 +104,11 @@ impl PendingEntry {
         match self.entry.form {
             ExportedForm::String => Command::Set(Set { key, value, expiry, condition }),
             ExportedForm::Piece | ExportedForm::Tree(_) => {
-                Command::RestorePiece(RestorePiece { key, piece: value.data, expiry })
+                let piece = match self.relative {
+                    true => CollectionPiece::dated(value.data, now_unix_ms),
+                    false => value.data,
+                };
+                Command::RestorePiece(RestorePiece { key, piece, expiry })
             }
         }
     }

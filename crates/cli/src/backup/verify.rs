@@ -37,6 +37,8 @@ pub struct Inventory {
     pub compressed: u64,
     /// The same for paged strings.
     pub paged: u64,
+    /// The same for values with a side tree.
+    pub with_side: u64,
 }
 
 impl Inventory {
@@ -50,6 +52,7 @@ impl Inventory {
             largest_collection_bytes: 0,
             compressed: 0,
             paged: 0,
+            with_side: 0,
         }
     }
 
@@ -79,6 +82,7 @@ impl Inventory {
             (self.collections, "collections", Level::TWO),
             (self.compressed, "compressed values", Level::TWO),
             (self.paged, "strings above 1 MiB", Level::THREE),
+            (self.with_side, "keys with consumer groups or expiring fields", Level::THREE),
         ] {
             if let (1.., Err(error)) = (count, level.allows(needed)) {
                 return Err(Error::Usage(format!(
@@ -127,6 +131,7 @@ impl Inventory {
                 self.database_max = self.database_max.max(entry.database());
                 self.compressed += u64::from(entry.kind.is_compressed());
                 self.paged += u64::from(entry.is_paged());
+                self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
                 self.collections += u64::from(entry.is_collection());
                 if entry.is_collection() || entry.is_paged() {
                     self.largest_collection_bytes =

@@ -6,7 +6,7 @@ use super::element::{Element, clamp};
 use super::large::{EMPTY_BYTES, Large, Trees};
 use super::small::{self, Unpacker};
 use super::summary::logical_bytes;
-use super::tree::TreeCursor;
+use super::tree::{Tree, TreeCursor};
 use crate::types::CollectionType;
 
 /// Redis's default for the longest element of a listpack. Only the name of the encoding depends on it.
@@ -152,31 +152,40 @@ impl<'a> CollectionRef<'a> {
         RankRange { ranks, source }
     }
 
-    /// `count_below` gives the number of elements below a bound, with or without those that equal it.
     pub(super) fn ranks_between<T>(
         self,
         min: Bound<T>,
         max: Bound<T>,
         count_below: impl Fn(T, bool) -> usize,
     ) -> Range<usize> {
-        let start = match min {
-            Bound::Included(min) => count_below(min, false),
-            Bound::Excluded(min) => count_below(min, true),
-            Bound::Unbounded => 0,
-        };
-        let end = match max {
-            Bound::Included(max) => count_below(max, true),
-            Bound::Excluded(max) => count_below(max, false),
-            Bound::Unbounded => self.len(),
-        };
-        start..end.max(start)
+        ranks_between(self.len(), min, max, count_below)
     }
 
     pub(super) fn scan(self, cursor: u64, count: usize) -> (u64, RankRange<'a>) {
         let Self::Large(large) = self else { return (0, self.range(0..self.len())) };
         let (next, ranks) = large.0.scan(cursor, count);
-        (next, RankRange { ranks, source: RangeSource::Large(TreeCursor::new(&large.0.elements)) })
+        (next, RankRange::of_tree(&large.0.elements, ranks))
     }
+}
+
+/// `count_below` gives the number of elements below a bound, with or without those that equal it.
+pub fn ranks_between<T>(
+    len: usize,
+    min: Bound<T>,
+    max: Bound<T>,
+    count_below: impl Fn(T, bool) -> usize,
+) -> Range<usize> {
+    let start = match min {
+        Bound::Included(min) => count_below(min, false),
+        Bound::Excluded(min) => count_below(min, true),
+        Bound::Unbounded => 0,
+    };
+    let end = match max {
+        Bound::Included(max) => count_below(max, true),
+        Bound::Excluded(max) => count_below(max, false),
+        Bound::Unbounded => len,
+    };
+    start..end.max(start)
 }
 
 fn is_short(element: Element<'_>) -> bool {
@@ -204,6 +213,15 @@ enum RangeSource<'a> {
     /// Packed bytes can only be read forward, so the first `next_back` lists the elements.
     Small(Unpacker<'a>, Vec<Element<'a>>),
     Large(TreeCursor<'a>),
+}
+
+impl<'a> RankRange<'a> {
+    pub fn of_tree(tree: &'a Tree, ranks: Range<usize>) -> Self {
+        RankRange {
+            ranks: clamp(ranks, tree.len()),
+            source: RangeSource::Large(TreeCursor::new(tree)),
+        }
+    }
 }
 
 impl<'a> Iterator for RankRange<'a> {
@@ -275,7 +293,16 @@ impl Collection {
         Collection { form, seed, is_changed: false }
     }
 
-    pub fn into_form(self) -> Form {
+    /// Drops an emptied side tree. Until now a writer may have used its clock.
+    #[inline]
+    pub fn into_form(mut self) -> Form {
+        if let Form::Large(large) = &mut self.form
+            && large.has_side()
+            && large.view().side().is_empty()
+            && self.is_changed
+        {
+            large.edit().side = None;
+        }
         self.form
     }
 

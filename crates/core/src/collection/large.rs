@@ -10,6 +10,7 @@ use super::element::{Blob, Element, clamp};
 use super::fragments::Fragments;
 use super::leaf::INLINE_BYTES_MAX;
 use super::paged_string::StringMeta;
+use super::side_tree::{SideTree, side_order};
 use super::stream_id::{StreamId, StreamMeta};
 use super::tree::{Tree, TreeCursor};
 use crate::types::CollectionType;
@@ -40,6 +41,8 @@ pub struct Trees {
     /// Invariant: a sorted set has this index, with the members of `elements`.
     pub scores: Option<Tree>,
     pub meta: StreamMeta,
+    /// Invariant: only a hash or a stream has one.
+    pub side: Option<Box<SideTree>>,
     /// Set if the value is a list of the chunks of a string.
     pub string: Option<StringMeta>,
     /// Only in a value that is being received.
@@ -60,6 +63,7 @@ impl Large {
             elements: Tree::default(),
             scores: (collection_type == CollectionType::SortedSet).then(Tree::default),
             meta: StreamMeta::default(),
+            side: None,
             string: None,
             fragments: None,
             next_serial: 0,
@@ -84,7 +88,8 @@ impl Large {
             Some(meta) => self.0.string_len(meta) as u64,
             None => {
                 let fragment_bytes = self.0.fragments.as_ref().map_or(0, |held| held.bytes as u64);
-                EMPTY_BYTES + self.0.elements.summary.bytes + fragment_bytes
+                let side_bytes = self.0.side.as_deref().map_or(0, SideTree::logical_bytes);
+                EMPTY_BYTES + self.0.elements.summary.bytes + side_bytes + fragment_bytes
             }
         }
     }
@@ -99,7 +104,8 @@ impl Large {
         let tag = self.tag().into();
         let numbers = [tag, self.len() as u64, self.0.elements.summary.digest, a, b, c, d, e];
         let of_fragments = self.0.fragments.as_ref().map_or(0, |held| held.digest);
-        xxh3_64(numbers.map(u64::to_le_bytes).as_flattened()) ^ of_fragments
+        let of_side = self.0.side.as_deref().map_or(0, SideTree::digest);
+        xxh3_64(numbers.map(u64::to_le_bytes).as_flattened()) ^ of_side ^ of_fragments
     }
 
     /// Whether one is a clone of the other, and neither was written since.
@@ -120,9 +126,9 @@ impl Large {
             return Err(DamagedPage);
         }
         loop {
-            let (tree, rank) = match &trees.scores {
+            let (tree, rank) = match trees.scores.as_ref().unwrap_or(trees.side_elements()) {
                 _ if at < len => (&trees.elements, at),
-                Some(scores) if at - len < len => (scores, at - len),
+                second if at - len < second.len() => (second, at - len),
                 _ => return Ok(None),
             };
             if !tree.is_path_intact(rank, trees.collection_type) {
@@ -139,6 +145,7 @@ impl Large {
                 let order = match trees.collection_type {
                     CollectionType::List => Some(element.order),
                     _ if at < len => Some(trees.order_of(element.key)),
+                    _ if self.has_side() => Some(side_order(element.key)),
                     _ => trees.find(element.key).1.map(|member| member.by_score().order),
                 };
                 if order != Some(element.order) {

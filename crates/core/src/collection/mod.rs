@@ -3,7 +3,8 @@
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes
 //! paged_string, string_value            a long string as a list of chunks; a string in either form
-//! forms, patch, fragments               a value in either form; a large value in bounded pages
+//! forms, patch, page_edit, fragments    a value in either form; a large value in bounded pages
+//! side_tree, value_clock                field deadlines and consumer groups as bytes; their time
 //! small, large                          packed bytes; one or two trees
 //! tree, leaf                            a counted B+ tree whose clones share pages
 //! element, summary                      a key and a value; count, size and digest of a run of elements
@@ -19,9 +20,11 @@ mod hash;
 mod large;
 mod leaf;
 mod list;
+mod page_edit;
 mod paged_string;
 mod patch;
 mod set;
+mod side_tree;
 mod small;
 mod sorted_set;
 mod stream;
@@ -29,19 +32,24 @@ mod stream_id;
 mod string_value;
 mod summary;
 mod tree;
+mod value_clock;
 
 pub use forms::{Collection, CollectionRef, ElementIter, Form};
 pub use hash::{HashMut, HashRef};
 pub use large::{DamagedPage, Large};
 pub use list::{ListMut, ListRef};
 pub use paged_string::{PagedString, STRING_CHUNK_BYTES};
-pub use patch::{PageInfo, Pages, joins_fragments, page_level, validate_page};
+pub use patch::{
+    PageInfo, Pages, change_page_clock, joins_fragments, page_has_side, page_level, validate_page,
+};
 pub use set::{SetMut, SetRef};
+pub use side_tree::{SIDE_TREE_BYTES, SideMut, SideRef};
 pub use small::{SMALL_BYTES_MAX, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};
 pub use stream::{StreamFields, StreamMut, StreamRef};
 pub use stream_id::{StreamId, StreamMeta};
 pub use string_value::StringValue;
+pub use value_clock::ValueClock;
 
 #[cfg(test)]
 mod tests;

@@ -6,24 +6,26 @@
 //! | bytes | contents |
 //! | --- | --- |
 //! | 0 | type |
-//! | 1 | flags: `FIRST`, `LAST`; from level 3 on `FRAGMENT`, `JOIN` |
+//! | 1 | flags: `FIRST`, `LAST`; from level 3 on `FRAGMENT`, `JOIN`, `SIDE` |
 //! | 2..10 | digest of the complete value |
-//! | 10.. | for a stream its metadata as five varints, for a string (level 3) its `StringMeta`; then the edits, each a tag and its fields |
+//! | 10.. | with `SIDE` the `ValueClock`; for a stream its metadata as five varints, for a string (level 3) its `StringMeta`; then the edits, each a tag and its fields |
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::element::{Element, has_values, is_score, take_bytes, take_usize, take_varint};
-use super::fragments::{FRAGMENT_BYTES, UNSPLIT_BYTES_MAX, put_fragment};
+use super::element::{Element, take_varint};
+use super::fragments::{FRAGMENT_BYTES, UNSPLIT_BYTES_MAX};
 use super::large::{EMPTY_BYTES, Large, STRING_TAG, Trees};
+use super::page_edit::{Edit, is_seeded};
 use super::paged_string::StringMeta;
-use super::stream::is_entry;
+use super::side_tree::{SIDE_TREE_BYTES, may_have_side};
 use super::stream_id::StreamMeta;
 use super::summary::logical_bytes;
-use super::tree::TreeCursor;
-use crate::types::wire::{self, put_bytes, put_varint};
+use super::tree::{Tree, TreeCursor};
+use super::value_clock::ValueClock;
+use crate::types::wire::{self, put_varint};
 use crate::types::{CollectionType, Level};
 
 const FIRST: u8 = 1;
@@ -32,12 +34,8 @@ const LAST: u8 = 2;
 const FRAGMENT: u8 = 4;
 /// The page is empty, and applies the edit in the fragments before it.
 const JOIN: u8 = 8;
-
-const PUT: u8 = 1;
-const DELETE: u8 = 2;
-const INSERT: u8 = 3;
-const REMOVE: u8 = 4;
-const OVERWRITE: u8 = 5;
+/// The value has a side tree. A page without this flag removes that of the receiver.
+const SIDE: u8 = 16;
 
 /// Bounds the time that a page takes in apply.
 const EDITS_MAX: usize = 4096;
@@ -49,169 +47,38 @@ const EDIT_OVERHEAD_BYTES_MAX: usize = 21;
 
 const MALFORMED: wire::Error = wire::Error::Malformed { what: "page of a collection" };
 
-#[derive(Clone, Copy)]
-enum Edit<'a> {
-    /// For all types but lists.
-    Put { key: &'a [u8], value: &'a [u8] },
-    /// For types whose ranks depend on the seed.
-    Delete { key: &'a [u8] },
-    /// For lists.
-    Insert { rank: usize, key: &'a [u8] },
-    /// For lists and streams.
-    Remove { rank: usize, count: usize },
-    /// For strings: a part of one chunk, which may grow.
-    Overwrite { rank: usize, offset: usize, bytes: &'a [u8] },
-}
-
 fn type_of_tag(tag: u8) -> Option<CollectionType> {
     if tag == STRING_TAG { Some(CollectionType::List) } else { CollectionType::from_tag(tag) }
 }
 
 /// The lowest level that has this page.
 pub fn page_level(page: &[u8]) -> Level {
-    let is_split = page.get(1).is_some_and(|flags| flags & (FRAGMENT | JOIN) != 0);
-    if is_split || page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO }
+    let is_new = page.get(1).is_some_and(|flags| flags & (FRAGMENT | JOIN | SIDE) != 0);
+    if is_new || page.first() == Some(&STRING_TAG) { Level::THREE } else { Level::TWO }
+}
+
+/// Whether the page's value has a side tree.
+pub fn page_has_side(page: &[u8]) -> bool {
+    page.get(1).is_some_and(|flags| flags & SIDE != 0)
+}
+
+/// As `Large::with_clock`, given the last page of the value. `None` if it has no clock.
+pub fn change_page_clock(
+    page: &[u8],
+    change: impl FnOnce(ValueClock) -> ValueClock,
+) -> Option<Bytes> {
+    let (head, rest) = page.split_at_checked(2).filter(|_| page_has_side(page))?;
+    let (digest, rest) = rest.split_first_chunk()?;
+    let (clock, rest) = rest.split_first_chunk()?;
+    let old = ValueClock::from_bytes(*clock);
+    let new = change(old);
+    let digest = u64::from_le_bytes(*digest) ^ old.digest() ^ new.digest();
+    Some([head, &digest.to_le_bytes(), &new.to_bytes(), rest].concat().into())
 }
 
 /// Whether the page takes as long to absorb as a large element takes to copy.
 pub fn joins_fragments(page: &[u8]) -> bool {
     page.get(1).is_some_and(|flags| flags & JOIN != 0)
-}
-
-fn is_seeded(collection_type: CollectionType) -> bool {
-    !matches!(collection_type, CollectionType::List | CollectionType::Stream)
-}
-
-impl<'a> Edit<'a> {
-    fn payload_bytes(self) -> usize {
-        match self {
-            Edit::Put { key, value } => key.len() + value.len(),
-            Edit::Delete { key } | Edit::Insert { key, .. } => key.len(),
-            Edit::Remove { .. } => 0,
-            Edit::Overwrite { bytes, .. } => bytes.len(),
-        }
-    }
-
-    /// An upper bound of the logical bytes that it adds; `None` if it is invalid for a value with these chunks, or without.
-    fn growth(self, of: CollectionType, chunk_bytes: Option<usize>) -> Option<u64> {
-        let len = self.payload_bytes();
-        let within = |offset: usize, max| {
-            (len > 0 && offset.saturating_add(len) <= max).then_some(max as u64)
-        };
-        match (self, chunk_bytes) {
-            (Edit::Insert { .. }, Some(max)) => within(0, max),
-            (Edit::Overwrite { offset, .. }, _) => within(offset, chunk_bytes?).map(|_| len as u64),
-            (Edit::Put { .. } | Edit::Insert { .. }, _) => Some(logical_bytes(of, 1, len as u64)),
-            (Edit::Delete { .. } | Edit::Remove { .. }, _) => Some(0),
-        }
-    }
-
-    fn encode(self, of: CollectionType, out: &mut Vec<u8>) {
-        match self {
-            Edit::Put { key, value } => {
-                out.push(PUT);
-                put_bytes(out, key);
-                if has_values(of) {
-                    put_bytes(out, value);
-                }
-            }
-            Edit::Delete { key } => {
-                out.push(DELETE);
-                put_bytes(out, key);
-            }
-            Edit::Insert { rank, key } => {
-                out.push(INSERT);
-                put_varint(out, rank as u64);
-                put_bytes(out, key);
-            }
-            Edit::Remove { rank, count } => {
-                out.push(REMOVE);
-                put_varint(out, rank as u64);
-                put_varint(out, count as u64);
-            }
-            Edit::Overwrite { rank, offset, bytes } => {
-                out.push(OVERWRITE);
-                put_varint(out, rank as u64);
-                put_varint(out, offset as u64);
-                put_bytes(out, bytes);
-            }
-        }
-    }
-
-    /// Appends the fragment at `offset` of the encoded edit, and returns its length.
-    fn encode_fragment(self, of: CollectionType, offset: usize, out: &mut Vec<u8>) -> usize {
-        let (mut head, mut value_head) = (Vec::new(), Vec::new());
-        let (key, value) = match self {
-            Edit::Put { key, value } => {
-                head.push(PUT);
-                if has_values(of) {
-                    put_varint(&mut value_head, value.len() as u64);
-                }
-                (key, value)
-            }
-            Edit::Delete { key } => {
-                head.push(DELETE);
-                (key, &[][..])
-            }
-            Edit::Insert { rank, key } => {
-                head.push(INSERT);
-                put_varint(&mut head, rank as u64);
-                (key, &[][..])
-            }
-            Edit::Remove { .. } | Edit::Overwrite { .. } => unreachable!("these fit a page"),
-        };
-        put_varint(&mut head, key.len() as u64);
-        put_fragment(out, &[&head[..], key, &value_head[..], value], offset)
-    }
-
-    fn decode(of: CollectionType, input: &mut &'a [u8]) -> Option<Self> {
-        match *input.split_off_first()? {
-            PUT => {
-                let key = take_bytes(input)?;
-                let value = if has_values(of) { take_bytes(input)? } else { &[] };
-                let is_valid = match of {
-                    CollectionType::Hash | CollectionType::Set => true,
-                    CollectionType::List => false,
-                    CollectionType::SortedSet => is_score(value),
-                    CollectionType::Stream => is_entry(key, value),
-                };
-                is_valid.then_some(Edit::Put { key, value })
-            }
-            DELETE if is_seeded(of) => Some(Edit::Delete { key: take_bytes(input)? }),
-            INSERT if of == CollectionType::List => {
-                Some(Edit::Insert { rank: take_usize(input)?, key: take_bytes(input)? })
-            }
-            OVERWRITE => Some(Edit::Overwrite {
-                rank: take_usize(input)?,
-                offset: take_usize(input)?,
-                bytes: take_bytes(input)?,
-            }),
-            REMOVE if !is_seeded(of) => {
-                Some(Edit::Remove { rank: take_usize(input)?, count: take_usize(input)? })
-            }
-            _ => None,
-        }
-    }
-
-    /// An edit that was made for another value is not detected here, but by the digest.
-    fn apply(self, trees: &mut Trees) {
-        match self {
-            Edit::Put { key, value } => _ = trees.put(key, value),
-            Edit::Delete { key } => {
-                if let (rank, Some(_)) = trees.find(key) {
-                    trees.remove_found(rank);
-                }
-            }
-            Edit::Insert { rank, key } => trees.put_at(rank, key, false),
-            Edit::Remove { rank, count } => trees.remove_range(rank..rank.saturating_add(count)),
-            Edit::Overwrite { rank, offset, bytes } => {
-                if rank < trees.elements.len() && offset <= trees.chunk(rank).len() {
-                    let end = offset + bytes.len();
-                    trees.edit_chunk(rank, end, |chunk| chunk[offset..end].copy_from_slice(bytes));
-                }
-            }
-        }
-    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -227,6 +94,7 @@ pub struct PageInfo {
 struct DecodedPage<'a> {
     info: PageInfo,
     digest: u64,
+    clock: Option<ValueClock>,
     meta: StreamMeta,
     string: Option<StringMeta>,
     edits: Vec<Edit<'a>>,
@@ -237,6 +105,11 @@ fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
     let (&[tag, flags], rest) = page.split_first_chunk()?;
     let (digest, mut rest) = rest.split_first_chunk()?;
     let collection_type = type_of_tag(tag)?;
+    let mut clock = None;
+    if flags & SIDE != 0 {
+        let (bytes, after) = rest.split_first_chunk().filter(|_| may_have_side(collection_type))?;
+        (clock, rest) = (Some(ValueClock::from_bytes(*bytes)), after);
+    }
     let string = if tag == STRING_TAG { Some(StringMeta::decode(&mut rest)?) } else { None };
     let (is_first, is_last) = (flags & FIRST != 0, flags & LAST != 0);
     let mut numbers = [0; 5];
@@ -246,8 +119,9 @@ fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
         }
     }
     let (mut edits, mut growth_bytes_max) = (Vec::new(), if is_first { EMPTY_BYTES } else { 0 });
+    growth_bytes_max += clock.map_or(0, |_| SIDE_TREE_BYTES);
     let mut fragment = None;
-    match flags & !LAST {
+    match flags & !(LAST | SIDE) {
         0 | FIRST => {}
         JOIN if rest.is_empty() => {}
         FRAGMENT if string.is_none() && (1..=FRAGMENT_BYTES).contains(&rest.len()) => {
@@ -257,13 +131,14 @@ fn decode(page: &[u8]) -> Option<DecodedPage<'_>> {
         _ => return None,
     }
     while !rest.is_empty() && edits.len() < EDITS_MAX {
-        let edit = Edit::decode(collection_type, &mut rest)?;
+        let edit = Edit::decode(collection_type, clock.is_some(), &mut rest)?;
         growth_bytes_max += edit.growth(collection_type, string.map(StringMeta::chunk_bytes))?;
         edits.push(edit);
     }
     rest.is_empty().then_some(DecodedPage {
         info: PageInfo { collection_type, is_first, is_last, growth_bytes_max },
         digest: u64::from_le_bytes(*digest),
+        clock,
         meta: StreamMeta::from_numbers(numbers),
         string,
         edits,
@@ -311,7 +186,7 @@ impl Large {
     /// # Errors
     /// A malformed page changes nothing. If the digest differs after the last page, the value must be discarded.
     pub fn absorb(&mut self, page: &[u8]) -> Result<bool, wire::Error> {
-        let DecodedPage { info, digest, meta, string, edits, fragment } =
+        let DecodedPage { info, digest, clock, meta, string, edits, fragment } =
             decode(page).ok_or(MALFORMED)?;
         if info.is_first {
             *self = Large::empty(info.collection_type, self.0.seed);
@@ -324,6 +199,10 @@ impl Large {
         absorb_fragment(trees, fragment, joins_fragments(page)).ok_or(MALFORMED)?;
         for edit in edits {
             edit.apply(trees);
+        }
+        match clock {
+            Some(clock) => trees.edit_side().clock = clock,
+            None => trees.side = None,
         }
         (trees.meta, trees.string) = (meta, string);
         // A half-patched stream may still hold old entries above the new last id.
@@ -348,7 +227,7 @@ fn absorb_fragment(trees: &mut Trees, fragment: Option<&[u8]>, joins: bool) -> O
     }
     let (of, joined) = (trees.collection_type, trees.fragments.as_ref()?.all.concat());
     let mut rest = &joined[..];
-    let edit = Edit::decode(of, &mut rest)?;
+    let edit = Edit::decode(of, trees.side.is_some(), &mut rest)?;
     (rest.is_empty() && edit.growth(of, None).is_some()).then(|| {
         trees.fragments = None;
         edit.apply(trees);
@@ -371,6 +250,8 @@ pub struct Pages {
     new: Large,
     /// The receiver holds `new` below the second rank, followed by `old` from the first rank on.
     ranks: (usize, usize),
+    /// The elements are done, and `ranks` are those of the side trees.
+    is_at_side: bool,
     bytes_max: usize,
     /// `FIRST` before the first page of a whole value, `LAST` after the last page.
     flags: u8,
@@ -382,16 +263,25 @@ pub struct Pages {
 /// The edit for the next elements of both values, if they differ, and how many elements of each it consumes.
 fn compare<'a>(
     base: &Trees,
+    is_side: bool,
     old: Option<Element<'a>>,
     new: Option<Element<'a>>,
     rank: usize,
 ) -> (Option<Edit<'a>>, (usize, usize)) {
     let is_list = base.collection_type == CollectionType::List;
     let add = |Element { key, value, .. }| {
-        if is_list { Edit::Insert { rank, key } } else { Edit::Put { key, value } }
+        if is_side {
+            Edit::SidePut { key, value }
+        } else if is_list {
+            Edit::Insert { rank, key }
+        } else {
+            Edit::Put { key, value }
+        }
     };
     let remove = |Element { key, .. }| {
-        if is_seeded(base.collection_type) {
+        if is_side {
+            Edit::SideRemove { rank, count: 1 }
+        } else if is_seeded(base.collection_type) {
             Edit::Delete { key }
         } else {
             Edit::Remove { rank, count: 1 }
@@ -434,9 +324,22 @@ fn overwrite<'a>(rank: usize, old: &[u8], new: &'a [u8]) -> Option<Edit<'a>> {
     Some(Edit::Overwrite { rank, offset, bytes: &new[offset..end] })
 }
 
+fn walked_trees<'a>(old: &'a Large, new: &'a Large, is_side: bool) -> [&'a Tree; 2] {
+    [old, new].map(|value| if is_side { value.0.side_elements() } else { &value.0.elements })
+}
+
 impl Pages {
     fn between(old: Large, new: Large, bytes_max: usize, flags: u8) -> Self {
-        Pages { old, new, ranks: (0, 0), bytes_max, flags, split: None, fragments_sent: 0 }
+        Pages {
+            old,
+            new,
+            ranks: (0, 0),
+            is_at_side: false,
+            bytes_max,
+            flags,
+            split: None,
+            fragments_sent: 0,
+        }
     }
 
     pub fn is_done(&self) -> bool {
@@ -444,7 +347,8 @@ impl Pages {
     }
 
     fn is_walked(&self) -> bool {
-        self.ranks == (self.old.len(), self.new.len())
+        let [old, new] = walked_trees(&self.old, &self.new, self.is_at_side);
+        self.ranks == (old.len(), new.len()) && self.is_at_side == self.new.has_side()
     }
 
     fn held_fragment(&self) -> Option<&Bytes> {
@@ -461,18 +365,26 @@ impl Pages {
             self.fragments_sent += 1;
             return FRAGMENT;
         }
-        self.write_edits(out);
+        if let Some(edits) = self.write_edits(out, 0)
+            && !self.is_walked()
+        {
+            (self.ranks, self.is_at_side) = ((0, 0), true);
+            self.write_edits(out, edits);
+        }
         0
     }
 
     fn write_split(&mut self, SplitEdit { consumed, offset }: SplitEdit, out: &mut Vec<u8>) -> u8 {
         let (old_rank, new_rank) = self.ranks;
-        // One side suffices, so two large elements are compared only once.
+        let [old_tree, new_tree] = walked_trees(&self.old, &self.new, self.is_at_side);
+        // One value suffices, so two large elements are compared only once.
         let (old, new) = match consumed {
-            (_, 0) => (TreeCursor::new(&self.old.0.elements).get(old_rank), None),
-            _ => (None, TreeCursor::new(&self.new.0.elements).get(new_rank)),
+            (_, 0) => (TreeCursor::new(old_tree).get(old_rank), None),
+            _ => (None, TreeCursor::new(new_tree).get(new_rank)),
         };
-        let edit = compare(&self.old.0, old, new, new_rank).0.expect("one side has an element");
+        let edit = compare(&self.old.0, self.is_at_side, old, new, new_rank)
+            .0
+            .expect("one value has an element");
         let written = edit.encode_fragment(self.new.collection_type(), offset, out);
         if written == 0 {
             self.ranks = (old_rank + consumed.0, new_rank + consumed.1);
@@ -482,9 +394,10 @@ impl Pages {
         FRAGMENT
     }
 
-    /// Walks both values side by side, and skips the subtrees that they share.
-    fn write_edits(&mut self, out: &mut Vec<u8>) {
-        let (old_tree, new_tree) = (&self.old.0.elements, &self.new.0.elements);
+    /// Walks both trees together, and skips the subtrees that they share. The page has `earlier` edits. Returns the number
+    /// of new ones if the walk has reached the end.
+    fn write_edits(&mut self, out: &mut Vec<u8>, earlier: usize) -> Option<usize> {
+        let [old_tree, new_tree] = walked_trees(&self.old, &self.new, self.is_at_side);
         let (mut olds, mut news) = (TreeCursor::new(old_tree), TreeCursor::new(new_tree));
         let (mut edits, mut bytes, mut steps) = (Vec::new(), out.len(), 0);
         while self.ranks != (old_tree.len(), new_tree.len()) && steps < STEPS_MAX {
@@ -503,12 +416,13 @@ impl Pages {
                 _ => {}
             }
             let (edit, consumed) = match shared {
-                0 => compare(&self.old.0, old, new, new_rank),
+                0 => compare(&self.old.0, self.is_at_side, old, new, new_rank),
                 _ => (None, (shared, shared)),
             };
             match (edit, edits.last_mut()) {
                 (None, _) => {}
                 (Some(Edit::Remove { .. }), Some(Edit::Remove { rank, count }))
+                | (Some(Edit::SideRemove { .. }), Some(Edit::SideRemove { rank, count }))
                     if *rank == new_rank =>
                 {
                     *count += 1;
@@ -519,7 +433,8 @@ impl Pages {
                 }
                 (Some(edit), _) => {
                     bytes += edit.payload_bytes() + EDIT_OVERHEAD_BYTES_MAX;
-                    if edits.len() == EDITS_MAX || (bytes > self.bytes_max && !edits.is_empty()) {
+                    let count = earlier + edits.len();
+                    if count == EDITS_MAX || (bytes > self.bytes_max && count > 0) {
                         break;
                     }
                     edits.push(edit);
@@ -527,9 +442,10 @@ impl Pages {
             }
             self.ranks = (old_rank + consumed.0, new_rank + consumed.1);
         }
-        for edit in edits {
+        for edit in &edits {
             edit.encode(self.new.collection_type(), out);
         }
+        (self.ranks == (old_tree.len(), new_tree.len())).then_some(edits.len())
     }
 }
 
@@ -542,6 +458,10 @@ impl Iterator for Pages {
         }
         let mut out = vec![self.new.tag(), self.flags];
         out.extend_from_slice(&self.new.digest().to_le_bytes());
+        if let Some(side) = &self.new.0.side {
+            out[1] |= SIDE;
+            out.extend_from_slice(&side.clock.to_bytes());
+        }
         if let Some(stream) = self.new.view().stream() {
             for number in stream.meta().numbers() {
                 put_varint(&mut out, number);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::value_delta::ValueDelta;
-use crate::collection::{STRING_CHUNK_BYTES, page_level};
+use crate::collection::{STRING_CHUNK_BYTES, page_has_side, page_level};
 use crate::redis::cause::Cause;
 use crate::types::{
     CollectionType, Database, Deadline, Level, SLOTS, Slot, SlotSet, Value, Version,
@@ -34,6 +34,7 @@ pub struct KeyEffect {
     /// The version of the stored value, or of the removed one.
     pub version: Version,
     pub value_type: ValueType,
+    /// For a value with a side tree, it has the wall offset even if the key never expires.
     pub deadline: Deadline,
     /// The key was absent before this `Set`.
     pub is_new: bool,
@@ -106,6 +107,11 @@ pub enum Content {
 }
 
 impl Content {
+    /// Whether these are pages of a value with a side tree.
+    pub fn patches_side(&self) -> bool {
+        matches!(self, Content::Patch(pages) if pages.last().is_some_and(|page| page_has_side(page)))
+    }
+
     /// The bytes that travel with the effect. A compressed string counts as plain, because its receiver decompresses it.
     pub fn inline_bytes(&self) -> usize {
         match self {
@@ -121,7 +127,7 @@ impl Content {
     pub fn work_bytes(&self) -> usize {
         match self {
             Content::Delta(delta) => delta.value_bytes as usize / COPIED_BYTES_PER_BYTE,
-            // Of a paged string it copies a chunk.
+            // Of a paged string it copies a chunk, and of a side tree a few pages.
             Content::Patch(pages) if pages.iter().any(|page| page_level(page) > Level::TWO) => {
                 usize::from(STRING_CHUNK_BYTES) / COPIED_BYTES_PER_BYTE
             }

@@ -198,7 +198,10 @@ impl FeedField for Deadline {
 
     fn get(input: &mut Bytes) -> Result<Self, Error> {
         let log_ms = Option::get(input)?.unwrap_or(u64::MAX);
-        Ok(Deadline::new(log_ms, Option::<u64>::get(input)?.map(|offset_ms| offset_ms as i64)))
+        Ok(Deadline::with_offset(
+            log_ms,
+            Option::<u64>::get(input)?.map(|offset_ms| offset_ms as i64),
+        ))
     }
 }
 

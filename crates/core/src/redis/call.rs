@@ -88,6 +88,10 @@ pub trait View {
     /// The cluster's hash seed.
     fn seed(&self) -> u64;
 
+    /// The group's log time. A script's call has the same on its overlay and at apply. A value that stores it must convert it
+    /// with `SideRef::value_time_ms`.
+    fn log_time_ms(&self) -> u64;
+
     /// The wall time of the log entry, milliseconds since the Unix epoch.
     ///
     /// # Errors

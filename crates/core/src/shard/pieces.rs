@@ -3,16 +3,18 @@
 //! ```text
 //! small   0 | packed collection
 //! large   1 | digest u64 | logical bytes varint | number varint | page
+//! dated   2 | wall time u64 | a large piece with a side tree (level 3)
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::collection::{Large, Pages, page_level, validate_page, validate_small};
+use crate::collection::{Large, Pages, page_has_side, page_level, validate_page, validate_small};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Error, Level};
 
 const WHAT: &str = "piece of a collection";
+const DATED: u8 = 2;
 /// How often a sender goes back, because the shard lost its upload or the slot moved.
 const RESTARTS_MAX: usize = 8;
 
@@ -60,6 +62,10 @@ impl CollectionPiece {
     /// If that is malformed.
     pub fn decode(mut input: Bytes) -> Result<Self, wire::Error> {
         match get_u8(&mut input, WHAT)? {
+            DATED if input.get(8) == Some(&1) => {
+                let piece = Self::decode(input.slice(8..))?;
+                piece.has_side().then_some(piece).ok_or(wire::Error::Malformed { what: WHAT })
+            }
             0 => Ok(CollectionPiece::Small(input)),
             1 => Ok(CollectionPiece::Page(NumberedPage {
                 digest: get_u64(&mut input, WHAT)?,
@@ -78,6 +84,26 @@ impl CollectionPiece {
             CollectionPiece::Small(packed) => validate_small(packed).map(drop),
             CollectionPiece::Page(numbered) => validate_page(&numbered.page).map(drop),
         }
+    }
+
+    /// Whether the collection has a side tree. A shard needs the wall time to store it.
+    pub fn has_side(&self) -> bool {
+        matches!(self, CollectionPiece::Page(numbered) if page_has_side(&numbered.page))
+    }
+
+    /// Adds the sender's wall time to an encoded piece that needs one, for a shard that does not know it.
+    pub fn dated(piece: Bytes, wall_ms: u64) -> Bytes {
+        match Self::decode(piece.clone()) {
+            Ok(decoded) if decoded.has_side() => {
+                [&[DATED][..], &wall_ms.to_le_bytes(), &decoded.encode()[..]].concat().into()
+            }
+            _ => piece,
+        }
+    }
+
+    /// The wall time that `dated` has added.
+    pub fn date_ms(piece: &[u8]) -> Option<u64> {
+        piece.strip_prefix(&[DATED])?.first_chunk().copied().map(u64::from_le_bytes)
     }
 
     /// The lowest level that can store it.

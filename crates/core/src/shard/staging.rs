@@ -15,7 +15,7 @@ use super::popped_keys::{PoppedKey, PoppedKeys};
 use super::recording::recording_lease::FeedLease;
 use super::session::Session;
 use super::snapshot_record::{Record, get_record};
-use crate::collection::Large;
+use crate::collection::{Large, ValueClock};
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Level, Manifest, Origin, Part};
 
@@ -65,6 +65,14 @@ impl ArrivalClock {
         match self.shift_ms.filter(|_| then_ms != NEVER) {
             Some(shift_ms) => then_ms.saturating_add_signed(shift_ms),
             None => to_target_time(then_ms, &self.manifest, self.sealed_ms),
+        }
+    }
+
+    /// As `deadline_ms`, for all times within a value.
+    pub fn value_clock(&self, clock: ValueClock) -> ValueClock {
+        match self.shift_ms {
+            Some(shift_ms) => clock.delayed(shift_ms),
+            None => clock.carried(self.manifest.log_time_ms, self.sealed_ms),
         }
     }
 

@@ -21,11 +21,16 @@ impl Deadline {
         if log_ms == u64::MAX {
             return Deadline::NEVER;
         }
+        Deadline::with_offset(log_ms, wall_offset_ms)
+    }
+
+    /// As `new`, and keeps the offset also for never: a follower cluster needs it for the times within a value.
+    pub(crate) fn with_offset(log_ms: u64, wall_offset_ms: Option<i64>) -> Self {
         Deadline { log_ms, wall_offset_ms: wall_offset_ms.unwrap_or(i64::MIN) }
     }
 
     pub fn is_never(self) -> bool {
-        self == Deadline::NEVER
+        self.log_ms == u64::MAX
     }
 
     /// Log time, milliseconds; `None` means never.

@@ -45,7 +45,7 @@ pub enum UpdateError {
     Malformed,
     /// Only the packer finds this.
     #[error(
-        "the source has a value that is too large for this cluster's level; run raftcache upgrade finish here"
+        "the source has a value that needs a higher level than this cluster has; run raftcache upgrade finish here"
     )]
     LevelTooLow,
 }
@@ -124,7 +124,7 @@ impl UpdatePacker {
     /// the source cluster. A cursor of another cluster halts all slots.
     ///
     /// # Errors
-    /// `Malformed`.
+    /// `Malformed` or `LevelTooLow`.
     pub fn step(
         &mut self,
         mut events: Vec<FeedEvent>,
@@ -144,6 +144,9 @@ impl UpdatePacker {
             else {
                 continue;
             };
+            if self.level < Level::THREE && effect.content.patches_side() {
+                return Err(UpdateError::LevelTooLow);
+            }
             growth += match &effect.content {
                 Content::Delta(delta) if delta.base.is_some() => {
                     u64::from(delta.added_bytes).next_multiple_of(16)

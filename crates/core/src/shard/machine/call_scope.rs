@@ -96,6 +96,10 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         self.machine.keyspace.seed()
     }
 
+    fn log_time_ms(&self) -> u64 {
+        self.machine.log_time_ms
+    }
+
     fn wall_ms(&self) -> Result<u64, RespValue> {
         let log_time_ms = self.machine.log_time_ms;
         let wall_ms = self.machine.wall_offset_ms.and_then(|ms| log_time_ms.checked_add_signed(ms));

@@ -6,7 +6,7 @@ use std::iter::Peekable;
 use bytes::Bytes;
 
 use super::Machine;
-use crate::collection::{CollectionRef, Large};
+use crate::collection::{CollectionRef, Large, ValueClock};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::shard::pieces::{CollectionPiece, PieceSource};
 use crate::shard::unfilled::{Unfilled, ValueHoles};
@@ -14,7 +14,7 @@ use crate::types::Value;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 
 /// A cache entry outside its group. Its times are milliseconds since the Unix epoch, so they stay the same however long
-/// the import takes.
+/// the import takes. The `ValueClock` of its value takes these in place of log time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ExportedEntry {
     /// The stored key, which names the database.
@@ -51,17 +51,21 @@ impl ExportedEntry {
 }
 
 /// Leaves out a flat string's bytes, which may be cold.
-fn exported_value(entry: &EntryRef<'_>) -> (Bytes, ExportedForm) {
+fn exported_value(
+    entry: &EntryRef<'_>,
+    to_wall_time: impl FnOnce(ValueClock) -> ValueClock,
+) -> (Bytes, ExportedForm) {
     match entry.tree().map(Large::view).or(entry.collection()) {
         None => (Bytes::new(), ExportedForm::String),
         Some(CollectionRef::Small(_)) => {
             (CollectionPiece::Small(entry.value()).encode(), ExportedForm::Piece)
         }
         Some(CollectionRef::Large(tree)) => {
+            let tree = tree.clone().with_clock(to_wall_time);
             let mut pieces = PieceSource::new(tree.clone());
             match (tree.logical_bytes() <= TRANSFER_PAGE_BYTES as u64).then(|| pieces.piece(0)) {
                 Some(Ok(piece)) if pieces.is_done() => (piece, ExportedForm::Piece),
-                _ => (Bytes::new(), ExportedForm::Tree(tree.clone())),
+                _ => (Bytes::new(), ExportedForm::Tree(tree)),
             }
         }
     }
@@ -149,7 +153,9 @@ impl Machine {
     fn exported(&self, entry: EntryRef<'_>, taken_ms: u64) -> ExportedEntry {
         let wall_ms = |log_ms| self.wall_time_at(log_ms, taken_ms);
         let soft_ms = entry.refill().map(|refill| refill.soft_ms);
-        let (data, form) = exported_value(&entry);
+        let (data, form) = exported_value(&entry, |clock| {
+            clock.carried(self.log_time_ms, wall_ms(self.log_time_ms))
+        });
         ExportedEntry {
             key: Bytes::copy_from_slice(entry.key()),
             value: Value { data, kind: entry.kind },

@@ -50,7 +50,10 @@ impl EffectHeader {
     pub fn of(entry: &EntryRef<'_>, wall_offset_ms: Option<i64>) -> Self {
         EffectHeader {
             version: Version(entry.version),
-            deadline: Deadline::new(entry.deadline_ms, wall_offset_ms),
+            deadline: match entry.tree().is_some_and(Large::has_side) {
+                true => Deadline::with_offset(entry.deadline_ms, wall_offset_ms),
+                false => Deadline::new(entry.deadline_ms, wall_offset_ms),
+            },
             scan_position: position_of(entry),
             kind: EffectKind::Set,
             cause: Cause::SET,

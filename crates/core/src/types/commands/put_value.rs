@@ -27,7 +27,7 @@ pub enum WholeValue {
     String(Value),
     /// A small collection.
     Packed(Bytes),
-    /// A large collection or a paged string.
+    /// A large collection or a paged string. For its `ValueClock`, log time 0 is now.
     Pages(Vec<Bytes>),
 }
 

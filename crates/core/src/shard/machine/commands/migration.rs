@@ -166,6 +166,14 @@ impl Machine {
                 Some(soft_ms) => self.with_soft_ms(entry, soft_ms),
                 None => entry,
             };
+            let entry = match entry.view().tree().filter(|tree| tree.has_side()).cloned() {
+                Some(tree) => {
+                    let (seed, tree) =
+                        (self.keyspace.seed(), tree.with_clock(|own| clock.value_clock(own)));
+                    Entry::of_tree(seed, entry.view().key(), tree, entry.deadline_ms, entry.version)
+                }
+                None => entry,
+            };
             if self.ends_on_arrival(&entry.view(), deadline_ms) {
                 self.expirations += 1;
                 self.popped.remove(entry.view().key());

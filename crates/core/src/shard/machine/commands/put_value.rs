@@ -56,10 +56,22 @@ impl Machine {
                 Some(flat(packed, ValueKind::Bytes).with_shape(Shape::Collection))
             }
             WholeValue::Pages(pages) => {
-                let seed = self.keyspace.seed();
-                Some(Entry::of_tree(seed, key, tree_of(pages, seed)?, deadline_ms, version))
+                let tree = tree_of(pages, self.keyspace.seed())?;
+                Some(self.entry_of_tree(key, tree, deadline_ms, version))
             }
         }
+    }
+
+    /// The clock of `tree` counts from log time 0, as a time to live does.
+    pub(in crate::shard::machine) fn entry_of_tree(
+        &self,
+        key: &[u8],
+        tree: Large,
+        deadline_ms: u64,
+        version: u64,
+    ) -> Entry {
+        let tree = tree.with_clock(|clock| clock.carried(0, self.log_time_ms));
+        Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version)
     }
 }
 

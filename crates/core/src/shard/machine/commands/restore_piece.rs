@@ -43,6 +43,13 @@ impl Machine {
             Ok(deadline_ms) => deadline_ms,
             Err(refusal) => return Reply::Refused(refusal),
         };
+        let own_wall_ms = self.wall_offset_ms.map(|ms| self.log_time_ms.saturating_add_signed(ms));
+        let wall_ms = match own_wall_ms.or(CollectionPiece::date_ms(&restore.piece)) {
+            None if piece.has_side() && piece.level() <= self.level => {
+                return Reply::Refused(Refusal::NoWallTime);
+            }
+            known => known.unwrap_or(0),
+        };
         let entry = match &piece {
             CollectionPiece::Small(_) if piece.validate().is_err() => return needs(0),
             CollectionPiece::Small(value) => {
@@ -50,7 +57,10 @@ impl Machine {
                 self.keyspace.make(parts).with_shape(Shape::Collection)
             }
             CollectionPiece::Page(page) => match self.upload_page(key, page) {
-                Some(tree) => Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version),
+                Some(tree) => {
+                    let tree = tree.with_clock(|clock| clock.moved(wall_ms, self.log_time_ms));
+                    Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version)
+                }
                 None => return needs(self.uploads.get(key).map_or(0, |upload| upload.next)),
             },
         };

@@ -19,7 +19,7 @@ use crate::shard::unspillable;
 use crate::shard::uploads::Upload;
 use crate::types::limits::UPLOAD_IDLE_MS_MAX;
 use crate::types::slot::slot_of;
-use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, SlotSet, ValueKind};
+use crate::types::{Expiry, Flush, FlushTarget, Level, Replicate, Reply, SlotSet, ValueKind};
 
 /// A step may store several states of one key, so uploads are named by their digest.
 fn upload_key(digest: u64) -> Bytes {
@@ -139,8 +139,7 @@ impl Machine {
             }
             // A listing can be repeated until the source knows the wall time. A recorded change cannot.
             let can_wait = self.wall_offset_ms.is_none() || matches!(event, FeedEvent::Listed(_));
-            if can_wait && effect.content != Content::None && self.copied_deadline(effect).is_none()
-            {
+            if can_wait && self.lacks_wall_time(effect) {
                 return Err(UpdateError::NoWallTime);
             }
             added = added.plus(footprint_of(effect, 0));
@@ -240,6 +239,26 @@ impl Machine {
         }
     }
 
+    /// This shard's log time less the source's; `None` as for `copied_deadline`.
+    fn lead_over_source_ms(&self, effect: &KeyEffect) -> Option<i64> {
+        Some(effect.deadline.wall_offset_ms()?.saturating_sub(self.wall_offset_ms?))
+    }
+
+    /// Whether the effect brings a `ValueClock`, which is in the source's log time. An empty patch brings none.
+    fn brings_clock(&self, content: &Content) -> bool {
+        match content {
+            Content::Tree { digest, .. } => {
+                self.uploads.get(&upload_key(*digest)).is_some_and(|upload| upload.tree.has_side())
+            }
+            _ => self.level >= Level::THREE && content.patches_side(),
+        }
+    }
+
+    fn lacks_wall_time(&self, effect: &KeyEffect) -> bool {
+        (effect.content != Content::None && self.copied_deadline(effect).is_none())
+            || (self.brings_clock(&effect.content) && self.lead_over_source_ms(effect).is_none())
+    }
+
     /// Stores or removes a key, also one that is due. `None` if it does not have the source's state afterwards.
     fn copy_key(&mut self, effect: &KeyEffect, is_listed: bool) -> Option<()> {
         let (key, version) = (&effect.key[..], effect.version.0);
@@ -277,7 +296,11 @@ impl Machine {
                 self.put(found, &entry.view());
             }
             content => {
-                let tree = self.copied_tree(content, old.and_then(|old| old.tree()))?;
+                let mut tree = self.copied_tree(content, old.and_then(|old| old.tree()))?;
+                if self.brings_clock(content) {
+                    let lead_ms = self.lead_over_source_ms(effect)?;
+                    tree = tree.with_clock(|clock| clock.delayed(lead_ms));
+                }
                 let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
                 self.put(found, &entry.view());
             }

@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::collection::Large;
+use crate::collection::{Large, ValueClock, change_page_clock};
 use crate::redis::cause::Cause;
 use crate::redis::command_table::call_row;
-use crate::shard::keyspace::{Entry, NEVER, Shape};
+use crate::shard::keyspace::{NEVER, Shape};
 use crate::shard::machine::Machine;
 use crate::types::commands::{PutValue, WholeValue};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
@@ -15,7 +15,7 @@ use crate::types::{Command, TransactionStep, Value};
 pub(super) struct KeyOperand {
     pub(super) key: Bytes,
     pub(super) value: OperandValue,
-    /// Shards differ in their log time, so no deadline travels.
+    /// Shards differ in their log time, so no deadline travels. For the clock of `value`, log time 0 is now.
     pub(super) ttl_ms: Option<u64>,
     pub(super) is_lock: bool,
 }
@@ -44,7 +44,10 @@ impl KeyOperand {
         let entry = machine.live_entry(&key);
         let value = match entry.map(|entry| (entry, entry.tree())) {
             None => OperandValue::Copied(WholeValue::Absent),
-            Some((_, Some(tree))) => OperandValue::Shared(tree.clone().with_refill(None)),
+            Some((_, Some(tree))) => {
+                let tree = tree.clone().with_clock(|clock| clock.carried(machine.log_time_ms, 0));
+                OperandValue::Shared(tree.with_refill(None))
+            }
             Some((entry, None)) => {
                 let data = Bytes::copy_from_slice(&entry.stored_bytes());
                 OperandValue::Copied(match entry.is_collection() {
@@ -56,6 +59,23 @@ impl KeyOperand {
         let deadline_ms = entry.map(|entry| entry.deadline_ms).filter(|ms| *ms != NEVER);
         let ttl_ms = deadline_ms.map(|ms| ms - machine.log_time_ms);
         KeyOperand { key, value, ttl_ms, is_lock: entry.is_some_and(|entry| entry.is_lock()) }
+    }
+
+    /// The key and its fields expire `delay_ms` later.
+    pub(super) fn delayed(mut self, delay_ms: u64) -> Self {
+        let delay = |clock: ValueClock| clock.carried(0, delay_ms);
+        match &mut self.value {
+            OperandValue::Shared(tree) => *tree = tree.clone().with_clock(delay),
+            OperandValue::Copied(WholeValue::Pages(pages)) => {
+                if let Some(last) = pages.last_mut()
+                    && let Some(delayed) = change_page_clock(last, delay)
+                {
+                    *last = delayed;
+                }
+            }
+            OperandValue::Copied(_) => {}
+        }
+        KeyOperand { ttl_ms: self.ttl_ms.map(|ms| ms.saturating_add(delay_ms)), ..self }
     }
 
     /// The size of a copy; an estimate for a tree.
@@ -77,8 +97,7 @@ impl KeyOperand {
             OperandValue::Copied(WholeValue::Absent) => return true,
             OperandValue::Copied(value) => scratch.entry_of(&self.key, value, deadline_ms, version),
             OperandValue::Shared(tree) => {
-                let seed = scratch.keyspace.seed();
-                Some(Entry::of_tree(seed, &self.key, tree.clone(), deadline_ms, version))
+                Some(scratch.entry_of_tree(&self.key, tree.clone(), deadline_ms, version))
             }
         };
         let entry = entry.map(|entry| match entry.view().shape() {

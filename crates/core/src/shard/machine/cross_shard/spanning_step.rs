@@ -142,7 +142,6 @@ impl HeldKeys<'_, '_> {
 
     /// The next shard may count the time to live from an earlier stamp, and the key must not expire early.
     fn leaving(&self, shard: ShardId, operand: KeyOperand) -> KeyOperand {
-        let ttl_ms = operand.ttl_ms.map(|ms| ms.saturating_add(self.links.stamp_lead_ms(shard)));
-        KeyOperand { ttl_ms, ..operand }
+        operand.delayed(self.links.stamp_lead_ms(shard))
     }
 }
