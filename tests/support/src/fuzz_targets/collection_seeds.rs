@@ -46,7 +46,15 @@ fn pieces(mut collection: Collection) -> Vec<CollectionPiece> {
     }
 }
 
-/// Restores each type in both forms, under keys with this hash tag.
+fn with_side_trees() -> [Collection; 2] {
+    let [mut hash, mut stream] =
+        [CollectionType::Hash, CollectionType::Stream].map(|of| Collection::new(of, SEED));
+    hash.side_mut().put(b"key", b"value");
+    stream.side_mut().put(b"key", b"value");
+    [hash, stream]
+}
+
+/// Restores each type in all its forms, under keys with this hash tag.
 fn restores(tag: &str) -> Vec<Write> {
     let forms = |of| {
         [
@@ -54,9 +62,15 @@ fn restores(tag: &str) -> Vec<Write> {
             Collection::from_form(Form::Large(Large::empty(of, SEED)), SEED),
         ]
     };
-    let all = CollectionType::ALL.into_iter().flat_map(forms).flat_map(pieces).enumerate();
+    let all = CollectionType::ALL
+        .into_iter()
+        .flat_map(forms)
+        .chain(with_side_trees())
+        .flat_map(pieces)
+        .enumerate();
     all.map(|(n, piece)| {
-        let (key, piece) = (format!("{{{tag}}}{n}").into(), piece.encode());
+        let (key, piece) =
+            (format!("{{{tag}}}{n}").into(), CollectionPiece::dated(piece.encode(), 1));
         Command::RestorePiece(RestorePiece { key, piece, expiry: Expiry::Never }).into()
     })
     .collect()
@@ -79,7 +93,7 @@ fn applied(owned: SlotSet, writes: Vec<Write>) -> Machine {
         versions_from: 0,
         migrations_after: MigrationId(0),
         owned,
-        level: Level::TWO,
+        level: Level::THREE,
     });
     machine.apply(&Batch { writes, ..Batch::default() }, &mut Vec::new());
     machine

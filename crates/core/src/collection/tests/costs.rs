@@ -95,3 +95,16 @@ fn logical_bytes_follow_memory_also_after_scattered_removals() {
         }
     }
 }
+
+#[test]
+fn a_write_to_a_side_tree_or_its_clock_copies_one_path_and_gives_a_short_patch() {
+    let mut value = side_trees::with_side(CollectionType::Stream, 70_000);
+    let old = large(&value);
+    value.side_mut().put(b"new", b"v");
+    value.side_mut().remove_range(30_000..30_010);
+    let new = large(&value).with_clock(|clock| clock.delayed(1));
+    assert!(copied_bytes(&old, &new) < 20_000 && (75..=110).contains(&memory_percent(&new)));
+    let patch: Vec<Bytes> = Large::diff(&old, &new, 4096).collect();
+    assert!(patch.len() == 1 && patch[0].len() < 100, "{patch:?}");
+    assert_eq!(absorb_all(old, patch.into_iter()), new);
+}

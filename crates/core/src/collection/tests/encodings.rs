@@ -74,9 +74,16 @@ fn only_small_bytes_that_writes_produce_are_valid() {
 
 #[test]
 fn a_damaged_page_never_completes_another_value() {
-    for of in CollectionType::ALL {
-        let old = converted(filled(of, 3, 0));
+    let with_side =
+        [CollectionType::Hash, CollectionType::Stream].map(|of| side_trees::with_side(of, 2));
+    for old in
+        CollectionType::ALL.map(|of| filled(of, 3, 0)).into_iter().chain(with_side).map(converted)
+    {
         let mut value = old.view().to_collection(SEED);
+        if old.has_side() {
+            value.side_mut().remove_range(0..1);
+            value.side_mut().put(b"k", b"v");
+        }
         value.remove_range(1..2);
         add(&mut value, 3, 0);
         let new = large(&value);
@@ -143,7 +150,7 @@ fn damage_leaf(tree: &mut Tree, damage: fn(&mut Leaf)) {
 }
 
 #[test]
-fn the_memory_check_finds_a_flipped_bit_in_either_tree() {
+fn the_memory_check_finds_a_flipped_bit_in_any_tree() {
     let check = |bytes, damage: fn(&mut Leaf)| {
         let value = large(&filled(CollectionType::SortedSet, 300, bytes));
         let (mut members, mut scores) = (value.clone(), value.clone());
@@ -151,6 +158,11 @@ fn the_memory_check_finds_a_flipped_bit_in_either_tree() {
         damage_leaf(scores.edit().scores.as_mut().unwrap(), damage);
         assert_eq!([verify_all(&members), verify_all(&scores)], [Err(DamagedPage); 2]);
         verify_all(&value).unwrap();
+        let mut hash = converted(filled(CollectionType::Hash, 2, 0));
+        let side = hash.edit().edit_side();
+        (0..300_u32).for_each(|number| side.put(&number.to_be_bytes(), &vec![0; bytes]));
+        damage_leaf(&mut side.elements, damage);
+        assert_eq!(verify_all(&hash), Err(DamagedPage));
     };
     check(10, |leaf| leaf.data[usize::from(leaf.locators[3].at)] ^= 1);
     check(10, |leaf| leaf.locators[3].order ^= 1);

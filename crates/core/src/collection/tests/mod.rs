@@ -4,6 +4,7 @@ mod chunked;
 mod costs;
 mod encodings;
 mod oracles;
+mod side_trees;
 
 use bytes::Bytes;
 
@@ -78,6 +79,7 @@ fn verify_all(value: &Large) -> Result<usize, DamagedPage> {
 
 fn subtrees(value: &Large) -> Vec<&Tree> {
     let mut found: Vec<&Tree> = value.0.scores.iter().chain([&value.0.elements]).collect();
+    found.extend(value.0.side.iter().map(|side| &side.elements));
     let mut next = 0;
     while let Some(&tree) = found.get(next) {
         if let TreePage::Branch(children) = &*tree.page {

@@ -57,12 +57,14 @@ struct ThreeShards {
     listed: Vec<ShardId>,
     silent: Option<ShardId>,
     now_ms: u64,
+    /// How long after a batch was closed its shards are held.
+    held_us: u64,
     batches: u64,
 }
 
 impl ScriptShell for ThreeShards {
     fn now_us(&self) -> u64 {
-        0
+        self.held_us
     }
 
     fn is_killed(&self, _: u64) -> bool {
@@ -139,6 +141,7 @@ impl ThreeShards {
             listed: SHARDS.into(),
             silent: None,
             now_ms: 0,
+            held_us: 0,
             batches: 0,
         }
     }
@@ -489,4 +492,29 @@ fn without_own_keys_only_a_shard_cannot_commit_a_copy() {
     assert!(commits());
     let _off = disable(Safeguard::OwnKeysOnly);
     assert!(!commits());
+}
+
+/// INV-4: the stamps may be 20 ms apart, so a value's clock waits that long at each new shard.
+#[test]
+fn field_deadlines_and_idle_times_survive_a_change_of_shard() {
+    for (from, to) in [("b", "c"), ("c", "b"), ("a", "b"), ("b", "a")] {
+        let mut three = ThreeShards { held_us: 20_000, ..ThreeShards::new() };
+        let mut exec_at = |now_ms, lines: &str| {
+            three.now_ms = now_ms;
+            let lines =
+                lines.replace("OLD", &format!("{{{from}}}")).replace("NEW", &format!("{{{to}}}"));
+            super::transfers::integers(RespValue::Array(three.exec(&lines)))
+        };
+        exec_at(
+            0,
+            "hset OLDh gone v f v; hpexpire OLDh 300 fields 1 gone; hpexpire OLDh 1000 fields 1 f",
+        );
+        exec_at(0, "xadd OLDx 1 f v; xgroup create OLDx g 0; xreadgroup group g c streams OLDx >");
+        let times = "hpttl NEWh fields 2 gone f; xpending NEWx g - + 1";
+        assert_eq!(
+            exec_at(300, &format!("rename OLDh NEWh; copy OLDx NEWx; {times}")),
+            [1, -2, 700, 300, 1]
+        );
+        assert_eq!(exec_at(350, times), [-2, 670, 330, 1], "from {from} to {to}");
+    }
 }

@@ -528,3 +528,13 @@ fn a_script_lists_no_keys_while_a_follower_copies_a_slot() {
         assert!(matches!(reply, Reply::Refused(Refusal::NotOwner { .. })), "{reply:?}");
     }
 }
+
+#[test]
+fn a_scripts_calls_store_the_time_of_its_entry() {
+    let mut machine = shard();
+    let batch = entry_at(&machine, 1_500, vec![script(1, "HSET h f v; HPEXPIRE h 100 FIELDS 1 f")]);
+    apply(&mut machine, INDEX + 1, &batch);
+    apply(&mut machine, INDEX + 2, &Batch { stamp_ms: 1_530, ..Batch::default() });
+    let left = super::call_rows::redis(&mut machine, "hpttl h fields 1 f");
+    assert_eq!(super::transfers::integers(left), [70]);
+}

@@ -2,6 +2,7 @@
 
 mod edited_values;
 mod repeated_copies;
+mod value_times;
 
 use std::sync::Arc;
 

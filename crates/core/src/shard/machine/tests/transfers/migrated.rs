@@ -4,6 +4,7 @@ use super::*;
 use crate::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use crate::shard::machine::MigrationLag;
 use crate::shard::machine::tests::long_strings::fill_long;
+use crate::shard::machine::tests::{apply, at};
 use crate::types::slot::slot_of;
 use crate::types::{
     Command, Flush, Migrate, MigrationId, MigrationStep, Part, Reply, RoutingEpoch, SlotSet,
@@ -260,4 +261,25 @@ fn huge_elements_and_their_patches_move_in_small_parts() {
         assert!(moving.send() < 300_000);
     }
     moving.finish();
+}
+
+/// INV-4. The target's log time is behind the source's, or ahead.
+#[test]
+fn field_deadlines_and_idle_times_continue_from_the_seal() {
+    for sealed_ms in [10, 90_000] {
+        let mut moving = SlotMove::begin(timed_values(100));
+        moving.catch_up(&mut |_| {});
+        must(&mut moving.source, "xack {t}x g 7-1");
+        assert!(log(&mut moving.source, MigrationStep::Fence));
+        let (parts, manifest) =
+            moving.source.take_final_delta(MIGRATION).unwrap().into_parts(moving.parts);
+        assert!(moving.stage(parts) < 1_000, "only patches wait for the fence");
+        let target = &mut moving.target;
+        apply(target, &at(sealed_ms, Vec::new()));
+        assert!(log(target, MigrationStep::Seal(manifest)));
+        apply(target, &at(sealed_ms + 40, Vec::new()));
+        assert!(log(target, MigrationStep::Own));
+        assert_aged(target, 40);
+        assert_eq!(integers(redis(target, "xpending {t}x g")), [100]);
+    }
 }

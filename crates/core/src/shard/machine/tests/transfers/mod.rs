@@ -161,3 +161,37 @@ fn propose(machine: &mut Machine, command: Command) -> Reply {
         reply => reply,
     }
 }
+
+/// At log time 5,000, `{t}h` has a field that has just expired and one with 700 ms left. `{t}x` has an entry that is pending
+/// for 300 ms. Both have `count` more elements.
+fn timed_values(count: usize) -> Machine {
+    let mut machine = started(level_3());
+    fill(&mut machine, "{t}h", count, 1_000);
+    fill(&mut machine, "{t}x", count, 1_000);
+    super::apply(&mut machine, &super::at(4_700, Vec::new()));
+    let lines = "hset {t}h gone v f v,hpexpire {t}h 300 fields 1 gone,hpexpire {t}h 1000 fields 1 f,\
+        xadd {t}x * f v,xgroup create {t}x g 0,xreadgroup group g c streams {t}x >";
+    lines.split(',').for_each(|line| must(&mut machine, line));
+    // No entry reaps the field.
+    machine.log_time_ms = 5_000;
+    machine
+}
+
+/// The integers of a reply.
+pub(super) fn integers(reply: RespValue) -> Vec<i64> {
+    match reply.expanded() {
+        RespValue::Array(items) => items.into_iter().flat_map(integers).collect(),
+        RespValue::Integer(number) => vec![number],
+        _ => Vec::new(),
+    }
+}
+
+/// Asserts that so much time has passed for the keys of `timed_values`, also after a restart.
+#[track_caller]
+fn assert_aged(machine: &mut Machine, passed_ms: i64) {
+    for _ in 0..2 {
+        assert_eq!(integers(redis(machine, "hpttl {t}h fields 2 gone f")), [-2, 700 - passed_ms]);
+        assert_eq!(integers(redis(machine, "xpending {t}x g - + 1")), [300 + passed_ms, 1]);
+        restart(machine);
+    }
+}

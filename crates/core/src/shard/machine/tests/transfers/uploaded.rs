@@ -4,7 +4,7 @@ use super::*;
 use crate::shard::machine::tests::long_strings::{fill_long, level_three};
 use crate::shard::machine::tests::{apply, at};
 use crate::shard::machine::{ExportLimits, ExportedForm};
-use crate::shard::pieces::PieceSource;
+use crate::shard::pieces::{CollectionPiece, PieceSource};
 use crate::types::limits::{UPLOAD_IDLE_MS_MAX, UPLOADS_MAX};
 use crate::types::{Command, EvictionPolicy, Expiry, Refusal, Reply, RestorePiece, SetEviction};
 
@@ -169,4 +169,44 @@ fn a_huge_element_is_stored_only_by_the_long_entry_that_joins_it() {
     assert_eq!(send(&mut target, b"x", &last), Reply::Refused(Refusal::NeedsLong));
     assert!(matches!(target.as_long(|target| send(target, b"x", &last)), Reply::Set { .. }));
     assert!(contents(&target) == contents(&source));
+}
+
+/// Restores `timed_values`, and returns the last reply.
+fn restore_timed(target: &mut Machine, count: usize, change: fn(Bytes) -> Bytes) -> Reply {
+    let (source, mut reply) = (timed_values(count), Reply::Done);
+    for id in source.ids_in_eviction_order() {
+        let limits = ExportLimits { writes_max: 1, bytes_max: 1 };
+        let entry =
+            source.export(&mut [id].into_iter().peekable(), 0, 0, limits).fill_blocking().remove(0);
+        let pieces = match entry.form {
+            ExportedForm::Tree(tree) => all_pieces(PieceSource::new(tree)),
+            _ => vec![entry.value.data],
+        };
+        for piece in pieces {
+            reply = send(target, &entry.key, &change(piece));
+        }
+    }
+    reply
+}
+
+/// INV-4: a wall clock that is behind the backup's brings no field back.
+#[test]
+fn field_deadlines_and_idle_times_are_restored_by_the_wall_clock() {
+    for (count, later_ms) in [(0, 200), (100, 200), (0, -60_000)] {
+        let mut target = started(MachineConfig { hash_seed: 99, ..level_3() });
+        target.wall_offset_ms = Some(OFF_MS + 5_000 + later_ms);
+        restore_timed(&mut target, count, |piece| piece);
+        apply(&mut target, &at(10, Vec::new()));
+        assert_aged(&mut target, later_ms.max(0) + 10);
+    }
+}
+
+#[test]
+fn a_side_tree_needs_level_three_and_the_wall_time_of_shard_or_sender() {
+    let mut old = started(level_2());
+    assert_eq!((needed(&restore_timed(&mut old, 0, |piece| piece)), old.bytes()), (Some(0), 0));
+    let mut target = Machine::new(level_3());
+    assert_eq!(restore_timed(&mut target, 0, |piece| piece), Reply::Refused(Refusal::NoWallTime));
+    restore_timed(&mut target, 100, |piece| CollectionPiece::dated(piece, OFF_MS as u64 + 5_200));
+    assert_aged(&mut target, 200);
 }
