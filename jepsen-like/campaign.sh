@@ -30,6 +30,7 @@ entry at-once "$short" --nemesis "$mixed,slow-disk,damage" --at-once 2
 entry foreign "$short" --nemesis all --redis-py --grpcio
 entry queues "$short" --nemesis shards,kill,partition --workload queue,list --processes 12
 entry workers "$short" --nemesis shards,partition --workload workers --processes 18
+entry consumers "$short" --nemesis shards,kill,partition,pause --workload consumers --processes 18
 entry watches "$short" --nemesis shards,kill,partition,pause --workload watch --processes 8
 entry cross "$short" --nemesis shards,kill,partition,pause,clock --workload cross
 entry cross-five "$short" --nemesis shards,kill,partition,pause --workload cross --nodes 5 --at-once 2

@@ -78,7 +78,7 @@ struct RunArgs {
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// What clients do: names with commas, or `all`. `capacity` is not among `all`: it goes alone, and fills a small cluster
-    /// that is started here. Nor is `workers`, which needs level 3, or `follower`, which starts a second cluster. `cross` means
+    /// that is started here. Nor are `workers` and `consumers` (level 3), or `follower`, which starts a second cluster. `cross` means
     /// `cross-*` but `cross-full`, which goes alone. They need level 3 and `resp.cross_shard = "atomic"`. `all,cross` means both sets.
     #[arg(long, default_value = "all", value_parser = workloads)]
     workload: Several<Kind>,

@@ -34,6 +34,7 @@ const QUEUES: u64 = 6;
 /// Attempts of an operation under a caller's request id.
 const ATTEMPTS_MAX: u32 = 4;
 const NO_QUEUE: &str = "a list is no queue";
+pub const NODE_CRASHED: &str = "the node crashed";
 
 fn key(queue: u64) -> String {
     format!("jobs-{queue}")
@@ -41,11 +42,47 @@ fn key(queue: u64) -> String {
 
 /// How a command is sent.
 #[derive(Clone, Copy)]
-enum Via {
+pub enum Via {
     Blocking,
     Alone,
     Multi,
     Script,
+}
+
+/// Sends a command on `key` once, to any node.
+pub async fn attempt(
+    client: &mut Client,
+    (key, line): (&str, &str),
+    via: Via,
+    request_id: Option<CallerRequestId>,
+) -> Result<RespValue, Error> {
+    let crashed = || Err(Reason::Lost { detail: NODE_CRASHED.to_owned() }.into());
+    let words = Vec::from_iter(line.split(' '));
+    let operation: Operation = match via {
+        Via::Alone => redis_step(line).write().unwrap().clone().into(),
+        Via::Multi => atomic(vec![redis_step(line)], Vec::new()),
+        Via::Script => {
+            let args = Vec::from_iter(words.iter().map(|word| word.as_bytes()));
+            eval("eval", "return redis.call(unpack(ARGV))", &[key], &args).into()
+        }
+        Via::Blocking => {
+            let life = client.choose_node().and_then(|id| client.cluster.life(id));
+            let life = life.ok_or(Reason::NotReady)?;
+            let args = Vec::from_iter(words.iter().map(|word| Bytes::from((*word).to_owned())));
+            let deadline = request_id.map(|_| now() + Duration::from_secs(2));
+            let wait = run_blocking(&*life.service, &args, WaitOptions { deadline, request_id });
+            return tokio::select! {
+                biased;
+                () = life.dead.cancelled() => crashed(),
+                reply = life.process.task("request", Box::pin(wait)) => reply,
+            };
+        }
+    };
+    match Box::pin(client.execute(operation, request_id)).await {
+        Tried::Answered(_, response) => Ok(reply(&response)),
+        Tried::Failed(error) => Err(error),
+        Tried::Gone => crashed(),
+    }
 }
 
 /// A producer and consumer of all queues.
@@ -55,42 +92,6 @@ struct Worker {
 }
 
 impl Worker {
-    async fn attempt(
-        &mut self,
-        line: &str,
-        via: Via,
-        request_id: Option<CallerRequestId>,
-    ) -> Result<RespValue, Error> {
-        let crashed = || Err(Reason::Lost { detail: "the node crashed".to_owned() }.into());
-        let words = Vec::from_iter(line.split(' '));
-        let operation: Operation = match via {
-            Via::Alone => redis_step(line).write().unwrap().clone().into(),
-            Via::Multi => atomic(vec![redis_step(line)], Vec::new()),
-            Via::Script => {
-                let args = Vec::from_iter(words.iter().map(|word| word.as_bytes()));
-                eval("eval", "return redis.call(unpack(ARGV))", &words[1..2], &args).into()
-            }
-            Via::Blocking => {
-                let life = self.client.choose_node().and_then(|id| self.client.cluster.life(id));
-                let life = life.ok_or(Reason::NotReady)?;
-                let args = Vec::from_iter(words.iter().map(|word| Bytes::from((*word).to_owned())));
-                let deadline = request_id.map(|_| now() + Duration::from_secs(2));
-                let wait =
-                    run_blocking(&*life.service, &args, WaitOptions { deadline, request_id });
-                return tokio::select! {
-                    biased;
-                    () = life.dead.cancelled() => crashed(),
-                    reply = life.process.task("request", Box::pin(wait)) => reply,
-                };
-            }
-        };
-        match Box::pin(self.client.execute(operation, request_id)).await {
-            Tried::Answered(_, response) => Ok(reply(&response)),
-            Tried::Failed(error) => Err(error),
-            Tried::Gone => crashed(),
-        }
-    }
-
     /// Sends a command, every other one with retries under a request id. Records the step that `step` makes of the
     /// elements in its reply, or of `None` if the outcome is unknown. Returns these elements.
     async fn send(
@@ -104,7 +105,8 @@ impl Worker {
         let (has_id, began, mut span) = (self.client.below(2) == 0, now(), book.begin());
         let (mut sent, mut is_unknown, mut elements) = (Sent::First, false, None);
         for _ in 0..if has_id { ATTEMPTS_MAX } else { 1 } {
-            match self.attempt(line, via, has_id.then_some(CallerRequestId { id, sent })).await {
+            let request_id = has_id.then_some(CallerRequestId { id, sent });
+            match attempt(&mut self.client, (&key(queue), line), via, request_id).await {
                 Ok(reply) => {
                     (span, elements) = (book.end(span), Some(numbers(reply)));
                     break;

@@ -16,6 +16,7 @@ mod choose;
 mod client;
 mod cluster;
 mod commit_model;
+mod consumer_groups;
 mod control;
 mod counters;
 mod cross_shard;

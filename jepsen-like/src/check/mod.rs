@@ -3,6 +3,7 @@
 //! A verdict is `valid` only if every key was checked to its end. A checker that gives up says `unknown`.
 
 pub mod cycles;
+pub mod deliveries;
 pub mod fifo;
 pub mod layers;
 pub mod register;

@@ -54,19 +54,22 @@ fn reply(done: Result<Done, Error>) -> Answered<Reply> {
     })
 }
 
+fn strings(reply: CallReply) -> Answered<Vec<String>> {
+    let items = match reply {
+        CallReply::Value(bytes) => return Ok(vec![text(&bytes)]),
+        CallReply::Integer(number) => return Ok(vec![number.to_string()]),
+        CallReply::Null => Vec::new(),
+        CallReply::Array(items) => items,
+        CallReply::Map(pairs) => pairs.into_iter().flat_map(|(key, value)| [key, value]).collect(),
+        // If it has acted all the same, the checker finds the effect.
+        other => return Err(Failure::rejected(format!("{other:?}"))),
+    };
+    Ok(items.into_iter().map(strings).collect::<Answered<Vec<_>>>()?.concat())
+}
+
 impl Grpc {
     pub(super) async fn call(&mut self, args: &[&str]) -> Answered<Vec<String>> {
-        let string = |reply| match reply {
-            CallReply::Value(bytes) => Ok(text(&bytes)),
-            CallReply::Integer(number) => Ok(number.to_string()),
-            // If it has acted all the same, the checker finds the effect.
-            other => Err(Failure::rejected(format!("{other:?}"))),
-        };
-        match self.0.call(args).await? {
-            CallReply::Null => Ok(Vec::new()),
-            CallReply::Array(items) => items.into_iter().map(string).collect(),
-            one => Ok(vec![string(one)?]),
-        }
+        strings(self.0.call(args).await?)
     }
 
     pub(super) async fn get(&mut self, key: &str) -> Answered<Option<String>> {

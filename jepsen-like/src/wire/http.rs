@@ -168,6 +168,20 @@ impl Answer {
     }
 }
 
+fn strings(reply: &Value) -> Answered<Vec<String>> {
+    if let Some(one) = reply.get("value").or_else(|| reply.get("integer")) {
+        return Ok(vec![text_of(one)]);
+    }
+    let items: Vec<&Value> = match (reply["array"].as_array(), reply["map"].as_array()) {
+        (Some(items), _) => items.iter().collect(),
+        (_, Some(pairs)) => pairs.iter().flat_map(|pair| [&pair[0], &pair[1]]).collect(),
+        _ if reply["null"] == true => Vec::new(),
+        // If it has acted all the same, the checker finds the effect.
+        _ => return Err(Failure::rejected(reply.to_string())),
+    };
+    Ok(items.into_iter().map(strings).collect::<Answered<Vec<_>>>()?.concat())
+}
+
 impl Http {
     /// Connects when it is first used.
     pub fn new(node: &Node, deadline: Duration, retries: bool) -> Http {
@@ -282,17 +296,7 @@ impl Http {
     pub(super) async fn call(&mut self, args: &[&str]) -> Answered<Vec<String>> {
         let asked = Asked::new(Method::POST, "/call".to_owned()).body(json!({ "args": args }));
         let answer = self.write(asked).await?.good()?;
-        let string = |reply: &Value| {
-            let found = reply.get("value").or_else(|| reply.get("integer"));
-            // If it has acted all the same, the checker finds the effect.
-            found.map(text_of).ok_or_else(|| Failure::rejected(reply.to_string()))
-        };
-        let reply = answer.member("reply")?;
-        match reply["array"].as_array() {
-            Some(items) => items.iter().map(string).collect(),
-            None if reply["null"] == true => Ok(Vec::new()),
-            None => Ok(vec![string(reply)?]),
-        }
+        strings(answer.member("reply")?)
     }
 
     /// Value and version.

@@ -7,6 +7,7 @@ pub mod bank;
 pub mod bounded;
 pub mod caller;
 pub mod capacity;
+pub mod consumers;
 pub mod counter;
 pub mod fill;
 pub mod follower_bank;
@@ -77,6 +78,8 @@ pub enum Kind {
     Queue,
     /// Job queues whose workers time out and leave. Needs level 3.
     Workers,
+    /// Consumer groups whose consumers die. Needs level 3.
+    Consumers,
     /// Watchers of transactions: every change in order, or a resync.
     Watch,
     /// Large hash tags in a cluster near its memory limit: no key is evicted.
@@ -113,6 +116,7 @@ impl fmt::Display for Kind {
             Kind::List => "list",
             Kind::Queue => "queue",
             Kind::Workers => "workers",
+            Kind::Consumers => "consumers",
             Kind::Watch => "watch",
             Kind::Capacity => "capacity",
             Kind::CrossList => "cross-list",
@@ -126,7 +130,7 @@ impl fmt::Display for Kind {
 
 impl Kind {
     /// Every workload.
-    pub const ALL: [Kind; 24] = [
+    pub const ALL: [Kind; 25] = [
         Kind::Register,
         Kind::Set,
         Kind::Append,
@@ -144,6 +148,7 @@ impl Kind {
         Kind::List,
         Kind::Queue,
         Kind::Workers,
+        Kind::Consumers,
         Kind::Watch,
         Kind::Capacity,
         Kind::CrossList,
@@ -166,7 +171,8 @@ impl Kind {
     /// Whether it runs beside others, on any cluster. `capacity` fills a cluster of its own, `follower` starts a second
     /// one, and the others need level 3.
     pub fn is_usual(self) -> bool {
-        !matches!(self, Kind::Capacity | Kind::Workers | Kind::Follower) && !self.spans_shards()
+        !matches!(self, Kind::Capacity | Kind::Workers | Kind::Consumers | Kind::Follower)
+            && !self.spans_shards()
     }
 
     /// Whether one operation has keys of several shards.
@@ -199,7 +205,7 @@ impl Kind {
 
     /// Whether it needs a cluster at level 2.
     pub fn needs_level_two(self) -> bool {
-        matches!(self, Kind::List | Kind::Queue | Kind::Workers | Kind::Watch)
+        matches!(self, Kind::List | Kind::Queue | Kind::Workers | Kind::Consumers | Kind::Watch)
             || self.spans_shards()
     }
 
@@ -222,6 +228,7 @@ impl Kind {
             Kind::Queue | Kind::CrossMove => job_queue::check(history, self),
             Kind::CrossPop => pop_then_read::check(history),
             Kind::Workers => workers::check(history),
+            Kind::Consumers => consumers::check(history),
             Kind::Watch => watchers::check(history),
             Kind::Counter => counter::check(history),
             Kind::Ids => ids::check(history),
@@ -262,6 +269,7 @@ impl Kind {
             Kind::CrossPop => drive(pop_then_read::Clients::new(&name), callers, healed).await,
             Kind::CrossFull => drive(full_shards::Clients::new(&name), callers, healed).await,
             Kind::Workers => drive(workers::Clients::new(&name), callers, healed).await,
+            Kind::Consumers => drive(consumers::Clients::new(&name), callers, healed).await,
             Kind::Watch => drive(watchers::Clients::new(&name), callers, healed).await,
             Kind::Counter => drive(counter::Clients::new(&name), callers, healed).await,
             Kind::Ids => drive(ids::Clients::new(&name), callers, healed).await,
