@@ -82,9 +82,7 @@ fn read(auth: &Authenticator, row: &Row, args: &[Bytes]) -> Result<RespValue, Re
     let number = |default: i64| args.first().map_or(Ok(default), |arg| parse_i64(arg));
     Ok(match (row.name, args) {
         ("acl|users", _) => RespValue::Array(texts(auth.users().iter().map(|user| user.name()))),
-        ("acl|list", _) => RespValue::Array(texts(
-            auth.users().iter().map(|user| format!("user {} {}", user.name(), user.rules())),
-        )),
+        ("acl|list", _) => RespValue::Array(texts(auth.users().iter().map(|user| user.acl_line()))),
         ("acl|getuser", [name]) => auth.user(name).map_or(RespValue::Null, |user| describe(&user)),
         ("acl|cat", []) => RespValue::Array(texts(CATEGORIES.map(|name| &name[1..]))),
         ("acl|cat", [name]) => {
@@ -138,7 +136,8 @@ fn generate_password(bits: i64) -> RespValue {
     RespValue::text(&to_hex(&rand::random::<[u8; 512]>())[..bits.div_ceil(4)])
 }
 
-fn log_entry(DenialEntry { count, reason, object, user, from, at }: DenialEntry) -> RespValue {
+fn log_entry(entry: DenialEntry) -> RespValue {
+    let DenialEntry { id, count, reason, object, user, from, at, created_ms, updated_ms } = entry;
     let address = from.address.map(|address| address.to_string()).unwrap_or_default();
     map([
         ("count", RespValue::Integer(count as i64)),
@@ -148,6 +147,9 @@ fn log_entry(DenialEntry { count, reason, object, user, from, at }: DenialEntry)
         ("username", RespValue::text(user)),
         ("age-seconds", RespValue::Double((now() - at).as_millis() as f64 / 1_000.0)),
         ("client-info", RespValue::text(format!("addr={address}"))),
+        ("entry-id", RespValue::Integer(id.cast_signed())),
+        ("timestamp-created", RespValue::Integer(created_ms.cast_signed())),
+        ("timestamp-last-updated", RespValue::Integer(updated_ms.cast_signed())),
     ])
 }
 

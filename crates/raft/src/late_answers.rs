@@ -27,6 +27,8 @@ pub struct LateAnswers {
     pub(crate) list: Vec<LateAnswer>,
     /// Set if there are late answers.
     pub(crate) replica: Option<Replica<Machine>>,
+    /// The read has `Consistency::NoTouch`.
+    pub(crate) skips_touches: bool,
 }
 
 impl LateAnswers {

@@ -369,7 +369,8 @@ impl ShardGroup {
             self.machine_free(deadline).await?;
         }
         let found = match consistency {
-            Consistency::Linearizable | Consistency::Quorum => {
+            Consistency::Linearizable | Consistency::Quorum | Consistency::NoTouch => {
+                late.skips_touches = consistency == Consistency::NoTouch;
                 self.read_at_leader(queries, carried, late, deadline).await?
             }
             Consistency::Lease => match self.read_leased(queries, late) {
@@ -495,8 +496,12 @@ impl ShardGroup {
             if is_locked && self.waits_for_locks(machine) {
                 return Err(ReadWait::Unlock);
             }
-            let mut answers =
-                machine.read_all_lazily(queries, began_ms, |keys| self.touch(keys), &mut late.list)?;
+            let touch = |keys: &[(u32, &[u8])]| {
+                if !late.skips_touches {
+                    self.touch(keys);
+                }
+            };
+            let mut answers = machine.read_all_lazily(queries, began_ms, touch, &mut late.list)?;
             if is_locked {
                 refuse_locked(machine, queries, &mut answers, late);
             }
@@ -574,7 +579,10 @@ fn elsewhere(error: Error, consistency: Consistency) -> Error {
     let staleness_ms_max = match consistency {
         Consistency::Stale => u64::MAX,
         Consistency::Bounded { staleness_ms_max } => staleness_ms_max,
-        Consistency::Linearizable | Consistency::Quorum | Consistency::Lease => return error,
+        Consistency::Linearizable
+        | Consistency::Quorum
+        | Consistency::Lease
+        | Consistency::NoTouch => return error,
     };
     Reason::TooStale { age_ms: u64::MAX, staleness_ms_max }.into()
 }

@@ -149,7 +149,7 @@ impl User {
                 "A user may have at most {USER_PASSWORDS_MAX} passwords"
             )));
         }
-        user.for_scripts.rules = user.rights.to_string().into();
+        user.for_scripts.rules = format!("{:#}", user.rights).into();
         if user.for_scripts.rules.len() > RIGHTS_BYTES_MAX {
             Err(RuleError::TooLong.into())
         } else {
@@ -159,7 +159,7 @@ impl User {
 
     fn apply(&mut self, rule: &[u8], salt: Salt) -> Result<(), UserError> {
         match &rule.to_ascii_lowercase()[..] {
-            // The flags are about `RESTORE`, which is not served.
+            // `RESTORE` checks every payload, whatever these flags say.
             b"" | b"sanitize-payload" | b"skip-sanitize-payload" => {}
             b"on" => self.is_enabled = true,
             b"off" => self.is_enabled = false,
@@ -238,10 +238,19 @@ impl User {
             .chain(self.is_nopass.then_some("nopass"))
     }
 
-    /// The rules that make this user, as `ACL LIST` shows and the cluster stores them.
+    /// The rules that make this user, as the cluster stores them.
     pub fn rules(&self) -> String {
+        format!("{} {:#}", self.login_rules(), self.rights)
+    }
+
+    /// The user's line in `ACL LIST`.
+    pub fn acl_line(&self) -> String {
+        format!("user {} {} {}", self.name, self.login_rules(), self.rights)
+    }
+
+    fn login_rules(&self) -> String {
         let hashes: String = self.passwords.iter().map(|hash| format!(" #{hash}")).collect();
-        format!("{}{hashes} {}", Vec::from_iter(self.flags()).join(" "), self.rights)
+        Vec::from_iter(self.flags()).join(" ") + &hashes
     }
 
     /// What the leader checks a script's commands against; `None` if it allows all.

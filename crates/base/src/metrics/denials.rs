@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
 
-use crate::runtime::clock::{Instant, now};
+use crate::runtime::clock::{Clock as _, Instant, SystemClock, now};
 
 /// Both as in Redis.
 const ENTRIES_MAX: usize = 128;
@@ -25,6 +26,7 @@ pub struct Requester {
 /// Equal denials, with the requester and the time of the last.
 #[derive(Clone, Debug)]
 pub struct DenialEntry {
+    pub id: u64,
     pub count: u64,
     /// `auth`, `command` or `key`.
     pub reason: &'static str,
@@ -32,12 +34,16 @@ pub struct DenialEntry {
     pub user: String,
     pub from: Requester,
     pub at: Instant,
+    /// Unix times of the first and the last denial.
+    pub created_ms: u64,
+    pub updated_ms: u64,
 }
 
 #[derive(Debug)]
 pub struct DenialLog {
     /// The newest first. parking_lot: never held across an await.
     entries: Mutex<VecDeque<DenialEntry>>,
+    next_id: AtomicU64,
     total: IntCounterVec,
 }
 
@@ -47,7 +53,7 @@ impl DenialLog {
         for reason in ["auth", "channel", "command", "key", "unauthenticated"] {
             total.with_label_values(&[reason]);
         }
-        DenialLog { entries: Mutex::default(), total }
+        DenialLog { entries: Mutex::default(), next_id: AtomicU64::new(0), total }
     }
 
     pub fn record(&self, user: &str, (reason, object): (&'static str, &str), from: Requester) {
@@ -58,14 +64,21 @@ impl DenialLog {
                 == (reason, object, user, from.context)
                 && at < entry.at + MERGED_WITHIN
         });
-        let count = same.and_then(|same| entries.remove(same)).map_or(0, |entry| entry.count) + 1;
+        let updated_ms = SystemClock.wall_ms();
+        let (id, count, created_ms) = match same.and_then(|same| entries.remove(same)) {
+            Some(entry) => (entry.id, entry.count + 1, entry.created_ms),
+            None => (self.next_id.fetch_add(1, Ordering::Relaxed), 1, updated_ms),
+        };
         entries.push_front(DenialEntry {
+            id,
             count,
             reason,
             object: object.to_owned(),
             user: user.to_owned(),
             from,
             at,
+            created_ms,
+            updated_ms,
         });
         entries.truncate(ENTRIES_MAX);
     }

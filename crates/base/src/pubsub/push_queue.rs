@@ -125,8 +125,13 @@ struct Backlog {
 }
 
 impl PushQueue {
+    /// Charges a body once, for any number of this node's queues.
+    pub fn share(&self, body: Vec<u8>) -> Bytes {
+        self.budget.share(body)
+    }
+
     /// Queues a body from `PushBudget::share`. Returns false if the queue has overflowed.
-    pub(super) fn push(&self, body: &Bytes) -> bool {
+    pub fn push(&self, body: &Bytes) -> bool {
         let mut backlog = self.backlog.lock();
         if backlog.is_closed || backlog.bytes > self.budget.bytes_max / 4 {
             self.overflow(&mut backlog);

@@ -2,6 +2,7 @@
 //!
 //! Rights are checked before a request is proposed, and at the leader while a script runs. They are no rule of apply.
 
+mod command_names;
 mod denial;
 mod rights;
 mod selector;

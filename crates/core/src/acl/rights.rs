@@ -173,17 +173,37 @@ impl Rights {
         Err(denial)
     }
 
+    /// Whether `MONITOR` may show another client's command: the user could read all the data in it.
+    pub fn may_observe(&self, row: &Row, args: &[Bytes]) -> bool {
+        use ServerCommand::{Discard, Exec, Multi, Publish, Subscribe, Unsubscribe};
+        let reads_all = || self.selectors().any(|selector| selector.has_all_keys(Access::READ));
+        match row.run {
+            Run::Server(Multi | Exec | Discard) => true,
+            Run::Server(Publish(kind)) => self.has_channel(kind, &args[1]),
+            Run::Server(Subscribe(kind) | Unsubscribe(kind)) => {
+                args[1..].iter().all(|name| self.has_channel(kind, name))
+            }
+            // The arguments of a script may be meant for keys that it does not declare.
+            _ if row.group == "scripting" || row.keys_of(args).next().is_none() => reads_all(),
+            _ => row.keys_of(args).all(|key| self.has_key(key, Access::READ)),
+        }
+    }
+
     /// Whether any pattern gives this access to a key.
     pub fn has_key(&self, key: &[u8], access: Access) -> bool {
         self.selectors().any(|selector| selector.has_key(key, access))
     }
 }
 
-/// As in `ACL LIST`.
+/// As in `ACL LIST`. The alternate form (`{:#}`) is the one to store and to send to other nodes.
 impl fmt::Display for Rights {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.root.fmt(f)?;
-        self.further.iter().try_for_each(|selector| write!(f, " ({selector})"))
+        self.further.iter().try_for_each(|selector| {
+            f.write_str(" (")?;
+            selector.fmt(f)?;
+            f.write_str(")")
+        })
     }
 }
 

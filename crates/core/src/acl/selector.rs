@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::command_names::{is_acl_name, is_within, newer_name, stored_prefix};
 use super::denial::Access;
 use crate::redis::command_table;
 use crate::redis::pubsub::ChannelKind;
@@ -9,21 +10,12 @@ use crate::redis::row::Row;
 use crate::text::glob;
 use crate::types::limits::RIGHTS_BYTES_MAX;
 
-/// The categories of Redis 7.0, in its order. Some have no command here.
+/// The categories of Redis 7.0, in its order.
 #[rustfmt::skip]
 pub const CATEGORIES: [&str; 21] = [
     "@keyspace", "@read", "@write", "@set", "@sortedset", "@list", "@hash", "@string", "@bitmap", "@hyperloglog",
     "@geo", "@stream", "@pubsub", "@admin", "@fast", "@slow", "@blocking", "@dangerous", "@connection",
     "@transaction", "@scripting",
-];
-
-/// Commands of Valkey 9.1 that are not served. A rule for one is accepted but not stored, because a build of level 2
-/// would disable its user.
-#[rustfmt::skip]
-pub(super) const IGNORED_COMMANDS: &[&str] = &[
-    "client|capa", "client|import-source", "cluster|cancelslotmigrations", "cluster|flushslot",
-    "cluster|getslotmigrations", "cluster|migrateslots", "cluster|myshardid", "cluster|slot-stats", "cluster|syncslots",
-    "clusterscan", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len", "commandlog|reset", "waitaof",
 ];
 
 /// The category of a name without its `@`, in any case.
@@ -72,7 +64,10 @@ impl Commands {
         if let Some(name) = name.strip_prefix('@') {
             return category(name.as_bytes()).map(Commands::Category).ok_or(RuleError::UnknownName);
         }
-        if command_table::is_acl_name(name) {
+        if let Some(Ok(newer)) = newer_name(name).map(|name| Self::parse(name, allows)) {
+            return Ok(newer);
+        }
+        if is_acl_name(name) {
             return Ok(Commands::Named(name.to_owned()));
         }
         let (command, argument) =
@@ -82,7 +77,7 @@ impl Commands {
             Some(row) if row.subcommands.is_empty() => {
                 Ok(Commands::WithArgument(row.name, argument.to_owned()))
             }
-            None if command_table::is_acl_name(command) => Err(RuleError::ArgumentOfSubcommand),
+            None if is_acl_name(command) => Err(RuleError::ArgumentOfSubcommand),
             _ => Err(RuleError::UnknownName),
         }
     }
@@ -90,10 +85,7 @@ impl Commands {
     fn include(&self, row: &Row, first_argument: Option<&[u8]>) -> bool {
         match self {
             Commands::Category(category) => row.is_in(category),
-            Commands::Named(name) => row
-                .name
-                .strip_prefix(name)
-                .is_some_and(|rest| rest.is_empty() || rest.starts_with('|')),
+            Commands::Named(name) => is_within(row.name, name),
             Commands::WithArgument(name, argument) => {
                 row.name == *name
                     && first_argument
@@ -132,7 +124,6 @@ impl Selector {
             _ if lower == "resetdbs" || lower.starts_with("db=") => {
                 return Err(RuleError::Databases);
             }
-            _ if rule.starts_with(['+', '-']) && IGNORED_COMMANDS.contains(&&lower[1..]) => {}
             _ if rule.starts_with(['~', '%']) => self.add_keys(rule)?,
             _ if rule.starts_with('&') => self.add_channels(&rule[1..])?,
             _ if rule.starts_with(['+', '-']) => {
@@ -224,11 +215,18 @@ impl Selector {
 
     /// The field `commands` of `ACL GETUSER`.
     pub fn command_rules(&self) -> String {
+        self.spelled_command_rules(false)
+    }
+
+    fn spelled_command_rules(&self, is_stored: bool) -> String {
+        let prefix = |name: &str| if is_stored { stored_prefix(name) } else { "" };
         let sign = |allows: bool| if allows { '+' } else { '-' };
         let rules = self.commands.iter().map(|(allows, commands)| match commands {
             Commands::Category(name) => format!(" {}{name}", sign(*allows)),
-            Commands::Named(name) => format!(" {}{name}", sign(*allows)),
-            Commands::WithArgument(name, argument) => format!(" +{name}|{argument}"),
+            Commands::Named(name) => format!(" {}{}{name}", sign(*allows), prefix(name)),
+            Commands::WithArgument(name, argument) => {
+                format!(" +{}{name}|{argument}", prefix(name))
+            }
         });
         format!("{}@all{}", sign(self.all_commands), rules.collect::<String>())
     }
@@ -247,7 +245,7 @@ impl Selector {
     }
 }
 
-/// As in `ACL LIST`.
+/// As in `ACL LIST`. The alternate form (`{:#}`) is the one to store and to send to other nodes.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reset = if self.has_all_channels() { "" } else { "resetchannels" };
@@ -256,6 +254,6 @@ impl fmt::Display for Selector {
                 write!(f, "{rules} ")?;
             }
         }
-        f.write_str(&self.command_rules())
+        f.write_str(&self.spelled_command_rules(f.alternate()))
     }
 }

@@ -105,11 +105,20 @@ fn orders_need_the_admin_category() {
 }
 
 #[test]
-fn rules_of_valkey_grant_nothing_and_are_stored_as_level_2_reads_them() {
+fn rules_of_valkey_are_stored_as_level_2_reads_them() {
     assert_eq!(rights("~a alldbs +get (~b ALLDBS +set)"), rights("~a +get (~b +set)"));
-    for name in selector::IGNORED_COMMANDS {
-        assert!(!command_table::is_acl_name(name), "the rules for {name} must be stored");
-        assert_eq!(rights(&format!("+get -{name} +{name}")), rights("+get"));
+    for name in command_names::NEWER_NAMES.split(' ').chain(["commandlog|get", "waitaof|1"]) {
+        let given = rights(&format!("&* +{name} (&* +{name})"));
+        let stored = format!("{given:#}");
+        assert_eq!(stored, format!("&* -@all +sync|{name} (&* -@all +sync|{name})"));
+        assert_eq!(stored.replace("sync|", ""), given.to_string());
+        assert_eq!(rights(&stored), given);
+    }
+    // Level 2 stored these, and they granted nothing.
+    let earlier =
+        rights("~* +dump|k -sort|x +function|none -xdelex +sync|get +sync|commandlog|none");
+    for name in ["dump", "get"] {
+        assert!(earlier.check_as(name, Some((b"k", Access::READ))).is_err(), "{name}");
     }
     for rules in ["db=0,1 +@all", "resetdbs", "(db=1 +get)"] {
         assert_eq!(Rights::parse(rules.as_bytes()), Err(RuleError::Databases), "{rules}");

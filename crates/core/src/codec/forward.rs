@@ -485,6 +485,7 @@ fn put_consistency(out: &mut BytesMut, consistency: Consistency) {
             wire::put_varint(out, staleness_ms_max);
         }
         Consistency::Stale => out.put_u8(4),
+        Consistency::NoTouch => out.put_u8(6),
     }
 }
 
@@ -496,6 +497,7 @@ fn get_consistency(input: &mut Bytes) -> Result<Consistency, Error> {
         5 => Consistency::Quorum,
         3 => Consistency::Bounded { staleness_ms_max: wire::get_varint(input, WHAT)? },
         4 => Consistency::Stale,
+        6 => Consistency::NoTouch,
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }

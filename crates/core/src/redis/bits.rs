@@ -33,7 +33,8 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Strings),
     Row::read("bitcount", -2, 3, Level::TWO, bit_count).flags(&["readonly"]).key(&[READ])
         .about("bitmap", "Count the set bits of a string")
-        .effect(Strings),
+        .effect(Strings).level_of_options(|args| if args.len() == 1 { Level::THREE } else { Level::TWO })
+        .note("From level 3 on, the end is optional, as in Valkey 8.0."),
     Row::read("bitpos", -3, 4, Level::TWO, bit_pos).flags(&["readonly"]).key(&[READ])
         .about("bitmap", "Find the first set or clear bit of a string")
         .effect(Strings),
@@ -97,11 +98,12 @@ fn charge(view: &dyn View, value: &StringValue, bytes: usize) -> Result<(), Resp
     if matches!(value, StringValue::Paged(_)) { view.charge_scan(0, bytes) } else { Ok(()) }
 }
 
-/// `BITCOUNT key [start end [BYTE | BIT]]`. An absent key gives 0 before the arguments are checked.
+/// `BITCOUNT key [start [end [BYTE | BIT]]]`. An absent key gives 0 before the arguments are checked.
 fn bit_count(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let Some(value) = view.string(&keys[0])? else { return Ok(RespValue::Integer(0)) };
     let (start, end) = match args {
         [] => (0, -1),
+        [start] if view.call_level() >= Level::THREE => (parse_i64(start)?, -1),
         [start, end] | [start, end, _] => (parse_i64(start)?, parse_i64(end)?),
         _ => return Err(syntax_error()),
     };

@@ -142,19 +142,10 @@ pub fn function_of(call: &Call) -> Result<CallFn, RespValue> {
     if row.takes(call.keys.len(), &call.args) { Ok(found.run) } else { Err(row.wrong_arity()) }
 }
 
-/// Whether `name` is a Redis command that this server does not implement. Ignores case.
-pub fn is_unsupported(name: &[u8]) -> bool {
-    unsupported::refusal(name).is_some()
-}
-
-/// Whether an ACL rule may name this command or subcommand, in lower case. Those of Redis that have no row count too, so
-/// that its ACL files can be read.
-pub fn is_acl_name(name: &str) -> bool {
-    let container = name.split_once('|').map_or(name, |(container, _)| container);
+/// Whether a command or subcommand, in lower case, has a row or is refused by name.
+pub fn is_known(name: &str) -> bool {
     find(name.as_bytes()).is_some()
         || subcommands().any(|row| row.name == name)
-        || is_unsupported(container.as_bytes())
-        || unsupported::SUBCOMMANDS.contains(&name)
         || unsupported::refusal(name.as_bytes()).is_some()
 }
 
@@ -200,7 +191,7 @@ mod tests {
         }
         assert!(find(b"nothing").is_none());
         assert!(find(&[b'g'; NAME_BYTES_MAX + 1]).is_none());
-        assert!(is_unsupported(b"GeoAdd"));
+        assert!(subcommands().all(|row| unsupported::refusal(row.name.as_bytes()).is_none()));
     }
 
     #[test]
@@ -299,12 +290,8 @@ mod tests {
     #[test]
     fn a_missing_feature_is_refused_by_name() {
         for (words, text) in [
-            (&["xreadgroup"][..], "'XREADGROUP' is not served: raftcache has no consumer groups"),
-            (
-                &["xinfo", "Groups", "k"],
-                "'XINFO GROUPS' is not served: raftcache has no consumer groups",
-            ),
-            (&["HExpire"], "'HEXPIRE' is not served: raftcache has no expiry of hash fields"),
+            (&["BgSave"][..], "'BGSAVE' is not served: there are no RDB or AOF files; use"),
+            (&["cluster", "Meet", "a"], "'CLUSTER MEET' is not served: the controller"),
         ] {
             let args = args(words);
             let error = resolve(&args).map_or_else(|| unknown(&args), Result::unwrap_err);

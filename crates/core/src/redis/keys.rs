@@ -12,8 +12,9 @@ use bytes::Bytes;
 use super::parse::{database, is, key, parse_i64, syntax_error};
 use super::plan::{Context, Plan};
 use super::row::{ChangeProof, Row};
+use super::server::ServerCommand::Memory;
 use super::strings::{compared, comparison};
-use super::{render, steps};
+use super::{render, steps, syntax};
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
@@ -62,8 +63,14 @@ pub(super) const ROWS: &[Row] = &[
 
 #[rustfmt::skip]
 const MEMORY: &[Row] = &[
+    Row::server("memory|doctor", 2, Memory).about("server", "Summarize this node's memory"),
     Row::typed("memory|help", 2, memory).flags(&["loading", "stale"])
         .about("server", "Show helpful text about the different subcommands"),
+    Row::server("memory|malloc-stats", 2, Memory).about("server", "Return the allocator's statistics")
+        .not_in_multi().note("The JSON of mimalloc."),
+    Row::server("memory|purge", 2, Memory).about("server", "Return free memory to the system"),
+    Row::server("memory|stats", 2, Memory).about("server", "Return figures on this node's memory")
+        .not_in_multi().note("Has the totals of the process and of all replicas on this node."),
     Row::typed("memory|usage", -3, memory).flags(&["readonly"]).keys(2, 2, 1, &[&["RO"]])
         .about("server", "Estimate the memory usage of a key")
         .note("Returns the logical bytes that the key and value count against the shard's limit, after \
@@ -255,15 +262,6 @@ const OBJECT_HELP: &[&str] = &[
     "    Prints this help.",
 ];
 
-const MEMORY_HELP: &[&str] = &[
-    "MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-    "USAGE <key> [SAMPLES <count>]",
-    "    Return the logical bytes that <key> and its value count for at the limit of",
-    "    their shard. SAMPLES is of no effect: the size is exact.",
-    "HELP",
-    "    Prints this help.",
-];
-
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`.
 fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let if_exists = |reply: RespValue| {
@@ -303,7 +301,7 @@ fn object(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Resul
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`.
 fn memory(command: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     if command.name != "memory|usage" {
-        return Ok(render::help(MEMORY_HELP));
+        return Ok(Plan::Reply(syntax::help(command)));
     }
     for option in args[3..].chunks(2) {
         let [keyword, samples] = option else { return Err(syntax_error()) };

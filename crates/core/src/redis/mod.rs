@@ -38,6 +38,7 @@ mod steps;
 mod stream_arguments;
 mod streams;
 mod strings;
+pub mod syntax;
 mod time;
 mod unsupported;
 

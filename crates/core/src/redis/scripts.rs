@@ -38,6 +38,8 @@ pub(super) const ROWS: &[Row] = &[
 
 #[rustfmt::skip]
 const SCRIPT: &[Row] = &[
+    Row::typed("script|debug", 3, debug).flags(&["noscript"])
+        .about("scripting", "Confirm that scripts run without a debugger").note("`YES` and `SYNC` are refused."),
     Row::typed("script|exists", -3, exists).flags(&["noscript"])
         .about("scripting", "Tell which of these scripts are loaded").needs(Level::TWO),
     Row::typed("script|flush", -2, flush).flags(&["noscript"])
@@ -211,20 +213,16 @@ fn kill(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue
     }))
 }
 
-fn help(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
-    Ok(render::help(&[
-        "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        "EXISTS <sha1> [<sha1> ...]",
-        "    Return 1 for each script that is loaded, 0 for each other.",
-        "FLUSH [ASYNC|SYNC]",
-        "    Forget all loaded scripts, at every node.",
-        "KILL",
-        "    End the scripts that are busy. They have no effect.",
-        "LOAD <script>",
-        "    Load a script for every node, without running it.",
-        "SHOW <sha1>",
-        "    Return the text of a loaded script.",
-        "HELP",
-        "    Prints this help.",
-    ]))
+/// A stopped script would hold up its shard, so there is no debugger.
+fn debug(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    match is(&args[2], "no") {
+        true => Ok(Plan::Reply(RespValue::OK)),
+        false => Err(RespValue::error(
+            "ERR only SCRIPT DEBUG NO is served: there is no debugger; use redis.log",
+        )),
+    }
+}
+
+fn help(row: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+    Ok(Plan::Reply(super::syntax::help(row)))
 }

@@ -14,7 +14,9 @@ pub enum ServerCommand {
     Auth,
     Client,
     Cluster,
+    ClusterScan,
     Command,
+    CommandLog,
     Config,
     Debug,
     Discard,
@@ -24,6 +26,10 @@ pub enum ServerCommand {
     Help,
     Info,
     Latency,
+    Lolwut,
+    Memory,
+    Module,
+    Monitor,
     Multi,
     Ping,
     PubSub,
@@ -41,6 +47,7 @@ pub enum ServerCommand {
     Unsubscribe(ChannelKind),
     Unwatch,
     Wait,
+    WaitAof,
     Watch,
 }
 
@@ -70,9 +77,17 @@ pub(super) const ROWS: &[Row] = &[
         .note("Shows each node as the master of the slots that it leads. Clients keep one role per node, so a node \
             appears as a replica only if it leads no shard and is not about to lead one. IPv6 addresses have no \
             brackets, here and in `MOVED`."),
+    Row::server("clusterscan", -2, ClusterScan).flags(&["readonly"])
+        .about("cluster", "Iterate over the keys of the whole cluster, or of one slot")
+        .categories(&["@keyspace"]).not_in_multi()
+        .note("As in Valkey 9.1, with the cursors of `SCAN`. Every node takes every cursor, on both ports."),
     Row::server("command", -1, Command).flags(&["loading", "stale"])
         .about("server", "Get array of Redis command details")
         .categories(&["@connection"]).not_in_multi().subcommands(COMMAND),
+    Row::server("commandlog", -2, CommandLog)
+        .about("server", "A container for Valkey's form of the slow log")
+        .subcommands(COMMANDLOG)
+        .note("As in Valkey 8.1. `SLOW` is the log of `SLOWLOG`. The logs of large requests and replies are off."),
     Row::server("config", -2, Config)
         .about("server", "A container for server configuration commands")
         .subcommands(CONFIG),
@@ -100,10 +115,17 @@ pub(super) const ROWS: &[Row] = &[
             the nodes add up to the cluster's total. `used_memory` counts the keys and values of all replicas on \
             this node, and `used_memory_rss` the process. `loading` is 1 until the node has its first routing \
             table. `usec` in `commandstats` is the time until the reply; pipelined commands share their time \
-            equally."),
+            equally. `latencystats` rounds up to a power of two. `errorstats` has at most 128 codes."),
     Row::server("latency", -2, Latency)
         .about("server", "A container for latency diagnostics commands")
         .subcommands(LATENCY),
+    Row::server("lolwut", -1, Lolwut).flags(&["readonly", "fast"])
+        .about("server", "Show the version").note("Draws no picture."),
+    Row::server("module", -2, Module)
+        .about("server", "A container for commands on modules").subcommands(MODULE),
+    Row::server("monitor", 1, Monitor).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Stream the commands of this node's Redis clients").not_in_multi().needs(Level::TWO)
+        .note("Shows [this node's clients](redis.md#monitor-commands), within the user's rights."),
     Row::server("multi", 1, Multi).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Mark the start of a transaction block")
         .note("Commands with large replies cannot be queued. Their rows say so."),
@@ -150,6 +172,12 @@ pub(super) const ROWS: &[Row] = &[
         .about("generic", "Wait for the synchronous replication of all the write commands sent in the context of the current connection")
         .categories(&["@connection"])
         .note("Returns at once. The result is the number of followers in a majority: 1 with three replicas."),
+    Row::server("waitaof", 4, WaitAof).flags(&["noscript"])
+        .about("generic", "Count the disks that hold the acknowledged writes")
+        .categories(&["@connection"])
+        .note("As in Redis 7.2, but returns at once. In durability `wal`, a majority has flushed each write before its \
+            reply, so the result is 1 and that of `WAIT`. In other modes, asking for a disk is an error. The node \
+            answers by its own mode."),
     Row::server("watch", -2, Watch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .keys(1, -1, 1, &[&["RO"]])
         .about("transactions", "Watch the given keys to determine execution of the MULTI/EXEC block")
@@ -173,7 +201,7 @@ const ACL: &[Row] = &[
     Row::server("acl|getuser", 3, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Show the rules of a user").not_in_multi(),
     Row::server("acl|help", 2, Help).flags(&["loading", "stale"])
-        .about("server", "Show helpful text about the different subcommands"),
+        .about("server", "List the subcommands"),
     Row::server("acl|list", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "List the users with their rules").not_in_multi(),
     Row::server("acl|load", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
@@ -181,7 +209,7 @@ const ACL: &[Row] = &[
     Row::server("acl|log", -2, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "List the requests that this node has denied").not_in_multi(),
     Row::server("acl|save", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Without effect: every change of a user is stored").not_in_multi(),
+        .about("server", "Confirm that the users are stored, as they are after every change").not_in_multi(),
     Row::server("acl|setuser", -3, Acl).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Create or change a user of the cluster").not_in_multi().needs(Level::TWO),
     Row::server("acl|users", 2, Acl).flags(&["admin", "noscript", "loading", "stale"])
@@ -194,27 +222,34 @@ const ACL: &[Row] = &[
 const CLIENT: &[Row] = &[
     Row::server("client|caching", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Instruct the server about tracking or not keys in the next request"),
+    Row::server("client|capa", -3, Client).flags(&["noscript", "loading", "stale"])
+        .about("connection", "Declare what the client understands")
+        .note("As in Valkey 8.0. The filter `CAPA` finds such clients. No node replies `REDIRECT`."),
     Row::server("client|getname", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Get the current connection name"),
     Row::server("client|getredir", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Get tracking notifications redirection client ID if any"),
     Row::server("client|help", 2, Help).flags(&["loading", "stale"])
-        .about("connection", "Show helpful text about the different subcommands"),
+        .about("connection", "List the subcommands"),
     Row::server("client|id", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Returns the client ID for the current connection"),
     Row::server("client|info", 2, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Returns information about the current client connection."),
     Row::server("client|kill", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
-        .about("connection", "Kill the connection of a client"),
+        .about("connection", "Kill the connection of a client")
+        .note("Takes the filters of Valkey 9.1."),
     Row::server("client|list", -2, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Get the list of client connections")
         .not_in_multi()
-        .note("Also takes `ADDR`, as in Valkey 8.1. Lists each client once, ordered by id. Never shows the flag `d`."),
+        .note("Takes the filters of Valkey 9.1. Lists each client once, ordered by id. Never shows the flag `d`."),
     Row::server("client|no-evict", 3, Client).flags(&["admin", "noscript", "loading", "stale"])
-        .about("connection", "Set client eviction mode for the current connection"),
+        .about("connection", "Keep this connection open at the limit of connections")
+        .note("At `clients.connections_max`, no new connection replaces this one."),
     Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
-        .note("Not in Redis 7.0."),
+        .note("As in Redis 7.2, for reads outside transactions and scripts. They are confirmed by a quorum, also after \
+            `READONLY`. An `MGET` or `EXISTS` over shards counts as a use if writes keep interrupting it. Below \
+            level 3, all reads count."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Stop processing commands from clients for some time")
         .note("Does not block `UNPAUSE`, gRPC clients, HTTP clients or the clients of other nodes."),
@@ -251,7 +286,7 @@ const CLUSTER: &[Row] = &[
         .about("cluster", "Return local key names in the specified hash slot")
         .not_in_multi(),
     Row::server("cluster|help", 2, Help).flags(&["loading", "stale"])
-        .about("cluster", "Show helpful text about the different subcommands"),
+        .about("cluster", "List the subcommands"),
     Row::server("cluster|info", 2, Cluster).flags(&["stale"])
         .about("cluster", "Provides info about Redis Cluster node state")
         .note("Reports `cluster_state:fail` while a shard has no leader or quorum."),
@@ -259,14 +294,21 @@ const CLUSTER: &[Row] = &[
         .about("cluster", "Returns the hash slot of the specified key"),
     Row::server("cluster|myid", 2, Cluster).flags(&["stale"])
         .about("cluster", "Return the node id"),
+    Row::server("cluster|myshardid", 2, Cluster).flags(&["stale"])
+        .about("cluster", "Return the id of this node's entry in CLUSTER SHARDS")
+        .note("As in Redis 7.2. Equals `CLUSTER MYID`."),
     Row::server("cluster|nodes", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get Cluster config for the node")
         .not_in_multi()
         .note("Marks unreachable nodes with `fail?` or `fail`."),
+    Row::server("cluster|replicas", 3, Cluster).flags(&["admin", "stale"])
+        .about("cluster", "List the replicas of a node").note("Finds none: `CLUSTER NODES` shows every node as a master."),
     Row::server("cluster|shards", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get array of cluster slots to node mappings")
         .not_in_multi()
         .note("Marks unreachable nodes with `fail?` or `fail`."),
+    Row::server("cluster|slaves", 3, Cluster).flags(&["admin", "stale"])
+        .about("cluster", "List the replicas of a node").note("Finds none: `CLUSTER NODES` shows every node as a master."),
     Row::server("cluster|slots", 2, Cluster).flags(&["stale"])
         .about("cluster", "Get array of Cluster slot to node mappings")
         .not_in_multi(),
@@ -287,7 +329,7 @@ const COMMAND: &[Row] = &[
         .about("server", "Extract keys and access flags given a full Redis command")
         .categories(&["@connection"]),
     Row::server("command|help", 2, Help).flags(&["loading", "stale"])
-        .about("server", "Show helpful text about the different subcommands")
+        .about("server", "List the subcommands")
         .categories(&["@connection"]),
     Row::server("command|info", -2, Command).flags(&["loading", "stale"])
         .about("server", "Get array of specific Redis command details, or all when no argument is given.")
@@ -299,14 +341,27 @@ const COMMAND: &[Row] = &[
 ];
 
 #[rustfmt::skip]
+const COMMANDLOG: &[Row] = &[
+    Row::server("commandlog|get", 4, CommandLog).flags(&["admin", "loading", "stale"])
+        .about("server", "Return the newest entries of a log").not_in_multi(),
+    Row::server("commandlog|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "List the subcommands"),
+    Row::server("commandlog|len", 3, CommandLog).flags(&["admin", "loading", "stale"])
+        .about("server", "Count the entries of a log"),
+    Row::server("commandlog|reset", 3, CommandLog).flags(&["admin", "loading", "stale"])
+        .about("server", "Empty a log"),
+];
+
+#[rustfmt::skip]
 const CONFIG: &[Row] = &[
     Row::server("config|get", -3, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Get the values of configuration parameters")
         .note("Answers the queries of common tools. Takes at most 64 patterns of 1,024 bytes."),
     Row::server("config|help", 2, Help).flags(&["loading", "stale"])
-        .about("server", "Show helpful text about the different subcommands"),
+        .about("server", "List the subcommands"),
     Row::server("config|resetstat", 2, Config).flags(&["admin", "noscript", "loading", "stale"])
-        .about("server", "Reset the stats returned by INFO"),
+        .about("server", "Reset the stats returned by INFO")
+        .note("Resets this node's `INFO` and `LATENCY HISTOGRAM`. The counters of `/metrics` keep growing."),
     Row::server("config|set", -4, Config).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Set configuration parameters to the given values")
         .note("Changes [`maxmemory` and `maxmemory-policy`](../guide/eviction.md), or \
@@ -319,8 +374,14 @@ const CONFIG: &[Row] = &[
 
 #[rustfmt::skip]
 const LATENCY: &[Row] = &[
+    Row::server("latency|doctor", 2, Latency).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Name the tools that explain latency")
+        .note("Finds no events: the latency monitor is always off."),
+    Row::server("latency|graph", 3, Latency).flags(&["admin", "noscript", "loading", "stale"])
+        .about("server", "Return no graph: the latency monitor is off")
+        .note("Finds no events: the latency monitor is always off."),
     Row::server("latency|help", 2, Help).flags(&["loading", "stale"])
-        .about("server", "Show helpful text about the different subcommands"),
+        .about("server", "List the subcommands"),
     Row::server("latency|histogram", -2, Latency).flags(&["admin", "noscript", "loading", "stale"])
         .about("server", "Return the latency histograms of commands").not_in_multi()
         .note("Takes at most 1,024 names. Counts time as `usec` of `INFO` does."),
@@ -336,11 +397,19 @@ const LATENCY: &[Row] = &[
 ];
 
 #[rustfmt::skip]
+const MODULE: &[Row] = &[
+    Row::server("module|help", 2, Help).flags(&["loading", "stale"])
+        .about("server", "List the subcommands"),
+    Row::server("module|list", 2, Module).flags(&["admin", "noscript"])
+        .about("server", "Return an empty list: there are no modules"),
+];
+
+#[rustfmt::skip]
 const SENTINEL: &[Row] = &[
     Row::server("sentinel|get-master-addr-by-name", 3, Sentinel).flags(&["noscript", "loading", "stale"])
         .about("connection", "Return the address of the node that clients should use").not_in_multi().needs(Level::THREE),
     Row::server("sentinel|help", 2, Help).flags(&["loading", "stale"])
-        .about("connection", "Show helpful text about the different subcommands"),
+        .about("connection", "List the subcommands"),
     Row::server("sentinel|master", 3, Sentinel).flags(&["noscript", "loading", "stale"])
         .about("connection", "Describe that node").not_in_multi().needs(Level::THREE),
     Row::server("sentinel|masters", 2, Sentinel).flags(&["noscript", "loading", "stale"])
@@ -358,7 +427,7 @@ const SLOWLOG: &[Row] = &[
     Row::server("slowlog|get", -2, SlowLog).flags(&["admin", "loading", "stale"])
         .about("server", "Get the slow log's entries").not_in_multi(),
     Row::server("slowlog|help", 2, Help).flags(&["loading", "stale"])
-        .about("server", "Show helpful text about the different subcommands"),
+        .about("server", "List the subcommands"),
     Row::server("slowlog|len", 2, SlowLog).flags(&["admin", "loading", "stale"])
         .about("server", "Get the slow log's length"),
     Row::server("slowlog|reset", 2, SlowLog).flags(&["admin", "loading", "stale"])

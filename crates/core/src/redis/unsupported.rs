@@ -1,56 +1,39 @@
-//! Redis commands that have no row. Their error names the missing feature, and ACL rules may name them.
+//! Commands of Redis and Valkey that have no row. Their error says what to use instead, and ACL rules may name them.
 
-use super::command_table;
 use crate::types::RespValue;
 
-/// Each missing feature with its commands. A row takes precedence over a name here.
+/// Each alternative, with the commands that it replaces.
 #[rustfmt::skip]
-pub(super) const FEATURES: &[(&str, &[&str])] = &[
-    ("consumer groups", &[
-        "xack", "xackdel", "xautoclaim", "xclaim", "xdelex", "xgroup", "xinfo|consumers", "xinfo|groups", "xpending",
-        "xreadgroup",
+pub(super) const REFUSED: &[(&str, &[&str])] = &[
+    ("there are no RDB or AOF files; use `raftcache backup create`", &["bgrewriteaof", "bgsave", "lastsave", "save"]),
+    ("a node never writes its configuration file; edit the file", &["config|rewrite"]),
+    ("Raft replicates each shard; use `raftcache follow` for a second cluster, or `raftcache import` to copy from Redis", &[
+        "client|import-source", "psync", "replconf", "replicaof", "slaveof", "sync",
     ]),
-    ("geospatial indexes", &[
-        "geoadd", "geodist", "geohash", "geopos", "georadius", "georadius_ro", "georadiusbymember",
-        "georadiusbymember_ro", "geosearch", "geosearchstore",
+    ("shards elect their leaders; use `raftcache node drain` to empty a node", &["cluster|failover", "failover"]),
+    ("a node hands its shards over on SIGTERM; stop it with its service manager", &["shutdown"]),
+    ("the controller keeps the membership; use `raftcache node`", &[
+        "cluster|bumpepoch", "cluster|forget", "cluster|meet", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
+        "cluster|set-config-epoch",
     ]),
-    ("HyperLogLog", &["pfadd", "pfcount", "pfdebug", "pfmerge", "pfselftest"]),
-    ("expiry of hash fields", &[
-        "hexpire", "hexpireat", "hexpiretime", "hgetex", "hpersist", "hpexpire", "hpexpireat", "hpexpiretime", "hpttl",
-        "hsetex", "httl",
+    ("the controller assigns and moves slots; use `raftcache shard`", &[
+        "cluster|addslots", "cluster|addslotsrange", "cluster|cancelslotmigrations", "cluster|delslots",
+        "cluster|delslotsrange", "cluster|flushslots", "cluster|getslotmigrations", "cluster|migrateslots",
+        "cluster|setslot", "cluster|syncslots",
     ]),
-    ("sorting on the server", &["sort", "sort_ro"]),
-    ("functions or modules", &["fcall", "fcall_ro", "function", "module"]),
-    ("RDB or AOF format", &[
-        "bgrewriteaof", "bgsave", "dump", "lastsave", "migrate", "restore", "restore-asking", "save",
-    ]),
-    ("Redis replication", &["failover", "psync", "replconf", "replicaof", "slaveof", "sync"]),
-    ("such command", &["hgetdel", "lcs", "lolwut", "monitor", "shutdown", "swapdb"]),
+    ("the controller moves keys between nodes; use `DUMP` and `RESTORE` for another server", &["migrate", "restore-asking"]),
+    ("the controller empties moved slots; use `CLUSTER GETKEYSINSLOT` and `DEL`", &["cluster|flushslot"]),
+    ("load is measured by shard; use `raftcache status` or `CLUSTER COUNTKEYSINSLOT`", &["cluster|slot-stats"]),
+    ("there is no cluster bus; use `raftcache status`", &["cluster|count-failure-reports", "cluster|links"]),
+    ("there are no modules; use `FUNCTION LOAD`", &["module|load", "module|loadex", "module|unload"]),
+    ("it belongs to Redis's own tests; use `GET` for the bytes of a HyperLogLog", &["pfdebug", "pfselftest"]),
 ];
 
-/// Subcommands that get Redis's error for an unknown subcommand.
-#[rustfmt::skip]
-pub(super) const SUBCOMMANDS: &[&str] = &[
-    "cluster|addslots", "cluster|addslotsrange", "cluster|bumpepoch", "cluster|count-failure-reports",
-    "cluster|delslots", "cluster|delslotsrange", "cluster|failover", "cluster|flushslots", "cluster|forget",
-    "cluster|links", "cluster|meet", "cluster|replicas", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
-    "cluster|set-config-epoch", "cluster|setslot", "cluster|slaves", "config|rewrite", "latency|doctor",
-    "latency|graph", "memory|doctor", "memory|malloc-stats", "memory|purge", "memory|stats", "script|debug",
-];
-
-pub(super) fn has_row(name: &str) -> bool {
-    command_table::find(name.as_bytes()).is_some()
-        || command_table::subcommands().any(|row| row.name == name)
-}
-
-/// The error for a command, or a `container|subcommand`, of a missing feature. Ignores case.
+/// The error for a refused command or `container|subcommand`. Ignores case.
 pub(super) fn refusal(name: &[u8]) -> Option<RespValue> {
-    FEATURES.iter().find_map(|(feature, names)| {
-        let found = names.iter().find(|other| other.as_bytes().eq_ignore_ascii_case(name));
-        let found = found.filter(|name| !has_row(name))?;
+    REFUSED.iter().find_map(|(alternative, names)| {
+        let found = names.iter().find(|other| other.as_bytes().eq_ignore_ascii_case(name))?;
         let name = found.to_ascii_uppercase().replace('|', " ");
-        Some(RespValue::error(format!(
-            "ERR '{name}' is not served: raftcache has no {feature}; COMMAND LIST names the supported commands"
-        )))
+        Some(RespValue::error(format!("ERR '{name}' is not served: {alternative}")))
     })
 }

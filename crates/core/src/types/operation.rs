@@ -161,6 +161,8 @@ pub enum Consistency {
     },
     /// Any replica.
     Stale,
+    /// As `Quorum`, but the eviction policy does not learn of the read (`CLIENT NO-TOUCH`). Needs level 3.
+    NoTouch,
 }
 
 impl Consistency {

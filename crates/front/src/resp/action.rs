@@ -49,6 +49,7 @@ pub(super) enum PubSubAction {
     Unsubscribe(ChannelKind, Vec<Bytes>),
     /// `PUBSUB` with these arguments.
     Inspect(Vec<Bytes>),
+    Monitor,
     /// `CLIENT TRACKING ON`.
     Track(Box<TrackingOptions>),
     /// `CONFIG SET notify-keyspace-events`.

@@ -1,10 +1,10 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -17,8 +17,10 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::invalidations::Invalidations;
+use super::monitors::Monitors;
 use super::pause::Pause;
 use super::rate::Rate;
+use super::statistics::{InfoStatistics, InfoTotals};
 use super::usage::Usage;
 use crate::front_end::NamedClient;
 
@@ -33,10 +35,15 @@ pub(super) struct Clients {
     pub(super) commands: AtomicU64,
     pub(super) rate: Rate,
     pub(super) pause: Pause,
+    pub(super) monitors: Arc<Monitors>,
+    /// parking_lot: held for one count or one report.
+    pub(super) statistics: Mutex<InfoStatistics>,
     /// Command statistics of disconnected clients. parking_lot: as `by_id`, and always locked before it, so that a
     /// disconnecting client is counted exactly once.
     departed: Mutex<Usage>,
     started: Instant,
+    /// The node's mode, kept for `WAITAOF`: a status takes too long for a command that follows every write.
+    pub(super) durability: OnceLock<String>,
     /// Forty hexadecimal digits, drawn at the start.
     pub(super) run_id: String,
 }
@@ -150,6 +157,10 @@ pub(super) struct ClientState {
     pub(super) tracking: TrackingState,
     /// Set by `CLIENT NO-EVICT ON`.
     pub(super) no_evict: bool,
+    pub(super) no_touch: bool,
+    pub(super) is_monitor: bool,
+    /// Set by `CLIENT CAPA redirect`.
+    pub(super) understands_redirect: bool,
     /// Commands queued behind `MULTI`; `None` outside of it.
     pub(super) queued: Option<usize>,
     /// Empty before the first command, and after an unknown one.
@@ -176,18 +187,6 @@ pub(super) enum ClientType {
     Replication,
 }
 
-/// Selects clients.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Filter {
-    pub(super) ids: Option<BTreeSet<u64>>,
-    /// `ip:port` of the client.
-    pub(super) peer: Option<String>,
-    /// `ip:port` that it connected to.
-    pub(super) local: Option<String>,
-    pub(super) user: Option<String>,
-    pub(super) kind: Option<ClientType>,
-}
-
 impl NamedClient for Client {
     fn name(&self) -> String {
         self.state.lock().name.clone()
@@ -195,31 +194,17 @@ impl NamedClient for Client {
 }
 
 impl ClientState {
-    fn kind(&self) -> ClientType {
+    pub(super) fn kind(&self) -> ClientType {
         if self.subscriptions == [0; 3] { ClientType::Normal } else { ClientType::PubSub }
     }
 
-    fn user_name(&self) -> &str {
+    pub(super) fn user_name(&self) -> &str {
         self.user.as_deref().map_or(DEFAULT_USER, User::name)
     }
 
     fn hold(&mut self, buffers: BufferSizes) {
         self.buffers = buffers;
         self.output_peak = self.output_peak.max(buffers.output);
-    }
-}
-
-impl Filter {
-    fn matches(&self, client: &Client) -> bool {
-        let Endpoints { peer, local, .. } = client.endpoints;
-        let is = |wanted: &Option<String>, address: Option<SocketAddr>| {
-            wanted.as_ref().is_none_or(|wanted| address.is_some_and(|a| a.to_string() == *wanted))
-        };
-        self.kind.is_none_or(|kind| kind == client.state.lock().kind())
-            && self.ids.as_ref().is_none_or(|ids| ids.contains(&client.id))
-            && self.user.as_ref().is_none_or(|user| user == client.state.lock().user_name())
-            && is(&self.peer, Some(peer))
-            && is(&self.local, local)
     }
 }
 
@@ -232,8 +217,11 @@ impl Default for Clients {
             commands: AtomicU64::new(0),
             rate: Rate::default(),
             pause: Pause::default(),
+            monitors: Arc::default(),
+            statistics: Mutex::default(),
             departed: Mutex::default(),
             started: now(),
+            durability: OnceLock::new(),
             run_id: format!("{high:032x}{low:08x}"),
         }
     }
@@ -280,19 +268,19 @@ impl Clients {
     }
 
     /// The clients that match, except those that are being closed.
-    fn matching(&self, filter: &Filter) -> Vec<Arc<Client>> {
+    fn matching(&self, filter: impl Fn(&Client) -> bool) -> Vec<Arc<Client>> {
         let clients = self.by_id.lock();
         let open = clients.values().filter(|client| !client.closing.is_cancelled());
-        open.filter(|client| filter.matches(client)).cloned().collect()
+        open.filter(|client| filter(client)).cloned().collect()
     }
 
     /// One line a client.
-    pub(super) fn list(&self, filter: &Filter) -> String {
+    pub(super) fn list(&self, filter: impl Fn(&Client) -> bool) -> String {
         self.matching(filter).iter().map(|client| client.line()).collect()
     }
 
     /// Closes the matching connections, except `own`. Returns their number, and whether `own` matches.
-    pub(super) fn kill(&self, filter: &Filter, own: u64) -> (usize, bool) {
+    pub(super) fn kill(&self, filter: impl Fn(&Client) -> bool, own: u64) -> (usize, bool) {
         let (own_client, others): (Vec<_>, Vec<_>) =
             self.matching(filter).into_iter().partition(|client| client.id == own);
         others.iter().for_each(|client| client.closing.cancel());
@@ -301,7 +289,7 @@ impl Clients {
 
     /// Closes the connections to a port, except those that have sent `READONLY`. Returns their number.
     pub(super) fn close_writers(&self, port: u16) -> usize {
-        let mut clients = self.matching(&Filter::default());
+        let mut clients = self.matching(|_| true);
         clients.retain(|client| {
             client.endpoints.local.is_some_and(|local| local.port() == port)
                 && !client.state.lock().readonly
@@ -324,7 +312,18 @@ impl Clients {
         unblock.take().is_some_and(|sender| sender.send(reply).is_ok())
     }
 
-    /// Command statistics of all clients since the start.
+    /// `CONFIG RESETSTAT`.
+    pub(super) fn reset_statistics(&self, totals_at_reset: InfoTotals) {
+        *self.statistics.lock() = InfoStatistics { totals_at_reset, ..InfoStatistics::default() };
+        self.rate.reset();
+        let mut departed = self.departed.lock();
+        *departed = Usage::default();
+        for client in self.by_id.lock().values() {
+            client.update(|state| state.usage = Usage::default());
+        }
+    }
+
+    /// Command statistics of all clients since the start or the last reset.
     pub(super) fn usage(&self) -> Usage {
         let departed = self.departed.lock();
         let mut usage = departed.clone();
@@ -342,6 +341,18 @@ fn millis(time: Duration) -> u64 {
 impl Client {
     pub(super) fn address(&self) -> SocketAddr {
         self.endpoints.peer
+    }
+
+    pub(super) fn local_address(&self) -> Option<SocketAddr> {
+        self.endpoints.local
+    }
+
+    pub(super) fn age_ms(&self) -> u64 {
+        millis(now() - self.since)
+    }
+
+    pub(super) fn idle_ms(&self) -> u64 {
+        self.age_ms().saturating_sub(self.active_ms.load(Ordering::Relaxed))
     }
 
     /// The user as of the last command.
@@ -374,6 +385,10 @@ impl Client {
         change(&mut self.state.lock());
     }
 
+    pub(super) fn inspect<T>(&self, read: impl FnOnce(&ClientState) -> T) -> T {
+        read(&self.state.lock())
+    }
+
     pub(super) fn state(&self) -> ClientState {
         self.state.lock().clone()
     }
@@ -390,12 +405,10 @@ impl Client {
         });
     }
 
-    /// The client's line in `CLIENT LIST`, with the fields of Redis 7.0 in their order: client libraries refuse
-    /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
-    pub(super) fn line(&self) -> String {
-        let state = self.state();
-        let [sub, psub, ssub] = state.subscriptions;
+    /// The field `flags` of `CLIENT LIST`.
+    pub(super) fn flags(&self, state: &ClientState) -> String {
         let marks = [
+            (state.is_monitor, 'O'),
             (state.kind() == ClientType::PubSub, 'P'),
             (state.queued.is_some(), 'x'),
             (state.blocked || self.is_waiting(), 'b'),
@@ -404,15 +417,23 @@ impl Client {
             (state.tracking.is_broadcast, 'B'),
             (state.readonly, 'r'),
             (state.no_evict, 'e'),
+            (state.no_touch, 'T'),
         ];
         let marks: String = marks.into_iter().filter(|(is, _)| *is).map(|(_, mark)| mark).collect();
-        let flags = if marks.is_empty() { "N" } else { marks.as_str() };
+        if marks.is_empty() { "N".to_owned() } else { marks }
+    }
+
+    /// The client's line in `CLIENT LIST`, with the fields of Redis 7.0 in their order: client libraries refuse
+    /// unknown fields. The newer `lib-name` and `lib-ver` appear only once set.
+    pub(super) fn line(&self) -> String {
+        let state = self.state();
+        let [sub, psub, ssub] = state.subscriptions;
+        let flags = self.flags(&state);
         let command = if state.last_command.is_empty() { "NULL" } else { state.last_command };
         let multi = state.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
         let Endpoints { peer, local, fd } = self.endpoints;
         let local = local.map(|local| local.to_string()).unwrap_or_default();
-        let age_ms = millis(now() - self.since);
-        let idle_ms = age_ms.saturating_sub(self.active_ms.load(Ordering::Relaxed));
+        let (age_ms, idle_ms) = (self.age_ms(), self.idle_ms());
         let BufferSizes { input, input_free, arguments, queued, output, output_capacity } =
             state.buffers;
         let all = size_of::<Client>() + input + input_free + arguments + queued + output_capacity;
@@ -449,6 +470,12 @@ impl Registration {
     pub(super) fn received(&self, commands: usize, at: Instant) {
         self.client.active_ms.store(millis(at - self.client.since), Ordering::Relaxed);
         self.clients.rate.add(commands, millis(at - self.clients.started));
+    }
+
+    /// Counts an error reply for `INFO errorstats`.
+    #[cold]
+    pub(super) fn count_error(&self, text: &str) {
+        self.clients.statistics.lock().count_error(text);
     }
 
     /// Counts dispatched commands, and shows the last one in `CLIENT LIST`.
@@ -503,27 +530,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn filters_choose_and_who_was_killed_is_gone_at_once() {
+    async fn a_killed_client_is_gone_at_once() {
         let (clients, stop) = (Arc::<Clients>::default(), CancellationToken::new());
         let registration: Vec<Registration> =
             (1..=4).map(|port| clients.add(endpoints(port), &stop)).collect();
-        let ids = |filter: &Filter| -> Vec<u64> {
-            clients.matching(filter).iter().map(|client| client.id).collect()
-        };
-        let peer = |text: &str| Filter { peer: Some(text.to_owned()), ..Filter::default() };
-        let of =
-            |ids: &[u64]| Filter { ids: Some(ids.iter().copied().collect()), ..Filter::default() };
-        assert_eq!(ids(&Filter::default()), [1, 2, 3, 4]);
-        assert!(ids(&Filter { kind: Some(ClientType::PubSub), ..Filter::default() }).is_empty());
-        assert_eq!(ids(&of(&[9, 3, 1])), [1, 3]);
-        assert_eq!(ids(&peer("127.0.0.1:2")), [2]);
-        assert!(ids(&peer("127.0.0.1:20")).is_empty());
-        assert_eq!(clients.kill(&of(&[1, 2, 9]), 2), (1, true));
+        let ids = || Vec::from_iter(clients.matching(|_| true).iter().map(|client| client.id));
+        assert_eq!(ids(), [1, 2, 3, 4]);
+        assert_eq!(clients.kill(|client| client.id <= 2, 2), (1, true));
         assert!(
             registration[0].client.closing.is_cancelled()
                 && !registration[1].client.closing.is_cancelled()
         );
-        assert_eq!(ids(&Filter::default()), [2, 3, 4]);
+        assert_eq!(ids(), [2, 3, 4]);
         stop.cancel();
         assert!(registration[1].client.closing.is_cancelled());
     }

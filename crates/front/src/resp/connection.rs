@@ -236,6 +236,7 @@ impl RespConnection {
             // In one write with the replies, so that a client finds them before it uses its cache again.
             self.wire.put_invalidations();
             self.follow_subscriptions();
+            self.activity.set_protected(self.session.no_evict);
             requests.extend(behind);
             if requests.len() == from_blocking {
                 requests.shrink_to_fit();

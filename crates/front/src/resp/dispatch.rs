@@ -19,7 +19,7 @@ use raftcache_core::types::commands::fields::Limits;
 use super::action::Action;
 use super::session::{Session, detach};
 use super::shared::Resp;
-use super::{redirect, server};
+use super::{monitors, redirect, server};
 
 /// The reply to a large command or transaction that has waited for memory in vain.
 pub(super) const NO_SPARE_MEMORY: &str =
@@ -69,10 +69,21 @@ pub(super) fn dispatch(resp: &Resp, session: &mut Session, request: &Parsed) -> 
     if command.blocks
         && let Some(blocking) = BlockingCommand::parse(command, args, &context(resp, session, true))
     {
-        session.usage.of(command.name).calls += 1;
+        record_call(resp, session, command, args);
         return Action::Block(blocking, command, args.to_vec());
     }
     call(resp, session, command, args)
+}
+
+#[inline]
+fn record_call(resp: &Resp, session: &mut Session, command: &Row, args: &[Bytes]) {
+    session.usage.of(command.name).calls += 1;
+    // `EXEC` is shown after its commands, so it waits unless it has none to run.
+    if resp.clients.monitors.has_any()
+        && !(redirect::is_exec(command) && session.queue.as_ref().is_some_and(|queue| !queue.dirty))
+    {
+        monitors::show(resp, session, command, args);
+    }
 }
 
 /// Calls a checked command, outside `MULTI` or from `EXEC`.
@@ -82,7 +93,7 @@ pub(super) fn call(
     command: &'static Row,
     args: &[Bytes],
 ) -> Action {
-    session.usage.of(command.name).calls += 1;
+    record_call(resp, session, command, args);
     if let Run::Server(server_command) = command.run {
         // The command may show the counts.
         session.end_burst();
@@ -118,6 +129,9 @@ pub(super) fn call(
 pub(super) fn context<'a>(resp: &Resp, session: &'a mut Session, writes: bool) -> Context<'a> {
     let limits = &resp.front.limits;
     let consistency = match writes || !session.readonly || session.tracking.is_some() {
+        _ if session.no_touch && !writes && resp.front.service.level() >= Level::THREE => {
+            Consistency::NoTouch
+        }
         true => Consistency::Linearizable,
         false => Consistency::Bounded { staleness_ms_max: millis(limits.resp.readonly_staleness) },
     };

@@ -361,8 +361,14 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
 
     /// Whether the steps may join the batch. If so, their reads set its consistency.
     fn try_join(&mut self, steps: &[TransactionStep], consistency: Consistency) -> bool {
-        steps.iter().all(|step| step.write().is_some())
-            || *self.reads.get_or_insert(consistency) == consistency
+        let writes = |step: &TransactionStep| step.write().is_some();
+        // A read that shares a log entry with a write would count as a use of its key.
+        if self.session.no_touch
+            && self.steps.last().zip(steps.first()).is_some_and(|(a, b)| writes(a) != writes(b))
+        {
+            return false;
+        }
+        steps.iter().all(writes) || *self.reads.get_or_insert(consistency) == consistency
     }
 }
 

@@ -30,6 +30,10 @@ impl Rate {
         let _ = sample.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 
+    pub(super) fn reset(&self) {
+        self.samples.iter().for_each(|sample| sample.store(0, Ordering::Relaxed));
+    }
+
     /// Commands a second over the last whole samples.
     pub(super) fn per_second(&self, at_ms: u64) -> u64 {
         let present = at_ms / SAMPLE_MS;

@@ -31,6 +31,10 @@ pub(super) struct Session {
     pub(super) database: Database,
     /// Reads may be answered by any replica, as old as the configuration allows.
     pub(super) readonly: bool,
+    /// Set by `CLIENT NO-TOUCH ON`.
+    pub(super) no_touch: bool,
+    /// Set by `CLIENT NO-EVICT ON`.
+    pub(super) no_evict: bool,
     /// From `resp.redirect`, or set by `CLIENT REDIRECT`.
     pub(super) redirect: Redirect,
     redirect_default: Redirect,
@@ -43,7 +47,7 @@ pub(super) struct Session {
     /// The limits in force, which follow from `cluster_limits`.
     pub(super) limits: Limits,
     cluster_limits: RequestLimits,
-    /// `None` without a subscription.
+    /// `None` without a subscription or `MONITOR`.
     pub(super) subscriptions: Option<Box<Subscriptions>>,
     /// `None` unless `CLIENT TRACKING` is on.
     pub(super) tracking: Option<Box<Tracking>>,
@@ -139,6 +143,8 @@ impl Session {
             protocol: Protocol::default(),
             database: Database::ZERO,
             readonly: false,
+            no_touch: false,
+            no_evict: false,
             redirect,
             redirect_default: redirect,
             asked_slots: false,
@@ -176,6 +182,7 @@ impl Session {
         self.protocol = Protocol::default();
         self.select(Database::ZERO);
         self.readonly = false;
+        self.no_touch = false;
         self.redirect = self.redirect_default;
         self.asked_slots = false;
         self.subscriptions = None;
@@ -187,21 +194,23 @@ impl Session {
             state.name.clear();
             state.protocol = Protocol::default();
             state.readonly = false;
+            state.no_touch = false;
             state.queued = None;
         });
     }
 
     /// Publishes the number of subscriptions to `CLIENT LIST`, and leaves the subscribed mode after the last.
     pub(super) fn subscriptions_changed(&mut self) {
-        match self.subscriptions.as_deref().map(Subscriptions::counts) {
-            None | Some([0, 0, 0]) => self.subscriptions = None,
-            Some(counts) => self.registration.client.update(|state| state.subscriptions = counts),
+        self.subscriptions.take_if(|it| !it.has_names() && it.monitoring.is_none());
+        if let Some(counts) = self.subscriptions.as_deref().map(Subscriptions::counts) {
+            self.registration.client.update(|state| state.subscriptions = counts);
         }
     }
 
     /// In RESP2 a client cannot tell a reply from a message, so a subscriber has only a few commands.
     pub(super) fn is_in_subscribed_mode(&self) -> bool {
-        self.subscriptions.is_some() && self.protocol == Protocol::Resp2
+        self.subscriptions.as_deref().is_some_and(Subscriptions::has_names)
+            && self.protocol == Protocol::Resp2
     }
 
     /// The error reply if the subscribed mode forbids this command.

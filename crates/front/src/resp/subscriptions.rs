@@ -11,6 +11,7 @@ use raftcache_core::types::{Error, RespValue};
 use super::change_relay::FeedDemand;
 use super::clients::Client;
 use super::login::Login;
+use super::monitors::Monitoring;
 use super::notifications::names_notifications;
 use super::push_feed::PushFeed;
 use super::reply_sink::ReplySink;
@@ -32,12 +33,18 @@ pub(super) struct Subscriptions {
     pub(super) client: Arc<Client>,
     /// Set while subscriptions can match keyspace notifications, with their number.
     pub(super) notified: Option<(FeedDemand, usize)>,
+    /// Set after `MONITOR`, whose lines use the same queue.
+    pub(super) monitoring: Option<Monitoring>,
 }
 
 impl Subscriptions {
     /// By `ChannelKind`.
     pub(super) fn counts(&self) -> [usize; 3] {
         ChannelKind::ALL.map(|kind| self.subscriber.names(kind).len())
+    }
+
+    pub(super) fn has_names(&self) -> bool {
+        self.counts() != [0; 3]
     }
 
     /// Redis counts channels and patterns together, and sharded channels apart.
@@ -106,7 +113,9 @@ impl Subscriptions {
             let mut names = self.subscriber.names(kind).iter();
             login.user().is_none_or(|user| names.all(|name| user.rights().has_channel(kind, name)))
         };
-        match !login.is_stranger() && ChannelKind::ALL.into_iter().all(is_allowed) {
+        let may_monitor = self.monitoring.is_none()
+            || login.user().is_none_or(|user| user.rights().check_as("monitor", None).is_ok());
+        match !login.is_stranger() && may_monitor && ChannelKind::ALL.into_iter().all(is_allowed) {
             true => self.feed.set_checked(login.users_version()),
             false => self.client.closing.cancel(),
         }

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::Plan;
@@ -23,6 +24,7 @@ use raftcache_service::{Multi, Operation, Response};
 
 use super::action::{Action, PubSubAction};
 use super::dispatch::{self, NO_SPARE_MEMORY};
+use super::monitors;
 use super::server::enable_tracking;
 use super::session::Session;
 use super::shared::Resp;
@@ -140,6 +142,10 @@ impl Exec {
             };
             commands.push((row.name, pending(session, action, &mut steps)));
         }
+        if resp.clients.monitors.has_any() {
+            let exec = command_table::find(b"exec").expect("EXEC has a row");
+            monitors::show(resp, session, exec, &["EXEC".into()]);
+        }
         // Not before: `CLIENT INFO` among them tells of the transaction.
         session.publish_queued();
         let asks = !steps.is_empty() || !watches.is_empty();
@@ -198,6 +204,7 @@ impl Exec {
                 tracking.on_reply(name, &value);
             }
             if let RespValue::Error(text) = &value {
+                session.registration.count_error(text);
                 session.usage.of(name).failed += 1;
                 front.oversized.on_error_text(name, text);
             }

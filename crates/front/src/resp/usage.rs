@@ -31,6 +31,12 @@ impl Calls {
         }
     }
 
+    /// The bound of the bucket that holds this quantile.
+    pub(super) fn quantile_us(&self, thousandths: u64) -> u64 {
+        let rank = (self.calls * thousandths).div_ceil(1_000);
+        self.cumulative().find(|(_, count)| *count >= rank).map_or(0, |(bound_us, _)| bound_us)
+    }
+
     /// For each bucket with calls, its bound in microseconds and the number of calls up to that bound.
     pub(super) fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);

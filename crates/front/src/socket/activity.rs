@@ -114,6 +114,8 @@ pub struct Activity {
     reclaimed: AtomicBool,
     /// The client waits for pushes, so it is never idle.
     subscribed: AtomicBool,
+    /// The connection is never reclaimed (`CLIENT NO-EVICT`).
+    protected: AtomicBool,
     /// The task that waits to read, and must learn of that.
     reader: AtomicWaker,
 }
@@ -143,6 +145,7 @@ impl Activity {
             taken_us: AtomicU64::new(0),
             reclaimed: AtomicBool::new(false),
             subscribed: AtomicBool::new(false),
+            protected: AtomicBool::new(false),
             reader: AtomicWaker::new(),
         }
     }
@@ -194,6 +197,10 @@ impl Activity {
         self.subscribed.store(subscribed, Ordering::Relaxed);
     }
 
+    pub(crate) fn set_protected(&self, protected: bool) {
+        self.protected.store(protected, Ordering::Relaxed);
+    }
+
     /// A request begins.
     pub(crate) fn request_began(&self) {
         self.requests.fetch_add(1, Ordering::Relaxed);
@@ -226,9 +233,10 @@ impl Activity {
         self.greeted.load(Ordering::Relaxed)
     }
 
-    /// Time since its last request ended, or since it was accepted; zero while a request is under way.
+    /// Time since its last request ended, or since it was accepted; zero while it must not be reclaimed.
     pub(super) fn quiet_for(&self) -> Duration {
         if self.requests.load(Ordering::Relaxed) > 0
+            || self.protected.load(Ordering::Relaxed)
             || self.subscribed.load(Ordering::Relaxed)
             || self.partial_us.load(Ordering::Relaxed) > 0
         {

@@ -107,6 +107,7 @@ pub(crate) fn is_shared(hot: &HotSet, query: &Query, consistency: Consistency) -
     let strategy = hot.config.mitigation_strategy;
     (strategy.coalesces() || strategy.replicates())
         && !consistency.any_replica()
+        && consistency != Consistency::NoTouch
         && matches!(query, Query::Get(get) if hot.is_hot_for_reads(&get.key))
 }
 

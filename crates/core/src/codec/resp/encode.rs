@@ -94,8 +94,12 @@ impl Output {
         if self.tail.len() >= CHUNK_FULL_BYTES {
             self.start_chunk();
         }
-        self.tail.put_u8(if protocol == Protocol::Resp3 { b'>' } else { b'*' });
-        self.bytes += 1 + body.len();
+        // A line of `MONITOR` has the same type in both protocols, and brings its type byte along.
+        if !body.starts_with(b"+") {
+            self.tail.put_u8(if protocol == Protocol::Resp3 { b'>' } else { b'*' });
+            self.bytes += 1;
+        }
+        self.bytes += body.len();
         if body.len() < SHARED_BYTES_MIN {
             self.tail.extend_from_slice(&body);
         } else {

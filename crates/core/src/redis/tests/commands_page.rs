@@ -2,12 +2,12 @@
 
 use crate::redis::command_table::{commands, subcommands};
 use crate::redis::row::Row;
-use crate::redis::unsupported::{FEATURES, SUBCOMMANDS, has_row};
+use crate::redis::unsupported::REFUSED;
 use crate::types::Level;
 
 const INTRODUCTION: &str = "# Redis commands
 
-Each command takes the options of Redis 7.0 and returns the same bytes, except for the differences below and
+Each command takes the options of Redis 7.4 and returns the bytes of Redis 7.0, except for the differences below and
 [those of all commands](redis.md#differences-for-all-commands). The cluster must have the command's
 [level](../operate/upgrade.md#levels).
 
@@ -18,9 +18,10 @@ The keys of a command may belong to any shards. Only a cluster client needs one 
 const UNSUPPORTED: &str = "
 ## Unsupported commands
 
-The error names the command and the missing feature. `LCS` is left out because its running time is hard to bound.
+These are all the commands of Valkey 9.1 that are refused. The error has the same advice. Commands of Redis 8 that this page does
+not name, such as those for JSON, search, vector sets and arrays, are unknown.
 
-| raftcache has no | commands |
+| command | reason and alternative |
 | --- | --- |
 ";
 
@@ -92,17 +93,9 @@ fn commands_reference_is_current() {
             &Vec::from_iter(rows.iter().copied().filter(|row| row.group == *group)),
         );
     }
-    let missing = |names: &[&'static str]| {
-        listed(&Vec::from_iter(names.iter().copied().filter(|name| !has_row(name))))
-    };
     text += UNSUPPORTED;
-    for (feature, names) in FEATURES {
-        let names = missing(names);
-        if !names.is_empty() {
-            text += &format!("| {feature} | {names} |\n");
-        }
+    for (alternative, names) in REFUSED {
+        text += &format!("| {} | {alternative} |\n", listed(names));
     }
-    text +=
-        &format!("\nThese get the error for an unknown subcommand: {}.\n", missing(SUBCOMMANDS));
     raftcache_tidy::generated::assert_current("docs/reference/commands.md", &text);
 }

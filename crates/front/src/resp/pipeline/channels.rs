@@ -31,6 +31,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             PubSubAction::Publish(message) => return self.publish(*message, requests).await,
             PubSubAction::Subscribe(kind, names) => self.subscribe(kind, names).await.err(),
             PubSubAction::Unsubscribe(kind, names) => return self.unsubscribe(kind, names).await,
+            PubSubAction::Monitor => Some(self.monitor().await.err().unwrap_or(RespValue::OK)),
             PubSubAction::Track(options) => {
                 Some(self.track(*options).await.unwrap_or_else(|error| error))
             }
@@ -96,8 +97,28 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         check_channels(&names)?;
         let (broker, _permit) = self.admit_pubsub(&[]).await?;
         let demand = self.open_feed_for(kind, &names).await?;
+        let added = self.subscriptions(broker).add(kind, names, demand);
+        self.session.subscriptions_changed();
+        self.confirm_all(added.map_err(|error| error_reply(&error))?);
+        Ok(())
+    }
+
+    async fn monitor(&mut self) -> Result<(), RespValue> {
+        let (broker, _permit) = self.admit_pubsub(&[]).await?;
+        let monitors = &self.resp.clients.monitors;
+        let Subscriptions { client, feed, monitoring, .. } = self.subscriptions(broker);
+        if monitoring.is_some() {
+            return Ok(());
+        }
+        let added = monitors.add(client, &feed.queue).map(|added| *monitoring = Some(added));
+        self.session.subscriptions_changed();
+        added
+    }
+
+    /// Lets the connection receive pushes. `Session::subscriptions_changed` must follow.
+    fn subscriptions(&mut self, broker: &Broker) -> &mut Subscriptions {
         let (session, auth) = (&mut *self.session, self.resp.front.service.auth());
-        let subscriptions = session.subscriptions.get_or_insert_with(|| {
+        session.subscriptions.get_or_insert_with(|| {
             let client = Arc::clone(&session.registration.client);
             let subscriber = broker.subscriber(client.closing.clone());
             let feed = PushFeed::new(
@@ -108,12 +129,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             );
             // The connection hands the feed to its wire before the next command.
             session.yields = true;
-            Box::new(Subscriptions { subscriber, feed, client, notified: None })
-        });
-        let added = subscriptions.add(kind, names, demand);
-        self.session.subscriptions_changed();
-        self.confirm_all(added.map_err(|error| error_reply(&error))?);
-        Ok(())
+            Box::new(Subscriptions { subscriber, feed, client, notified: None, monitoring: None })
+        })
     }
 
     /// No message of a subscription follows the confirmation of its end.

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftcache_base::auth::Authenticator;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::printable;
 use raftcache_core::redis::parse::{is, parse_i64, syntax_error};
@@ -12,7 +11,8 @@ use raftcache_core::types::{Reason, RespValue};
 
 use super::client_tracking;
 use crate::resp::action::Action;
-use crate::resp::clients::{ClientState, ClientType, Filter};
+use crate::resp::client_filter::ClientFilter;
+use crate::resp::clients::ClientState;
 use crate::resp::resp_options::Redirect;
 use crate::resp::session::{ReplyMode, Session};
 use crate::resp::shared::Resp;
@@ -33,10 +33,7 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
         ("client|setname", Some(name)) => set_name(session, name),
         ("client|setinfo", Some(what)) => set_info(session, what, args.get(3)),
         ("client|info", _) => RespValue::verbatim(session.registration.client.line()),
-        ("client|list", _) => match list_filter(&args[2..]) {
-            Ok(filter) => RespValue::verbatim(resp.clients.list(&filter)),
-            Err(error) => error,
-        },
+        ("client|list", _) => list(resp, session, &args[2..]).unwrap_or_else(|error| error),
         // A starting node may not know yet that this client is a stranger.
         ("client|kill" | "client|pause" | "client|unblock", _)
             if !resp.front.service.has_current_users() =>
@@ -50,16 +47,21 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
             RespValue::OK
         }
         ("client|unblock", Some(id)) => unblock(resp, id, args),
-        // Nothing of a client is ever evicted: it is shown in the list alone.
         ("client|no-evict", Some(arg)) => match on_off(arg) {
             Some(on) => {
+                session.no_evict = on;
                 session.registration.client.update(|state| state.no_evict = on);
                 RespValue::OK
             }
             None => syntax_error(),
         },
-        // The reads of every client count alike.
-        ("client|no-touch", Some(arg)) => on_off(arg).map_or_else(syntax_error, |_| RespValue::OK),
+        ("client|no-touch", Some(arg)) => return no_touch(arg),
+        ("client|capa", _) => {
+            // Unknown capabilities are ignored, so that newer clients can connect.
+            let redirect = args[2..].iter().any(|arg| is(arg, "redirect"));
+            session.registration.client.update(|state| state.understands_redirect |= redirect);
+            RespValue::OK
+        }
         ("client|reply", Some(arg)) => return reply_mode(session, arg),
         ("client|redirect", Some(arg)) if resp.is_cluster_port && !is(arg, "moved") => {
             RespValue::error("ERR this port always answers MOVED; listen.resp can forward commands")
@@ -76,85 +78,37 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
     Action::Reply(reply)
 }
 
-fn client_type(kind: &Bytes) -> Result<ClientType, RespValue> {
-    let others = ["master", "replica", "slave"];
-    match kind {
-        kind if is(kind, "normal") => Ok(ClientType::Normal),
-        kind if is(kind, "pubsub") => Ok(ClientType::PubSub),
-        kind if others.iter().any(|other| is(kind, other)) => Ok(ClientType::Replication),
-        kind => Err(RespValue::error(format!("ERR Unknown client type '{}'", printable(kind)))),
-    }
+fn no_touch(arg: &Bytes) -> Action {
+    let Some(on) = on_off(arg) else { return Action::Reply(syntax_error()) };
+    Action::Switch(Box::new(move |session| {
+        session.no_touch = on;
+        session.registration.client.update(|state| state.no_touch = on);
+        RespValue::OK
+    }))
 }
 
-fn text(arg: &Bytes) -> Option<String> {
-    Some(String::from_utf8_lossy(arg).into_owned())
-}
-
-/// `CLIENT LIST [TYPE type | ID id ... | ADDR ip:port]`; the last is of Valkey 8.1.
-fn list_filter(args: &[Bytes]) -> Result<Filter, RespValue> {
-    match args {
-        [] => Ok(Filter::default()),
-        [by, kind] if is(by, "type") => {
-            Ok(Filter { kind: Some(client_type(kind)?), ..Filter::default() })
-        }
-        [by, address] if is(by, "addr") => Ok(Filter { peer: text(address), ..Filter::default() }),
-        [by, ids @ ..] if is(by, "id") && !ids.is_empty() => {
-            let id =
-                |arg: &Bytes| parse_i64(arg).map_err(|_| RespValue::error("ERR Invalid client ID"));
-            let ids: Vec<i64> = ids.iter().map(id).collect::<Result<_, _>>()?;
-            let ids = ids.into_iter().filter_map(|id| u64::try_from(id).ok()).collect();
-            Ok(Filter { ids: Some(ids), ..Filter::default() })
-        }
-        _ => Err(syntax_error()),
-    }
-}
-
-/// The options of `CLIENT KILL`, and whether the connection that asks is left out.
-fn kill_filter(auth: &Authenticator, mut args: &[Bytes]) -> Result<(Filter, bool), RespValue> {
-    let (mut filter, mut skips_own) = (Filter::default(), true);
-    while !args.is_empty() {
-        let [option, value, rest @ ..] = args else { return Err(syntax_error()) };
-        match option {
-            option if is(option, "id") => {
-                let id = parse_i64(value).ok().and_then(|id| u64::try_from(id).ok());
-                let id = id
-                    .filter(|id| *id > 0)
-                    .ok_or_else(|| RespValue::error("ERR client-id should be greater than 0"))?;
-                filter.ids = Some([id].into());
-            }
-            option if is(option, "type") => filter.kind = Some(client_type(value)?),
-            option if is(option, "addr") => filter.peer = text(value),
-            option if is(option, "laddr") => filter.local = text(value),
-            option if is(option, "user") => {
-                filter.user = text(value);
-                if auth.user(value).is_none() {
-                    let user = printable(value);
-                    return Err(RespValue::error(format!("ERR No such user '{user}'")));
-                }
-            }
-            option if is(option, "skipme") => match value {
-                value if is(value, "yes") => skips_own = true,
-                value if is(value, "no") => skips_own = false,
-                _ => return Err(syntax_error()),
-            },
-            _ => return Err(syntax_error()),
-        }
-        args = rest;
-    }
-    Ok((filter, skips_own))
+fn list(resp: &Resp, session: &Session, args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let filter = ClientFilter::parse(resp.front.service.auth(), args, false)?;
+    let skipped = filter.skips_own.then_some(session.registration.client.id);
+    Ok(RespValue::verbatim(
+        resp.clients.list(|client| Some(client.id) != skipped && filter.matches(client)),
+    ))
 }
 
 /// `CLIENT KILL ip:port`, which may be the connection that asks, or `CLIENT KILL option value ...`.
 fn kill(resp: &Resp, session: &mut Session, args: &[Bytes]) -> RespValue {
-    let (filter, skips_own, counts) = match args {
-        [address] => (Filter { peer: text(address), ..Filter::default() }, false, false),
-        args => match kill_filter(resp.front.service.auth(), args) {
-            Ok((filter, skips_own)) => (filter, skips_own, true),
-            Err(error) => return error,
-        },
+    let (auth, counts) = (resp.front.service.auth(), args.len() > 1);
+    let parsed = match args {
+        [address] => ClientFilter::parse(auth, &["addr".into(), address.clone()], false),
+        args => ClientFilter::parse(auth, args, true),
     };
-    let (others, own) = resp.clients.kill(&filter, session.registration.client.id);
-    let own = own && !skips_own;
+    let filter = match parsed {
+        Ok(filter) => filter,
+        Err(error) => return error,
+    };
+    let (others, own) =
+        resp.clients.kill(|client| filter.matches(client), session.registration.client.id);
+    let own = own && !filter.skips_own;
     // The reply is still sent.
     session.close_after_reply |= own;
     match others + usize::from(own) {

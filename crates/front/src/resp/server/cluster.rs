@@ -11,9 +11,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::lowering::unexpected_reply;
-use raftcache_core::redis::parse::parse_i64;
+use raftcache_core::redis::parse::{is, parse_i64, printable};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::row::Row;
 use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
@@ -28,6 +29,7 @@ use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{Operation, Response};
 
 use crate::resp::action::Action;
+use crate::resp::dispatch;
 use crate::resp::redirect::{address, master};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
@@ -46,7 +48,8 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
         "cluster|shards" => map().shards(),
         "cluster|nodes" => RespValue::verbatim(map().nodes()),
         "cluster|info" => RespValue::verbatim(map().info()),
-        "cluster|myid" => RespValue::text(map().id(resp.node)),
+        "cluster|replicas" | "cluster|slaves" => map().replicas(&args[2]),
+        "cluster|myid" | "cluster|myshardid" => RespValue::text(map().id(resp.node)),
         "cluster|keyslot" => {
             let key = args.get(2).map(|key| i64::from(slot_of(key).0));
             RespValue::Integer(key.unwrap_or(0))
@@ -55,6 +58,35 @@ pub(super) fn run(resp: &Resp, session: &mut Session, command: &Row, args: &[Byt
         "cluster|getkeysinslot" => return get_keys(session.database, args),
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     })
+}
+
+/// `CLUSTERSCAN`: a `SCAN` of one slot or of all, also on the cluster port.
+pub(super) fn scan(
+    resp: &Resp,
+    session: &mut Session,
+    args: &[Bytes],
+) -> Result<Action, RespValue> {
+    let (mut of_scan, mut only) = (args[..2].to_vec(), None);
+    for option in args[2..].chunks(2) {
+        match option {
+            [keyword, number] if is(keyword, "slot") => {
+                let Ok(Some(slot)) = slot(Some(number)) else {
+                    return Err(RespValue::error("ERR Invalid or out of range slot"));
+                };
+                if only.replace(slot).is_some() {
+                    return Err(RespValue::error("ERR SLOT option can only be specified once"));
+                }
+            }
+            other => of_scan.extend_from_slice(other),
+        }
+    }
+    let context = dispatch::context(resp, session, false);
+    let mut plan =
+        command_table::find(b"scan").expect("SCAN has a row").plan(&of_scan, &context)?;
+    if let Some(slot) = only {
+        plan.restrict_to_slots(|| [slot].into_iter().collect());
+    }
+    Ok(Action::Plan(plan, context.consistency))
 }
 
 fn slot(arg: Option<&Bytes>) -> Result<Option<Slot>, RespValue> {
@@ -167,6 +199,14 @@ impl Topology {
         leading.extend(self.leaders.values());
         let nodes = self.table.nodes.keys().copied();
         nodes.filter(|node| !leading.contains(node) && !self.away.contains(node)).collect()
+    }
+
+    /// None, because `nodes` shows only masters.
+    fn replicas(&self, id: &[u8]) -> RespValue {
+        match self.table.nodes.keys().any(|node| self.id(*node).as_bytes() == id) {
+            true => RespValue::Array(Vec::new()),
+            false => RespValue::error(format!("ERR Unknown node {}", printable(id))),
+        }
     }
 
     fn slots(&self) -> RespValue {

@@ -5,6 +5,7 @@ use raftcache_core::redis::command_table::{self, commands};
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, syntax_error};
 use raftcache_core::redis::row::{KeyPositions, Row};
+use raftcache_core::redis::syntax;
 use raftcache_core::text::glob;
 use raftcache_core::types::RespValue;
 
@@ -223,6 +224,10 @@ fn docs(command: &'static Row) -> (RespValue, RespValue) {
         pair("since", RespValue::text("1.0.0")),
         pair("group", RespValue::text(command.group)),
     ];
+    let arguments = syntax::argument_docs(command);
+    if !arguments.is_empty() {
+        fields.push(pair("arguments", RespValue::Array(arguments)));
+    }
     let subcommands: Vec<_> = command.subcommands.iter().map(docs).collect();
     if !subcommands.is_empty() {
         fields.push(pair("subcommands", RespValue::Map(subcommands)));

@@ -12,7 +12,7 @@ use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::limits::CONFIG_PATTERNS_MAX;
 use tracing::Level;
 
-use super::{maxmemory, slowlog};
+use super::{info, maxmemory, slowlog};
 use crate::access::audit;
 use crate::resp::action::{Action, PubSubAction};
 use crate::resp::session::Session;
@@ -42,7 +42,7 @@ pub(super) fn run(resp: &Resp, session: &Session, command: &Row, args: &[Bytes])
             }
             _ => set(resp, args),
         },
-        "config|resetstat" => RespValue::OK,
+        "config|resetstat" => return info::reset_statistics(resp, command.name),
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     })
 }
@@ -76,6 +76,8 @@ fn settings(resp: &Resp) -> Vec<(&'static str, String)> {
         ("appendfsync", appendfsync.to_owned()),
         ("appendonly", appendonly.to_owned()),
         ("cluster-enabled", if resp.is_standalone() { "no" } else { "yes" }.to_owned()),
+        ("commandlog-reply-larger-than", "-1".to_owned()),
+        ("commandlog-request-larger-than", "-1".to_owned()),
         ("databases", DATABASES.to_string()),
         ("latency-monitor-threshold", "0".to_owned()),
         ("latency-tracking", "yes".to_owned()),

@@ -4,10 +4,11 @@
 //! Memory and processor time are this node's.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use raftcache_base::metrics::process;
+use raftcache_base::metrics::{Metrics, process};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::parse::is;
 use raftcache_core::types::{Database, RespValue};
@@ -16,12 +17,17 @@ use raftcache_service::metrics::{RaftMetrics, ServiceMetrics};
 
 use super::hello::REDIS_VERSION;
 use super::replication_role;
+use crate::access::audit;
+use crate::resp::action::Action;
+use crate::resp::clients::Clients;
 use crate::resp::shared::Resp;
+use crate::resp::statistics::InfoTotals;
+use crate::resp::usage::{Calls, Usage};
 
 type Fields = Vec<(String, String)>;
 
 /// Sections, in the order in which they are shown.
-const SECTIONS: [&str; 10] = [
+const SECTIONS: [&str; 13] = [
     "server",
     "clients",
     "memory",
@@ -29,12 +35,15 @@ const SECTIONS: [&str; 10] = [
     "stats",
     "replication",
     "cpu",
+    "modules",
     "commandstats",
+    "errorstats",
+    "latencystats",
     "cluster",
     "keyspace",
 ];
-/// Shown only if it is asked for, or everything is.
-const NOT_BY_DEFAULT: &str = "commandstats";
+/// Shown only by name, or with `all`.
+const NOT_BY_DEFAULT: [&str; 2] = ["commandstats", "latencystats"];
 
 /// `INFO [section ...]`. The caller has awaited the earlier commands.
 pub(in crate::resp) fn info(resp: &Resp, args: &[Bytes]) -> RespValue {
@@ -45,7 +54,8 @@ pub(in crate::resp) fn info(resp: &Resp, args: &[Bytes]) -> RespValue {
     let status = resp.front.service.status();
     let mut text = String::new();
     for section in SECTIONS {
-        let included = all || (default && section != NOT_BY_DEFAULT) || is_asked(&[section]);
+        let included =
+            all || (default && !NOT_BY_DEFAULT.contains(&section)) || is_asked(&[section]);
         if !included {
             continue;
         }
@@ -93,6 +103,9 @@ fn fields(resp: &Resp, section: &str, status: &NodeStatus) -> Fields {
             ])
         }),
         "commandstats" => command_stats(resp),
+        "modules" => Vec::new(),
+        "errorstats" => error_stats(resp),
+        "latencystats" => latency_stats(resp),
         "cluster" => named([("cluster_enabled", u8::from(!resp.is_standalone()).to_string())]),
         _ => keyspace(status),
     }
@@ -121,7 +134,7 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
 }
 
 /// As Redis writes sizes for people.
-fn human(bytes: u64) -> String {
+pub(super) fn human(bytes: u64) -> String {
     let units = [(1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);
     unit.map_or(format!("{bytes}B"), |(unit, name)| {
@@ -160,28 +173,55 @@ fn replication(status: &NodeStatus, table: &RoutingTable) -> Fields {
     fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
 }
 
+fn totals(clients: &Clients, metrics: &Metrics) -> InfoTotals {
+    [
+        clients.total(),
+        clients.commands.load(Ordering::Relaxed),
+        metrics.of::<RaftMetrics>().leader_expirations.get(),
+        metrics.of::<RaftMetrics>().leader_evictions.get(),
+        metrics.of::<ServiceMetrics>().hits.get(),
+        metrics.of::<ServiceMetrics>().misses.get(),
+    ]
+}
+
+/// `CONFIG RESETSTAT`. It runs after the earlier commands of its pipeline, and is the first call that counts again.
+pub(super) fn reset_statistics(resp: &Resp, name: &'static str) -> Action {
+    let (clients, metrics) = (Arc::clone(&resp.clients), Arc::clone(&resp.metrics));
+    Action::Switch(Box::new(move |session| {
+        audit(session.login.user(), session.login.requester(false), "CONFIG RESETSTAT");
+        clients.reset_statistics(totals(&clients, &metrics));
+        session.usage = Usage::default();
+        session.usage.of(name).calls = 1;
+        RespValue::OK
+    }))
+}
+
 fn stats(resp: &Resp) -> Fields {
     let (clients, metrics) = (&resp.clients, &resp.metrics);
     let [channels, patterns, sharded] = &metrics.pubsub.channels;
     let [_, tracked_keys, tracked_prefixes] = resp.relay.tracked.lock().counts();
+    let (totals, statistics) = (totals(clients, metrics), clients.statistics.lock());
+    let [connections, commands, expired, evicted, hits, misses]: InfoTotals =
+        std::array::from_fn(|at| totals[at].saturating_sub(statistics.totals_at_reset[at]));
     named([
-        ("total_connections_received", clients.total().to_string()),
-        ("total_commands_processed", clients.commands.load(Ordering::Relaxed).to_string()),
+        ("total_connections_received", connections.to_string()),
+        ("total_commands_processed", commands.to_string()),
         ("instantaneous_ops_per_sec", clients.rate.per_second(clients.uptime_ms()).to_string()),
-        ("expired_keys", metrics.of::<RaftMetrics>().leader_expirations.get().to_string()),
-        ("evicted_keys", metrics.of::<RaftMetrics>().leader_evictions.get().to_string()),
-        ("keyspace_hits", metrics.of::<ServiceMetrics>().hits.get().to_string()),
-        ("keyspace_misses", metrics.of::<ServiceMetrics>().misses.get().to_string()),
+        ("expired_keys", expired.to_string()),
+        ("evicted_keys", evicted.to_string()),
+        ("keyspace_hits", hits.to_string()),
+        ("keyspace_misses", misses.to_string()),
         ("pubsub_channels", channels.get().to_string()),
         ("pubsub_patterns", patterns.get().to_string()),
         ("pubsubshard_channels", sharded.get().to_string()),
         ("tracking_total_keys", tracked_keys.to_string()),
         ("tracking_total_prefixes", tracked_prefixes.to_string()),
+        ("total_error_replies", statistics.errors.to_string()),
     ])
 }
 
 fn command_stats(resp: &Resp) -> Fields {
-    let line = |(name, calls): (&str, crate::resp::usage::Calls)| {
+    let line = |(name, calls): (&str, Calls)| {
         let us = calls.time.as_micros();
         let each = us as f64 / calls.calls.max(1) as f64;
         let value = format!(
@@ -191,6 +231,32 @@ fn command_stats(resp: &Resp) -> Fields {
         (format!("cmdstat_{name}"), value)
     };
     resp.clients.usage().sorted().into_iter().map(line).collect()
+}
+
+fn error_stats(resp: &Resp) -> Fields {
+    let line = |(code, count)| (format!("errorstat_{code}"), format!("count={count}"));
+    resp.clients.statistics.lock().errors_by_code.clone().into_iter().map(line).collect()
+}
+
+fn latency_stats(resp: &Resp) -> Fields {
+    let line = |(name, calls): (&str, Calls)| {
+        let [p50, p99, p999] = [500, 990, 999].map(|quantile| calls.quantile_us(quantile));
+        let value = format!("p50={p50}.000,p99={p99}.000,p99.9={p999}.000");
+        (format!("latency_percentiles_usec_{name}"), value)
+    };
+    resp.clients
+        .usage()
+        .sorted()
+        .into_iter()
+        .filter(|(_, calls)| calls.calls > 0)
+        .map(line)
+        .collect()
+}
+
+/// `LOLWUT`.
+pub(super) fn version(resp: &Resp) -> RespValue {
+    let own = resp.front.service.status().version;
+    RespValue::verbatim(format!("raftcache {own}, as Redis ver. {REDIS_VERSION}\n"))
 }
 
 /// A line for each database that has keys in the shards that this node leads.

@@ -1,7 +1,7 @@
 //! `LATENCY`, as in a Redis with default settings: commands have histograms, and the monitor of events is off.
 
 use bytes::Bytes;
-use raftcache_core::redis::parse::is;
+use raftcache_core::redis::parse::{is, printable};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
@@ -15,6 +15,13 @@ pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
     match command.name {
         "latency|histogram" => histograms(resp, args.get(2..).unwrap_or_default()),
         "latency|history" | "latency|latest" => RespValue::Array(Vec::new()),
+        "latency|graph" => RespValue::error(format!(
+            "ERR No samples available for event '{}'",
+            printable(&args[2])
+        )),
+        "latency|doctor" => RespValue::verbatim(
+            "The latency monitor is off. Use SLOWLOG GET or `raftcache doctor`.\n".to_owned(),
+        ),
         "latency|reset" => RespValue::Integer(0),
         name => RespValue::error(format!("ERR '{name}' is not served here")),
     }

@@ -6,10 +6,10 @@ mod cluster;
 mod command;
 mod config;
 mod hello;
-mod help;
 mod info;
 mod latency;
 mod maxmemory;
+mod memory;
 mod replication_role;
 mod sentinel;
 mod slowlog;
@@ -21,6 +21,7 @@ pub(super) use info::info;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::redis::row::Row;
 use raftcache_core::redis::server::ServerCommand;
+use raftcache_core::redis::syntax;
 use raftcache_core::types::RespValue;
 
 use super::action::{Action, PubSubAction};
@@ -35,17 +36,13 @@ pub(super) fn run(
     args: Vec<Bytes>,
 ) -> Action {
     match server_command {
-        ServerCommand::Help => Action::Reply(help::of(command)),
+        ServerCommand::Help => Action::Reply(syntax::help(command)),
         ServerCommand::Ping => Action::Reply(hello::ping(session, &args)),
-        ServerCommand::Echo => {
-            Action::Reply(args.into_iter().nth(1).map_or(RespValue::Null, RespValue::Bulk))
+        ServerCommand::Echo => Action::Reply(RespValue::Bulk(args[1].clone())),
+        ServerCommand::Hello => {
+            let role = replication_role::hello_role(&resp.front.table());
+            hello::hello(session, &args, resp.mode(), role)
         }
-        ServerCommand::Hello => hello::hello(
-            session,
-            &args,
-            resp.mode(),
-            replication_role::hello_role(&resp.front.table()),
-        ),
         ServerCommand::Role => {
             Action::Reply(replication_role::role(&resp.front.service.status(), &resp.front.table()))
         }
@@ -53,14 +50,8 @@ pub(super) fn run(
         ServerCommand::Acl => Action::Acl(command, args),
         ServerCommand::Select => hello::select(&args, resp.front.service.level()),
         ServerCommand::Asking => Action::Reply(RespValue::OK),
-        ServerCommand::Quit => {
-            session.close_after_reply = true;
-            Action::Reply(RespValue::OK)
-        }
-        ServerCommand::Reset => Action::Switch(Box::new(|session| {
-            session.reset();
-            RespValue::Simple("RESET")
-        })),
+        ServerCommand::Quit => Action::Reply(quit(session)),
+        ServerCommand::Reset => Action::Switch(Box::new(reset)),
         ServerCommand::ReadOnly => hello::set_readonly(true),
         ServerCommand::ReadWrite => hello::set_readonly(false),
         ServerCommand::Multi => Action::Reply(session.multi()),
@@ -92,8 +83,27 @@ pub(super) fn run(
         ServerCommand::Info => Action::Info(args),
         ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
         ServerCommand::SlowLog => slowlog::run(&resp.front.tracer, command, args),
+        ServerCommand::CommandLog => slowlog::command_log(&resp.front.tracer, command, args),
+        ServerCommand::ClusterScan => {
+            cluster::scan(resp, session, &args).unwrap_or_else(Action::Reply)
+        }
+        ServerCommand::Lolwut => Action::Reply(info::version(resp)),
+        ServerCommand::Memory => Action::Reply(memory::run(resp, command)),
+        ServerCommand::Module => Action::Reply(RespValue::Array(Vec::new())),
+        ServerCommand::Monitor => Action::PubSub(PubSubAction::Monitor),
+        ServerCommand::WaitAof => Action::Reply(time::wait_aof(resp, &args).unwrap_or_else(|e| e)),
         ServerCommand::Time => Action::Reply(time::time(resp)),
         ServerCommand::Wait => Action::Reply(time::wait(resp, &args)),
         ServerCommand::Debug => time::debug(resp, &args),
     }
+}
+
+fn quit(session: &mut Session) -> RespValue {
+    session.close_after_reply = true;
+    RespValue::OK
+}
+
+fn reset(session: &mut Session) -> RespValue {
+    session.reset();
+    RespValue::Simple("RESET")
 }

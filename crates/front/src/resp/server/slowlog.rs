@@ -1,4 +1,4 @@
-//! `SLOWLOG`, and its two settings in `CONFIG`.
+//! `SLOWLOG` and `COMMANDLOG`, and their two settings in `CONFIG`.
 
 use std::sync::Arc;
 
@@ -19,14 +19,36 @@ const COUNT_DEFAULT: usize = 10;
 pub(super) fn run(tracer: &Arc<Tracer>, command: &'static Row, args: Vec<Bytes>) -> Action {
     let tracer = Arc::clone(tracer);
     Action::Switch(Box::new(move |session| match command.name {
-        "slowlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
-        "slowlog|reset" => {
+        "slowlog|len" | "commandlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
+        "slowlog|reset" | "commandlog|reset" => {
             audit(session.login.user(), session.login.requester(false), "SLOWLOG RESET");
             tracer.slow_log.reset();
             RespValue::OK
         }
         _ => get(&tracer.slow_log, args.get(2..).unwrap_or_default()),
     }))
+}
+
+/// The last argument names the log. Those of large requests and replies are off, and so always empty.
+pub(super) fn command_log(
+    tracer: &Arc<Tracer>,
+    command: &'static Row,
+    mut args: Vec<Bytes>,
+) -> Action {
+    let log = args.pop().unwrap_or_default();
+    if is(&log, "slow") {
+        return run(tracer, command, args);
+    }
+    if !is(&log, "large-request") && !is(&log, "large-reply") {
+        return Action::error(
+            "ERR type should be one of the following: slow, large-request, large-reply",
+        );
+    }
+    Action::Reply(match command.name {
+        "commandlog|len" => RespValue::Integer(0),
+        "commandlog|reset" => RespValue::OK,
+        _ => RespValue::Array(Vec::new()),
+    })
 }
 
 fn get(log: &SlowLog, args: &[Bytes]) -> RespValue {

@@ -1,4 +1,4 @@
-//! `TIME`, `WAIT`, `DEBUG`.
+//! `TIME`, `WAIT`, `WAITAOF`, `DEBUG`.
 
 use std::time::Duration;
 
@@ -28,6 +28,33 @@ pub(super) fn wait(resp: &Resp, args: &[Bytes]) -> RespValue {
     if args.get(2).is_some_and(|timeout| timeout.starts_with(b"-")) {
         return RespValue::error("ERR timeout is negative");
     }
+    followers_in_majority(resp)
+}
+
+/// `WAITAOF numlocal numreplicas timeout`: the disks that hold every acknowledged write (INV-2). Without a flush before
+/// each reply there may be none. That is an error, because a caller without a time-out need not check the counts.
+pub(super) fn wait_aof(resp: &Resp, args: &[Bytes]) -> Result<RespValue, RespValue> {
+    let local @ (0 | 1) = parse_i64(&args[1])? else {
+        return Err(RespValue::error("ERR value is out of range, value must between 0 and 1"));
+    };
+    let Ok(replicas @ 0..) = parse_i64(&args[2]) else {
+        return Err(RespValue::error("ERR value is out of range, must be positive"));
+    };
+    match parse_i64(&args[3]) {
+        Ok(0..) => {}
+        Ok(_) => return Err(RespValue::error("ERR timeout is negative")),
+        Err(_) => return Err(RespValue::error("ERR timeout is not an integer or out of range")),
+    }
+    match resp.clients.durability.get_or_init(|| resp.front.service.status().durability).as_str() {
+        "wal" => Ok(RespValue::Array(vec![RespValue::Integer(1), followers_in_majority(resp)])),
+        _ if local == 0 && replicas == 0 => Ok(RespValue::Array(vec![RespValue::Integer(0); 2])),
+        other => Err(RespValue::error(format!(
+            "ERR WAITAOF cannot be used with durability {other}; durability wal flushes every write"
+        ))),
+    }
+}
+
+fn followers_in_majority(resp: &Resp) -> RespValue {
     let table = resp.front.table();
     let replicas = table.shards.values().map(|placement| placement.replicas.len()).min();
     RespValue::Integer(i64::try_from(replicas.unwrap_or(0) / 2).unwrap_or(i64::MAX))

@@ -1,0 +1,45 @@
+//! The command names that rules may use, and their spelling in stored rules.
+//!
+//! A build of level 2 disables a user whose rules have a name that it does not know. But it accepts any text after a
+//! command that it refuses, and ignores that rule. So newer names are stored behind `sync|`.
+
+use crate::redis::command_table;
+
+const STORED_PREFIX: &str = "sync|";
+
+/// The commands that level 2 refused. Stored rules may name them, also with any text after a `|`. This list never changes.
+const REFUSED_AT_LEVEL_2: &str = "\
+    bgrewriteaof bgsave dump failover fcall fcall_ro function geoadd geodist geohash geopos georadius georadius_ro \
+    georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel hgetex hpersist \
+    hpexpire hpexpireat hpexpiretime hpttl hsetex httl lastsave lcs lolwut migrate module monitor pfadd pfcount pfdebug \
+    pfmerge pfselftest psync replconf replicaof restore restore-asking save shutdown slaveof sort sort_ro swapdb sync \
+    xack xackdel xautoclaim xclaim xdelex xgroup xpending xreadgroup";
+
+/// Names that level 2 does not know. A container stands for its subcommands too.
+pub(super) const NEWER_NAMES: &str = "\
+    client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
+    cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog waitaof";
+
+/// Whether `name` is `command`, or one of its subcommands.
+pub(super) fn is_within(name: &str, command: &str) -> bool {
+    name.strip_prefix(command).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
+}
+
+fn is_listed(name: &str, list: &str) -> bool {
+    list.split(' ').any(|command| is_within(name, command))
+}
+
+/// Whether a rule may name this command or subcommand, in lower case.
+pub(super) fn is_acl_name(name: &str) -> bool {
+    command_table::is_known(name) || is_listed(name, REFUSED_AT_LEVEL_2)
+}
+
+/// The text that precedes a name in a stored rule.
+pub(super) fn stored_prefix(name: &str) -> &'static str {
+    if is_listed(name, NEWER_NAMES) { STORED_PREFIX } else { "" }
+}
+
+/// The newer name that a stored name stands for.
+pub(super) fn newer_name(stored: &str) -> Option<&str> {
+    stored.strip_prefix(STORED_PREFIX).filter(|name| is_listed(name, NEWER_NAMES))
+}
