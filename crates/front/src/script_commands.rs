@@ -29,6 +29,7 @@ pub async fn resolve(
         scripts::run(script, context).unwrap_or_else(Plan::Reply)
     };
     Ok(Plan::Reply(match plan {
+        ScriptPlan::Eval(script) if script.is_command() => return Ok(run(script)),
         ScriptPlan::Eval(script) => {
             service.cache_script(&script.source);
             return Ok(run(script));

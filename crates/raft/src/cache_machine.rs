@@ -3,13 +3,16 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::codec::part_record::{ShardEntry, check_entry_format};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record::Chunk;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
 use raftcache_core::shard::unfilled::Unfilled;
-use raftcache_core::types::{Level, wire};
+use raftcache_core::types::batch_commit::BatchDecision;
+use raftcache_core::types::commands::BatchRecord;
+use raftcache_core::types::{Batch, Command, Level, wire};
 
 use crate::state_machine::{Applied, Removed, Restorer, StateMachine};
 use crate::summary::Summary;
@@ -81,6 +84,12 @@ impl StateMachine for Machine {
     fn skip_to(&mut self, index: u64) {
         self.feed_applied(index);
         self.note_all_changed();
+    }
+
+    fn owed_entry(&self) -> Option<Bytes> {
+        let decision = BatchDecision::Commit { witness: None };
+        let finish = Command::from(BatchRecord::Finish { batch: self.committing()?, decision });
+        Some(encode_batch(&Batch { writes: vec![finish.into()], ..Batch::default() }))
     }
 
     fn begin_term(&mut self) {

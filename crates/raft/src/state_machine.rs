@@ -63,6 +63,11 @@ pub trait StateMachine: Send + Sync + Sized + 'static {
     /// Applies the blank entry with which a leader begins its term.
     fn begin_term(&mut self) {}
 
+    /// The next entry of a committed change that takes several. A replica without a leader applies it by itself.
+    fn owed_entry(&self) -> Option<Bytes> {
+        None
+    }
+
     /// The level that the group has applied.
     fn level(&self) -> Level;
 

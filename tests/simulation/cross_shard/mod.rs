@@ -5,6 +5,7 @@ mod instants;
 mod requests;
 mod rules;
 mod stage;
+mod swaps;
 mod workloads;
 
 use std::collections::BTreeSet;

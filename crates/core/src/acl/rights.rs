@@ -95,6 +95,16 @@ impl Rights {
         self.check_keys(row, args.get(1).map(|first| &first[..]), keys)
     }
 
+    /// Whether one selector allows both the command line and reading every key. The patterns of `SORT` need that.
+    pub fn reads_all_keys_in(&self, row: &'static Row, args: &[Bytes]) -> bool {
+        self.selectors().any(|selector| {
+            let mut keys = row.keys_of(args).enumerate();
+            selector.has_all_keys(Access::READ)
+                && selector.has_command(row, args.get(1).map(|first| &first[..]))
+                && keys.all(|(at, key)| selector.has_key(key, Access::of(row.key_access(at))))
+        })
+    }
+
     /// Checks a request of another protocol as the command of this name, on at most one key.
     ///
     /// # Errors

@@ -10,8 +10,8 @@ use super::cause::{self, CauseRow};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
-    bits, counters, expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets, sorted_sets,
-    streams, strings, unsupported,
+    bits, counters, expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets, sort,
+    sorted_sets, streams, strings, swapdb, unsupported,
 };
 use crate::types::{Call, RespValue};
 
@@ -27,9 +27,11 @@ const FAMILIES: &[&[Row]] = &[
     scripts::ROWS,
     server::ROWS,
     sets::ROWS,
+    sort::ROWS,
     sorted_sets::ROWS,
     streams::ROWS,
     strings::ROWS,
+    swapdb::ROWS,
 ];
 
 const CAUSES: &[&[CauseRow]] = &[
@@ -38,8 +40,10 @@ const CAUSES: &[&[CauseRow]] = &[
     hashes::CAUSES,
     lists::CAUSES,
     sets::CAUSES,
+    sort::CAUSES,
     sorted_sets::CAUSES,
     streams::CAUSES,
+    swapdb::CAUSES,
 ];
 
 /// Longest command name that a lookup accepts, bytes.
@@ -96,7 +100,7 @@ pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Row, RespValue>> {
 pub fn row_of(id: u16) -> Option<&'static Row> {
     static BY_ID: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
         let mut rows = Vec::new();
-        for row in commands().iter().copied().chain(subcommands()) {
+        for row in commands().iter().copied().chain(subcommands()).chain(&sort::STEPS) {
             if let Run::Call(call) = row.run {
                 let at = usize::from(call.id);
                 rows.resize(rows.len().max(at + 1), None);

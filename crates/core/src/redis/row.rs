@@ -204,7 +204,7 @@ impl Row {
     }
 
     /// It reads its first argument, and overwrites the key that `store` finds.
-    pub const fn source_and_store(self, store: &'static StoreOption) -> Self {
+    pub(super) const fn source_and_store(self, store: &'static StoreOption) -> Self {
         let access = &[access::READ, access::OVERWRITE];
         Row { key_positions: KeyPositions::SourceAndStore(store), access, ..self }
     }

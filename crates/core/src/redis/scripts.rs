@@ -95,9 +95,22 @@ pub fn as_step(
     context: &Context<'_>,
     user: Option<ScriptUser>,
 ) -> Result<Plan, RespValue> {
+    run(Box::new(Script { user, ..of_command(row, args, context)? }), context)
+}
+
+/// The plan of a command that always runs as in a script, because it uses keys that it does not name.
+pub(super) fn as_script(
+    row: &Row,
+    args: &[Bytes],
+    context: &Context<'_>,
+) -> Result<Plan, RespValue> {
+    Ok(Plan::Script(ScriptPlan::Eval(Box::new(of_command(row, args, context)?))))
+}
+
+fn of_command(row: &Row, args: &[Bytes], context: &Context<'_>) -> Result<Script, RespValue> {
     let keys = row.keys_of(args).map(|arg| key(arg, context)).collect::<Result<_, _>>()?;
     let source = ScriptSource { sha: ScriptSha::COMMAND, text: Bytes::new() };
-    run(Box::new(Script { user, ..routed_by(keys, row, source, args, context) }), context)
+    Ok(routed_by(keys, row, source, args, context))
 }
 
 /// `EVAL script numkeys [key ...] [arg ...]`, `EVAL_RO`.

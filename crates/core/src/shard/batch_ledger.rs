@@ -35,7 +35,7 @@ pub fn decide(votes: &[(ShardId, Option<BatchVote>)], lost: &[ShardId]) -> Optio
     for (shard, vote) in votes.iter().filter(|(shard, _)| !lost.contains(shard)) {
         match vote {
             Some(BatchVote::Committed) if is_disabled(Safeguard::SurvivorDecides) => {}
-            Some(BatchVote::Committed) => {
+            Some(BatchVote::Committed | BatchVote::Committing) => {
                 return Some(BatchDecision::Commit { witness: Some(*shard) });
             }
             Some(BatchVote::No(_)) => has_no = !is_disabled(Safeguard::AllPrepared),

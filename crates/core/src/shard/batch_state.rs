@@ -11,6 +11,7 @@ use super::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::SlotSet;
 use crate::types::commands::Prepare;
+use crate::types::commands::fields::get_count;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::slot::slot_of;
 use crate::types::wire::{Error, finish, get_varint, put_bytes, put_varint};
@@ -18,6 +19,17 @@ use crate::types::wire::{Error, finish, get_varint, put_bytes, put_varint};
 /// Tag of a piece of the encoded state among the records of a snapshot.
 pub(super) const RECORD_BATCH_PIECE: u8 = 41;
 const WHAT: &str = "prepared batch";
+
+/// How far a committed batch has come with a swap of databases.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SwapProgress {
+    /// The index of the swap among the batch's writes. The earlier ones have run.
+    pub(super) write: usize,
+    /// The first position of the keyspace that was not visited.
+    pub(super) position: u32,
+    /// Keys with a higher version have moved already.
+    pub(super) began_version: u64,
+}
 
 #[derive(Debug)]
 pub(super) struct PreparedBatch {
@@ -29,6 +41,8 @@ pub(super) struct PreparedBatch {
     pub(super) collection_bytes_max: u64,
     /// By this much `Machine::extend_locks` has extended the locks of keys since.
     pub(super) guessed_ms: u64,
+    /// `None` until the batch is decided.
+    pub(super) progress: Option<SwapProgress>,
     /// The encoded `prepare` and its hash. Few batches stay long enough to need them.
     encoded: OnceLock<(Bytes, u64)>,
 }
@@ -57,6 +71,7 @@ impl PreparedBatch {
             settled_version,
             collection_bytes_max,
             guessed_ms: 0,
+            progress: None,
             encoded,
         })
     }
@@ -84,7 +99,7 @@ fn with_hash(bytes: Bytes) -> (Bytes, u64) {
 #[derive(Debug, Default)]
 pub(super) struct BatchState {
     pub(super) ledger: BatchLedger,
-    /// Invariant: the ledger's undecided batch.
+    /// Invariant: the ledger's undecided batch, or a committed one with `progress`.
     pub(super) prepared: Option<Box<PreparedBatch>>,
     /// The writes of a batch are running, and no limit may refuse them. False between commands.
     pub(super) is_committing: bool,
@@ -100,6 +115,11 @@ impl BatchState {
                 put_varint(&mut out, prepared.settled_version);
                 put_varint(&mut out, prepared.collection_bytes_max);
                 put_varint(&mut out, prepared.guessed_ms);
+                if let Some(SwapProgress { write, position, began_version }) = prepared.progress {
+                    for number in [write as u64, position.into(), began_version] {
+                        put_varint(&mut out, number);
+                    }
+                }
             }
             out.freeze()
         })
@@ -127,12 +147,21 @@ impl BatchState {
         if !input.is_empty() {
             state.ledger = BatchLedger::decode(input)?;
         }
-        if state.ledger.undecided().is_some() {
+        if state.ledger.undecided().is_some() || !input.is_empty() {
             let (version, bytes_max) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
-            let (guessed_ms, encoded) = (get_varint(input, WHAT)?, input.clone());
+            let guessed_ms = get_varint(input, WHAT)?;
+            let progress = match state.ledger.undecided() {
+                Some(_) => None,
+                None => Some(SwapProgress {
+                    write: get_count(input, WHAT, u32::MAX as usize)?,
+                    position: get_count(input, WHAT, u32::MAX as usize)? as u32,
+                    began_version: get_varint(input, WHAT)?,
+                }),
+            };
+            let encoded = input.clone();
             let mut prepared =
                 PreparedBatch::new(Arc::new(Prepare::decode(input)?), version, bytes_max);
-            prepared.guessed_ms = guessed_ms;
+            (prepared.guessed_ms, prepared.progress) = (guessed_ms, progress);
             prepared.keep_encoded(encoded);
             state.prepared = Some(prepared);
         }

@@ -173,6 +173,20 @@ impl<'a> EntryRef<'a> {
         Entry { data: self.data_handle(), deadline_ms, version, hashes, key_len, kind, shape }
     }
 
+    /// Its value and deadline under another key, without a `Refill`. Copies a flat value, and shares the pages of a tree.
+    pub(super) fn renamed(self, seed: u64, key: &[u8], version: u64) -> Entry {
+        let EntryRef { kind, deadline_ms, .. } = self;
+        if let Some(tree) = self.tree() {
+            return Entry::of_tree(seed, key, tree.clone().with_refill(None), deadline_ms, version);
+        }
+        let (stored, shape) = (
+            self.stored_bytes(),
+            if self.shape == Shape::Filled { Shape::Plain } else { self.shape },
+        );
+        Entry::new(seed, EntryParts { key, value: &stored, kind, deadline_ms, version }, &[])
+            .with_shape(shape)
+    }
+
     pub(super) fn data_handle(&self) -> EntryData {
         self.shared.cloned().unwrap_or_else(|| EntryData::Flat(Bytes::copy_from_slice(self.data)))
     }

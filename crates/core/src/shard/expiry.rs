@@ -73,6 +73,10 @@ impl Deadlines {
         self.values.iter_from(Expiring::default()).map(|next| next.id)
     }
 
+    pub fn locks(&self) -> impl Iterator<Item = EntryId> {
+        self.locks.iter_from(Expiring::default()).map(|next| next.id)
+    }
+
     pub fn values_len(&self) -> usize {
         self.values.len()
     }

@@ -87,6 +87,8 @@ pub enum BatchVote {
     Committed,
     /// Final: the shard will never prepare the batch.
     No(NoCause),
+    /// As `Committed`, but a swap of databases is still running, and the slots are still locked.
+    Committing,
 }
 
 /// Why a shard votes no. It decides nothing. The numbers are tags between nodes.
@@ -108,6 +110,7 @@ impl BatchVote {
         match self {
             BatchVote::No(cause) => out.put_u8(*cause as u8),
             BatchVote::Committed => out.put_u8(16),
+            BatchVote::Committing => out.put_u8(18),
             BatchVote::Prepared { lost } => {
                 out.put_u8(17);
                 put_shards(out, lost);
@@ -124,6 +127,7 @@ impl BatchVote {
             5 => BatchVote::No(NoCause::Invalid),
             16 => BatchVote::Committed,
             17 => BatchVote::Prepared { lost: get_shards(input)? },
+            18 => BatchVote::Committing,
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         })
     }

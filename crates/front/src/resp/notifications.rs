@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use bytes::{Bytes, BytesMut};
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
-use raftcache_core::feed::{EffectKind, KeyEffect};
+use raftcache_core::feed::{Cause, EffectKind, KeyEffect};
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::types::database::split_stored_key;
 
@@ -33,6 +33,10 @@ pub(super) struct Notifications {
 
 impl Notifications {
     pub(super) fn add(&mut self, effect: &KeyEffect, setting: KeyspaceEvents) {
+        // Not even `new`.
+        if effect.cause == Cause::SWAPDB {
+            return;
+        }
         let (database, key) = split_stored_key(&effect.key);
         let events = effect.cause.events(effect.is_new, effect.kind != EffectKind::Set);
         for event in events.filter(|event| setting.has(event.class)) {

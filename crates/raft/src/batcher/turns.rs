@@ -33,8 +33,8 @@ pub(super) struct Turns {
     held_batches: VecDeque<BatchId>,
     /// The `Prepare` in flight, and how long its coordinator may be silent.
     preparing: Option<(BatchId, Duration)>,
-    /// The batch in `BatchLink::locked`.
-    locked: Option<BatchId>,
+    /// The batch in `BatchLink::locked`, and whether it is committing.
+    locked: Option<(BatchId, bool)>,
     /// When the last hold or lock ended.
     released_at: Instant,
 }
@@ -128,7 +128,7 @@ impl Turns {
                     }
                 }
             }
-            is_finishing
+            is_finishing && !prepare.body.has_swap()
         });
         let waits = self.link.waits_until(machine).is_some();
         if (is_finishing || !waits) && !self.parked.is_empty() {
@@ -150,7 +150,9 @@ impl Turns {
     fn publish_lock(&mut self, machine: &Machine, gate: &mut LimitGate) {
         let (prepared, proposed) = (machine.prepared(), self.preparing.take());
         let batch = prepared.map(|prepare| prepare.batch);
-        if std::mem::replace(&mut self.locked, batch) == batch {
+        let is_committing = machine.committing().is_some();
+        let locked = batch.map(|batch| (batch, is_committing));
+        if std::mem::replace(&mut self.locked, locked) == locked {
             return;
         }
         // The batch of an earlier leader is recovered at once.
@@ -161,6 +163,7 @@ impl Turns {
             since,
             silent: Vec::new(),
             recover_at: since + lapse,
+            is_committing,
         }));
         self.on_released(gate);
     }

@@ -28,6 +28,8 @@ pub struct LockedBatch {
     /// The participants that did not vote in the last round of recovery.
     pub silent: Vec<ShardId>,
     pub(crate) recover_at: Instant,
+    /// It is committed, and its swap needs no other shard. So it is never overdue.
+    pub(crate) is_committing: bool,
 }
 
 impl LockedBatch {
@@ -85,7 +87,7 @@ impl BatchLink {
     pub(crate) fn waits_until(&self, machine: &Machine) -> Option<Instant> {
         let (batch, at) = (machine.prepared()?.batch, now());
         match &*self.locked.borrow() {
-            Some(locked) if locked.prepare.batch == batch => {
+            Some(locked) if locked.prepare.batch == batch && !locked.is_committing => {
                 Some(locked.overdue_at()).filter(|until| at < *until)
             }
             _ => Some(at + LOCK_WAIT_MAX),

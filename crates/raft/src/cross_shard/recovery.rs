@@ -1,4 +1,5 @@
 //! Finishes a prepared batch whose coordinator is silent. Only votes decide; a time-out never aborts (INV-9).
+//! Also logs the steps of a committed swap of databases.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -11,9 +12,9 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::batch_ledger::{decide, known_losses};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::batch_commit::{BatchDecision, BatchVote, Participant};
+use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote, Participant};
 use raftcache_core::types::commands::Prepare;
-use raftcache_core::types::{Error, ShardId};
+use raftcache_core::types::{Error, Reason, ShardId};
 use tokio::time::{sleep, sleep_until};
 
 use super::link::{BatchLink, LockedBatch};
@@ -42,18 +43,52 @@ pub(crate) async fn run(link: &BatchLink, replica: &Replica<Machine>) {
     let mut seen = link.locked.subscribe();
     loop {
         let locked: Option<LockedBatch> = seen.borrow_and_update().clone();
-        let batch = locked.as_ref().map(|locked| locked.prepare.batch);
-        let is_other =
-            |next: &Option<LockedBatch>| next.as_ref().map(|next| next.prepare.batch) != batch;
+        let state_of = |locked: &LockedBatch| (locked.prepare.batch, locked.is_committing);
+        let state = locked.as_ref().map(state_of);
+        let is_other = |next: &Option<LockedBatch>| next.as_ref().map(state_of) != state;
         let overdue_at = locked.as_ref().map(LockedBatch::overdue_at);
+        let finish = async {
+            match state {
+                Some((batch, true)) => continue_commit(link, replica, batch).await,
+                _ => recover(link, locked).await,
+            }
+        };
         tokio::select! {
             biased;
             // `link` holds the sender.
             () = async { drop(seen.wait_for(is_other).await) } => {}
             () = excuse_waits(replica, overdue_at) => {}
-            () = recover(link, locked) => {}
+            () = finish => {}
         }
     }
+}
+
+/// Logs one step of a swap after the other. Never returns.
+async fn continue_commit(link: &BatchLink, replica: &Replica<Machine>, batch: BatchId) {
+    let _working = replica.begin_long_work();
+    loop {
+        let result = log_step(link, replica, batch).await;
+        if !matches!(result, Ok(Response::Vote(BatchVote::Committing))) {
+            tracing::debug!(?batch, ?result, "a swap has ended or must wait");
+            sleep(ROUND_MIN / 8).await;
+        }
+    }
+}
+
+async fn log_step(
+    link: &BatchLink,
+    replica: &Replica<Machine>,
+    batch: BatchId,
+) -> Result<Response, Error> {
+    let peers = link.participants.get().and_then(Weak::upgrade).ok_or(Reason::NotReady)?;
+    let own = replica.key().group.shard().zip(link.generation.get().copied());
+    let (shard, generation) = own.ok_or(Reason::NotReady)?;
+    // A step brings cold values into memory.
+    if let Some(residency) = replica.tier().residency().filter(|residency| residency.lags()) {
+        residency.wait_to_propose(now() + ROUND_MAX).await?;
+    }
+    let decision = BatchDecision::Commit { witness: Some(shard) };
+    peers.send(shard, Message::Finish { generation, batch, decision }, now() + ROUND_MAX).await
 }
 
 /// A lock counts as long work while requests wait for it, so that their senders see no overload. Never returns.

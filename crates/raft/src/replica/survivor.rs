@@ -20,7 +20,7 @@ use crate::snapshot::meta::{encode_meta, stored_meta};
 use crate::tier::cold_streams::fill;
 use crate::tier::replica_tier::{ReplicaTier, unloaded};
 use crate::tier::residency::Residency;
-use crate::types::{Entry, SnapshotMeta, StoredMembership};
+use crate::types::{Entry, Payload, SnapshotMeta, StoredMembership};
 
 /// Entries that are read from the disk ahead of apply.
 const READ_AHEAD_ENTRIES: usize = 8;
@@ -42,7 +42,6 @@ pub async fn recover_machine<M: StateMachine>(
         applied = stored_meta(key, &file)?.last_log_id;
         *machine = FileRestore::new(key, file, None, residency).run(files, residency).await?;
     }
-    let Some(wal) = wal else { return Ok(*machine) };
     let membership = StoredMembership::default();
     let state = Arc::new(MachineLock::new(AppliedMachine {
         machine: *machine,
@@ -55,6 +54,7 @@ pub async fn recover_machine<M: StateMachine>(
     let ahead = if files.is_simulated() { Semaphore::MAX_PERMITS } else { READ_AHEAD_ENTRIES };
     let (sender, mut entries) = mpsc::channel(ahead);
     let read = files.offload(move || {
+        let Some(wal) = wal else { return Ok(()) };
         for_each_entry(key, wal.as_ref(), applied.map_or(0, |id| id.index + 1), |entry| {
             let sent =
                 sender.try_send(entry).or_else(|full| sender.blocking_send(full.into_inner()));
@@ -67,10 +67,19 @@ pub async fn recover_machine<M: StateMachine>(
         while let Some(entry) = entries.recv().await {
             apply_behind(key, &state, (&tier, residency), entry).await?;
         }
+        while let Some(entry) = owed_entry(&state) {
+            apply_behind(key, &state, (&tier, residency), entry).await?;
+        }
         Ok::<_, io::Error>(())
     };
     tokio::try_join!(biased; read, replay)?;
     Ok(Arc::into_inner(state).expect("the replay has ended").into_inner().machine)
+}
+
+fn owed_entry<M: StateMachine>(state: &SharedMachine<M>) -> Option<Entry> {
+    let state = state.read();
+    let payload = EntryPayload::Normal(Payload(state.machine.owed_entry()?));
+    Some(Entry { log_id: state.applied?, payload })
 }
 
 /// Applies an entry without openraft, within the node's budget for values.

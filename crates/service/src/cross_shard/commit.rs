@@ -173,13 +173,26 @@ impl CommitRounds {
             calls.push(async move {
                 match vote {
                     Some(BatchVote::Committed | BatchVote::No(_)) => (*shard, vote.clone()),
-                    Some(BatchVote::Prepared { .. }) | None => {
-                        (*shard, self.vote(*one, finish).await)
+                    Some(BatchVote::Prepared { .. } | BatchVote::Committing) | None => {
+                        (*shard, self.finish(*one, finish).await)
                     }
                 }
             });
         }
         join_all(calls).await
+    }
+
+    /// Sends `Finish`, and waits for the end of a swap, whose steps the participant's leader logs.
+    async fn finish(&self, participant: Participant, mut message: Message) -> Option<BatchVote> {
+        let (generation, mut backoff) = (participant.generation, BACKOFF);
+        loop {
+            let vote = self.vote(participant, message).await;
+            if vote != Some(BatchVote::Committing) || now() >= self.deadline {
+                return vote;
+            }
+            sleep(backoff.pause()).await;
+            message = Message::Inquire { generation, batch: self.holds.batch, lost: Vec::new() };
+        }
     }
 
     /// Repeats a message until the participant votes. `None` at the deadline, or at the end of its generation.

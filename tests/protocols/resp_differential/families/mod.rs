@@ -5,7 +5,9 @@
 //! [`compare_everywhere`].
 
 mod comparison;
+mod sort;
 mod sorted_families;
+mod swapdb;
 mod templates;
 mod unsorted_families;
 

@@ -12,6 +12,8 @@ use super::value_pins::ValuePins;
 use super::{Machine, MachineConfig};
 use crate::shard::keyspace::{Entry, EntryRef, logical_bytes};
 use crate::shard::tiered::{PinnedValue, TieredValue};
+use crate::types::commands::SwapDatabases;
+use crate::types::database::client_key;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::{
     Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, Scan, SetEviction,
@@ -44,8 +46,8 @@ pub(super) struct Overlay {
     pub(super) touches: Vec<u32>,
     /// Whether a loaded key has a tiered value.
     has_tiered: bool,
-    /// The shard's keys in these databases count as absent.
-    flushed: BTreeSet<Database>,
+    /// For each database that was swapped or flushed, the shard's database that has its unloaded keys, if any.
+    origins: BTreeMap<Database, Option<Database>>,
 }
 
 impl Overlay {
@@ -76,7 +78,7 @@ impl Overlay {
             undo: BTreeMap::new(),
             touches: Vec::new(),
             has_tiered: false,
-            flushed: BTreeSet::new(),
+            origins: BTreeMap::new(),
         }
     }
 
@@ -113,16 +115,39 @@ impl Overlay {
         if self.loaded.contains(key) {
             return Ok(());
         }
-        let (entry, touch) = source.with_machine(|shard| shard.copy_for_overlay(key))?;
+        let (entry, touch) = match self.origins.get(&Database::of(key)) {
+            None => source.with_machine(|shard| shard.copy_for_overlay(key))?,
+            Some(origin) => (self.copy_from(*origin, source, key)?, None),
+        };
         self.loaded.insert(key.clone());
         self.loaded_bytes += logical_bytes(key.len());
         self.touches.extend(touch);
-        if let Some(entry) = entry.filter(|_| !self.flushed.contains(&Database::of(key))) {
+        if let Some(entry) = entry {
             self.has_tiered |= entry.view().tiered().is_some();
             // Also one that has expired: a watch must learn of its removal.
             self.machine.insert(&entry.view());
         }
         Ok(())
+    }
+
+    /// The shard's entry with the name of `key` in `origin`, as an entry of `key`.
+    #[cold]
+    fn copy_from(
+        &self,
+        origin: Option<Database>,
+        source: &impl ShardSource,
+        key: &Bytes,
+    ) -> Result<Option<Entry>, Refusal> {
+        let stored = same_name_in(origin.unwrap_or_default(), key);
+        let (entry, _) = source.with_machine(|shard| shard.copy_for_overlay(&stored))?;
+        let Some(entry) = entry.filter(|_| origin.is_some()) else { return Ok(None) };
+        let pin = entry.view().tiered().map(TieredValue::pin);
+        fill_pins(source, pin.as_slice())?;
+        Ok(Some(entry.view().renamed(self.machine.keyspace.seed(), key, entry.version)))
+    }
+
+    fn origin(&self, database: Database) -> Option<Database> {
+        self.origins.get(&database).copied().unwrap_or(Some(database))
     }
 
     /// Pins and loads the values that `add` names among the loaded keys.
@@ -141,9 +166,7 @@ impl Overlay {
         let mut needed = ValuePins::new(&self.machine);
         add(&mut needed);
         needed.note_reads();
-        for pin in needed.pins.iter().filter(|pin| !pin.is_loaded()) {
-            pin.fill(source.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
-        }
+        fill_pins(source, &needed.pins)?;
         Ok(needed.pins)
     }
 
@@ -154,13 +177,11 @@ impl Overlay {
             (Vec::from_iter(page.positions.into_iter().zip(page.keys)), page.next)
         };
         let (mut found, shard_next) = source.with_machine(|shard| {
-            if self.flushed.contains(&scan.database) {
-                return (Vec::new(), None);
-            }
-            let (mut found, next) = page_of(shard, scan);
+            let Some(origin) = self.origin(scan.database) else { return (Vec::new(), None) };
+            let (mut found, next) = page_of(shard, &Scan { database: origin, ..scan.clone() });
             found.retain(|(_, key)| {
-                let key = scan.database.stored_key(key.clone());
-                !self.loaded.contains(&key) && self.is_alive_in(shard, &key)
+                !self.loaded.contains(&scan.database.stored_key(key.clone()))
+                    && self.is_alive_in(shard, &origin.stored_key(key.clone()))
             });
             (found, next)
         });
@@ -174,16 +195,16 @@ impl Overlay {
 
     /// The live keys of a database as the scripts see them.
     pub(super) fn size(&self, source: &impl ShardSource, database: Database) -> u64 {
-        let alive = |machine: &Machine| machine.keys_alive_at(database, self.machine.log_time_ms);
-        if self.flushed.contains(&database) {
-            return alive(&self.machine) as u64;
-        }
+        let log_time_ms = self.machine.log_time_ms;
+        let own = self.machine.keys_alive_at(database, log_time_ms);
+        let Some(origin) = self.origin(database) else { return own as u64 };
         let copied = self.loaded.iter().filter(|key| {
             Database::of(key) == database
-                && source.with_machine(|shard| self.is_alive_in(shard, key))
+                && source.with_machine(|shard| self.is_alive_in(shard, &same_name_in(origin, key)))
         });
+        let in_shard = source.with_machine(|shard| shard.keys_alive_at(origin, log_time_ms));
         // Saturating: the shard may change under the scripts of a deposed leader.
-        (source.with_machine(alive).saturating_sub(copied.count()) + alive(&self.machine)) as u64
+        (in_shard.saturating_sub(copied.count()) + own) as u64
     }
 
     /// By the overlay's log time, which is ahead of the shard's.
@@ -194,13 +215,47 @@ impl Overlay {
     /// Returns the version of the flush. `roll_back` does not undo it.
     pub(super) fn flush(&mut self, target: FlushTarget) -> u64 {
         match target {
-            FlushTarget::Database(database) => self.flushed.extend([database]),
-            FlushTarget::All | FlushTarget::Unspecified => self.flushed.extend(Database::all()),
+            FlushTarget::Database(database) => self.origins.extend([(database, None)]),
+            FlushTarget::All | FlushTarget::Unspecified => {
+                self.origins.extend(Database::all().map(|database| (database, None)))
+            }
         }
         let version = self.machine.extra_version();
         self.machine.execute(&Command::Flush(Flush { slots: SlotSet::all(), target }), version);
         drop(self.machine.take_garbage());
         version
+    }
+
+    /// Exchanges the loaded keys now, and the others when they are loaded. `roll_back` does not undo it.
+    ///
+    /// # Errors
+    /// As `load` and `pin_values`.
+    pub(super) fn swap(
+        &mut self,
+        source: &impl ShardSource,
+        swap: SwapDatabases,
+    ) -> Result<(), Refusal> {
+        // The names of locks stay in their databases, so `origins` must not apply to them.
+        let mut pairs: BTreeSet<[Bytes; 2]> = source.with_machine(|shard| {
+            let locks = shard.deadlines.locks().map(|id| shard.keyspace.get(id).key());
+            locks
+                .filter(|key| shard.not_owned(key).is_none())
+                .filter_map(|key| swap.pair_of(key))
+                .collect()
+        });
+        pairs.extend(self.loaded.iter().filter_map(|key| swap.pair_of(key)));
+        for pair in &pairs {
+            for key in pair {
+                self.load(source, key)?;
+                self.before_write(key);
+            }
+            let _pins =
+                self.pin_values(source, |pins| pair.iter().for_each(|key| pins.add_key(key)))?;
+            self.machine.exchange(pair);
+        }
+        let [first, second] = swap.databases();
+        self.origins.extend([(first, self.origin(second)), (second, self.origin(first))]);
+        Ok(())
     }
 
     /// Records the state of a loaded key before a write.
@@ -232,4 +287,15 @@ impl Overlay {
             self.machine.reset_key(&key, old.as_ref());
         }
     }
+}
+
+fn fill_pins(source: &impl ShardSource, pins: &[PinnedValue]) -> Result<(), Refusal> {
+    for pin in pins.iter().filter(|pin| !pin.is_loaded()) {
+        pin.fill(source.load_value(pin.value()).ok_or(Refusal::RunAgain { growth: 0 })?);
+    }
+    Ok(())
+}
+
+fn same_name_in(database: Database, stored: &Bytes) -> Bytes {
+    database.stored_key(stored.slice_ref(client_key(stored)))
 }

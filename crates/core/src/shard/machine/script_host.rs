@@ -1,5 +1,6 @@
 //! Runs one script, or one transaction with scripts, on the keys of one shard or of several.
 
+mod hosted_commands;
 mod key_listing;
 mod script_limits;
 
@@ -99,6 +100,8 @@ pub(super) struct ScriptRun<'a> {
     /// The shell's clock at the start, less `ScriptKeys::waited_us`.
     began_us: u64,
     calls: u32,
+    /// The current script is no single command.
+    is_lua: bool,
     /// Why the host ended the script.
     halt: Option<Refusal>,
     /// A script returned an error.
@@ -131,6 +134,7 @@ impl<'a> ScriptRun<'a> {
             user: None,
             began_us,
             calls: 0,
+            is_lua: false,
             halt: None,
             failed: false,
             messages: Vec::new(),
@@ -202,6 +206,7 @@ impl<'a> ScriptRun<'a> {
         reply_bytes_max: usize,
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
+        self.is_lua = !script.is_command();
         self.reads.begin_script(script.reports_reads);
         let user = script
             .user
@@ -330,6 +335,11 @@ impl<'a> ScriptRun<'a> {
             Run::Server(ServerCommand::Publish(kind)) => return self.publish(kind, args),
             Run::Server(command) => return Ok(self.server_command(command, row, args)),
             _ if !row.writes => self.reads.add(row.keys_of(args)),
+            _ => {}
+        }
+        match row.name {
+            "sort" | "sort_ro" => return self.sort(row, args),
+            "swapdb" => return self.swap_databases(args),
             _ => {}
         }
         let (limits, now_ms) = (&self.settings.limits, self.wall_ms.unwrap_or(0));

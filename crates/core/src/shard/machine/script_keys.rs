@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::overlay::{Overlay, ShardSource};
 use super::request_steps::RequestSteps;
+use crate::types::commands::SwapDatabases;
 use crate::types::{
     Database, Keys, Level, Refusal, Reply, RequestLimits, SLOTS, Scan, Slot, SlotSet, Transaction,
     TransactionStep,
@@ -62,6 +63,9 @@ pub(super) trait ScriptKeys {
 
     /// Empties a database, or all. False if the request must stay within its shard.
     fn flush(&mut self, database: Option<Database>) -> Result<bool, Refusal>;
+
+    /// False as for `flush`.
+    fn swap(&mut self, swap: SwapDatabases) -> Result<bool, Refusal>;
 }
 
 /// The keys of the leader's shard. `ForeignKey` sends the request to the coordinator.
@@ -125,6 +129,10 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
 
     /// Only a prepared batch can log a flush among other writes.
     fn flush(&mut self, _: Option<Database>) -> Result<bool, Refusal> {
+        if self.may_span { Err(Refusal::ForeignKey { slot: 0 }) } else { Ok(false) }
+    }
+
+    fn swap(&mut self, _: SwapDatabases) -> Result<bool, Refusal> {
         if self.may_span { Err(Refusal::ForeignKey { slot: 0 }) } else { Ok(false) }
     }
 }

@@ -21,7 +21,7 @@ const SKIPS_MAX: usize = 64;
 const EXCESS_SHARE: u64 = 16;
 
 impl Machine {
-    /// The batch that waits for its `Finish`.
+    /// The batch that waits for its `Finish`, or for the last one of its swap.
     #[inline]
     pub fn prepared(&self) -> Option<&Arc<Prepare>> {
         self.batches.prepared.as_ref().map(|prepared| &prepared.prepare)

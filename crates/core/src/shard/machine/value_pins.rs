@@ -11,6 +11,7 @@ use crate::shard::follower::{SourceUpdate, key_effect};
 use crate::shard::keyspace::position;
 use crate::shard::staging::Staging;
 use crate::shard::tiered::{PinnedValue, TierLink, TierUsage, WeakValue};
+use crate::types::commands::BatchRecord;
 use crate::types::{
     Batch, Call, CallEffect, Command, Condition, MigrationStep, Query, Replicate, TransactionStep,
     Watch,
@@ -103,6 +104,16 @@ impl<'a> ValuePins<'a> {
             }
             Command::CrossShard(record) => {
                 let machine = self.machine;
+                if let (BatchRecord::Finish { .. }, Some(prepared)) =
+                    (&**record, &machine.batches.prepared)
+                {
+                    machine
+                        .next_swapped(prepared)
+                        .0
+                        .iter()
+                        .flatten()
+                        .for_each(|key| self.add_key(key));
+                }
                 let body = record.body().or(machine.prepared().map(|prepare| &prepare.body));
                 for write in body.into_iter().flat_map(|body| body.writes()) {
                     self.add_command(&write.command);

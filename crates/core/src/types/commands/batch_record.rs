@@ -31,14 +31,9 @@ pub enum BatchRecord {
     /// It counts only as the first write of its entry.
     Prepare(Arc<Prepare>),
     /// Its entry takes the index that a late `Prepare` needs. A prepared shard records the lost participants.
-    Inquire {
-        batch: BatchId,
-        lost: Vec<ShardId>,
-    },
-    Finish {
-        batch: BatchId,
-        decision: BatchDecision,
-    },
+    Inquire { batch: BatchId, lost: Vec<ShardId> },
+    /// At a shard that votes `Committing`, it runs the next step.
+    Finish { batch: BatchId, decision: BatchDecision },
 }
 
 /// One shard's part of a batch. With a single participant it commits at once.
@@ -82,7 +77,7 @@ pub struct PreparedRequest {
 pub struct PreparedWrite {
     /// The version that it had on the overlay, which a reply may name.
     pub version: u64,
-    /// A flush, or a command with keys.
+    /// A flush, a swap, or a command with keys.
     pub command: Command,
 }
 
@@ -189,6 +184,11 @@ impl Prepare {
 impl PrepareBody {
     pub fn writes(&self) -> impl Iterator<Item = &PreparedWrite> {
         self.requests.iter().flat_map(|request| &request.writes)
+    }
+
+    /// Whether the commit takes several log entries.
+    pub fn has_swap(&self) -> bool {
+        self.writes().any(|write| matches!(write.command, Command::SwapDatabases(_)))
     }
 
     pub fn replies(&self) -> impl Iterator<Item = &AnchoredReply> {

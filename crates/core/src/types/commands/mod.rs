@@ -30,6 +30,7 @@ mod restore_piece;
 mod scan;
 mod scripts;
 mod strings;
+mod swap_databases;
 mod transaction;
 
 pub use acknowledge::Acknowledge;
@@ -58,6 +59,7 @@ pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
+pub use swap_databases::SwapDatabases;
 pub use transaction::{Transaction, TransactionMode, TransactionStep, Watch, level_of};
 
 use self::batch_record::BATCH_TAG;
@@ -287,6 +289,8 @@ commands! {
         CrossShard(Box<BatchRecord>) = BATCH_TAG, Outcome;
         /// Store the result of a command whose keys span shards.
         PutValue(Box<PutValue>) = 56, Outcome;
+        /// Exchange the keys of two databases.
+        SwapDatabases(SwapDatabases) = 57, Outcome;
     }
     unit {
         /// Advance log time only (a read met a deadline between log time and the leader's clock).
@@ -366,7 +370,10 @@ impl Command {
             | Command::Lock(Lock { key, .. })
             | Command::Renew(Renew { key, .. })
             | Command::Unlock(Unlock { key, .. }) => key_level(key),
-            Command::PutBack(_) | Command::CrossShard(_) | Command::PutValue(_) => Level::THREE,
+            Command::PutBack(_)
+            | Command::CrossShard(_)
+            | Command::PutValue(_)
+            | Command::SwapDatabases(_) => Level::THREE,
             Command::Flush(flush) => flush.target.level(),
             Command::Migrate(_)
             | Command::SetLimit(_)
@@ -395,12 +402,13 @@ impl Command {
             | Command::RecordFeed(_)
             | Command::SetEviction(_)
             | Command::SetRole(_)
+            | Command::SwapDatabases(_)
             | Command::Flush(_) => false,
             // It returns what a pop has freed, and no limit may refuse that.
             Command::PutBack(_) => false,
             Command::CrossShard(record) => record.body().is_some_and(|body| body.growth_bytes > 0),
             Command::PutValue(put) => put.value != WholeValue::Absent,
-            // A listing or a flush.
+            // A listing, a flush or a swap.
             Command::Script(script) if script.is_command() && script.is_keyless => false,
             Command::Script(script) => !script.read_only,
             Command::Call(call) => call.effect.may_increase_size(),

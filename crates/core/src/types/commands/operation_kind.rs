@@ -64,6 +64,7 @@ kinds! {
     CrossShard = "cross_shard",
     PutValue = "put_value",
     LastChange = "last_change",
+    SwapDatabases = "swap_databases",
 }
 
 impl OperationKind {
@@ -71,7 +72,8 @@ impl OperationKind {
     pub fn is_client_operation(self) -> bool {
         use OperationKind::{
             Acknowledge, CrossShard, LastChange, Migrate, PutBack, PutValue, RaiseVersions,
-            RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole, Tick,
+            RecordFeed, Replicate, ScriptResult, SetEviction, SetLevel, SetLimit, SetRole,
+            SwapDatabases, Tick,
         };
         !matches!(
             self,
@@ -85,6 +87,7 @@ impl OperationKind {
                 | PutBack
                 | LastChange
                 | PutValue
+                | SwapDatabases
                 | CrossShard
                 | RecordFeed
                 | SetRole

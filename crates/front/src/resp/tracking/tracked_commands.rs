@@ -76,6 +76,7 @@ impl Tracking {
         if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) = plan
             && level >= Level::THREE
             && self.tracks_reads()
+            && !script.is_command()
         {
             script.reports_reads = true;
             self.has_commands_in_flight = true;
@@ -107,7 +108,7 @@ impl Tracking {
             }
             return;
         }
-        self.has_flushed |= matches!(row.name, "flushdb" | "flushall");
+        self.has_flushed |= matches!(row.name, "flushdb" | "flushall" | "swapdb");
         let first = self.written.len();
         self.written.extend(keys.cloned());
         if self.options.no_loop {

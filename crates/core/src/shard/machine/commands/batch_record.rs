@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::shard::batch_state::PreparedBatch;
+use crate::shard::batch_state::{PreparedBatch, SwapProgress};
 use crate::shard::machine::Machine;
 use crate::shard::machine::long_requests::UNLIMITED;
 use crate::testing::mutant::{Safeguard, is_disabled};
@@ -38,7 +38,7 @@ impl Machine {
             BatchRecord::Prepare(prepare) => self.prepare_batch(prepare, index),
             BatchRecord::Inquire { batch, lost } => {
                 self.batches.ledger.record_losses(*batch, lost);
-                self.batches.ledger.vote(*batch)
+                self.vote_on(*batch)
             }
             BatchRecord::Finish { batch, decision } => self.finish_batch(*batch, *decision),
         }))
@@ -46,12 +46,25 @@ impl Machine {
 
     /// The vote without a log entry. Only `Committed` is final.
     pub fn vote_on(&self, batch: BatchId) -> BatchVote {
-        self.batches.ledger.vote(batch)
+        match self.committing() == Some(batch) {
+            true => BatchVote::Committing,
+            false => self.batches.ledger.vote(batch),
+        }
+    }
+
+    /// The batch that is committed, and needs further `Finish` records to run all its writes.
+    pub fn committing(&self) -> Option<BatchId> {
+        let prepared = self.batches.prepared.as_ref()?;
+        prepared.progress.map(|_| prepared.prepare.batch)
     }
 
     fn prepare_batch(&mut self, prepare: &Arc<Prepare>, index: Option<u64>) -> BatchVote {
         let Prepare { batch, participants, body, .. } = &**prepare;
-        let objection = self.objection(body, index);
+        let objection = match self.committing() {
+            Some(own) if own == *batch => return BatchVote::Committing,
+            Some(_) => Some(NoCause::OtherBatch),
+            None => self.objection(body, index),
+        };
         if let Err(vote) = self.batches.ledger.prepare(*batch, participants, objection) {
             return vote;
         }
@@ -86,6 +99,7 @@ impl Machine {
                 Command::Flush(flush) => {
                     body.slots.contains_all(&flush.slots) && self.may_flush(flush)
                 }
+                Command::SwapDatabases(_) => true,
                 _ => {
                     command.key().is_some()
                         && command.keys().all(|key| body.slots.contains(slot_of(key)))
@@ -103,39 +117,79 @@ impl Machine {
     }
 
     fn finish_batch(&mut self, batch: BatchId, decision: BatchDecision) -> BatchVote {
-        if self.batches.ledger.finish(batch, decision)
-            && let Some(prepared) = self.batches.prepared.take()
-            && decision != BatchDecision::Abort
+        if (self.committing() == Some(batch) || self.batches.ledger.finish(batch, decision))
+            && let Some(mut prepared) = self.batches.prepared.take()
+            && (decision != BatchDecision::Abort || prepared.progress.is_some())
         {
-            self.evicting_after(|machine| {
-                machine.with_limits(UNLIMITED, |machine| machine.run_prepared(&prepared));
+            let finished = self.evicting_after(|machine| {
+                prepared.progress =
+                    machine.with_limits(UNLIMITED, |machine| machine.run_prepared(&prepared));
+                if prepared.progress.is_none() {
+                    return Some(prepared);
+                }
+                // Before the eviction, which must spare the locked keys.
+                machine.batches.prepared = Some(prepared);
+                None
             });
-            self.remember_anchored(&prepared);
+            if let Some(prepared) = finished {
+                self.remember_anchored(&prepared);
+            }
         }
-        self.batches.ledger.vote(batch)
+        self.vote_on(batch)
     }
 
     /// Runs the writes with the clock, the versions and the limit of their overlay, so that they do what the replies say.
-    fn run_prepared(&mut self, prepared: &PreparedBatch) {
+    /// Returns where to continue, if a swap is unfinished. The writes behind a swap get later versions than its keys.
+    fn run_prepared(&mut self, prepared: &PreparedBatch) -> Option<SwapProgress> {
         let body = &prepared.prepare.body;
         let outer = (self.log_time_ms, self.wall_offset_ms, self.budget.entry_work);
-        let last_version = std::mem::replace(&mut self.version, prepared.settled_version);
+        let last_version = self.version;
         if !is_disabled(Safeguard::PreparedTime) {
             (self.log_time_ms, self.wall_offset_ms) = (body.log_time_ms, body.wall_offset_ms);
         }
         self.budget.shard_collection_bytes_max = Some(prepared.collection_bytes_max);
         self.batches.is_committing = !is_disabled(Safeguard::FinishNeverRefuses);
-        for request in body.requests.iter().filter(|request| !request.writes.is_empty()) {
-            self.feed_group();
-            for write in &request.writes {
-                self.version = write.version.max(self.version + 1);
-                let longer = longer_lock(&write.command, prepared.guessed_ms);
-                self.execute(longer.as_ref().unwrap_or(&write.command), self.version);
+        let progress = match prepared.progress {
+            Some(progress) => self
+                .continue_swap(prepared)
+                .or_else(|| self.run_until_swap(prepared, progress.write + 1, last_version)),
+            None => {
+                self.version = prepared.settled_version;
+                self.run_until_swap(prepared, 0, last_version)
             }
-        }
+        };
         self.batches.is_committing = false;
         self.budget.shard_collection_bytes_max = None;
         self.version = self.version.max(last_version);
         (self.log_time_ms, self.wall_offset_ms, self.budget.entry_work) = outer;
+        progress
+    }
+
+    /// Runs the writes from index `first` on, and returns the start of the next swap.
+    fn run_until_swap(
+        &mut self,
+        prepared: &PreparedBatch,
+        first: usize,
+        last_version: u64,
+    ) -> Option<SwapProgress> {
+        let requests = prepared.prepare.body.requests.iter();
+        let writes = requests.flat_map(|request| request.writes.iter().enumerate());
+        for (at, (in_request, write)) in writes.enumerate().skip(first) {
+            if in_request == 0 || at == first {
+                self.feed_group();
+            }
+            if let Command::SwapDatabases(swap) = write.command {
+                // INV-4: an abandoned pop must not be put back among the other database's keys.
+                for database in swap.databases() {
+                    self.popped.remove_slots(&prepared.locked, Some(database));
+                }
+                let began_version = self.version.max(last_version);
+                return Some(SwapProgress { write: at, position: 0, began_version });
+            }
+            self.version = write.version.max(self.version + 1);
+            let longer = longer_lock(&write.command, prepared.guessed_ms);
+            self.execute(longer.as_ref().unwrap_or(&write.command), self.version);
+        }
+        None
     }
 }

@@ -2,7 +2,6 @@
 //! and `RENAMENX`).
 
 use crate::redis::cause::Cause;
-use crate::shard::keyspace::{Entry, EntryParts, Shape};
 use crate::shard::machine::call_budget::collection_too_large;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
@@ -92,18 +91,7 @@ impl Machine {
         if let Some(refusal) = too_large {
             return Reply::Refused(refusal);
         }
-        let (stored, kind, deadline_ms) = (entry.stored_bytes(), entry.kind, entry.deadline_ms);
-        let parts = EntryParts { key: &copy.to, value: &stored, kind, deadline_ms, version };
-        let entry = match entry.tree() {
-            Some(tree) => {
-                let tree = tree.clone().with_refill(None);
-                Entry::of_tree(self.keyspace.seed(), &copy.to, tree, deadline_ms, version)
-            }
-            None if entry.is_collection() => {
-                self.keyspace.make(parts).with_shape(Shape::Collection)
-            }
-            None => self.keyspace.make(parts),
-        };
+        let entry = entry.renamed(self.keyspace.seed(), &copy.to, version);
         let is_move = Database::of(&copy.key) != Database::of(&copy.to);
         let (leaves, arrives) = if is_move {
             (Cause::MOVE_FROM, Cause::MOVE_TO)

@@ -17,6 +17,7 @@ mod roles;
 mod slot_copies;
 mod source_updates;
 mod strings;
+mod swap_databases;
 mod transaction;
 
 pub use counters::sum as decimal_sum;
@@ -73,6 +74,8 @@ impl Machine {
             Command::Replicate(replicate) => self.replicate(replicate),
             Command::CrossShard(record) => self.apply_record(record, None),
             Command::KillScript => Reply::NotFound,
+            // Only the locks of a prepared batch make its steps atomic.
+            Command::SwapDatabases(_) => Reply::Refused(Refusal::RunAgain { growth: 0 }),
         }
     }
 
@@ -125,6 +128,7 @@ impl Machine {
             | Command::SetLevel(_)
             | Command::SetEviction(_)
             | Command::Flush(_)
+            | Command::SwapDatabases(_)
             | Command::RestorePiece(_)
             | Command::Migrate(_) => {}
         }

@@ -31,7 +31,7 @@ pub fn anchor(command: &Command) -> Slot {
     declared_keys(command).next().map_or(Slot(0), |key| slot_of(key))
 }
 
-/// Whether a request is known to list or flush keys before it runs.
+/// Whether a request is known to list, flush or swap keys before it runs.
 pub fn needs_all_shards(command: &Command) -> bool {
     matches!(command, Command::Flush(_))
         || command.scripts().any(|script| script.is_command() && script.is_keyless)

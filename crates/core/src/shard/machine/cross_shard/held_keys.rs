@@ -9,6 +9,7 @@ use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use crate::shard::keyspace::slot_of_position;
 use crate::shard::machine::script_keys::ScriptKeys;
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Database, Keys, Refusal, Reply, RequestLimits, SLOTS, Scan, ShardId, Slot, SlotSet,
@@ -85,6 +86,13 @@ impl HeldKeys<'_, '_> {
     ) -> Result<Vec<(ShardId, Reply)>, Refusal> {
         let task = |(shard, transaction)| (shard, OverlayTask::Steps { transaction, reply_bytes });
         self.links.replies(parts.into_iter().map(task).collect())
+    }
+
+    fn change_all_slots(&mut self, task: &OverlayTask) -> Result<bool, Refusal> {
+        self.use_all_slots()?;
+        self.links.is_full = true;
+        let tasks = self.for_all_shards(task);
+        self.links.replies(tasks).map(|_| true)
     }
 
     fn for_all_shards(&self, task: &OverlayTask) -> Vec<(ShardId, OverlayTask)> {
@@ -200,10 +208,11 @@ impl ScriptKeys for HeldKeys<'_, '_> {
     }
 
     fn flush(&mut self, database: Option<Database>) -> Result<bool, Refusal> {
-        self.use_all_slots()?;
-        self.links.is_full = true;
-        let tasks = self.for_all_shards(&OverlayTask::Flush(database));
-        self.links.replies(tasks).map(|_| true)
+        self.change_all_slots(&OverlayTask::Flush(database))
+    }
+
+    fn swap(&mut self, swap: SwapDatabases) -> Result<bool, Refusal> {
+        self.change_all_slots(&OverlayTask::Swap(swap))
     }
 }
 

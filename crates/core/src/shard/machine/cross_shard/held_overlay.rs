@@ -152,6 +152,11 @@ impl OverlayState {
             OverlayTask::Flush(database) => {
                 Ok(self.flush(source.with_machine(owned_slots)?, database))
             }
+            OverlayTask::Swap(swap) => {
+                self.overlay.swap(source, swap)?;
+                let version = self.overlay.machine.extra_version();
+                Ok(self.add_write(Command::SwapDatabases(swap), version))
+            }
             OverlayTask::Admit { reply, expected_growth, drains } => {
                 let reply = reply.map(|reply| *reply);
                 source.with_machine(|shard| self.check_admitted(shard, reply.as_ref()))?;
@@ -282,7 +287,10 @@ impl OverlayState {
     fn flush(&mut self, slots: SlotSet, database: Option<Database>) -> TaskResult {
         let target = database.map_or(FlushTarget::All, FlushTarget::Database);
         let version = self.overlay.flush(target);
-        let command = Command::Flush(Flush { slots, target });
+        self.add_write(Command::Flush(Flush { slots, target }), version)
+    }
+
+    fn add_write(&mut self, command: Command, version: u64) -> TaskResult {
         self.request.bytes += command.encoded_bytes();
         self.request.writes.push(PreparedWrite { version, command });
         replied(Reply::Done)

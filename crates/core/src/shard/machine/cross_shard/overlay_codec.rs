@@ -10,7 +10,9 @@ use crate::shard::machine::script_keys::ShardRules;
 use crate::types::commands::fields::{
     get_bool, get_count, get_key, get_option, put_key, put_option,
 };
-use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings, WholeValue};
+use crate::types::commands::{
+    AnchoredReply, PrepareBody, ScriptSettings, SwapDatabases, WholeValue,
+};
 use crate::types::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_varint};
 use crate::types::{
@@ -113,6 +115,10 @@ fn put_task(out: &mut BytesMut, task: &OverlayTask) {
             out.put_u8(8);
             put_list(out, database.as_slice(), |database, out| out.put_u8(database.number()));
         }
+        OverlayTask::Swap(swap) => {
+            out.put_u8(10);
+            out.put_slice(&swap.databases().map(Database::number));
+        }
         OverlayTask::Admit { reply, expected_growth, drains } => {
             out.put_u8(9);
             put_list(out, reply.as_slice(), |reply, out| reply.encode(out));
@@ -153,6 +159,9 @@ fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
             expected_growth: get_varint(input, WHAT)?,
             drains: get_bool(input, WHAT)?,
         },
+        10 => OverlayTask::Swap(
+            SwapDatabases::new(get_database(input)?, get_database(input)?).ok_or(MALFORMED)?,
+        ),
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }

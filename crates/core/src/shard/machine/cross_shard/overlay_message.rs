@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::operand::KeyOperand;
 use crate::redis::command_table;
 use crate::shard::machine::script_keys::ShardRules;
-use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings};
+use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings, SwapDatabases};
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
 use crate::types::{Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
 
@@ -61,6 +61,8 @@ pub(super) enum OverlayTask {
     Size(Database),
     /// It cannot be rolled back, so its request is the last of the batch.
     Flush(Option<Database>),
+    /// As `Flush`.
+    Swap(SwapDatabases),
     /// Decides whether the request fits the shard. Gives `Admitted`.
     Admit {
         reply: Option<Box<AnchoredReply>>,
@@ -162,6 +164,7 @@ impl OverlayRequest {
             | OverlayTask::Compute { .. }
             | OverlayTask::Scan(_)
             | OverlayTask::Size(_)
+            | OverlayTask::Swap(_)
             | OverlayTask::Flush(_) => true,
         }
     }

@@ -14,13 +14,17 @@ use crate::redis::key_calls::{KeyCallsFn, key_calls_of};
 use crate::shard::machine::script_keys::ScriptKeys;
 use crate::types::slot::slot_of;
 use crate::types::{
-    Answer, Call, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId, TransactionStep,
+    Answer, Call, CallEffect, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId,
+    TransactionStep,
 };
 
 /// The key that gets the result, else the first.
 fn destination(step: &TransactionStep) -> Option<&Bytes> {
     if let Some(Command::Copy(copy) | Command::Rename(copy)) = step.write() {
         return Some(&copy.to);
+    }
+    if let Some(call) = step.call().filter(|call| call.effect == CallEffect::Stores) {
+        return call.target();
     }
     let row = step.call().and_then(|call| row_of(call.id));
     let is_written = |at| row.is_some_and(|row| !row.key_access(at).contains(&"RO"));

@@ -1,5 +1,7 @@
 //! Requests over three machines, compared with the same requests on one (INV-9).
 
+mod swaps;
+
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -205,7 +207,7 @@ fn multi(lines: &str, user: Option<&ScriptUser>) -> (Write, Vec<PendingReply>) {
         let args: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
         let row = command_table::resolve(&args).expect(line).expect(line);
         let plan = match row.plan(&args, &context) {
-            Ok(Plan::Operation { .. } | Plan::Procedure(_)) => {
+            Ok(Plan::Operation { .. } | Plan::Procedure(_) | Plan::Script(_)) => {
                 as_step(row, &args, &context, user.cloned())
             }
             other => other,
@@ -244,6 +246,7 @@ fn numbers<const N: usize>(numbers: [i64; N]) -> [RespValue; N] {
 /// `L`, `S`, `Z`, `X` and `T` stand for keys that mostly hold one type, `K` for any key, `V` for a value, `N` for a number.
 const SAMPLES: &str = "set T V; set T V px 25; append T V; incr T; pexpire K 35; pttl K; del K K; exists K K; mget T T; \
     mset T V T V; msetnx T V T V; rename K K; renamenx K K; copy K K; copy K K replace; copy K K db 1; dbsize; \
+    sort L alpha store K; sort Z by {a}* get # get {c}*->x desc store L; sort_ro S alpha limit N 2; \
     bitop xor T T T; bitop not T T; rpush L V V V; lmove L L left right; lmove L L right up; blmove L L right right 0; \
     rpoplpush L L; brpoplpush L L 0; brpoplpush L L -1; blpop L L 0; brpop L L L 0; lmpop 2 L L left count N; \
     blmpop 0 2 L L right; sadd S V V N; smove S S V; sinter S S; sunion S S S; sdiff S S; sintercard 2 S S; \

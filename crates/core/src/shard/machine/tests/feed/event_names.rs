@@ -125,9 +125,10 @@ fn hgetdel_of_the_last_field_deletes_the_key() {
     assert_eq!(events(&machine, from), "h:hdel g:del");
 }
 
+/// `SORT` needs a script's host. The differential test compares its events.
 #[test]
 fn every_call_row_that_writes_has_a_line() {
-    for row in (0..=u16::MAX).filter_map(row_of).filter(|row| row.writes) {
+    for row in (0..=u16::MAX).filter_map(row_of).filter(|row| row.writes && row.name != "sort") {
         assert!(SESSION.contains(&format!("\n{} ", row.name)), "{}", row.name);
     }
 }

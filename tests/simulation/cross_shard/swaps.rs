@@ -1,0 +1,139 @@
+//! No client sees half of a `SWAPDB` (INV-9), under the faults of the seeds and with steps of two keys.
+//!
+//! After `n` swaps, every counter of database 0 is `n`. So all counters together are one register that only grows.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftcache_base::runtime::clock::now;
+use raftcache_core::testing::mutant::{Safeguard, disable};
+use raftcache_core::testing::tiny;
+use raftcache_core::types::request::ShardSpan;
+use raftcache_service::Operation;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::requests::{command, script, values};
+use super::{PERIOD_MS, RECOVERY, plan, unlocked};
+use crate::book::Book;
+use crate::client::{Client, Tried};
+use crate::nemesis::Nemesis;
+use crate::plan::Plan;
+use crate::run::{first_seeds, formed, in_virtual_time, started, try_all};
+
+const COUNTERS: u64 = 16;
+/// Long values are only in one database. They compress badly, so that they spill.
+const FILL: &str = "
+    for database = 0, 1 do
+        redis.call('SELECT', database)
+        for n = 1, ARGV[1] do
+            redis.call('SET', 'counter' .. n, -database, 'NX')
+            redis.call('SADD', 'numbers', n)
+        end
+    end
+    local long = ''
+    for n = 1, 60 do long = long .. redis.sha1hex(n) end
+    for n = 1, 6 do redis.call('SET', 'long' .. n, long) end
+    return 0";
+/// Half of the counters change before the swap, and half behind it.
+const SWAP: &str = "
+    redis.call('SELECT', 1)
+    for n = 1, ARGV[1], 2 do redis.call('INCRBY', 'counter' .. n, 2) end
+    redis.call('SWAPDB', 0, 1)
+    redis.call('SELECT', 0)
+    for n = 2, ARGV[1], 2 do redis.call('INCRBY', 'counter' .. n, 2) end
+    return redis.call('MGET', 'counter1', 'counter2')";
+const READ_ALL: &str = "
+    local counters = redis.call('SORT', 'numbers', 'BY', 'counter*', 'GET', 'counter*')
+    local long = redis.call('EXISTS', 'long1', 'long2', 'long3', 'long4', 'long5', 'long6')
+    return #counters == tonumber(ARGV[1]) and long == counters[1] % 2 * 6 and counters or -1";
+
+fn lua(text: &str) -> Operation {
+    script(text, &["counter1".to_owned()], &[COUNTERS.to_string()])
+}
+
+/// Returns whether the operation was answered. `highest` is the largest count of all answers.
+async fn observe(client: &mut Client, operation: Operation, highest: &Cell<i64>) -> bool {
+    let before = highest.get();
+    let Tried::Answered(_, response) = Box::pin(client.execute(operation, None)).await else {
+        return false;
+    };
+    let seen = values(&response).concat();
+    if seen.iter().any(|count| *count != seen[0] || *count < before) {
+        client.book.violated(format!("INV-9: {seen:?} after {before} swaps"));
+    }
+    highest.set(highest.get().max(seen[0]));
+    true
+}
+
+async fn until_answered(client: &mut Client, text: &str, highest: &Cell<i64>) {
+    let until = now() + RECOVERY;
+    while !observe(client, lua(text), highest).await {
+        assert!(now() < until, "liveness: no answer to {text}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn work(mut client: Client, highest: &Cell<i64>, stop: &CancellationToken) {
+    let book = Arc::clone(&client.book);
+    while !stop.is_cancelled() {
+        sleep(Duration::from_millis(PERIOD_MS - book.now_ms() % PERIOD_MS + client.below(60)))
+            .await;
+        let _at_work = book.rest.read().await;
+        for _ in 0..3 {
+            let operation = match client.below(20) {
+                0 => lua(SWAP),
+                1 => lua(READ_ALL),
+                2..=5 => command(&format!("incrby counter{} 0", 1 + client.below(COUNTERS))),
+                _ => command(&format!("get counter{}", 1 + client.below(COUNTERS))),
+            };
+            observe(&mut client, operation, highest).await;
+        }
+    }
+}
+
+async fn under_faults(seed: u64) -> Vec<String> {
+    let plan = Plan { durable: true, tier: seed.is_multiple_of(2), ..plan(seed) };
+    let (cluster, book) = (started(plan).await.unwrap(), Book::new());
+    let client = |id| {
+        let mut client = Client::new(id, Arc::clone(&cluster), Arc::clone(&book));
+        client.shard_span = ShardSpan::Whole;
+        client
+    };
+    let (mut reader, stop, highest) = (client(110), CancellationToken::new(), Cell::new(0));
+    until_answered(&mut reader, FILL, &highest).await;
+    let faults = async {
+        Nemesis::new(Arc::clone(&cluster), Arc::clone(&book)).run().await;
+        stop.cancel();
+    };
+    tokio::join!(
+        Box::pin(faults),
+        join_all((111..116).map(|id| work(client(id), &highest, &stop)))
+    );
+    cluster.network.set_drop_probability(0.0);
+    let mut violations = Vec::from_iter(formed(&cluster).await.err());
+    violations.extend(unlocked(&cluster).await.err());
+    until_answered(&mut reader, SWAP, &highest).await;
+    until_answered(&mut reader, READ_ALL, &highest).await;
+    assert!(highest.get() > 1, "no swap ran beside the faults");
+    assert_eq!(cluster.digest_mismatches(), 0, "INV-3");
+    [violations, book.close(&cluster.plan).0].concat()
+}
+
+fn run(seed: u64) -> (Vec<String>, Vec<String>) {
+    let _tiny = tiny::enable();
+    in_virtual_time(seed, Box::pin(under_faults(seed)))
+}
+
+#[test]
+fn swaps_are_atomic() {
+    try_all(&first_seeds("CROSS_SEEDS", 4), run);
+}
+
+#[test]
+fn without_waiting_reads_a_client_sees_half_a_swap() {
+    let _disabled = disable(Safeguard::LockedReadsWait);
+    assert!((1..=10).any(|seed| run(seed).0.iter().any(|violation| violation.contains("INV-9"))));
+}
