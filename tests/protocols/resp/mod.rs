@@ -14,4 +14,5 @@ pub mod nodes;
 mod routing;
 mod sentinel;
 mod session;
+mod tools;
 mod transactions;

@@ -51,8 +51,8 @@ async fn errors_are_those_of_redis_and_ours_say_what_there_is() {
     ] {
         assert_eq!(client.ask(line).await, error(text), "{line}");
     }
-    let refused = client.ask("PFADD l 1").await;
-    assert!(refused.text().contains("'PFADD' is not served: raftcache has no HyperLogLog"));
+    let refused = client.ask("BGSAVE").await;
+    assert!(refused.text().contains("use `raftcache backup create`"));
     assert!(client.ask("AUTH x").await.text().starts_with("ERR AUTH <password> called without"));
     assert!(client.ask("DEBUG SLEEP 0").await.text().contains("not allowed"));
     assert_eq!(client.ask("AUTH default x").await, ok());

@@ -7,7 +7,8 @@ use raftcache_test_support::one_shard as ours;
 
 use crate::resp_differential::both::plain;
 use crate::resp_differential::client::{Client, Words, words};
-use crate::resp_differential::redis::Redis;
+use crate::resp_differential::redis::{Oracle, Redis};
+use crate::resp_differential::reply::Reply;
 
 /// What a client does; after each command another looks at it.
 const DONE: [&str; 21] = [
@@ -167,5 +168,63 @@ async fn a_pause_holds_clients_up_as_redis_does() {
     for protocol in ["2", "3"] {
         let ours = paused(node.port, protocol).await;
         same(protocol, &ours, &paused(redis.port, protocol).await);
+    }
+}
+
+/// The names of the clients that each filter finds.
+async fn filtered(port: u16) -> Vec<String> {
+    let (mut client, mut other) = (Client::fresh(port, "2").await, Client::fresh(port, "2").await);
+    client.ask(&words("CLIENT SETNAME own")).await;
+    for line in "SETNAME other,SETINFO LIB-NAME lib,SETINFO LIB-VER 1,CAPA redirect x,NO-TOUCH on"
+        .split(',')
+    {
+        other.ask(&words(&format!("CLIENT {line}"))).await;
+    }
+    let filters = "NAME other,LIB-NAME lib,LIB-VER 1,CAPA r,FLAGS T,FLAGS N,FLAGS Te,DB 0,DB 1,IP 127.0.0.1,\
+        USER default SKIPME yes,TYPE normal NAME own,DB 0 MAXAGE 999,DB 0 IDLE 999";
+    let mut seen = Vec::new();
+    for filter in filters.split(',').flat_map(|it| [it.to_owned(), format!("NOT-{it}")]) {
+        let list = client.ask(&words(&format!("CLIENT LIST {filter}"))).await.text();
+        let names = list.split(' ').filter(|field| field.starts_with("name=o"));
+        seen.push(format!("{filter}: {:?}", Vec::from_iter(names)));
+    }
+    seen.push(plain(&client.ask(&words("CLIENT KILL LIB-NAME lib")).await));
+    seen.push(other.rest().await);
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn filters_find_the_clients_that_valkey_finds() {
+    let Some(valkey) = Redis::start_as(Oracle::Valkey9).await else { return };
+    let node = ours::serve().await;
+    same("filters", &filtered(node.port).await, &filtered(valkey.port).await);
+}
+
+/// The lines of `MONITOR`, without times and addresses.
+async fn monitored(port: u16, protocol: &str) -> Vec<String> {
+    let (mut monitor, mut client) =
+        (Client::fresh(port, protocol).await, Client::fresh(port, "2").await);
+    let mut seen = vec![plain(&monitor.ask(&words("MONITOR")).await)];
+    let script = "set k v\nGET\nnosuch\nINCR k\nAUTH user secret\nCONFIG GET port\nMULTI\nRPUSH l a\nEXEC\nMULTI\nGET k\n\
+                  DISCARD\nBLPOP l 0\nEVAL return 0\nPUBLISH c m";
+    let mut commands: Vec<Words> = script.lines().map(words).collect();
+    commands.push(vec![b"ECHO".to_vec(), (0..=255).collect()]);
+    client.ask_all(&commands, commands.len()).await;
+    while !seen.last().unwrap().contains("ECHO") {
+        let Reply::Simple(line) = monitor.read().await else { panic!("no status") };
+        seen.push(str::from_utf8(&line).unwrap().split_once("] ").unwrap().1.to_owned());
+    }
+    for line in ["RESET", "PING", "PING"] {
+        seen.push(plain(&monitor.ask(&words(line)).await));
+    }
+    seen
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_monitor_gets_the_lines_of_redis() {
+    let Some(redis) = Redis::start().await else { return };
+    let (_node, port) = super::lua::node().await;
+    for protocol in ["2", "3"] {
+        same(protocol, &monitored(port, protocol).await, &monitored(redis.port, protocol).await);
     }
 }

@@ -1,32 +1,16 @@
 //! What `COMMAND` tells of the commands that both servers have.
 
+use std::collections::BTreeSet;
+
 use raftcache_core::redis::command_table;
 use raftcache_test_support::one_shard as ours;
 
 use crate::resp_differential::client::{Client, words};
-use crate::resp_differential::redis::Redis;
+use crate::resp_differential::redis::{Oracle, Redis};
 use crate::resp_differential::reply::Reply;
 
-/// Younger than Redis 7.0, of its Sentinel, or ours alone.
-pub(super) const NOT_THERE: &[&str] = &[
-    "client|no-touch",
-    "client|redirect",
-    "client|setinfo",
-    "delex",
-    "delifeq",
-    "digest",
-    "hgetdel",
-    "msetex",
-    "script|show",
-    "sentinel",
-    "sentinel|get-master-addr-by-name",
-    "sentinel|help",
-    "sentinel|master",
-    "sentinel|masters",
-    "sentinel|replicas",
-    "sentinel|sentinels",
-    "sentinel|slaves",
-];
+/// Rows that follow a later version than the oldest that has them.
+const OF_REDIS_8: [&str; 2] = ["zrank", "zrevrank"];
 
 /// Command lines for `COMMAND GETKEYS`.
 const CALLS: &[&str] = &[
@@ -125,9 +109,20 @@ async fn commands_are_told_of_as_redis_does() {
         .chain(command_table::subcommands())
         .map(|command| command.name);
     let mut differ = Vec::new();
-    for name in all.filter(|name| !NOT_THERE.contains(name)) {
+    let Some(newer) = Redis::start_as(Oracle::Redis8).await else { return };
+    let mut newer = Client::connect(newer.port).await.unwrap();
+    for name in all {
         let ask = words(&format!("COMMAND INFO {name}"));
-        let (ours, theirs) = (told(&ours.ask(&ask).await), told(&theirs.ask(&ask).await));
+        let is_known = |reply: &Reply| reply.array().unwrap()[0].array().is_some();
+        let mut theirs = theirs.ask(&ask).await;
+        if !is_known(&theirs) || OF_REDIS_8.contains(&name) {
+            theirs = newer.ask(&ask).await;
+        }
+        // `WAITAOF` never blocks here, so it is not in `@blocking`.
+        if !is_known(&theirs) || name == "waitaof" {
+            continue;
+        }
+        let (ours, theirs) = (told(&ours.ask(&ask).await), told(&theirs));
         if ours != theirs {
             differ.push(format!("{name}\n  ours:  {ours}\n  Redis: {theirs}"));
         }
@@ -139,4 +134,36 @@ async fn commands_are_told_of_as_redis_does() {
             assert_eq!(ours.ask(&ask).await, theirs.ask(&ask).await, "COMMAND {sub} {call}");
         }
     }
+}
+
+/// The keywords anywhere in a reply of `COMMAND DOCS`.
+fn keywords(docs: &Reply) -> BTreeSet<String> {
+    let items = docs.array().unwrap_or_default();
+    let own = items.chunks(2).filter(|pair| pair[0].bulk() == Some(b"token"));
+    own.map(|pair| pair[1].text().to_uppercase()).chain(items.iter().flat_map(keywords)).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_command_of_valkey_is_served_with_its_options_or_refused_with_advice() {
+    let Some(valkey) = Redis::start_as(Oracle::Valkey9).await else { return };
+    let node = ours::serve().await;
+    let mut ours = Client::connect(node.port).await.unwrap();
+    let mut theirs = Client::connect(valkey.port).await.unwrap();
+    let mut missing = BTreeSet::new();
+    for name in theirs.ask(&words("COMMAND LIST")).await.array().unwrap().iter().map(Reply::text) {
+        let ask = words(&format!("COMMAND DOCS {name}"));
+        let (docs, line) = (ours.ask(&ask).await, name.to_uppercase().replace('|', " "));
+        if docs.array().unwrap().is_empty() {
+            let (reply, refusal) =
+                (ours.ask(&words(&line)).await, format!("'{line}' is not served"));
+            if !reply.error().is_some_and(|text| text.contains(&refusal) && text.contains("; ")) {
+                missing.insert(line);
+            }
+        } else if command_table::find(name.as_bytes()).is_none_or(|row| row.subcommands.is_empty())
+        {
+            let options = &keywords(&theirs.ask(&ask).await) - &keywords(&docs);
+            missing.extend(options.iter().map(|option| format!("{line} {option}")));
+        }
+    }
+    assert_eq!(Vec::from_iter(missing), ["SCRIPT DEBUG SYNC", "SCRIPT DEBUG YES"]);
 }

@@ -5,10 +5,8 @@ use raftcache_test_support::one_shard as ours;
 use crate::resp_differential::client::{Client, Words, words};
 use crate::resp_differential::redis::Redis;
 
-/// Sections of Redis of which nothing is true here.
-const NOT_HERE: [&str; 3] = ["# Modules", "# Errorstats", "# Latencystats"];
-/// How fields begin that ours has alone, and those of `commandstats`, which are compared by themselves.
-const LEFT_OUT: [&str; 3] = ["raftcache_", "node_id:", "cmdstat_"];
+/// How fields begin that ours has alone, and those of single commands, which are compared by themselves.
+const LEFT_OUT: [&str; 4] = ["latency_percentiles_", "raftcache_", "node_id:", "cmdstat_"];
 /// Fields that have the same value after the same commands.
 const SAME: [&str; 11] = [
     "redis_version",
@@ -45,7 +43,7 @@ fn outline(info: &str) -> Vec<String> {
 
 fn titles(outline: &[String]) -> Vec<&str> {
     let lines = outline.iter().map(String::as_str);
-    lines.filter(|line| line.starts_with('#') && !NOT_HERE.contains(line)).collect()
+    lines.filter(|line| line.starts_with('#')).collect()
 }
 
 fn value<'a>(info: &'a str, name: &str) -> Option<&'a str> {
@@ -116,4 +114,25 @@ async fn commands_are_counted_as_redis_does() {
         let [ours, theirs] = [0, 1].map(|at| counted(&told[at], command));
         assert_eq!(ours, theirs, "{command}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn errors_are_counted_and_statistics_reset_as_in_redis() {
+    let Some(redis) = Redis::start().await else { return };
+    let node = ours::serve().await;
+    let script = "SET k v\nGET k\nGET no\nHELLO 9\nCONFIG RESETSTAT\nGET k\nGET\nnosuch\nMULTI\nINCR k\nEXEC\nEXEC x";
+    let commands: Vec<Words> = script.lines().map(words).collect();
+    let mut seen = Vec::new();
+    for port in [node.port, redis.port] {
+        let (_idle, mut client) = (Client::fresh(port, "2").await, Client::fresh(port, "2").await);
+        client.ask_all(&commands, commands.len()).await;
+        let info = client.ask(&words("INFO all")).await.text();
+        let kept =
+            ["errorstat_", "total_error", "total_conn", "keyspace_", "cmdstat_", "latency_p"];
+        let lines = info.lines().filter(|line| kept.iter().any(|start| line.starts_with(start)));
+        let untimed =
+            |line: &str| line.split(":p50").flat_map(|it| it.split(',')).take(1).collect();
+        seen.push(lines.map(untimed).collect::<std::collections::BTreeSet<String>>());
+    }
+    assert_eq!(seen[0], seen[1]);
 }

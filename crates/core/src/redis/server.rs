@@ -248,7 +248,7 @@ const CLIENT: &[Row] = &[
     Row::server("client|no-touch", 3, Client).flags(&["noscript", "loading", "stale"])
         .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
         .note("As in Redis 7.2, for reads outside transactions and scripts. They are confirmed by a quorum, also after \
-            `READONLY`. An `MGET` or `EXISTS` over shards counts as a use if writes keep interrupting it. Below \
+            `READONLY`. An `MGET` or `EXISTS` over shards counts as a use if writes interrupt it. Below \
             level 3, all reads count."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Stop processing commands from clients for some time")

@@ -10,13 +10,13 @@ pub(super) const REFUSED: &[(&str, &[&str])] = &[
     ("Raft replicates each shard; use `raftcache follow` for a second cluster, or `raftcache import` to copy from Redis", &[
         "client|import-source", "psync", "replconf", "replicaof", "slaveof", "sync",
     ]),
-    ("shards elect their leaders; use `raftcache node drain` to empty a node", &["cluster|failover", "failover"]),
+    ("shards elect their leaders; use `raftcache leader transfer`", &["cluster|failover", "failover"]),
     ("a node hands its shards over on SIGTERM; stop it with its service manager", &["shutdown"]),
     ("the controller keeps the membership; use `raftcache node`", &[
         "cluster|bumpepoch", "cluster|forget", "cluster|meet", "cluster|replicate", "cluster|reset", "cluster|saveconfig",
         "cluster|set-config-epoch",
     ]),
-    ("the controller assigns and moves slots; use `raftcache shard`", &[
+    ("the controller assigns and moves slots; use `raftcache shard` and `raftcache migrations`", &[
         "cluster|addslots", "cluster|addslotsrange", "cluster|cancelslotmigrations", "cluster|delslots",
         "cluster|delslotsrange", "cluster|flushslots", "cluster|getslotmigrations", "cluster|migrateslots",
         "cluster|setslot", "cluster|syncslots",

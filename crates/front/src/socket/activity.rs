@@ -384,6 +384,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_protected_connection_is_not_reclaimed() {
+        let activity = activity(None);
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        for protected in [true, false] {
+            activity.set_protected(protected);
+            assert_eq!(activity.quiet_for().is_zero(), protected);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_subscriber_is_never_idle() {
         let activity = activity(None);
         activity.request_began();

@@ -6,6 +6,7 @@
 
 mod comparison;
 mod sort;
+mod newer_options;
 mod sorted_families;
 mod swapdb;
 mod templates;
