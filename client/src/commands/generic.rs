@@ -114,7 +114,8 @@ pub fn may_block(args: &[Bytes]) -> bool {
     let is = |arg: &Bytes, word: &str| arg.eq_ignore_ascii_case(word.as_bytes());
     let Some((name, rest)) = args.split_first() else { return false };
     POPS.iter().any(|pop| is(name, pop))
-        || (is(name, "xread") && rest.iter().any(|arg| is(arg, "block")))
+        || ((is(name, "xread") || is(name, "xreadgroup"))
+            && rest.iter().any(|arg| is(arg, "block")))
 }
 
 impl Client {

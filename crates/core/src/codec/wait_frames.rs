@@ -1,12 +1,14 @@
-//! The peer frames of blocking commands (level 2).
+//! The peer frames of blocking commands (level 2; consumer groups from level 3 on).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::forward_error::{get_error, put_error};
 use crate::types::Error;
-use crate::types::commands::fields::{get_bool, get_count, get_key, put_key};
-use crate::types::limits::{CALL_KEYS_MAX, WAITERS_MAX};
-use crate::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
+use crate::types::commands::fields::{
+    get_bool, get_bounded, get_count, get_key, put_bounded, put_key,
+};
+use crate::types::limits::{CALL_KEYS_MAX, KEY_BYTES_MAX, WAITERS_MAX};
+use crate::types::waiting::{Awaited, GroupReader, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
 use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
 
 const WHAT: &str = "wait frame";
@@ -19,6 +21,10 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
     put_varint(&mut out, check.waiter);
     put_varint(&mut out, check.age_us);
     out.put_u8(check.awaited as u8);
+    if let Some(GroupReader { group, consumer }) = &check.reader {
+        put_bounded(&mut out, group, KEY_BYTES_MAX);
+        put_bounded(&mut out, consumer, KEY_BYTES_MAX);
+    }
     put_varint(&mut out, check.keys.len() as u64);
     for WantedKey { key, wanted } in &check.keys {
         put_key(&mut out, key);
@@ -29,11 +35,19 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
 
 pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
     let (waiter, age_us) = (get_varint(&mut input, WHAT)?, get_varint(&mut input, WHAT)?);
-    let awaited = get_tagged(&mut input, [Awaited::List, Awaited::SortedSet, Awaited::Stream])?;
+    let awaited = get_tagged(
+        &mut input,
+        [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::ConsumerGroup],
+    )?;
+    let mut name = || get_bounded(&mut input, WHAT, KEY_BYTES_MAX);
+    let reader = match awaited {
+        Awaited::ConsumerGroup => Some(GroupReader { group: name()?, consumer: name()? }),
+        Awaited::List | Awaited::SortedSet | Awaited::Stream => None,
+    };
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
         Ok(WantedKey { key: get_key(input)?, wanted: get_u128(input)? })
     })?;
-    Ok(WaitCheck { waiter, age_us, awaited, keys })
+    Ok(WaitCheck { waiter, age_us, awaited, reader, keys })
 }
 
 pub fn encode_answer(answer: &CheckAnswer) -> Bytes {
@@ -43,7 +57,8 @@ pub fn encode_answer(answer: &CheckAnswer) -> Bytes {
         Ok(keys) => {
             put_varint(&mut out, keys.len() as u64);
             for key in keys {
-                out.put_slice(&[key.has_turn.into(), key.available.is_some().into()]);
+                let flags = u8::from(key.has_turn) | u8::from(key.is_unseen) << 1;
+                out.put_slice(&[flags, key.available.is_some().into()]);
                 key.available.into_iter().for_each(|available| put_u128(&mut out, available));
             }
         }
@@ -58,9 +73,9 @@ pub fn decode_answer(mut input: Bytes) -> Result<CheckAnswer, wire::Error> {
         return finish(&input, WHAT).map(|()| Err(error));
     }
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
-        let has_turn = get_bool(input, WHAT)?;
+        let flags = get_count(input, WHAT, 0b11)?;
         let available = get_bool(input, WHAT)?.then(|| get_u128(input)).transpose()?;
-        Ok(KeyReadiness { available, has_turn })
+        Ok(KeyReadiness { available, has_turn: flags & 1 != 0, is_unseen: flags & 2 != 0 })
     });
     keys.map(Ok)
 }
@@ -133,12 +148,25 @@ mod tests {
     #[test]
     fn frames_have_their_golden_bytes_and_no_other_length() {
         let keys = vec![WantedKey { key: "k".into(), wanted: 3 << 64 | 4 }];
-        let check = WaitCheck { waiter: 7, age_us: 9, awaited: Awaited::Stream, keys };
+        let check =
+            WaitCheck { waiter: 7, age_us: 9, awaited: Awaited::Stream, reader: None, keys };
         pinned((&check, encode_check(&check)), &[7, 9, 2, 1, 1, b'k', 3, 4], decode_check);
-        let key =
-            |available: Option<u128>| KeyReadiness { available, has_turn: available.is_some() };
+        let key = |available: Option<u128>| KeyReadiness {
+            available,
+            has_turn: available.is_some(),
+            is_unseen: false,
+        };
         let answer = Ok(vec![key(None), key(Some(5))]);
         pinned((&answer, encode_answer(&answer)), &[0, 2, 0, 0, 1, 1, 0, 5], decode_answer);
+        let reader = Some(GroupReader { group: "g".into(), consumer: "".into() });
+        let check = WaitCheck { awaited: Awaited::ConsumerGroup, reader, ..check };
+        pinned(
+            (&check, encode_check(&check)),
+            &[7, 9, 3, 1, b'g', 0, 1, 1, b'k', 3, 4],
+            decode_check,
+        );
+        let answer = Ok(vec![KeyReadiness { is_unseen: true, ..key(None) }]);
+        pinned((&answer, encode_answer(&answer)), &[0, 1, 2, 0], decode_answer);
         let notices =
             vec![(WaitNotice::Leave, 4), (WaitNotice::Turn, 5), (WaitNotice::CheckAgain, 6)];
         pinned((&notices, encode_notices(&notices)), &[3, 0, 4, 1, 5, 2, 6], decode_notices);

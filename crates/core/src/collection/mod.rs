@@ -28,6 +28,7 @@ mod side_tree;
 mod small;
 mod sorted_set;
 mod stream;
+mod stream_groups;
 mod stream_id;
 mod string_value;
 mod summary;
@@ -47,6 +48,9 @@ pub use side_tree::{SIDE_TREE_BYTES, SideMut, SideRef};
 pub use small::{SMALL_BYTES_MAX, validate_small};
 pub use sorted_set::{SortedSetMut, SortedSetRef};
 pub use stream::{StreamFields, StreamMut, StreamRef};
+pub use stream_groups::{
+    ConsumerId, ConsumerRef, ConsumerTimes, GroupPosition, GroupRef, PendingEntry, StreamGroupId,
+};
 pub use stream_id::{StreamId, StreamMeta};
 pub use string_value::StringValue;
 pub use value_clock::ValueClock;

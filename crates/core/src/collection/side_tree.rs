@@ -144,6 +144,11 @@ impl<'a> SideRef<'a> {
         self.0?.find(key).1
     }
 
+    /// Compares by digest, in constant time.
+    pub fn has_same_elements(self, other: Self) -> bool {
+        self.tree().elements.summary == other.tree().elements.summary
+    }
+
     /// The number of keys below this one.
     pub fn rank(self, key: &[u8]) -> usize {
         self.tree().find(key).0

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::element::{Element, take_bytes, take_usize};
 use super::forms::{Collection, CollectionRef, ElementIter, typed_access};
+use super::side_tree::SideMut;
 use super::stream_id::{StreamId, StreamMeta};
 use crate::types::{CollectionType, wire};
 
@@ -59,7 +60,16 @@ impl<'a> Iterator for StreamFields<'a> {
 
 impl ExactSizeIterator for StreamFields<'_> {}
 
-impl StreamRef<'_> {
+impl<'a> StreamRef<'a> {
+    pub fn get(self, id: StreamId) -> Option<StreamFields<'a>> {
+        let CollectionRef::Large(large) = self.0 else { return None };
+        large.0.find(&id.key()).1.map(|element| read(element).1)
+    }
+
+    pub fn ranks_after(self, id: StreamId) -> Range<usize> {
+        self.ranks_by_id(Bound::Excluded(id), Bound::Unbounded)
+    }
+
     pub fn meta(self) -> StreamMeta {
         match self.0 {
             CollectionRef::Large(large) => large.0.meta,
@@ -77,6 +87,10 @@ impl StreamRef<'_> {
 }
 
 impl StreamMut<'_> {
+    pub(super) fn side_mut(&mut self) -> SideMut<'_> {
+        self.0.side_mut()
+    }
+
     /// Returns false and changes nothing unless `id` is above the last id and `fields` are one or more pairs.
     pub fn append(&mut self, id: StreamId, fields: &[Bytes]) -> bool {
         if id <= self.view().meta().last_id || !is_pairs(fields.len()) {

@@ -1,6 +1,7 @@
 //! The ids of stream entries, and what a stream remembers of them.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct StreamId {
@@ -11,6 +12,8 @@ pub struct StreamId {
 impl StreamId {
     pub const MIN: Self = StreamId { ms: 0, seq: 0 };
     pub const MAX: Self = StreamId { ms: u64::MAX, seq: u64::MAX };
+    pub const ALL: RangeInclusive<Self> = Self::MIN..=Self::MAX;
+    pub const TEXT_BYTES_MAX: usize = 41;
 
     pub fn successor(self) -> Option<Self> {
         self.number().checked_add(1).map(Self::from_number)

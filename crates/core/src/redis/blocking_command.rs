@@ -7,16 +7,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::arguments::{multi_pop, timeout_seconds};
+use super::parse::is;
 use super::plan::{Context, Plan};
 use super::row::Row;
+use super::stream_group_read::readiness_call;
 use super::{command_table, stream_arguments};
 use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
-use crate::types::waiting::Awaited;
+use crate::types::waiting::{Awaited, GroupReader};
 use crate::types::{
-    Answer, Call, Command, Consistency, Database, Error, Query, Reason, RespValue, ShardAnswer,
-    TransactionStep,
+    Answer, Call, Command, Consistency, Database, Error, Level, Query, Reason, RespValue,
+    ShardAnswer, TransactionStep,
 };
+
+/// The `COUNT` of a blocking `XREADGROUP` that has none. A whole backlog could exceed the limits on every attempt.
+const GROUP_COUNT_DEFAULT: usize = 10_000;
+/// After a refusal for its size, a consumer asks for one part in this many.
+const GROUP_COUNT_DIVISOR: u128 = 8;
 
 /// The blocking form of a row. It returns `None` as `BlockingCommand::parse` does.
 pub(super) type BlockingFn = fn(Arc<Call>) -> Option<BlockingCommand>;
@@ -29,6 +36,8 @@ pub struct BlockingCommand {
     pub timeout_ms: Option<u64>,
     /// For each awaited key, see `WantedKey::wanted`. `None` for a `$` that is not resolved yet.
     pub wanted: Vec<Option<u128>>,
+    /// See `WaitCheck::reader`.
+    pub reader: Option<GroupReader>,
     /// The non-blocking form. Its first `wanted.len()` keys are awaited; a further one is a destination.
     call: Arc<Call>,
     /// The argument of `call` that counts the keys.
@@ -38,7 +47,7 @@ pub struct BlockingCommand {
 impl BlockingCommand {
     /// `None` if the command never waits: it has no `BLOCK`, or its row will refuse its arguments.
     pub fn parse(row: &'static Row, args: &[Bytes], context: &Context<'_>) -> Option<Self> {
-        let form = row.as_call()?.blocking?;
+        let form = row.as_call()?.blocking.filter(|_| may_wait(row, args))?;
         form(call_of(row.plan(args, context).ok()?)?)
     }
 
@@ -46,7 +55,7 @@ impl BlockingCommand {
     pub(super) fn of_pop(call: Arc<Call>, awaited: Awaited) -> Option<Self> {
         let timeout_ms = timeout_seconds(call.args.last()?).ok()?;
         let wanted = vec![Some(1); call.keys.len()];
-        Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: None })
+        Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, call, count_at: None })
     }
 
     /// As `of_pop`, but the second key is a destination.
@@ -61,14 +70,66 @@ impl BlockingCommand {
         let [timeout, _, rest @ ..] = &call.args[..] else { return None };
         let timeout_ms = timeout_seconds(timeout).ok()?;
         let wanted = vec![Some(multi_pop(rest, ends).ok()?.1 as u128); call.keys.len()];
-        Some(BlockingCommand { awaited, timeout_ms, wanted, call, count_at: Some(1) })
+        Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, call, count_at: Some(1) })
     }
 
     /// Waits for entries after the ids that end the arguments.
     pub(super) fn of_streams(call: Arc<Call>, timeout_ms: Option<u64>) -> Option<Self> {
-        let after = |id: &Bytes| if id == "$" { Some(None) } else { entry_id(id).map(Some) };
+        let after = |id: &Bytes| match id {
+            _ if is(id, "$") => Some(None),
+            _ if is(id, "+") => Some(Some(0)),
+            _ => entry_id(id).map(Some),
+        };
         let wanted = call.args[id_positions(&call)].iter().map(after).collect::<Option<_>>()?;
-        Some(BlockingCommand { awaited: Awaited::Stream, timeout_ms, wanted, call, count_at: None })
+        Some(BlockingCommand {
+            awaited: Awaited::Stream,
+            timeout_ms,
+            wanted,
+            reader: None,
+            call,
+            count_at: None,
+        })
+    }
+
+    /// Waits for undelivered entries. A `count` of `usize::MAX` stands for none.
+    pub(super) fn of_group(
+        call: Arc<Call>,
+        reader: GroupReader,
+        count: usize,
+        timeout_ms: Option<u64>,
+    ) -> Self {
+        let count = if count == usize::MAX { GROUP_COUNT_DEFAULT } else { count };
+        let (awaited, wanted) =
+            (Awaited::ConsumerGroup, vec![Some(count as u128); call.keys.len()]);
+        BlockingCommand { awaited, timeout_ms, wanted, reader: Some(reader), call, count_at: None }
+    }
+
+    pub fn level(&self) -> Level {
+        self.call.level
+    }
+
+    /// Makes a consumer ask for fewer entries. Returns false if it cannot, or the command is no `XREADGROUP`.
+    pub fn lower_count(&mut self) -> bool {
+        let (Some(_), Some(count @ 2..)) = (&self.reader, self.wanted[0]) else { return false };
+        self.wanted
+            .fill(Some(count.div_ceil(GROUP_COUNT_DIVISOR).min(GROUP_COUNT_DEFAULT as u128)));
+        true
+    }
+
+    /// An `XREADGROUP` that delivers nothing: it reads the pending entries at the end of all ids. It creates the consumer,
+    /// and marks it as seen.
+    pub fn mark_seen(&self, keys: &[usize]) -> Command {
+        self.group_read(keys, &StreamId::from_number(u128::MAX - 1).to_string().into())
+    }
+
+    fn group_read(&self, keys: &[usize], id: &Bytes) -> Command {
+        let mut args = self.call.args[..id_positions(&self.call).start - 1].to_vec();
+        // The last `COUNT` decides.
+        let count = Bytes::from(self.wanted[0].unwrap_or(0).to_string());
+        args.extend([Bytes::from("count"), count, Bytes::from("streams")]);
+        args.extend(keys.iter().map(|_| id.clone()));
+        let keys = keys.iter().map(|at| self.call.keys[*at].clone()).collect();
+        Command::Call(Arc::new(Call { keys, args, ..*self.call }))
     }
 
     /// The stored keys that the command waits for, in its order of preference.
@@ -88,6 +149,9 @@ impl BlockingCommand {
 
     /// The pop from the awaited keys with these indices.
     pub fn pop(&self, keys: &[usize]) -> Command {
+        if self.reader.is_some() {
+            return self.group_read(keys, &">".into());
+        }
         let mut call = Call::clone(&self.call);
         call.keys.splice(..self.wanted.len(), keys.iter().map(|at| self.call.keys[*at].clone()));
         if let Some(at) = self.count_at {
@@ -100,10 +164,20 @@ impl BlockingCommand {
     pub fn stream_read(&self, at: usize) -> Option<Query> {
         let after = self.wanted[at]?;
         let mut args = self.call.args[..id_positions(&self.call).start].to_vec();
-        args.push(StreamId::from_number(after).to_string().into());
+        let id = &self.call.args[args.len() + at];
+        args.push(if is(id, "$") {
+            StreamId::from_number(after).to_string().into()
+        } else {
+            id.clone()
+        });
         let keys = vec![self.call.keys[at].clone()];
         Some(Query::Call(Arc::new(Call { keys, args, ..*self.call })))
     }
+}
+
+/// A quick test, without parsing: the commands of streams wait only with `BLOCK`.
+pub fn may_wait(row: &Row, args: &[Bytes]) -> bool {
+    row.blocks && (row.group != "stream" || args.iter().any(|arg| is(arg, "block")))
 }
 
 /// Where the ids stand among the arguments of an `XREAD`.
@@ -124,12 +198,15 @@ fn call_of(plan: Plan) -> Option<Arc<Call>> {
     }
 }
 
-/// The read whose answer `available` takes.
-pub fn readiness_query(awaited: Awaited, stored_key: &Bytes) -> Query {
+/// The read whose answer `available` takes. Only a wait for a consumer group uses `group`.
+pub fn readiness_query(awaited: Awaited, stored_key: &Bytes, group: &Bytes) -> Query {
     let line = match awaited {
         Awaited::List => "llen key",
         Awaited::SortedSet => "zcard key",
         Awaited::Stream => "xrevrange key + - count 1",
+        Awaited::ConsumerGroup => {
+            return Query::Call(Arc::new(readiness_call(stored_key, std::slice::from_ref(group))));
+        }
     };
     let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
     let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
@@ -138,6 +215,14 @@ pub fn readiness_query(awaited: Awaited, stored_key: &Bytes) -> Query {
     let mut call = plan.and_then(call_of).expect("each line is a well-formed call");
     Arc::make_mut(&mut call).keys[0] = stored_key.clone();
     Query::Call(call)
+}
+
+/// The read for `KeyReadiness::is_unseen`, which `available` then answers with 0.
+pub fn seen_query(stored_key: &Bytes, reader: &GroupReader) -> Query {
+    Query::Call(Arc::new(readiness_call(
+        stored_key,
+        &[reader.group.clone(), reader.consumer.clone()],
+    )))
 }
 
 /// See `KeyReadiness::available`.
@@ -151,7 +236,9 @@ pub fn available(answer: &Answer) -> Result<Option<u128>, Error> {
         _ => return Err(ShardAnswer::mismatch()),
     };
     let available = match reply.expanded() {
-        RespValue::Error(text) if text.starts_with("WRONGTYPE") => return Ok(None),
+        RespValue::Error(text) if text.starts_with("WRONGTYPE") || text.starts_with("NOGROUP") => {
+            return Ok(None);
+        }
         RespValue::Error(detail) => return Err(Reason::ReadFailed { detail }.into()),
         RespValue::Integer(length) => u128::try_from(length).ok(),
         RespValue::Array(entries) => entries.first().map_or(Some(0), id_of_entry),
@@ -188,6 +275,12 @@ mod tests {
             ("BLMPOP 0 2 a b LEFT COUNT 3", Awaited::List, None, &[Some(3), Some(3)]),
             ("BZPOPMIN a 0", Awaited::SortedSet, None, &[Some(1)]),
             ("BZPOPMAX a 0", Awaited::SortedSet, None, &[Some(1)]),
+            (
+                "XREADGROUP GROUP g c BLOCK 0 COUNT 2 STREAMS a >",
+                Awaited::ConsumerGroup,
+                None,
+                &[Some(2)],
+            ),
             ("BZMPOP 2 1 a MAX", Awaited::SortedSet, Some(2_000), &[Some(1)]),
             (
                 "XREAD BLOCK 7 COUNT 2 STREAMS a b $ 1",
@@ -199,7 +292,7 @@ mod tests {
             let parsed = parse(line).expect(line);
             assert_eq!((parsed.awaited, parsed.timeout_ms), (awaited, timeout_ms), "{line}");
             assert_eq!(parsed.wanted, wanted, "{line}");
-            assert_eq!(readiness_query(awaited, &"a".into()).key().unwrap(), "a");
+            assert_eq!(readiness_query(awaited, &"a".into(), &"g".into()).key().unwrap(), "a");
         }
     }
 
@@ -212,6 +305,8 @@ mod tests {
             "BLMPOP 0 1 a LEFT COUNT 0",
             "BZMPOP 0 9 a MIN",
             "XREAD STREAMS a 0",
+            "XREADGROUP GROUP g block STREAMS a >",
+            "XREADGROUP GROUP g c BLOCK 0 STREAMS a b > 0",
             "XREAD BLOCK 0 STREAMS a >",
             "XREAD BLOCK 0 COUNT x STREAMS a 0",
         ] {

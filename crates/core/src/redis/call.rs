@@ -92,6 +92,10 @@ pub trait View {
     /// with `SideRef::value_time_ms`.
     fn log_time_ms(&self) -> u64;
 
+    /// As `log_time_ms` for a logged call. An unlogged read of level 3 gets the leader's clock, which also runs while
+    /// nothing is written.
+    fn now_ms(&self) -> u64;
+
     /// The wall time of the log entry, milliseconds since the Unix epoch.
     ///
     /// # Errors

@@ -9,7 +9,7 @@ use crate::types::Expiry;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyspaceEvent {
     pub name: &'static str,
-    /// Its letter in `notify-keyspace-events`.
+    /// Its letter in `notify-keyspace-events`; 0 for a change that Redis does not publish.
     pub class: u8,
 }
 
@@ -112,7 +112,8 @@ impl Cause {
     pub fn events(self, is_new: bool, is_removal: bool) -> impl Iterator<Item = KeyspaceEvent> {
         let row = if is_removal { self.for_removal() } else { self }.row();
         let del = (is_removal && row.on_removal == OnRemoval::Both).then_some(DEL);
-        is_new.then_some(NEW).into_iter().chain(row.events.iter().copied()).chain(del)
+        let published = row.events.iter().copied().filter(|event| event.class != 0);
+        is_new.then_some(NEW).into_iter().chain(published).chain(del)
     }
 }
 

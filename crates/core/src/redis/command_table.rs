@@ -11,7 +11,8 @@ use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
     bits, counters, expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets, sort,
-    sorted_sets, streams, strings, swapdb, unsupported,
+    sorted_sets, stream_acks, stream_claims, stream_group_read, stream_groups, stream_info,
+    streams, strings, swapdb, unsupported,
 };
 use crate::types::{Call, RespValue};
 
@@ -29,6 +30,11 @@ const FAMILIES: &[&[Row]] = &[
     sets::ROWS,
     sort::ROWS,
     sorted_sets::ROWS,
+    stream_acks::ROWS,
+    stream_claims::ROWS,
+    stream_group_read::ROWS,
+    stream_groups::ROWS,
+    stream_info::ROWS,
     streams::ROWS,
     strings::ROWS,
     swapdb::ROWS,
@@ -42,6 +48,7 @@ const CAUSES: &[&[CauseRow]] = &[
     sets::CAUSES,
     sort::CAUSES,
     sorted_sets::CAUSES,
+    stream_groups::CAUSES,
     streams::CAUSES,
     swapdb::CAUSES,
 ];
@@ -100,7 +107,8 @@ pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Row, RespValue>> {
 pub fn row_of(id: u16) -> Option<&'static Row> {
     static BY_ID: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
         let mut rows = Vec::new();
-        for row in commands().iter().copied().chain(subcommands()).chain(&sort::STEPS) {
+        let unnamed = sort::STEPS.iter().chain([&stream_group_read::READINESS_ROW]);
+        for row in commands().iter().copied().chain(subcommands()).chain(unnamed) {
             if let Run::Call(call) = row.run {
                 let at = usize::from(call.id);
                 rows.resize(rows.len().max(at + 1), None);
@@ -235,7 +243,10 @@ mod tests {
             }
             match call.if_abandoned {
                 IfAbandoned::Finish => {}
-                IfAbandoned::Cancel => assert_eq!(call.effect, CallEffect::Moves, "{name}"),
+                IfAbandoned::Cancel => assert!(
+                    matches!(call.effect, CallEffect::Moves | CallEffect::Delivers),
+                    "{name}"
+                ),
                 IfAbandoned::PutBack(_) | IfAbandoned::PutBackByKey(_) => {
                     assert_eq!(call.effect, CallEffect::Pops, "{name}");
                 }

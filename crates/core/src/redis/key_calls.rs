@@ -52,7 +52,7 @@ fn first_with_elements(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, Resp
     Ok(RespValue::NullArray)
 }
 
-fn each_stream(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, RespValue> {
+pub(super) fn each_stream(call: &Call, run: RunOnKey<'_>) -> Result<RespValue, RespValue> {
     let (options, ids) = call.args.split_at(call.args.len() - call.keys.len());
     let mut found = Vec::new();
     for (key, id) in call.keys.iter().zip(ids) {

@@ -36,7 +36,15 @@ mod sets;
 pub(crate) mod sort;
 mod sorted_sets;
 mod steps;
+mod stream_access;
+mod stream_acks;
 mod stream_arguments;
+mod stream_claims;
+mod stream_delivery;
+mod stream_group_read;
+mod stream_groups;
+mod stream_info;
+mod stream_lag;
 mod streams;
 mod strings;
 pub(crate) mod swapdb;
@@ -44,6 +52,7 @@ pub mod syntax;
 mod time;
 mod unsupported;
 
+pub(crate) use stream_group_read::delivery_growth;
 pub(crate) use strings::TOO_LONG;
 pub use strings::is_too_long_for_redis;
 

@@ -10,7 +10,8 @@ use crate::types::commands::{PopSource, PopStep, PutBack};
 use crate::types::database::client_key;
 use crate::types::request::Operation;
 use crate::types::{
-    Call, CallOrigin, Command, RequestId, RequestLimits, RespValue, ShardOp, TransactionStep,
+    Call, CallEffect, CallOrigin, Command, RequestId, RequestLimits, RespValue, ShardOp,
+    TransactionStep,
 };
 
 /// What the node does with a call whose client has left (docs/adr/0029-blocking.md).
@@ -18,7 +19,8 @@ use crate::types::{
 pub(super) enum IfAbandoned {
     /// The call runs to its end, as any other write does.
     Finish,
-    /// No further attempt starts. For a move, whose element is safe in the destination.
+    /// No further attempt starts. For a move, whose element is safe in the destination, and for a delivery, whose
+    /// entries stay pending.
     Cancel,
     /// As `Cancel`, and the elements in the reply return to the call's key.
     PutBack(PopSource),
@@ -26,7 +28,7 @@ pub(super) enum IfAbandoned {
     PutBackByKey(fn(&[Bytes]) -> PopSource),
 }
 
-/// Whether the write has a call that removes elements. That includes `LTRIM` and `ZREM`: a transaction or a script may
+/// Whether the write has a call that removes or delivers elements. That includes `LTRIM` and `ZREM`: a transaction or a script may
 /// read the elements first. A script is judged by its result.
 #[inline]
 pub fn is_pop(command: &Command) -> bool {
@@ -54,6 +56,7 @@ pub fn may_pop(row: &Row) -> bool {
 
 fn row_removes(row: &Row) -> bool {
     row.access.iter().any(|flags| flags.contains(&"delete"))
+        || row.as_call().is_some_and(|call| call.effect == CallEffect::Delivers)
 }
 
 /// The call, if it hands elements to its client and stops without one.

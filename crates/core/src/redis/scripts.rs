@@ -236,6 +236,6 @@ fn debug(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespV
     }
 }
 
-fn help(row: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+pub(super) fn help(row: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::Reply(super::syntax::help(row)))
 }

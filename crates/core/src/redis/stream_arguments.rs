@@ -5,9 +5,10 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::arguments;
-use super::parse::{c_string, is, parse_i64, syntax_error};
+use super::parse::{c_string, is, parse_i64, printable, syntax_error};
 use crate::collection::{StreamId, StreamRef};
 use crate::types::RespValue;
+use crate::types::limits::KEY_BYTES_MAX;
 
 /// The longest id that Redis parses.
 const ID_BYTES_MAX: usize = 127;
@@ -46,6 +47,10 @@ fn id_or(arg: &[u8], default_seq: u64) -> Result<StreamId, RespValue> {
 /// `ms-seq`, or `ms` for `ms-0`.
 pub(super) fn entry_id(arg: &[u8]) -> Result<StreamId, RespValue> {
     id_or(arg, 0)
+}
+
+pub(super) fn entry_ids(args: &[Bytes]) -> Result<Vec<StreamId>, RespValue> {
+    args.iter().map(|arg| entry_id(arg)).collect()
 }
 
 /// The first and the last id of a range, both included.
@@ -189,30 +194,77 @@ fn not_negative(arg: &[u8], name: &str) -> Result<usize, RespValue> {
         .map_err(|_| RespValue::error(format!("ERR The {name} argument must be >= 0.")))
 }
 
-/// Parses the options of `XREAD`. Returns the most entries for each stream, and the arguments after `STREAMS`.
-pub(super) fn read_options(mut args: &[Bytes]) -> Result<(usize, &[Bytes]), RespValue> {
-    let needs_group = |option| {
-        RespValue::error(format!(
-            "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
-        ))
-    };
-    let mut count = usize::MAX;
-    loop {
-        match args {
-            [option, _, ..] if is(option, "streams") => return Ok((count, &args[1..])),
-            [option, value, ..] if is(option, "count") => {
-                count = usize::try_from(parse_i64(value)?)
-                    .ok()
-                    .filter(|n| *n > 0)
-                    .unwrap_or(usize::MAX);
+/// The arguments of `XREAD` or `XREADGROUP`.
+#[derive(Default)]
+pub(super) struct StreamRead<'a> {
+    /// The most entries for each stream.
+    pub(super) count: usize,
+    /// With `BLOCK`: its timeout in milliseconds, or `None` for no end.
+    pub(super) block: Option<Option<u64>>,
+    names: Option<[&'a Bytes; 2]>,
+    /// `NOACK`.
+    pub(super) skips_ack: bool,
+    /// The arguments after `STREAMS`.
+    pub(super) ids: &'a [Bytes],
+}
+
+impl<'a> StreamRead<'a> {
+    pub(super) fn parse(mut args: &'a [Bytes], has_group: bool) -> Result<Self, RespValue> {
+        let needs_group = |option| match has_group {
+            true => Ok(()),
+            false => Err(RespValue::error(format!(
+                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+            ))),
+        };
+        let mut read = StreamRead { count: usize::MAX, ..Self::default() };
+        loop {
+            match args {
+                [option, _, ..] if is(option, "streams") => {
+                    return Ok(StreamRead { ids: &args[1..], ..read });
+                }
+                [option, value, rest @ ..] if is(option, "count") => {
+                    let count = usize::try_from(parse_i64(value)?).ok().filter(|n| *n > 0);
+                    (read.count, args) = (count.unwrap_or(usize::MAX), rest);
+                }
+                [option, value, rest @ ..] if is(option, "block") => {
+                    (read.block, args) = (Some(arguments::timeout_ms(value)?), rest);
+                }
+                [option, group, consumer, rest @ ..] if is(option, "group") => {
+                    needs_group("GROUP")?;
+                    (read.names, args) = (Some([group, consumer]), rest);
+                }
+                [option, rest @ ..] if is(option, "noack") => {
+                    needs_group("NOACK")?;
+                    (read.skips_ack, args) = (true, rest);
+                }
+                _ => return Err(syntax_error()),
             }
-            [option, value, ..] if is(option, "block") => {
-                arguments::timeout_ms(value)?;
-            }
-            [option, _, _, ..] if is(option, "group") => return Err(needs_group("GROUP")),
-            [option, ..] if is(option, "noack") => return Err(needs_group("NOACK")),
-            _ => return Err(syntax_error()),
         }
-        args = &args[2..];
     }
+
+    /// The names of the group and of the consumer.
+    pub(super) fn names(&self) -> Result<[&'a Bytes; 2], RespValue> {
+        let missing = || RespValue::error("ERR Missing GROUP option for XREADGROUP");
+        let names = self.names.ok_or_else(missing)?;
+        check_name("group", names[0])?;
+        check_name("consumer", names[1])?;
+        Ok(names)
+    }
+}
+
+/// A blocked consumer sends both names with each check, so they are bounded as keys are.
+pub(super) fn check_name(of: &str, name: &[u8]) -> Result<(), RespValue> {
+    match name.len() {
+        ..=KEY_BYTES_MAX => Ok(()),
+        len => Err(RespValue::error(format!(
+            "ERR {of}: the name has {len} bytes, at most {KEY_BYTES_MAX}"
+        ))),
+    }
+}
+
+pub(super) fn subcommand_error(container: &str, subcommand: &[u8]) -> RespValue {
+    RespValue::error(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
+        printable(subcommand)
+    ))
 }

@@ -1,25 +1,24 @@
-//! Streams, without consumer groups. An emptied stream keeps its key and its last id.
+//! The entries of streams. An emptied stream keeps its key and its last id.
 
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::arguments::timeout_ms;
 use super::blocking_command::BlockingCommand;
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
-use super::parse::{is, parse_i64, printable, syntax_error};
-use super::plan::{Context, Plan};
-use super::render::{self, integer};
+use super::parse::{is, parse_i64, syntax_error};
+use super::render::integer;
 use super::row::Row;
 use super::row::access::{DELETE, LENGTH, READ, UPDATE};
-use super::stream_arguments::{NewEntryId, StreamWrite, entry_id, id_range, read_options};
-use crate::collection::{CollectionRef, StreamFields, StreamId, StreamMeta, StreamMut, StreamRef};
+use super::stream_access::{change, entries_reply, existing_stream, id_reply, stream};
+use super::stream_arguments::{NewEntryId, StreamRead, StreamWrite, entry_id, entry_ids, id_range};
+use crate::collection::{StreamId, StreamMeta, StreamMut};
 use crate::types::CallEffect::{Adds, Removes};
 use crate::types::database::client_key;
 use crate::types::limits::WORK_SCAN_BYTES;
-use crate::types::{Call, CollectionType, FlatBuilder, FlatShape, Level, RespValue};
+use crate::types::{Call, Level, RespValue};
 
 causes! {
     XADD = 52, [("xadd", b't')], Del;
@@ -40,8 +39,6 @@ pub(super) const ROWS: &[Row] = &[
     Row::write("xdel", -3, 501, Level::TWO, delete).flags(&["write", "fast"]).key(&[DELETE])
         .about("stream", "Remove entries by their ids")
         .effect(Removes).cause(Cause::XDEL),
-    Row::typed("xinfo", -2, help).categories(&[]).subcommands(XINFO)
-        .about("stream", "A container for commands that describe a stream"),
     Row::read("xlen", 2, 502, Level::TWO, length).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("stream", "Count the entries"),
     Row::read("xrange", -4, 503, Level::TWO, |view, keys, args| range(view, keys, args, false))
@@ -50,75 +47,22 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("xread", -4, 504, Level::TWO, read).flags(&["readonly", "blocking", "movablekeys"])
         .stream_keys(&[READ]).keys_error(read_keys_error)
         .about("stream", "Get the entries after an id from several streams, or wait for one")
-        .blocking(blocking_read)
-        .note("See [blocking commands](blocking.md)."),
+        .blocking(blocking_read).level_of_options(level_of_read)
+        .note("See [blocking commands](blocking.md). The id `+` needs level 3."),
     Row::read("xrevrange", -4, 505, Level::TWO, |view, keys, args| range(view, keys, args, true))
         .flags(&["readonly"]).key(&[READ])
         .about("stream", "Get the entries in a range of ids, newest first"),
     Row::write("xsetid", -3, 506, Level::TWO, set_id).flags(&["write", "denyoom", "fast"]).key(&[UPDATE])
         .about("stream", "Set the last id and the counters of a stream")
         .effect(Adds).cause(Cause::XSETID)
-        .note("A change aborts a transaction that watches the stream."),
+        .note("A change aborts a transaction that watches the stream. As in Redis 7.0, the id may be below that of a \
+            deleted entry."),
     Row::write("xtrim", -4, 507, Level::TWO, trim).flags(&["write"]).key(&[DELETE])
         .about("stream", "Remove the oldest entries")
         .effect(Removes).cause(Cause::XTRIM)
-        .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more."),
+        .note("With `~` it trims exactly, up to `LIMIT` entries (10,000 by default). Redis may keep more. \
+            It lacks `KEEPREF`, `DELREF` and `ACKED` of Redis 8: use `XDELEX`."),
 ];
-
-#[rustfmt::skip]
-const XINFO: &[Row] = &[
-    Row::typed("xinfo|help", 2, help).flags(&["loading", "stale"])
-        .about("stream", "List the subcommands"),
-    Row::read("xinfo|stream", -3, 508, Level::TWO, info).flags(&["readonly"]).keys(2, 2, 1, &[READ])
-        .about("stream", "Describe a stream")
-        .note("`radix-tree-keys` and `radix-tree-nodes` are 0."),
-];
-
-/// Entries that `XINFO STREAM FULL` lists without `COUNT`.
-const INFO_ENTRIES: usize = 10;
-
-type StreamItem<'a> = (StreamId, StreamFields<'a>);
-
-fn stream<'a>(view: &'a dyn View, key: &[u8]) -> Result<Option<StreamRef<'a>>, RespValue> {
-    Ok(view.collection(key, CollectionType::Stream)?.and_then(CollectionRef::stream))
-}
-
-fn existing_stream<'a>(view: &'a dyn View, key: &[u8]) -> Result<StreamRef<'a>, RespValue> {
-    stream(view, key)?.ok_or_else(|| RespValue::error("ERR no such key"))
-}
-
-/// `edit` returns whether it changed anything.
-fn change(
-    db: &mut dyn Db,
-    key: &[u8],
-    edit: &mut dyn FnMut(&mut StreamMut<'_>) -> bool,
-) -> Result<(), RespValue> {
-    db.update(key, CollectionType::Stream, &mut |collection| {
-        collection.stream_mut().is_some_and(|mut stream| edit(&mut stream))
-    })
-}
-
-fn id_reply(id: StreamId) -> RespValue {
-    RespValue::text(id.to_string())
-}
-
-fn entry_reply(view: &dyn View, (id, fields): StreamItem<'_>) -> Result<RespValue, RespValue> {
-    let (id, bytes) = (id.to_string(), fields.clone().map(<[u8]>::len).sum::<usize>());
-    // The id and the two arrays count as elements too.
-    view.charge_reply(3 + fields.len(), id.len() + bytes)?;
-    let mut flat = FlatBuilder::with_capacity(FlatShape::Array, fields.len() + bytes);
-    fields.for_each(|field| flat.bulk(field));
-    Ok(RespValue::Array(vec![RespValue::text(id), flat.finish()]))
-}
-
-fn entries_reply(
-    view: &dyn View,
-    entries: &mut dyn Iterator<Item = StreamItem<'_>>,
-    count: usize,
-) -> Result<RespValue, RespValue> {
-    let entries = entries.take(count).map(|entry| entry_reply(view, entry));
-    entries.collect::<Result<_, _>>().map(RespValue::Array)
-}
 
 fn add(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let write = StreamWrite::parse(args, true)?;
@@ -189,7 +133,7 @@ fn trim(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
 fn delete(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let mut removed = 0;
     if stream(db, &keys[0])?.is_some() {
-        let ids = args.iter().map(|arg| entry_id(arg)).collect::<Result<Vec<_>, _>>()?;
+        let ids = entry_ids(args)?;
         change(db, &keys[0], &mut |stream| {
             removed = ids.iter().filter(|id| stream.remove(**id)).count();
             removed > 0
@@ -267,7 +211,7 @@ fn range(
 
 /// `XREAD`, without the wait.
 fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let (count, ids) = read_options(args)?;
+    let StreamRead { count, ids, .. } = StreamRead::parse(args, false)?;
     let mut found = Vec::new();
     for (key, id) in keys.iter().zip(ids) {
         let stream = stream(view, key)?.unwrap_or_default();
@@ -276,8 +220,13 @@ fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
                 "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
             ));
         }
-        let after = if is(id, "$") { stream.meta().last_id } else { entry_id(id)? };
-        let ranks = stream.ranks_by_id(Bound::Excluded(after), Bound::Unbounded);
+        let ranks = match id {
+            _ if is(id, "$") => 0..0,
+            _ if is(id, "+") && view.call_level() >= Level::THREE => {
+                stream.len().saturating_sub(1)..stream.len()
+            }
+            _ => stream.ranks_after(entry_id(id)?),
+        };
         if !ranks.is_empty() {
             let name = view.bulk(client_key(key))?;
             found.push((name, entries_reply(view, &mut stream.range(ranks), count)?));
@@ -287,78 +236,23 @@ fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
 }
 
 fn read_keys_error(_: &Row, command: &[Bytes]) -> RespValue {
-    read_options(&command[1..]).err().unwrap_or_else(|| {
+    StreamRead::parse(&command[1..], false).err().unwrap_or_else(|| {
         RespValue::error(
             "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.",
         )
     })
 }
 
-/// `XINFO STREAM`.
-fn info(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let stream = existing_stream(view, &keys[0])?;
-    let listed = match &args[1..] {
-        [] => None,
-        [full] if is(full, "full") => Some(INFO_ENTRIES),
-        [full, name, count] if is(full, "full") && is(name, "count") => match parse_i64(count)? {
-            0 => Some(usize::MAX),
-            count => Some(usize::try_from(count).unwrap_or(INFO_ENTRIES)),
-        },
-        _ => {
-            return Err(RespValue::error(format!(
-                "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.",
-                printable(&args[0])
-            )));
-        }
-    };
-    let meta = stream.meta();
-    let mut fields = vec![
-        ("length", integer(stream.len() as u64)),
-        // Clients expect these two fields. The shape of the tree differs between replicas, so it is not reported.
-        ("radix-tree-keys", integer(0)),
-        ("radix-tree-nodes", integer(0)),
-        ("last-generated-id", id_reply(meta.last_id)),
-        ("max-deleted-entry-id", id_reply(meta.max_deleted_id)),
-        ("entries-added", integer(meta.entries_added)),
-        ("recorded-first-entry-id", id_reply(stream.at(0).map_or(StreamId::MIN, |(id, _)| id))),
-    ];
-    let entry =
-        |rank| stream.at(rank).map_or(Ok(RespValue::Null), |entry| entry_reply(view, entry));
-    match listed {
-        Some(count) => fields.extend([
-            ("entries", entries_reply(view, &mut stream.iter(), count)?),
-            ("groups", RespValue::Array(Vec::new())),
-        ]),
-        None => fields.extend([
-            ("groups", integer(0)),
-            ("first-entry", entry(0)?),
-            ("last-entry", entry(stream.len().saturating_sub(1))?),
-        ]),
-    }
-    Ok(RespValue::Map(
-        fields.into_iter().map(|(name, value)| (RespValue::Bulk(name.into()), value)).collect(),
-    ))
-}
-
-fn help(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
-    Ok(render::help(&[
-        "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        "STREAM <key> [FULL [COUNT <count>]]",
-        "    Describe the stream. FULL also lists its first <count> entries (default: 10, all: 0).",
-        "HELP",
-        "    Prints this help.",
-    ]))
-}
-
 /// The blocking form of `XREAD`.
 fn blocking_read(call: Arc<Call>) -> Option<BlockingCommand> {
-    let mut block = None;
-    for option in call.args[..call.args.len().checked_sub(call.keys.len() + 1)?].chunks(2) {
-        match option {
-            [name, value] if is(name, "block") => block = Some(timeout_ms(value).ok()?),
-            [name, value] if is(name, "count") && parse_i64(value).is_ok() => {}
-            _ => return None,
-        }
+    let timeout_ms = StreamRead::parse(&call.args, false).ok()?.block?;
+    BlockingCommand::of_streams(call, timeout_ms)
+}
+
+/// The id `+` needs level 3.
+fn level_of_read(args: &[Bytes]) -> Level {
+    match StreamRead::parse(args, false) {
+        Ok(options) if options.ids.iter().any(|id| is(id, "+")) => Level::THREE,
+        _ => Level::TWO,
     }
-    BlockingCommand::of_streams(call, block?)
 }

@@ -9,6 +9,15 @@ pub enum Awaited {
     List = 0,
     SortedSet = 1,
     Stream = 2,
+    /// The entries of a stream that one consumer group has not delivered. Level 3.
+    ConsumerGroup = 3,
+}
+
+/// The names in an `XREADGROUP`. Invariant: each has at most `KEY_BYTES_MAX` bytes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct GroupReader {
+    pub group: Bytes,
+    pub consumer: Bytes,
 }
 
 /// One key of a waiter.
@@ -28,6 +37,8 @@ pub struct WaitCheck {
     /// Time since the command began. A new leader restores the order of waiters from it.
     pub age_us: u64,
     pub awaited: Awaited,
+    /// Invariant: set exactly for `Awaited::ConsumerGroup`.
+    pub reader: Option<GroupReader>,
     /// Invariant: 1 to `CALL_KEYS_MAX`.
     pub keys: Vec<WantedKey>,
 }
@@ -35,10 +46,13 @@ pub struct WaitCheck {
 /// The leader's answer for one key of a [`WaitCheck`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct KeyReadiness {
-    /// The number of elements, or the id of a stream's last entry; 0 if there is none. `None` for another type.
+    /// The number of elements, or the id of a stream's last entry; 0 if there is none. `None` for another type, or
+    /// without the consumer group.
     pub available: Option<u128>,
     /// Older waiters leave something for this one.
     pub has_turn: bool,
+    /// The group lacks the consumer, or has not seen it recently.
+    pub is_unseen: bool,
 }
 
 /// A hint about one waiter. If it is lost, the waiter's next check or its expiry has the same effect.

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 use raftcache_core::codec::resp::parse::Parsed;
+use raftcache_core::redis::blocking_command::may_wait;
 use raftcache_core::redis::command_table;
 
 /// Smallest read, and the largest buffer that an idle connection keeps.
@@ -92,7 +93,7 @@ impl InputBuffer {
             return 0;
         }
         let blocks =
-            |request: &Parsed| matches!(request, Parsed::Arguments(args) if may_block(&args[0]));
+            |request: &Parsed| matches!(request, Parsed::Arguments(args) if may_block(args));
         let Some(first) = requests.iter().position(blocks) else { return 0 };
         for request in requests.range_mut(first..) {
             if let Parsed::Arguments(args) = request {
@@ -104,9 +105,10 @@ impl InputBuffer {
 }
 
 /// The first letter spares most commands the look-up.
-fn may_block(name: &[u8]) -> bool {
+fn may_block(args: &[Bytes]) -> bool {
+    let name = &args[0][..];
     matches!(name, [b'b' | b'B' | b'x' | b'X', ..])
-        && command_table::find(name).is_some_and(|row| row.blocks)
+        && command_table::find(name).is_some_and(|row| may_wait(row, args))
 }
 
 #[cfg(test)]
@@ -116,7 +118,12 @@ mod tests {
     #[test]
     fn every_blocking_command_is_recognised() {
         for row in command_table::commands() {
-            assert_eq!(may_block(row.name.as_bytes()), row.blocks, "{}", row.name);
+            assert_eq!(
+                may_block(&[row.name, "BLOCK"].map(Bytes::from)),
+                row.blocks,
+                "{}",
+                row.name
+            );
         }
     }
 

@@ -128,7 +128,7 @@ async fn a_waiter_on_two_shards_pops_once_and_passes_its_other_turn_on() {
 async fn a_dead_waiter_makes_no_nil_and_no_hang() {
     let pair = pair();
     let keys = vec![WantedKey { key: "a".into(), wanted: 9 }];
-    let dead = WaitCheck { waiter: 0, age_us: 1, awaited: Awaited::List, keys };
+    let dead = WaitCheck { waiter: 0, age_us: 1, awaited: Awaited::List, reader: None, keys };
     pair.nodes[0].waiters().unwrap().check(ShardId(1), dead, 0, now() + TICK).await.unwrap();
     write(&pair, 1, "RPUSH a x y");
     assert_eq!(reply(block(&pair, 1, "BLPOP a 0.1").await).await, "a x");
@@ -230,7 +230,8 @@ async fn a_waiter_on_two_shards_is_served_by_one_while_the_other_has_no_leader()
 fn the_longest_check_travels_alone() {
     let permits = |count: usize, bytes: usize| {
         let keys = vec![WantedKey { key: vec![0_u8; bytes].into(), wanted: 1 }; count];
-        permits_of(&WaitCheck { waiter: 0, age_us: 0, awaited: Awaited::List, keys }) as usize
+        permits_of(&WaitCheck { waiter: 0, age_us: 0, awaited: Awaited::List, reader: None, keys })
+            as usize
     };
     assert_eq!(permits(10, 100), 1);
     assert_eq!(permits(CALL_KEYS_MAX, KEY_BYTES_MAX), WAIT_CHECKS_IN_FLIGHT_MAX);

@@ -1,7 +1,8 @@
 //! The queues of waiters for the keys that this node leads. Pure, and not replicated.
 //!
 //! A waiter has its turn if the key holds more elements than all older waiters want. It keeps its place until it leaves,
-//! so the elements that it is about to pop wake nobody else. Readers of a stream take nothing from each other.
+//! so the elements that it is about to pop wake nobody else. Readers of a stream take nothing from each other,
+//! unless they are in one consumer group.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,10 +19,27 @@ const PLACE_OVERHEAD_BYTES: usize = 512;
 /// The client's node, and the waiter's number there.
 pub(super) type WaiterId = (NodeId, u64);
 
+/// The waiters of one queue compete for the same elements.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) struct QueueName {
+    pub(super) key: Bytes,
+    pub(super) awaited: Awaited,
+    /// Empty for other waits.
+    pub(super) consumer_group: Bytes,
+}
+
+impl QueueName {
+    pub(super) fn of(check: &WaitCheck, key: &Bytes) -> Self {
+        let consumer_group =
+            check.reader.as_ref().map(|reader| reader.group.clone()).unwrap_or_default();
+        QueueName { key: key.clone(), awaited: check.awaited, consumer_group }
+    }
+}
+
 /// `W` watches a key while it is kept. Times are microseconds on one clock.
 #[derive(Debug)]
 pub(super) struct WaitList<W> {
-    queues: BTreeMap<(Bytes, Awaited), KeyQueue<W>>,
+    queues: BTreeMap<QueueName, KeyQueue<W>>,
     waiters: BTreeMap<WaiterId, ListedWaiter>,
     /// Invariant: the sum over all places, at most `WAITING_BYTES_MAX`.
     bytes: usize,
@@ -46,7 +64,7 @@ struct QueuePlace {
 struct ListedWaiter {
     since_us: i64,
     checked_us: i64,
-    queues: BTreeSet<(Bytes, Awaited)>,
+    queues: BTreeSet<QueueName>,
 }
 
 impl<W> KeyQueue<W> {
@@ -89,12 +107,12 @@ impl<W> WaitList<W> {
     ) -> Result<(), Error> {
         let (id, since_us) = ((from, check.waiter), now_us.saturating_sub_unsigned(check.age_us));
         for (WantedKey { key, wanted }, watch) in check.keys.iter().zip(watches) {
-            let name = (key.clone(), check.awaited);
+            let name = QueueName::of(check, key);
             if !self.waiters.get(&id).is_some_and(|waiter| waiter.queues.contains(&name)) {
-                if self.bytes + place_bytes(key) > WAITING_BYTES_MAX {
+                if self.bytes + place_bytes(&name) > WAITING_BYTES_MAX {
                     return Err(Error::exhausted(WHAT_WAIT_LIST, WAITING_BYTES_MAX));
                 }
-                self.bytes += place_bytes(key);
+                self.bytes += place_bytes(&name);
             }
             let new = ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new() };
             let waiter = self.waiters.entry(id).or_insert(new);
@@ -110,27 +128,27 @@ impl<W> WaitList<W> {
     }
 
     /// Whether a waiter may pop from a key that has `available` elements. If so, it counts as woken.
-    pub(super) fn take_turn(
-        &mut self,
-        id: WaiterId,
-        key: &Bytes,
-        awaited: Awaited,
-        available: u128,
-    ) -> bool {
-        let queue = self.queues.get_mut(&(key.clone(), awaited));
-        let own = queue.and_then(|queue| queue.turns(awaited, available).find(|turn| turn.0 == id));
+    pub(super) fn take_turn(&mut self, id: WaiterId, name: &QueueName, available: u128) -> bool {
+        let queue = self.queues.get_mut(name);
+        let own =
+            queue.and_then(|queue| queue.turns(name.awaited, available).find(|turn| turn.0 == id));
         own.map(|(_, place)| place.is_woken = true).is_some()
     }
 
-    /// The group of a key, if somebody waits for this type of value there.
-    pub(super) fn group_of(&self, key: &Bytes, awaited: Awaited) -> Option<GroupId> {
-        self.queues.get(&(key.clone(), awaited)).map(|queue| queue.group)
+    /// The queues of a key that have a waiter to wake, each with the key's Raft group.
+    pub(super) fn queues_of(&self, key: &Bytes) -> Vec<(QueueName, GroupId)> {
+        let first =
+            QueueName { key: key.clone(), awaited: Awaited::List, consumer_group: Bytes::new() };
+        let own = self.queues.range(first..).take_while(|(name, _)| name.key == *key);
+        own.filter(|(_, queue)| queue.places.values().any(|place| !place.is_woken))
+            .map(|(name, queue)| (name.clone(), queue.group))
+            .collect()
     }
 
-    /// The waiters to wake now that a key has `available`.
-    pub(super) fn wake(&mut self, key: &Bytes, awaited: Awaited, available: u128) -> Vec<WaiterId> {
-        let queue = self.queues.get_mut(&(key.clone(), awaited));
-        let turns = queue.into_iter().flat_map(|queue| queue.turns(awaited, available));
+    /// The waiters to wake now that a queue has `available`.
+    pub(super) fn wake(&mut self, name: &QueueName, available: u128) -> Vec<WaiterId> {
+        let queue = self.queues.get_mut(name);
+        let turns = queue.into_iter().flat_map(|queue| queue.turns(name.awaited, available));
         turns
             .filter_map(|(id, place)| (!std::mem::replace(&mut place.is_woken, true)).then_some(id))
             .collect()
@@ -141,13 +159,13 @@ impl<W> WaitList<W> {
         let Some(waiter) = self.waiters.remove(&id) else { return Vec::new() };
         let mut keys = Vec::new();
         for name in waiter.queues {
-            self.bytes -= place_bytes(&name.0);
+            self.bytes -= place_bytes(&name);
             let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
             queue.places.remove(&(waiter.since_us, id));
             if queue.places.is_empty() {
                 self.queues.remove(&name);
-            } else if name.1 != Awaited::Stream {
-                keys.push(name.0);
+            } else if name.awaited != Awaited::Stream {
+                keys.push(name.key);
             }
         }
         keys
@@ -162,8 +180,8 @@ impl<W> WaitList<W> {
     }
 }
 
-fn place_bytes(key: &[u8]) -> usize {
-    PLACE_OVERHEAD_BYTES + key.len()
+fn place_bytes(name: &QueueName) -> usize {
+    PLACE_OVERHEAD_BYTES + name.key.len() + name.consumer_group.len()
 }
 
 #[cfg(test)]
@@ -181,14 +199,18 @@ mod tests {
         let keys = vec![WantedKey { key: KEY.clone(), wanted }];
         list.enter(
             (NODE, GroupId(1)),
-            &WaitCheck { waiter, age_us, awaited, keys },
+            &WaitCheck { waiter, age_us, awaited, reader: None, keys },
             vec![()],
             now_us,
         )
     }
 
+    fn name(awaited: Awaited) -> QueueName {
+        QueueName { key: KEY.clone(), awaited, consumer_group: Bytes::new() }
+    }
+
     fn woken(list: &mut WaitList<()>, awaited: Awaited, available: u128) -> Vec<u64> {
-        list.wake(&KEY, awaited, available).into_iter().map(|(_, waiter)| waiter).collect()
+        list.wake(&name(awaited), available).into_iter().map(|(_, waiter)| waiter).collect()
     }
 
     #[test]
@@ -200,9 +222,9 @@ mod tests {
         assert!(woken(list, Awaited::SortedSet, 9).is_empty());
         assert_eq!(woken(list, Awaited::List, 3), [2]);
         assert_eq!(woken(list, Awaited::List, 4), [3]);
-        assert!(!list.take_turn((NODE, 1), &KEY, Awaited::List, 4));
+        assert!(!list.take_turn((NODE, 1), &name(Awaited::List), 4));
         assert_eq!(list.leave((NODE, 3)), ["k"]);
-        assert!(list.take_turn((NODE, 1), &KEY, Awaited::List, 4));
+        assert!(list.take_turn((NODE, 1), &name(Awaited::List), 4));
     }
 
     #[test]
@@ -219,7 +241,10 @@ mod tests {
     fn a_full_list_renews_its_waiters_and_drops_the_silent_ones() {
         let list = &mut WaitList::new();
         let fit = (0..).take_while(|n| enter(list, (*n, Awaited::List, 1), (0, 0)).is_ok()).count();
-        assert_eq!((fit, list.waiters.len()), (WAITING_BYTES_MAX / place_bytes(&KEY), fit));
+        assert_eq!(
+            (fit, list.waiters.len()),
+            (WAITING_BYTES_MAX / place_bytes(&name(Awaited::List)), fit)
+        );
         enter(list, (7, Awaited::List, 1), (0, 1)).unwrap();
         list.expire(PLACE_TTL_US);
         assert_eq!(woken(list, Awaited::List, 9), [7]);

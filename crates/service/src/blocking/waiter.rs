@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
+use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::WHAT_WAIT_LIST;
 use raftcache_core::types::slot::slot_of;
@@ -74,6 +75,16 @@ pub struct Waiter {
     failing_since: Option<Instant>,
     backoff: Backoff,
     rejected_pops: u32,
+    seen_mark: SeenMark,
+}
+
+/// A consumer that finds no entries is still created and marked as seen, by at most one write for each command.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SeenMark {
+    Undecided,
+    /// The last step is that write.
+    Writing,
+    Done,
 }
 
 /// One check of all keys.
@@ -91,7 +102,7 @@ impl Waiter {
         command: BlockingCommand,
         options: WaitOptions,
     ) -> Result<Self, Error> {
-        service.level().allows(Level::TWO)?;
+        service.level().allows(command.level())?;
         Self::admit(service.waiters().ok_or(Reason::NotReady)?, command, options)
     }
 
@@ -121,6 +132,7 @@ impl Waiter {
             failing_since: None,
             backoff: BACKOFF,
             rejected_pops: 0,
+            seen_mark: SeenMark::Undecided,
         })
     }
 
@@ -129,6 +141,9 @@ impl Waiter {
     /// # Errors
     /// Always `Rejected`: the node stops, a limit was met, or a shard has not answered for `OUTAGE_MAX`.
     pub async fn next(&mut self) -> Result<WaitStep, Error> {
+        if self.seen_mark == SeenMark::Writing {
+            self.seen_mark = SeenMark::Undecided;
+        }
         let sent = self.options.request_id.map(|id| id.sent);
         // A retry fetches its first reply. For keys that must share a shard and do not, the service has the error.
         if matches!(sent, Some(Sent::Before { .. }))
@@ -175,8 +190,19 @@ impl Waiter {
     /// # Errors
     /// The operation's error, with its outcome.
     pub fn finish(&mut self, result: Result<Response, Error>) -> Result<Option<RespValue>, Error> {
-        let is_last = self.options.request_id.is_some();
-        match result.and_then(reply_of) {
+        let is_mark = self.seen_mark == SeenMark::Writing;
+        let is_last = self.options.request_id.is_some() && !is_mark;
+        let result = result.and_then(reply_of);
+        if !is_last && !is_mark && is_too_large(&result) && self.command.lower_count() {
+            // A timeout must not hide the entries.
+            self.was_empty = false;
+            return Ok(None);
+        }
+        match result {
+            Ok(RespValue::NestedMap(_)) if is_mark => {
+                self.seen_mark = SeenMark::Done;
+                Ok(None)
+            }
             Ok(RespValue::Null | RespValue::NullArray) => {
                 self.rejected_pops = 0;
                 self.was_empty |= self.command.wanted.len() == 1;
@@ -237,7 +263,7 @@ impl Waiter {
         let mut round = CheckRound { keys: vec![None; keys.len()], error: None };
         let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
         for (at, key) in keys.iter().enumerate() {
-            match table.owner(slot_of(key)).filter(|_| table.level >= Level::TWO) {
+            match table.owner(slot_of(key)).filter(|_| table.level >= self.command.level()) {
                 Some(shard) => by_shard.entry(shard).or_default().push(at),
                 None => round.error = Some(Reason::NotReady.into()),
             }
@@ -270,6 +296,7 @@ impl Waiter {
             waiter: self.number,
             age_us: u64::try_from((now() - self.began).as_micros()).unwrap_or(u64::MAX),
             awaited: self.command.awaited,
+            reader: self.command.reader.clone(),
             keys: indices.iter().map(key).collect(),
         }
     }
@@ -286,20 +313,30 @@ impl Waiter {
         // A key that was never read may hold elements, so the keys behind it must wait for it.
         let known = keys.iter().enumerate().take_while(|(_, key)| self.was_empty || key.is_some());
         let known = known.filter_map(|(at, key)| Some((at, (*key)?)));
-        // As in Redis, another type is an error at first, and is ignored once the client is blocked.
+        // As in Redis, another type is an error at first, and is ignored once the client is blocked. A consumer
+        // always gets the error.
+        let reports_errors = !self.was_empty || self.command.reader.is_some();
         let usable: Vec<_> =
-            known.filter(|(_, key)| !self.was_empty || key.available.is_some()).collect();
+            known.filter(|(_, key)| reports_errors || key.available.is_some()).collect();
         let ready: Vec<_> = usable.iter().filter(|(at, key)| self.is_ready(*at, key)).collect();
         let at = now();
         if let Some((first, key)) = ready.first() {
             // At its timeout, a waiter that may not reply nil no longer waits for older ones.
             let is_due = !self.was_empty && at >= self.until;
             if is_due || key.available.is_none() || ready.iter().any(|(_, key)| key.has_turn) {
-                let usable: Vec<usize> = usable.iter().map(|(at, _)| *at).collect();
                 return Ok(self.run_ready(*first, &usable));
             }
         }
         self.was_empty |= ready.is_empty() && error.is_none();
+        let unseen =
+            Vec::from_iter(usable.iter().filter(|(_, key)| key.is_unseen).map(|(at, _)| *at));
+        if self.seen_mark == SeenMark::Undecided && error.is_none() {
+            if !unseen.is_empty() {
+                self.seen_mark = SeenMark::Writing;
+                return Ok(WaitStep::Run(Box::new(self.command.mark_seen(&unseen).into()), None));
+            }
+            self.seen_mark = SeenMark::Done;
+        }
         self.next_check = Some(match error {
             Some(error) => self.after_failure(error, at)?,
             None => (at + CHECK_INTERVAL).min(self.until),
@@ -337,12 +374,18 @@ impl Waiter {
     }
 
     /// Within one shard, the pop itself chooses the key, so the order of preference is atomic.
-    fn run_ready(&self, first: usize, usable: &[usize]) -> WaitStep {
+    fn run_ready(&self, first: usize, usable: &[(usize, KeyReadiness)]) -> WaitStep {
         if self.options.request_id.is_some() {
             return self.run_all();
         }
         let takes_all = self.command.awaited == Awaited::Stream || self.has_one_shard();
-        if takes_all { self.run(usable) } else { self.run(&[first]) }
+        let is_used = |(at, key): &&(usize, KeyReadiness)| match self.command.reader {
+            _ if takes_all => true,
+            // Without its empty streams, a consumer mostly needs only one shard.
+            Some(_) => self.is_ready(*at, key) || key.is_unseen,
+            None => *at == first,
+        };
+        self.run(&Vec::from_iter(usable.iter().filter(is_used).map(|(at, _)| *at)))
     }
 
     fn run_all(&self) -> WaitStep {
@@ -371,6 +414,18 @@ impl Drop for Waiter {
         if self.is_blocked {
             self.waiters.blocked.dec();
         }
+    }
+}
+
+/// Whether a pop was refused for the size of its reply, of its work, or of what it would store.
+fn is_too_large(result: &Result<RespValue, Error>) -> bool {
+    let has_limit_prefix = |reply: &RespValue| {
+        let prefixes = ["OOM ", "ERR reply:", "ERR work:", "ERR value:"];
+        matches!(reply, RespValue::Error(text) if prefixes.iter().any(|prefix| text.starts_with(prefix)))
+    };
+    match result {
+        Ok(reply) => has_limit_prefix(reply),
+        Err(error) => error.outcome() == Outcome::Rejected && has_limit_prefix(&error_reply(error)),
     }
 }
 

@@ -16,7 +16,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
 use raftcache_base::transport::{FrameKind, PeerRefusal, SharedTransport};
 use raftcache_core::codec::wait_frames::{self, CheckAnswer};
-use raftcache_core::redis::blocking_command::readiness_query;
+use raftcache_core::redis::blocking_command::{readiness_query, seen_query};
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice};
 use raftcache_core::types::{Consistency, Error, GroupId, Level, NodeId, Reason, ShardId};
@@ -26,7 +26,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::wait_list::WaitList;
+use super::wait_list::{QueueName, WaitList};
 use crate::metrics::ServiceMetrics;
 use crate::router::Target;
 use crate::shard_access::ShardAccess;
@@ -250,7 +250,9 @@ impl Waiters {
 /// Bounds the bytes in flight to a node as well as the frames. The longest checks travel alone.
 pub(super) fn permits_of(check: &WaitCheck) -> u32 {
     let bytes: usize = check.keys.iter().map(|wanted| wanted.key.len()).sum();
-    (1 + bytes / PERMIT_BYTES).min(WAIT_CHECKS_IN_FLIGHT_MAX) as u32
+    let names =
+        check.reader.as_ref().map_or(0, |reader| reader.group.len() + reader.consumer.len());
+    (1 + (bytes + names) / PERMIT_BYTES).min(WAIT_CHECKS_IN_FLIGHT_MAX) as u32
 }
 
 /// The side of the leader, and the notices in both directions.
@@ -293,11 +295,19 @@ impl Waiters {
     ) -> CheckAnswer {
         // The keys are kept, and must not hold on to a read buffer.
         check.keys.iter_mut().for_each(|wanted| wanted.key = Bytes::copy_from_slice(&wanted.key));
+        if let Some(reader) = &mut check.reader {
+            reader.group = Bytes::copy_from_slice(&reader.group);
+        }
         let (awaited, pops) = (check.awaited, check.awaited != Awaited::Stream);
         let (arrived, mut watches, mut queries) = (now(), Vec::new(), Vec::new());
-        for wanted in &check.keys {
-            watches.push(self.shards.watch(group, self.node, &wanted.key, &self.changed)?);
-            queries.push(readiness_query(awaited, &wanted.key));
+        let names =
+            Vec::from_iter(check.keys.iter().map(|wanted| QueueName::of(&check, &wanted.key)));
+        for name in &names {
+            watches.push(self.shards.watch(group, self.node, &name.key, &self.changed)?);
+            queries.push(readiness_query(awaited, &name.key, &name.consumer_group));
+        }
+        if let Some(reader) = &check.reader {
+            queries.extend(names.iter().map(|name| seen_query(&name.key, reader)));
         }
         {
             let state = &mut *self.state.lock();
@@ -310,15 +320,15 @@ impl Waiters {
         if !matches!(available.first(), Some(Some(1..))) {
             available = read(Consistency::Linearizable).await?;
         }
+        let seen = available.split_off(names.len());
         let are_empty = available.iter().all(|count| count.unwrap_or(0) == 0);
         if pops && are_empty && self.has_missed(group, &check, arrived) {
             self.send(&mut self.state.lock(), from, WaitNotice::Missed, check.waiter);
         }
         let (list, id) = (&mut self.state.lock().list, (from, check.waiter));
-        let keys = check.keys.iter().zip(available).map(|(wanted, available)| {
-            let has_turn =
-                !pops || list.take_turn(id, &wanted.key, awaited, available.unwrap_or(0));
-            KeyReadiness { available, has_turn }
+        let keys = names.iter().zip(available).enumerate().map(|(at, (name, available))| {
+            let has_turn = !pops || list.take_turn(id, name, available.unwrap_or(0));
+            KeyReadiness { available, has_turn, is_unseen: seen.get(at) == Some(&Some(0)) }
         });
         Ok(keys.collect())
     }
@@ -428,17 +438,20 @@ impl Waiters {
 
     /// Wakes the waiters that have their turn at a key, or all if it is no longer served here.
     async fn wake(&self, key: &Bytes) {
-        for awaited in [Awaited::List, Awaited::SortedSet, Awaited::Stream] {
-            let Some(group) = self.state.lock().list.group_of(key, awaited) else { continue };
-            let (query, deadline) = ([readiness_query(awaited, key)], now() + FRAME_TIMEOUT);
+        let queues = self.state.lock().list.queues_of(key);
+        for (name, group) in queues {
+            let query = [readiness_query(name.awaited, key, &name.consumer_group)];
+            let deadline = now() + FRAME_TIMEOUT;
             let read =
                 self.shards.read_available(group, &query, Consistency::Stale, deadline).await;
-            let (notice, available) = match read {
-                Ok(mut available) => (WaitNotice::Turn, available.pop().flatten().unwrap_or(0)),
+            let (notice, available) = match read.map(|mut all| all.pop().flatten()) {
+                // The consumer group is gone, and each of its waiters gets the error.
+                Ok(None) if name.awaited == Awaited::ConsumerGroup => (WaitNotice::Turn, u128::MAX),
+                Ok(available) => (WaitNotice::Turn, available.unwrap_or(0)),
                 Err(_) => (WaitNotice::CheckAgain, u128::MAX),
             };
             let state = &mut *self.state.lock();
-            for (node, waiter) in state.list.wake(key, awaited, available) {
+            for (node, waiter) in state.list.wake(&name, available) {
                 self.send(state, node, notice, waiter);
             }
         }

@@ -33,6 +33,8 @@ pub(super) struct CallBudget {
     pub(super) refuses_long_strings: bool,
     /// Counts the calls that were read outside the log, so that `SRANDMEMBER` varies in an idle shard. Apply never reads it.
     pub(super) reads: AtomicU64,
+    /// The latest leader's time of such a read, for `View::now_ms`. Apply never reads it.
+    pub(super) leader_now_ms: AtomicU64,
 }
 
 impl CallBudget {
@@ -50,6 +52,8 @@ pub(super) struct CallMeter {
     work_max: usize,
     reply_bytes_max: usize,
     refusal: Cell<Option<Refusal>>,
+    /// Invariant: 0 in a logged call.
+    pub(super) leader_now_ms: u64,
 }
 
 fn add(count: &Cell<usize>, elements: usize, bytes_each: usize, bytes: usize) -> usize {
@@ -68,6 +72,7 @@ impl CallMeter {
             work_max: limits.work_bytes,
             reply_bytes_max: limits.reply_bytes,
             refusal: Cell::new(None),
+            leader_now_ms: 0,
         }
     }
 

@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::Machine;
 use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
+use super::protected_keys::DRAIN_RESERVE_SHARE;
 use crate::collection::{Collection, CollectionRef, Form, StringValue};
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
@@ -100,6 +101,10 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         self.machine.log_time_ms
     }
 
+    fn now_ms(&self) -> u64 {
+        self.machine.log_time_ms.max(self.meter.leader_now_ms)
+    }
+
     fn wall_ms(&self) -> Result<u64, RespValue> {
         let log_time_ms = self.machine.log_time_ms;
         let wall_ms = self.machine.wall_offset_ms.and_then(|ms| log_time_ms.checked_add_signed(ms));
@@ -145,7 +150,12 @@ impl CallScope<'_, &mut Machine> {
             }
             CallOrigin::Request | CallOrigin::Pipeline => self.machine.collection_bytes_max(),
         };
-        collection_too_large(key, value_bytes, bytes_max)
+        // Consumers must be able to drain a stream that its producers have filled.
+        let reserve = match self.call.effect {
+            CallEffect::Delivers => bytes_max / DRAIN_RESERVE_SHARE,
+            _ => 0,
+        };
+        collection_too_large(key, value_bytes, bytes_max.saturating_add(reserve))
             .map_or(Ok(()), |refusal| Err(self.meter.refuse(refusal)))
     }
 

@@ -5,6 +5,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
@@ -164,7 +165,8 @@ impl Machine {
         is_long: bool,
         sink: LateSink<'_>,
     ) -> PackedResp {
-        let keys = Box::new(Overlay::for_trial(self, call.keys.iter()).machine);
+        let mut keys = Box::new(Overlay::for_trial(self, call.keys.iter()).machine);
+        keys.budget.leader_now_ms = self.budget.leader_now_ms.load(Ordering::Relaxed).into();
         let read = LateRead::Call { call: Arc::clone(call), keys, seed };
         sink.late.push(LateAnswer { index: sink.index, pins, read, is_long });
         PackedResp::new(&RespValue::Null)

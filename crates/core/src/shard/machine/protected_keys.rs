@@ -17,7 +17,7 @@ use crate::types::{CallEffect, Command, EvictionPolicy, Level, Refusal, Reply, W
 const REAP_BEFORE_REFUSAL: usize = 64;
 /// A request that takes elements from a collection may exceed the limits by one part in this many. Workers must be able
 /// to drain a full shard, and they record each job that they take in other keys.
-const DRAIN_RESERVE_SHARE: u64 = 16;
+pub(super) const DRAIN_RESERVE_SHARE: u64 = 16;
 
 /// Counts the protected entries against the limits, over a series of requests.
 #[derive(Clone)]
@@ -42,7 +42,9 @@ impl ProtectedBudget {
             return Ok(());
         }
         let (mut all, mut protected) = ([Footprint::default(); 2], [Footprint::default(); 2]);
-        let changes = changes.inspect(|[old, new]| drains |= elements(*new) < elements(*old));
+        let changes = changes.inspect(|[old, new]| {
+            drains |= elements(*new) < elements(*old) || changes_groups(*old, *new)
+        });
         for (side, entry) in changes.flat_map(|pair| pair.into_iter().enumerate()) {
             let Some(entry) = entry else { continue };
             all[side] = all[side].plus(Footprint::of(&entry));
@@ -70,6 +72,13 @@ impl ProtectedBudget {
 
 fn elements(entry: Option<EntryRef<'_>>) -> usize {
     entry.and_then(|entry| entry.collection()).map_or(0, CollectionRef::len)
+}
+
+/// Whether a request has delivered, claimed or acknowledged entries of a stream, or changed its groups otherwise.
+fn changes_groups<'a>(old: Option<EntryRef<'a>>, new: Option<EntryRef<'a>>) -> bool {
+    let [old, new] =
+        [old, new].map(|entry| Some(entry?.collection()?.stream()?.collection().side()));
+    old.zip(new).is_some_and(|(old, new)| !old.is_empty() && !old.has_same_elements(new))
 }
 
 /// Whether a step may copy what an earlier step has built or renamed. `Machine::growth` cannot bound that.

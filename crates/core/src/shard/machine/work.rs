@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::Machine;
 use super::call_budget::new_collection_bytes_max;
 use super::script_batch::expected_growth;
+use crate::redis::delivery_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
@@ -285,7 +286,9 @@ impl Machine {
             }
             CallEffect::Adds | CallEffect::Moves => {
                 let elements = call.args.len().max(1);
-                let bytes = EXTRA_BYTES_MAX + call.args.iter().map(Bytes::len).sum::<usize>();
+                let bytes = EXTRA_BYTES_MAX
+                    + call.length_max
+                    + call.args.iter().map(Bytes::len).sum::<usize>();
                 match call.target().and_then(|key| self.live_entry(key)?.collection()) {
                     Some(held) => {
                         let after = held.bytes_after_max(elements, bytes);
@@ -293,6 +296,10 @@ impl Machine {
                     }
                     None => of_new(elements, bytes),
                 }
+            }
+            CallEffect::Delivers => {
+                let streams = entries().filter_map(|entry| entry.collection()?.stream());
+                streams.map(|stream| logical_bytes(delivery_growth(call, stream) as usize)).sum()
             }
             CallEffect::Stores => {
                 let sources =

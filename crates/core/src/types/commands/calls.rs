@@ -51,10 +51,12 @@ pub enum CallEffect {
     Moves = 5,
     /// Computes its first key from the others.
     Stores = 6,
+    /// Returns entries of streams, and records them as pending. Level 3.
+    Delivers = 7,
 }
 
 impl CallEffect {
-    const BY_TAG: [Self; 7] = [
+    const BY_TAG: [Self; 8] = [
         Self::Strings,
         Self::Reads,
         Self::Adds,
@@ -62,11 +64,12 @@ impl CallEffect {
         Self::Pops,
         Self::Moves,
         Self::Stores,
+        Self::Delivers,
     ];
 
     /// Whether the call is a write that returns stored elements.
     pub fn returns_elements(self) -> bool {
-        matches!(self, Self::Pops | Self::Moves)
+        matches!(self, Self::Pops | Self::Moves | Self::Delivers)
     }
 
     /// Whether the reply may be far longer than the call.
@@ -95,7 +98,7 @@ impl Call {
     /// The key whose collection gains elements.
     pub fn target(&self) -> Option<&Bytes> {
         match self.effect {
-            CallEffect::Adds | CallEffect::Stores => self.keys.first(),
+            CallEffect::Adds | CallEffect::Delivers | CallEffect::Stores => self.keys.first(),
             CallEffect::Moves => self.keys.last(),
             CallEffect::Strings | CallEffect::Reads | CallEffect::Removes | CallEffect::Pops => {
                 None

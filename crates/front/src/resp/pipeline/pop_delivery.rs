@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::now;
+use raftcache_core::redis::blocking_command::may_wait;
 use raftcache_core::redis::command_table::row_of;
 use raftcache_core::types::{Command, ShardOp, Write};
 use raftcache_service::Operation;
@@ -20,7 +21,7 @@ pub(super) fn is_blocking(operation: &Operation) -> bool {
     else {
         return false;
     };
-    row_of(call.id).is_some_and(|row| row.blocks)
+    row_of(call.id).is_some_and(|row| may_wait(row, &call.args))
 }
 
 /// Awaits `request`. `None` if the client of a blocking command has left: as in Redis, a half-close counts as that.

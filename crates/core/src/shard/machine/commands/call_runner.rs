@@ -125,7 +125,14 @@ impl Machine {
         for key in &call.keys {
             is_hit |= self.lookup(key, leader_now_ms)?.is_some();
         }
+        self.note_read_time(call, leader_now_ms);
         Ok(Answer::Resp(self.read_reply(call, self.version, &mut 0), is_hit))
+    }
+
+    fn note_read_time(&self, call: &Call, leader_now_ms: u64) {
+        if call.level >= Level::THREE {
+            self.budget.leader_now_ms.fetch_max(leader_now_ms, Ordering::Relaxed);
+        }
     }
 
     /// Runs a call none of whose keys is due, and adds its work to `work`. Its random choices follow from `seed`.
@@ -190,7 +197,8 @@ impl Machine {
         seed: u64,
         work: &mut usize,
     ) -> Result<PackedResp, Refusal> {
-        let meter = CallMeter::new(limits, 0, 0);
+        let mut meter = CallMeter::new(limits, 0, 0);
+        meter.leader_now_ms = self.budget.leader_now_ms.load(Ordering::Relaxed);
         let packed = match self.too_much_work(call, limits.work_bytes) {
             Some(refusal) => Err(refusal),
             None => pack_within(
@@ -231,6 +239,7 @@ impl Machine {
                 touch(&[(hash, key)]);
             }
         }
+        self.note_read_time(call, leader_now_ms);
         let seed = self.budget.reads.fetch_add(1, Ordering::Relaxed);
         let reply = match has_tiered {
             true => self.read_reply_lazily(call, seed, work, sink),

@@ -85,6 +85,19 @@ xadd x 3 a b => t:xadd
 xdel x 2 => t:xdel
 xtrim x maxlen 0 => t:xtrim
 xsetid x 9 => t:xsetid
+xadd x 10 a b => t:xadd
+xadd x 11 a b => t:xadd
+xgroup create x g 0 => t:xgroup-create
+xgroup createconsumer x g c => t:xgroup-createconsumer
+xreadgroup group g c streams x > =>
+xclaim x g d 0 10 => t:xgroup-createconsumer
+xautoclaim x g d 0 0 =>
+xack x g 10 =>
+xackdel x g ids 1 11 => t:xdel
+xdelex x ids 1 10 => t:xdel
+xgroup setid x g $ => t:xgroup-setid
+xgroup delconsumer x g c => t:xgroup-delconsumer
+xgroup destroy x g => t:xgroup-destroy
 ";
 
 fn events(machine: &Machine, from: Point) -> String {
@@ -129,6 +142,6 @@ fn hgetdel_of_the_last_field_deletes_the_key() {
 #[test]
 fn every_call_row_that_writes_has_a_line() {
     for row in (0..=u16::MAX).filter_map(row_of).filter(|row| row.writes && row.name != "sort") {
-        assert!(SESSION.contains(&format!("\n{} ", row.name)), "{}", row.name);
+        assert!(SESSION.contains(&format!("\n{} ", row.name.replace('|', " "))), "{}", row.name);
     }
 }
