@@ -24,6 +24,7 @@ mod cut_links;
 mod disks;
 mod failover;
 mod feed_model;
+mod field_lifetimes;
 mod fills;
 mod follower_cluster;
 mod history;

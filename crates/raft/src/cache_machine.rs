@@ -147,7 +147,7 @@ impl StateMachine for Machine {
 
     fn removed(&self) -> Removed {
         let (evicted, expired) = Machine::removed(self);
-        Removed { evicted, expired }
+        Removed { evicted, expired, expired_fields: self.expired_fields() }
     }
 
     fn live_bytes(&self) -> u64 {

@@ -27,6 +27,8 @@ pub enum Applied {
 pub struct Removed {
     pub evicted: u64,
     pub expired: u64,
+    /// Fields of hashes.
+    pub expired_fields: u64,
 }
 
 /// A deterministic state machine behind a group. All calls are made in log order.

@@ -364,9 +364,10 @@ fn apply_locked<M: StateMachine>(
     };
     state.applied = Some(entry.log_id);
     if let Some(metrics) = counted {
-        let Removed { evicted, expired } = state.machine.removed();
+        let Removed { evicted, expired, expired_fields } = state.machine.removed();
         metrics.leader_evictions.inc_by(evicted - before.evicted);
         metrics.leader_expirations.inc_by(expired - before.expired);
+        metrics.leader_field_expirations.inc_by(expired_fields - before.expired_fields);
     }
     if Digests::is_checkpoint(index) {
         digests.record(index, state.machine.digest());

@@ -14,6 +14,7 @@
 //! and ranges of ranks are clamped to the length.
 
 mod element;
+mod field_deadlines;
 mod forms;
 mod fragments;
 mod hash;
@@ -35,8 +36,9 @@ mod summary;
 mod tree;
 mod value_clock;
 
+pub use field_deadlines::FieldDeadlines;
 pub use forms::{Collection, CollectionRef, ElementIter, Form};
-pub use hash::{HashMut, HashRef};
+pub use hash::{HashMut, HashRef, LiveHash, deadlines_size};
 pub use large::{DamagedPage, Large};
 pub use list::{ListMut, ListRef};
 pub use paged_string::{PagedString, STRING_CHUNK_BYTES};

@@ -193,6 +193,17 @@ pub enum CallFn {
     Read(ReadFn),
 }
 
+/// The times inside a value that a read depends on. It waits for a tick if log time lags behind them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TimeUse {
+    /// The deadlines of all fields of a hash.
+    AllFields,
+    /// Those of the fields among its arguments.
+    NamedFields,
+    /// As `NamedFields`, and the reply has a remaining time.
+    Duration,
+}
+
 /// The part of a row that only calls have.
 #[derive(Clone, Copy, Debug)]
 pub struct CallRow {
@@ -203,6 +214,7 @@ pub struct CallRow {
     pub effect: CallEffect,
     /// See `Row::cause`.
     pub cause: Option<Cause>,
+    pub time_use: TimeUse,
     pub(super) if_abandoned: IfAbandoned,
     pub(super) blocking: Option<BlockingFn>,
     /// See `Row::key_calls`.
@@ -221,6 +233,7 @@ impl CallRow {
             run,
             effect: CallEffect::Reads,
             cause: None,
+            time_use: TimeUse::AllFields,
             if_abandoned: IfAbandoned::Finish,
             blocking: None,
             key_calls: None,

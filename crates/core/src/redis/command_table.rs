@@ -10,8 +10,8 @@ use super::cause::{self, CauseRow};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
-    bits, counters, expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets, sort,
-    sorted_sets, stream_acks, stream_claims, stream_group_read, stream_groups, stream_info,
+    bits, counters, expiry, field_expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets,
+    sort, sorted_sets, stream_acks, stream_claims, stream_group_read, stream_groups, stream_info,
     streams, strings, swapdb, unsupported,
 };
 use crate::types::{Call, RespValue};
@@ -20,6 +20,7 @@ const FAMILIES: &[&[Row]] = &[
     bits::ROWS,
     counters::ROWS,
     expiry::ROWS,
+    field_expiry::ROWS,
     hashes::ROWS,
     keys::ROWS,
     lists::ROWS,
@@ -43,6 +44,7 @@ const FAMILIES: &[&[Row]] = &[
 const CAUSES: &[&[CauseRow]] = &[
     cause::CAUSES,
     bits::CAUSES,
+    field_expiry::CAUSES,
     hashes::CAUSES,
     lists::CAUSES,
     sets::CAUSES,

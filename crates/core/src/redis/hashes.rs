@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::arguments::{self, ScanOptions, scan_reply};
-use super::call::{Db, View};
+use super::call::{Db, TimeUse, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
+use super::field_arguments::counted_fields;
 use super::parse::{is, parse_i64};
 use super::picks;
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, READ_UPDATE, UPDATE};
 use super::row::{ChangeProof, Row};
-use crate::collection::{CollectionRef, HashMut, HashRef};
+use crate::collection::{CollectionRef, HashMut, LiveHash};
 use crate::text::decimal::ParsedFloat;
 use crate::types::CallEffect::{Adds, Pops, Removes};
 use crate::types::limits::FLOAT_BYTES_MAX;
@@ -47,13 +48,13 @@ pub(super) const ROWS: &[Row] = &[
         .effect(Adds).cause(Cause::HINCRBYFLOAT)
         .note("The sum is exact, as for `INCRBYFLOAT`."),
     Row::read("hget", 3, 106, Level::TWO, hget).flags(&["readonly", "fast"]).key(&[READ])
-        .about("hash", "Get one field of a hash"),
+        .about("hash", "Get one field of a hash").time_use(TimeUse::NamedFields),
     Row::read("hmget", -3, 107, Level::TWO, hmget).flags(&["readonly", "fast"]).key(&[READ])
-        .about("hash", "Get several fields of a hash"),
+        .about("hash", "Get several fields of a hash").time_use(TimeUse::NamedFields),
     Row::read("hexists", 3, 108, Level::TWO, hexists).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("hash", "Test whether a hash has a field"),
+        .about("hash", "Test whether a hash has a field").time_use(TimeUse::NamedFields),
     Row::read("hstrlen", 3, 109, Level::TWO, hstrlen).flags(&["readonly", "fast"]).key(&[LENGTH])
-        .about("hash", "Get the length of a field's value"),
+        .about("hash", "Get the length of a field's value").time_use(TimeUse::NamedFields),
     Row::read("hlen", 2, 110, Level::TWO, hlen).flags(&["readonly", "fast"]).key(&[LENGTH])
         .about("hash", "Count the fields of a hash"),
     Row::read("hgetall", 2, 111, Level::TWO, hgetall).flags(&["readonly"]).key(&[READ])
@@ -69,9 +70,9 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("hrandfield", -2, 114, Level::TWO, hrandfield).flags(&["readonly"]).key(&[READ])
         .about("hash", "Pick random fields of a hash").note("Picks as `SRANDMEMBER` does."),
     Row::read("hscan", -3, 115, Level::TWO, hscan).flags(&["readonly"]).key(&[READ])
-        .about("hash", "Read a hash page by page")
+        .about("hash", "Read a hash page by page").level_of_options(level_of_hscan)
         .note("Has other cursors and other pages. `COUNT` is capped at 4,096, and a pattern has at most 1,024 bytes. \
-            A small collection is one page."),
+            A small collection is one page. `NOVALUES` needs level 3."),
     Row::write("hgetdel", -5, 116, Level::THREE, hgetdel).flags(&["write", "fast"]).key(&[POP])
         .about("hash", "Get fields of a hash and remove them")
         .effect(Pops).cause(Cause::HDEL)
@@ -80,34 +81,42 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 /// The hash at `key`; empty if the key is absent.
-fn read<'a>(db: &'a dyn View, key: &[u8]) -> Result<HashRef<'a>, RespValue> {
-    Ok(db.collection(key, CollectionType::Hash)?.and_then(CollectionRef::hash).unwrap_or_default())
+#[inline]
+pub(super) fn read<'a>(db: &'a dyn View, key: &[u8]) -> Result<LiveHash<'a>, RespValue> {
+    let stored = db.collection(key, CollectionType::Hash)?.and_then(CollectionRef::hash);
+    Ok(stored.unwrap_or_default().live_at(db.log_time_ms()))
 }
 
-/// Changes the hash at `key`. Returns its length before and after.
-fn update(
+/// As `read`, for a command that must pass over the expired fields.
+fn read_ranked<'a>(db: &'a dyn View, key: &[u8]) -> Result<LiveHash<'a>, RespValue> {
+    let hash = read(db, key)?;
+    if hash.has_deadlines() {
+        db.charge_lookups(hash.expired_len(), 0)?;
+    }
+    Ok(hash)
+}
+
+/// Changes the hash at `key`. `change` also gets the log time.
+pub(super) fn update(
     db: &mut dyn Db,
     key: &[u8],
-    change: &mut dyn FnMut(&mut HashMut<'_>),
-) -> Result<(usize, usize), RespValue> {
-    let mut lengths = (0, 0);
+    mut change: impl FnMut(&mut HashMut<'_>, u64),
+) -> Result<(), RespValue> {
+    let now_ms = db.log_time_ms();
     db.update(key, CollectionType::Hash, &mut |value| {
-        let before = value.view().len();
         if let Some(mut hash) = value.hash_mut() {
-            change(&mut hash);
+            change(&mut hash, now_ms);
         }
-        lengths = (before, value.view().len());
         value.is_changed()
-    })?;
-    Ok(lengths)
+    })
 }
 
+/// Keeps the field's deadline.
 fn set_field(db: &mut dyn Db, key: &[u8], field: &[u8], value: &[u8]) -> Result<(), RespValue> {
     db.check_growth(key, 1, field.len() + value.len())?;
-    update(db, key, &mut |hash| {
-        hash.insert(field, value);
-    })?;
-    Ok(())
+    update(db, key, |hash, now_ms| {
+        hash.insert_at(field, value, now_ms, true);
+    })
 }
 
 /// Sets `field value ...` for the command `name`. Returns the number of new fields.
@@ -118,12 +127,13 @@ fn set_fields(db: &mut dyn Db, name: &str, key: &[u8], args: &[Bytes]) -> Result
         )));
     };
     db.check_growth(key, pairs.len(), total_bytes(args))?;
-    let (before, after) = update(db, key, &mut |hash| {
+    let mut added = 0;
+    update(db, key, |hash, now_ms| {
         for [field, value] in pairs {
-            hash.insert(field, value);
+            added += usize::from(hash.insert_at(field, value, now_ms, false));
         }
     })?;
-    Ok(after - before)
+    Ok(added)
 }
 
 /// `HSET key field value [field value ...]`.
@@ -147,35 +157,29 @@ fn hsetnx(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
 
 /// `HDEL key field [field ...]`.
 fn hdel(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let (before, after) = update(db, &keys[0], &mut |hash| {
+    let mut removed = 0;
+    update(db, &keys[0], |hash, now_ms| {
         for field in args {
-            hash.remove(field);
+            let is_expired = hash.view().live_at(now_ms).is_expired(field);
+            removed += usize::from(!is_expired && hash.remove(field));
         }
     })?;
-    Ok(number(before - after))
+    Ok(number(removed))
 }
 
-/// Parses `FIELDS numfields field [field ...]`, with the errors of Redis 8.0.
-fn counted_fields(args: &[Bytes]) -> Result<&[Bytes], RespValue> {
-    if !is(&args[0], "fields") {
-        return Err(RespValue::error(
-            "ERR Mandatory argument FIELDS is missing or not at the right position",
-        ));
-    }
-    let count =
-        arguments::at_least(&args[1], 1, "ERR Number of fields must be a positive integer")?;
-    if count != args.len() - 2 {
-        return Err(RespValue::error(
-            "ERR The `numfields` parameter must match the number of arguments",
-        ));
-    }
-    Ok(&args[2..])
-}
-
-/// `HGETDEL key FIELDS numfields field [field ...]`. A field that is named again is nil.
+/// `HGETDEL key FIELDS numfields field [field ...]`.
 fn hgetdel(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
+    read(db, &keys[0])?;
+    take_fields(db, keys, counted_fields(args)?)
+}
+
+/// Removes fields and returns their values. A field that is named again is nil.
+pub(super) fn take_fields(
+    db: &mut dyn Db,
+    keys: &[Bytes],
+    fields: &[Bytes],
+) -> Result<RespValue, RespValue> {
     let hash = read(db, &keys[0])?;
-    let fields = counted_fields(args)?;
     let (mut taken, mut values) = (BTreeSet::new(), Vec::new());
     // The whole reply is charged first, so that one over the limit removes nothing.
     for field in fields {
@@ -227,12 +231,20 @@ fn hget(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Resp
 
 /// `HMGET key field [field ...]`.
 fn hmget(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
-    let hash = read(db, &keys[0])?;
+    values_of(db, read(db, &keys[0])?, args)
+}
+
+/// The value of each field, or nil.
+pub(super) fn values_of(
+    db: &dyn View,
+    hash: LiveHash<'_>,
+    fields: &[Bytes],
+) -> Result<RespValue, RespValue> {
     let value = |field: &Bytes| match hash.get(field) {
         Some(value) => db.bulk(value),
         None => db.charge_reply(1, 0).map(|()| RespValue::Null),
     };
-    args.iter().map(value).collect::<Result<_, _>>().map(RespValue::Array)
+    fields.iter().map(value).collect::<Result<_, _>>().map(RespValue::Array)
 }
 
 /// `HEXISTS key field`.
@@ -252,29 +264,29 @@ fn hlen(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespVal
 
 /// `HGETALL key`.
 fn hgetall(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
-    let pairs = read(db, &keys[0])?.iter();
+    let pairs = read_ranked(db, &keys[0])?.iter();
     aggregate(db, FlatShape::Map, &mut pairs.flat_map(|(field, value)| [field, value]))
 }
 
 /// `HKEYS key`.
 fn hkeys(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
-    aggregate(db, FlatShape::Array, &mut read(db, &keys[0])?.iter().map(|(field, _)| field))
+    aggregate(db, FlatShape::Array, &mut read_ranked(db, &keys[0])?.iter().map(|(field, _)| field))
 }
 
 /// `HVALS key`.
 fn hvals(db: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {
-    aggregate(db, FlatShape::Array, &mut read(db, &keys[0])?.iter().map(|(_, value)| value))
+    aggregate(db, FlatShape::Array, &mut read_ranked(db, &keys[0])?.iter().map(|(_, value)| value))
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`.
 fn hrandfield(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     if args.is_empty() {
-        let hash = read(db, &keys[0])?;
-        return optional(db, hash.at(db.random_below(hash.len())).map(|(field, _)| field));
+        let hash = read_ranked(db, &keys[0])?;
+        return optional(db, hash.by_rank()(db.random_below(hash.len())).map(|(field, _)| field));
     }
     let (count, with_values) = picks::parse(args, "withvalues")?;
-    let hash = read(db, &keys[0])?;
-    let pairs = picks::ranks(picks::seed(db), hash.len(), count).map_while(|rank| hash.at(rank));
+    let hash = read_ranked(db, &keys[0])?;
+    let pairs = picks::ranks(picks::seed(db), hash.len(), count).map_while(hash.by_rank());
     if with_values {
         aggregate(db, FlatShape::Pairs, &mut pairs.flat_map(|(field, value)| [field, value]))
     } else {
@@ -282,20 +294,43 @@ fn hrandfield(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue
     }
 }
 
-/// `HSCAN key cursor [MATCH pattern] [COUNT count]`.
+/// The options of `HSCAN` without `NOVALUES`; `None` if it is not among them.
+fn without_novalues(mut options: &[Bytes]) -> Option<Vec<Bytes>> {
+    let (count, mut others) = (options.len(), Vec::new());
+    while let Some(option) = options.split_off_first() {
+        if !is(option, "novalues") {
+            others.push(option.clone());
+            others.extend(options.split_off_first().cloned());
+        }
+    }
+    (others.len() < count).then_some(others)
+}
+
+fn level_of_hscan(args: &[Bytes]) -> Level {
+    args.get(1..).and_then(without_novalues).map_or(Level::TWO, |_| Level::THREE)
+}
+
+/// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.
 fn hscan(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let cursor = arguments::cursor(&args[0])?;
-    let (hash, mut items) = (read(db, &keys[0])?, Vec::new());
+    let (live, mut items) = (read(db, &keys[0])?, Vec::new());
+    let hash = live.stored();
     if hash.is_empty() {
         return Ok(scan_reply(0, items));
     }
-    let options = ScanOptions::parse(&args[1..])?;
-    let mut sizes =
-        hash.scan(cursor, options.count).1.map(|(field, value)| field.len() + value.len());
+    let others = (db.call_level() >= Level::THREE).then(|| without_novalues(&args[1..])).flatten();
+    let (options, with_values) =
+        (ScanOptions::parse(others.as_deref().unwrap_or(&args[1..]))?, others.is_none());
+    let size =
+        |(field, value): (&[u8], &[u8])| field.len() + if with_values { value.len() } else { 0 };
+    let mut sizes = hash.scan(cursor, options.count).1.map(size);
     let (next, pairs) = hash.scan(cursor, options.count_within_budget(&mut sizes));
     for (field, value) in pairs {
-        if is_scanned(db, &options, field)? {
-            items.extend([db.bulk(field)?, db.bulk(value)?]);
+        if is_scanned(db, &options, field)? && !live.is_expired(field) {
+            items.push(db.bulk(field)?);
+            if with_values {
+                items.push(db.bulk(value)?);
+            }
         }
     }
     Ok(scan_reply(next, items))

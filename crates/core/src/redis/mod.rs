@@ -15,6 +15,8 @@ mod counters;
 mod elements;
 pub mod error_reply;
 mod expiry;
+mod field_arguments;
+mod field_expiry;
 mod hashes;
 pub mod key_calls;
 mod key_positions;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::blocking_command::BlockingFn;
-use super::call::{self, CallFn, CallRow, ReadFn, WriteFn};
+use super::call::{self, CallFn, CallRow, ReadFn, TimeUse, WriteFn};
 use super::cause::Cause;
 use super::key_calls::KeyCallsFn;
 pub use super::key_positions::{KeyPositions, StoreOption};
@@ -237,6 +237,10 @@ impl Row {
     /// The cause of a call's changes, which names their keyspace events. Without one, its function calls `Db::set_cause`.
     pub(super) const fn cause(self, cause: Cause) -> Self {
         Row { run: Run::Call(CallRow { cause: Some(cause), ..self.call() }), ..self }
+    }
+
+    pub(super) const fn time_use(self, time_use: TimeUse) -> Self {
+        Row { run: Run::Call(CallRow { time_use, ..self.call() }), ..self }
     }
 
     pub(super) const fn if_abandoned(self, if_abandoned: IfAbandoned) -> Self {

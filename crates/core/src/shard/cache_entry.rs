@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::entry_data::{EntryData, SplitData, ValueBytes};
 use super::shape::{Refill, Shape};
 use super::tiered::{SPILLED_BYTES_MIN, StoredValue, TierLink, TieredValue, ValueSource};
-use crate::collection::{CollectionRef, Large, PagedString, StringValue};
+use crate::collection::{CollectionRef, FieldDeadlines, Large, PagedString, StringValue};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::logical_bytes;
 use crate::types::{Database, ValueKind, compression};
@@ -485,10 +485,28 @@ impl<'a> EntryRef<'a> {
             + client_key(self.key()).len()
     }
 
+    /// `None` unless it is a hash in which a field has a deadline.
+    #[inline(always)]
+    pub fn field_deadlines(&self) -> Option<FieldDeadlines<'a>> {
+        self.tree()?.view().field_deadlines()
+    }
+
+    /// Whether it stores a hash field that has expired, a change that its version does not show yet.
+    pub fn has_expired_field(&self, log_time_ms: u64) -> bool {
+        self.field_deadlines().is_some_and(|all| all.expired_len(log_time_ms) > 0)
+    }
+
+    /// Its deadline, or the earlier log time at which the last field of its hash expires.
+    #[inline(always)]
+    pub fn expires_ms(&self) -> u64 {
+        let emptied_ms = self.field_deadlines().and_then(FieldDeadlines::emptied_at_ms);
+        emptied_ms.map_or(self.deadline_ms, |at_ms| at_ms.min(self.deadline_ms))
+    }
+
     /// Whether it is alive at this log time (INV-4: at its deadline it is gone).
     #[inline]
     pub fn is_alive(&self, log_time_ms: u64) -> bool {
-        self.deadline_ms > log_time_ms
+        self.expires_ms() > log_time_ms
     }
 }
 

@@ -5,6 +5,7 @@
 //! entry: versions grow within a slot, whichever groups it belonged to.
 
 use super::bucket_set::BucketSet;
+use super::expiring_hashes::ExpiringHashes;
 use super::keyspace::{EntryId, EntryRef, NEVER};
 use crate::types::slot::{SLOTS, Slot, slot_of};
 
@@ -21,6 +22,8 @@ pub struct Deadlines {
     locks: BucketSet<Expiring>,
     /// Invariant: the sum of all deadlines.
     sum_ms: u128,
+    /// Apart, because the deadline of a field does not make its key volatile.
+    hashes: ExpiringHashes,
 }
 
 /// Packed into 20 bytes.
@@ -77,13 +80,21 @@ impl Deadlines {
         self.locks.iter_from(Expiring::default()).map(|next| next.id)
     }
 
+    #[inline]
+    pub(super) fn hashes(&self) -> &ExpiringHashes {
+        &self.hashes
+    }
+
     pub fn values_len(&self) -> usize {
         self.values.len()
     }
 
-    /// Does nothing if the entry never expires.
+    /// Does nothing if neither the entry nor a field of it expires.
     #[inline]
     pub fn insert(&mut self, entry: &EntryRef<'_>, id: EntryId) {
+        if entry.field_deadlines().is_some() {
+            self.hashes.insert(*entry, id);
+        }
         if entry.deadline_ms != NEVER {
             let new = Expiring::of(entry, id);
             debug_assert!(
@@ -96,9 +107,12 @@ impl Deadlines {
         }
     }
 
-    /// Does nothing if the entry never expires.
+    /// Does nothing if neither the entry nor a field of it expires.
     #[inline]
     pub fn remove(&mut self, entry: &EntryRef<'_>, id: EntryId) {
+        if entry.field_deadlines().is_some() {
+            self.hashes.remove(*entry, id);
+        }
         if entry.deadline_ms != NEVER {
             let was_kept = self.set_of(entry).remove(Expiring::of(entry, id));
             assert!(was_kept, "every deadline is kept here");
@@ -113,34 +127,41 @@ impl Deadlines {
         (Expiring { id: 0, ..next } == wanted).then_some(next.id)
     }
 
-    /// The entry with the earliest deadline, if it has expired at this log time.
+    /// An entry that has expired at this log time: that with the earliest deadline, or else a hash without live fields.
     pub fn first_due(&self, log_time_ms: u64) -> Option<EntryId> {
-        let first = self.earliest()?;
-        (first.deadline_ms() <= log_time_ms).then_some(first.id)
+        match self.earliest() {
+            Some(first) if first.deadline_ms() <= log_time_ms => Some(first.id),
+            _ if self.hashes.is_empty() => None,
+            _ => self.hashes.emptied(log_time_ms).next(),
+        }
     }
 
-    /// The earliest deadline, whether or not it has passed.
+    /// The earliest deadline of an entry or a field, whether or not it has passed.
     pub fn first(&self) -> Option<u64> {
-        self.earliest().map(Expiring::deadline_ms)
+        let first_ms =
+            self.earliest().map_or(NEVER, Expiring::deadline_ms).min(self.hashes.first_ms());
+        (first_ms != NEVER).then_some(first_ms)
     }
 
-    /// The earliest deadline after this log time.
+    /// The earliest time after this log time at which an entry expires.
     pub fn first_after(&self, log_time_ms: u64) -> Option<u64> {
         let after =
             Expiring { place: place(log_time_ms.checked_add(1)?, Slot(0)), version: 0, id: 0 };
         [&self.values, &self.locks]
             .into_iter()
             .filter_map(|set| set.iter_from(after).next())
-            .min()
             .map(Expiring::deadline_ms)
+            .chain(self.hashes.next_emptied_ms(log_time_ms + 1))
+            .min()
     }
 
     /// The entries that have expired at this log time.
     pub fn due(&self, log_time_ms: u64) -> impl Iterator<Item = EntryId> {
-        [&self.values, &self.locks].into_iter().flat_map(move |set| {
+        let by_deadline = [&self.values, &self.locks].into_iter().flat_map(move |set| {
             let all = set.iter_from(Expiring::default());
             all.take_while(move |next| next.deadline_ms() <= log_time_ms).map(|due| due.id)
-        })
+        });
+        by_deadline.chain(self.hashes.emptied(log_time_ms))
     }
 
     /// 0 if no entry has a deadline.

@@ -9,6 +9,7 @@ mod call_scope;
 mod commands;
 mod cross_shard;
 mod evict;
+mod expired_fields;
 mod expired_queues;
 mod export;
 mod feed_hooks;
@@ -200,6 +201,7 @@ pub struct Machine {
     /// Those of keys without a deadline.
     lasting_evictions: u64,
     expirations: u64,
+    expired_fields: u64,
     touches: u64,
 }
 
@@ -244,6 +246,7 @@ impl Machine {
             evictions: 0,
             lasting_evictions: 0,
             expirations: 0,
+            expired_fields: 0,
             touches: 0,
         }
     }
@@ -347,6 +350,9 @@ impl Machine {
         self.prefetch_writes(&batch.writes);
         replies.reserve(batch.writes.len());
         let scripts = self.apply_scripts(index, &batch.writes, replies);
+        if self.has_fields_to_reap() {
+            self.reap_fields(&batch.writes);
+        }
         self.budget.entry_work = 0;
         for write in &batch.writes[scripts..] {
             let version = self.version + 1;

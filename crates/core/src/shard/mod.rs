@@ -11,6 +11,7 @@ pub mod digest;
 mod entry_data;
 mod entry_sizes;
 pub mod eviction;
+mod expiring_hashes;
 pub mod expiry;
 pub mod follower;
 mod key_index;

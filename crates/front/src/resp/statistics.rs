@@ -9,7 +9,7 @@ const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
 
 /// Connections, commands, expirations, evictions, hits and misses.
-pub(super) type InfoTotals = [u64; 6];
+pub(super) type InfoTotals = [u64; 7];
 
 #[derive(Debug, Default)]
 pub(super) struct InfoStatistics {

@@ -11,6 +11,11 @@ use super::Batcher;
 /// restart.
 const IDLE_TICK: Duration = Duration::from_secs(10);
 
+/// Keys and hash fields that have expired.
+fn reaped(machine: &Machine) -> u64 {
+    machine.removed().1 + machine.expired_fields()
+}
+
 impl Batcher {
     /// Proposes a tick, unless an entry is on its way anyhow.
     pub(super) async fn propose_tick(&mut self) {
@@ -19,7 +24,7 @@ impl Batcher {
             && self.replica.log_has_capacity()
             && let Ok(Some(stamp)) = self.stamp()
         {
-            self.expired_before_tick = Some(self.replica.with_machine(Machine::removed).1);
+            self.expired_before_tick = Some(self.replica.with_machine(reaped));
             let tick = Write { request_id: None, command: Command::Tick };
             self.propose_own(stamp, vec![tick], Vec::new()).await;
         }
@@ -42,11 +47,13 @@ impl Batcher {
     }
 
     /// A tick expires a bounded number of keys. Watchers wait for the rest, so a recording shard ticks again at once.
+    /// So does a shard with expired hash fields, which slow down the reads of their hashes.
     pub(super) fn continue_expiring(&mut self) {
         let Some(expired_before) = self.expired_before_tick.take() else { return };
         if self.replica.with_machine(|machine| {
-            machine.removed().1 > expired_before
-                && machine.feed_due_ms().is_some_and(|due_ms| due_ms <= machine.log_time_ms())
+            let is_awaited =
+                machine.feed_due_ms().is_some_and(|due_ms| due_ms <= machine.log_time_ms());
+            reaped(machine) > expired_before && (is_awaited || machine.has_fields_to_reap())
         }) {
             self.tick.notify_one();
         }

@@ -5,8 +5,9 @@
 //! [`compare_everywhere`].
 
 mod comparison;
-mod sort;
+mod field_ttls;
 mod newer_options;
+mod sort;
 mod sorted_families;
 mod swapdb;
 mod templates;
@@ -138,7 +139,9 @@ fn can_run(command: &Words, wrapping: Wrapping) -> bool {
     let has_invalid_key = row_of(command).is_some_and(|row| {
         row.keys_of(&arguments(command)).any(|key| !(1..=KEY_BYTES_MAX).contains(&key.len()))
     });
-    !has_invalid_key && (!may_wait || wrapping == Wrapping::Transaction)
+    !has_invalid_key
+        && !field_ttls::expires_soon(command)
+        && (!may_wait || wrapping == Wrapping::Transaction)
 }
 
 async fn round(both: &mut Comparison, templates: &mut Templates, size: usize, wrapping: Wrapping) {

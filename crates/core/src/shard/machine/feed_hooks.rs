@@ -257,7 +257,7 @@ impl Machine {
             header.version = recorder.emptied.take().unwrap_or(header.version);
             header.cause = cause.unwrap_or(recorder.cause).for_removal();
             header.kind = match header.cause {
-                Cause::EXPIRED => EffectKind::Expire,
+                Cause::EXPIRED | Cause::HEXPIRED => EffectKind::Expire,
                 Cause::EVICTED => EffectKind::Evict,
                 _ => EffectKind::Delete,
             };

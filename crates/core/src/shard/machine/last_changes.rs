@@ -62,13 +62,15 @@ impl Machine {
         if self.has_unreaped(query) { last.max(self.feed.applied) } else { last }
     }
 
-    /// Whether a key has expired at an unknown index.
+    /// Whether a key or a field of it has expired at an unknown index.
     fn has_unreaped(&self, query: &LastChange) -> bool {
         let mut ids = Vec::new();
-        self.deadlines.first_due(self.log_time_ms).is_some()
+        self.deadlines.first().is_some_and(|first_ms| first_ms <= self.log_time_ms)
             && query.hashes().any(|hash| {
                 self.keyspace.find_hash(hash, &mut ids);
-                ids.iter().any(|id| !self.keyspace.get(*id).is_alive(self.log_time_ms))
+                ids.iter().map(|id| self.keyspace.get(*id)).any(|entry| {
+                    !entry.is_alive(self.log_time_ms) || entry.has_expired_field(self.log_time_ms)
+                })
             })
     }
 }

@@ -43,7 +43,9 @@ impl ProtectedBudget {
         }
         let (mut all, mut protected) = ([Footprint::default(); 2], [Footprint::default(); 2]);
         let changes = changes.inspect(|[old, new]| {
-            drains |= elements(*new) < elements(*old) || changes_groups(*old, *new)
+            drains |= elements(*new) < elements(*old)
+                || changes_groups(*old, *new)
+                || adds_field_deadlines(*old, *new)
         });
         for (side, entry) in changes.flat_map(|pair| pair.into_iter().enumerate()) {
             let Some(entry) = entry else { continue };
@@ -79,6 +81,12 @@ fn changes_groups<'a>(old: Option<EntryRef<'a>>, new: Option<EntryRef<'a>>) -> b
     let [old, new] =
         [old, new].map(|entry| Some(entry?.collection()?.stream()?.collection().side()));
     old.zip(new).is_some_and(|(old, new)| !old.is_empty() && !old.has_same_elements(new))
+}
+
+/// Whether a request has given deadlines to fields of a hash, and has added no field. That frees memory later.
+fn adds_field_deadlines<'a>(old: Option<EntryRef<'a>>, new: Option<EntryRef<'a>>) -> bool {
+    let [before, after] = [old, new].map(|entry| Some(entry?.field_deadlines()?.count()));
+    after > before && elements(new) == elements(old)
 }
 
 /// Whether a step may copy what an earlier step has built or renamed. `Machine::growth` cannot bound that.

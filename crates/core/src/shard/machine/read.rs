@@ -241,6 +241,8 @@ impl Machine {
                 if behind && entry.is_some_and(|entry| entry.deadline_ms != NEVER) {
                     return Err(Due(leader_now_ms));
                 }
+                // The expiry of a field changes the version.
+                self.check_inner_times(entry.and_then(|entry| entry.tree()), None, leader_now_ms)?;
                 Ok(Answer::Meta(entry.map(|entry| Meta {
                     version: Version(entry.version),
                     value_bytes: entry.value_len().max(entry.tree_bytes()) as u64,
@@ -288,11 +290,12 @@ impl Machine {
 
     #[inline]
     pub(super) fn alive(&self, entry: &EntryRef<'_>, leader_now_ms: u64) -> Result<bool, Due> {
-        if !entry.is_alive(self.log_time_ms) {
+        let expires_ms = entry.expires_ms();
+        if expires_ms <= self.log_time_ms {
             return Ok(false);
         }
-        if entry.deadline_ms <= leader_now_ms {
-            return Err(Due(entry.deadline_ms));
+        if expires_ms <= leader_now_ms {
+            return Err(Due(expires_ms));
         }
         Ok(true)
     }
@@ -337,7 +340,7 @@ impl Machine {
         self.wall_offset_ms
     }
 
-    /// The earliest deadline of any entry, milliseconds of log time. It may have passed, except on a follower, which
+    /// The earliest deadline of any entry or field, milliseconds of log time. It may have passed, except on a follower, which
     /// keeps such entries.
     pub fn next_deadline_ms(&self) -> Option<u64> {
         if self.is_follower() {

@@ -8,7 +8,7 @@ use super::evict::Footprint;
 use crate::collection::Large;
 use crate::redis::cause::Cause;
 use crate::shard::digest::{of_entry, of_mark};
-use crate::shard::eviction::Grade;
+use crate::shard::eviction::{Grade, Links};
 use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER, Shape};
 use crate::shard::packed::PACKED_BYTES_MAX;
 use crate::testing::mutant::{Safeguard, is_disabled};
@@ -96,6 +96,29 @@ impl Machine {
 
     /// As `replace`, for a large collection that changes in place: see `Keyspace::change_tree`. The caller evicts.
     pub(super) fn change_tree(&mut self, id: EntryId, change: impl FnOnce(Large) -> (Large, u64)) {
+        let (old_version, version) = self.rewrite_tree(id, change);
+        self.promote(id, old_version, version);
+    }
+
+    /// As `change_tree`, for a change that the eviction policy does not count as a use.
+    pub(super) fn change_unused_tree(
+        &mut self,
+        id: EntryId,
+        change: impl FnOnce(Large) -> (Large, u64),
+    ) {
+        let (old_version, version) = self.rewrite_tree(id, change);
+        let mark = self.keyspace.link(id).mark;
+        let (old, new) = (of_mark(old_version, mark), of_mark(version, mark));
+        self.order_digest = self.order_digest.wrapping_sub(old).wrapping_add(new);
+    }
+
+    /// Returns the versions before and after.
+    #[inline]
+    fn rewrite_tree(
+        &mut self,
+        id: EntryId,
+        change: impl FnOnce(Large) -> (Large, u64),
+    ) -> (u64, u64) {
         let old_version = self.before_removal(id).version;
         let base = self.patch_base(id);
         let entry = self.keyspace.change_tree(id, change);
@@ -103,7 +126,7 @@ impl Machine {
             self.record_tree_change(&entry.view(), old_version, base);
         }
         self.on_insert(&entry.view(), id);
-        self.promote(id, old_version, entry.version);
+        (old_version, entry.version)
     }
 
     /// Removes an entry for the current command.
@@ -113,6 +136,11 @@ impl Machine {
     }
 
     pub(super) fn remove_expired(&mut self, id: EntryId) {
+        let entry = self.keyspace.get(id);
+        if entry.expires_ms() < entry.deadline_ms {
+            self.expired_fields += entry.tree().map_or(0, Large::len) as u64;
+            return self.remove_for(id, Some(Cause::HEXPIRED));
+        }
         self.expirations += 1;
         self.note_expired_queue(id);
         self.remove_for(id, Some(Cause::EXPIRED));

@@ -8,6 +8,7 @@ mod collection_limits;
 mod compressed_values;
 mod databases;
 mod element_commands;
+mod expiring_fields;
 mod feed;
 mod followed_feed;
 mod hash_pops;

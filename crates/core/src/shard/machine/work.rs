@@ -301,6 +301,12 @@ impl Machine {
                 let streams = entries().filter_map(|entry| entry.collection()?.stream());
                 streams.map(|stream| logical_bytes(delivery_growth(call, stream) as usize)).sum()
             }
+            CallEffect::Expires => {
+                let held =
+                    entries().find_map(|entry| entry.collection()?.hash()).unwrap_or_default();
+                let bytes = call.args.iter().map(Bytes::len).sum();
+                entry_bytes + held.growth_with_deadlines(call.args.len(), bytes)
+            }
             CallEffect::Stores => {
                 let sources =
                     call.keys.iter().skip(1).filter_map(|key| self.live_entry(key)?.collection());

@@ -53,10 +53,12 @@ pub enum CallEffect {
     Stores = 6,
     /// Returns entries of streams, and records them as pending. Level 3.
     Delivers = 7,
+    /// May give the hash fields among its arguments values and deadlines, and reply for each. Level 3.
+    Expires = 10,
 }
 
 impl CallEffect {
-    const BY_TAG: [Self; 8] = [
+    const BY_TAG: [Self; 9] = [
         Self::Strings,
         Self::Reads,
         Self::Adds,
@@ -65,7 +67,13 @@ impl CallEffect {
         Self::Moves,
         Self::Stores,
         Self::Delivers,
+        Self::Expires,
     ];
+
+    fn from_tag(tag: u64) -> Result<Self, wire::Error> {
+        let found = Self::BY_TAG.iter().find(|effect| **effect as u64 == tag);
+        found.copied().ok_or(wire::Error::Tag { what: "call", tag })
+    }
 
     /// Whether the call is a write that returns stored elements.
     pub fn returns_elements(self) -> bool {
@@ -74,11 +82,11 @@ impl CallEffect {
 
     /// Whether the reply may be far longer than the call.
     pub fn returns_data(self) -> bool {
-        self == Self::Reads || self.returns_elements()
+        matches!(self, Self::Reads | Self::Expires) || self.returns_elements()
     }
 
     pub(super) fn may_increase_size(self) -> bool {
-        matches!(self, Self::Strings | Self::Adds | Self::Stores)
+        matches!(self, Self::Strings | Self::Adds | Self::Stores | Self::Expires)
     }
 }
 
@@ -98,7 +106,9 @@ impl Call {
     /// The key whose collection gains elements.
     pub fn target(&self) -> Option<&Bytes> {
         match self.effect {
-            CallEffect::Adds | CallEffect::Delivers | CallEffect::Stores => self.keys.first(),
+            CallEffect::Adds | CallEffect::Delivers | CallEffect::Stores | CallEffect::Expires => {
+                self.keys.first()
+            }
             CallEffect::Moves => self.keys.last(),
             CallEffect::Strings | CallEffect::Reads | CallEffect::Removes | CallEffect::Pops => {
                 None
@@ -169,7 +179,7 @@ impl CommandBody for Call {
             length_max: get_count(input, WHAT, VALUE_BYTES_CEILING)?,
             value_bytes_max: get_count(input, WHAT, VALUE_BYTES_CEILING)?,
             new_ttl_ms: get_option(input, WHAT)?,
-            effect: CallEffect::BY_TAG[get_count(input, WHAT, CallEffect::BY_TAG.len() - 1)?],
+            effect: CallEffect::from_tag(get_varint(input, WHAT)?)?,
             origin: match get_varint(input, WHAT)? {
                 0 => CallOrigin::Request,
                 1 => CallOrigin::Pipeline,

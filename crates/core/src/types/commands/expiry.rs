@@ -34,6 +34,20 @@ pub enum ExpireCondition {
     IfSomeAndEarlier,
 }
 
+impl ExpireCondition {
+    /// Whether a deadline may change from `kept_ms` to `new_ms`. `u64::MAX` stands for none.
+    pub(crate) fn allows(self, kept_ms: u64, new_ms: u64) -> bool {
+        match self {
+            Self::Always => true,
+            Self::IfNone => kept_ms == u64::MAX,
+            Self::IfSome => kept_ms != u64::MAX,
+            Self::IfLater => new_ms > kept_ms,
+            Self::IfEarlier => new_ms < kept_ms,
+            Self::IfSomeAndEarlier => kept_ms != u64::MAX && new_ms < kept_ms,
+        }
+    }
+}
+
 impl CommandBody for Expire {
     fn key(&self) -> Option<&Bytes> {
         Some(&self.key)

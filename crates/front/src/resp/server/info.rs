@@ -178,6 +178,7 @@ fn totals(clients: &Clients, metrics: &Metrics) -> InfoTotals {
         clients.total(),
         clients.commands.load(Ordering::Relaxed),
         metrics.of::<RaftMetrics>().leader_expirations.get(),
+        metrics.of::<RaftMetrics>().leader_field_expirations.get(),
         metrics.of::<RaftMetrics>().leader_evictions.get(),
         metrics.of::<ServiceMetrics>().hits.get(),
         metrics.of::<ServiceMetrics>().misses.get(),
@@ -201,13 +202,14 @@ fn stats(resp: &Resp) -> Fields {
     let [channels, patterns, sharded] = &metrics.pubsub.channels;
     let [_, tracked_keys, tracked_prefixes] = resp.relay.tracked.lock().counts();
     let (totals, statistics) = (totals(clients, metrics), clients.statistics.lock());
-    let [connections, commands, expired, evicted, hits, misses]: InfoTotals =
+    let [connections, commands, expired, expired_fields, evicted, hits, misses]: InfoTotals =
         std::array::from_fn(|at| totals[at].saturating_sub(statistics.totals_at_reset[at]));
     named([
         ("total_connections_received", connections.to_string()),
         ("total_commands_processed", commands.to_string()),
         ("instantaneous_ops_per_sec", clients.rate.per_second(clients.uptime_ms()).to_string()),
         ("expired_keys", expired.to_string()),
+        ("expired_subkeys", expired_fields.to_string()),
         ("evicted_keys", evicted.to_string()),
         ("keyspace_hits", hits.to_string()),
         ("keyspace_misses", misses.to_string()),

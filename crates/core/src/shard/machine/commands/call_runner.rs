@@ -123,7 +123,9 @@ impl Machine {
     ) -> Result<Answer, Due> {
         let mut is_hit = false;
         for key in &call.keys {
-            is_hit |= self.lookup(key, leader_now_ms)?.is_some();
+            let Some(entry) = self.lookup(key, leader_now_ms)? else { continue };
+            self.check_inner_times(entry.tree(), Some(call), leader_now_ms)?;
+            is_hit = true;
         }
         self.note_read_time(call, leader_now_ms);
         Ok(Answer::Resp(self.read_reply(call, self.version, &mut 0), is_hit))
@@ -232,6 +234,7 @@ impl Machine {
             if !self.alive(&entry, leader_now_ms)? {
                 continue;
             }
+            self.check_inner_times(entry.tree(), Some(call), leader_now_ms)?;
             is_hit = true;
             has_tiered |= entry.tiered().is_some();
             *work += entry.saved_bytes();

@@ -4,7 +4,7 @@
 
 use crate::shard::keyspace::{EntryId, NEVER};
 use crate::shard::machine::Machine;
-use crate::types::{Deadline, Expire, ExpireCondition, Expiry, Refusal, Reply, Version};
+use crate::types::{Deadline, Expire, Expiry, Refusal, Reply, Version};
 
 enum ExpireOutcome {
     Alive(EntryId),
@@ -47,7 +47,7 @@ impl Machine {
         }
         let (kept_ms, old_version) = (entry.deadline_ms, entry.version);
         let deadline_ms = self.deadline(expire.expiry, kept_ms).map_err(Reply::Refused)?;
-        if !allows(expire.condition, kept_ms, deadline_ms) {
+        if !expire.condition.allows(kept_ms, deadline_ms) {
             return Err(Reply::ConditionFailed { current: Some(Version(old_version)) });
         }
         if deadline_ms <= self.log_time_ms {
@@ -72,23 +72,11 @@ impl Machine {
     }
 }
 
-/// Whether the deadline may change from `kept_ms` to `new_ms`. `NEVER` is later than any other.
-fn allows(condition: ExpireCondition, kept_ms: u64, new_ms: u64) -> bool {
-    match condition {
-        ExpireCondition::Always => true,
-        ExpireCondition::IfNone => kept_ms == NEVER,
-        ExpireCondition::IfSome => kept_ms != NEVER,
-        ExpireCondition::IfLater => new_ms > kept_ms,
-        ExpireCondition::IfEarlier => new_ms < kept_ms,
-        ExpireCondition::IfSomeAndEarlier => kept_ms != NEVER && new_ms < kept_ms,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::shard::machine::commands::tests::*;
-    use crate::types::{ClockUpdate, Command, Condition};
+    use crate::types::{ClockUpdate, Command, Condition, ExpireCondition};
 
     fn expire(expiry: Expiry, condition: ExpireCondition) -> Command {
         Command::Expire(Expire { key: "k".into(), expiry, condition })

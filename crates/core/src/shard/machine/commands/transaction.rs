@@ -142,7 +142,12 @@ impl Machine {
                 return Some(Reply::Refused(Refusal::WrongKind));
             }
             let current = found.map(|id| self.keyspace.get(id));
-            if !condition_holds(&watch.condition, current) || self.changed_since_watch(watch) {
+            let is_outdated = matches!(watch.condition, Condition::IfVersion(_))
+                && current.is_some_and(|entry| entry.has_expired_field(self.log_time_ms));
+            if !condition_holds(&watch.condition, current)
+                || is_outdated
+                || self.changed_since_watch(watch)
+            {
                 reached(Probe::TransactionAborted);
                 let current = current.map(|entry| Version(entry.version));
                 return Some(Reply::Aborted { watch: at, current });

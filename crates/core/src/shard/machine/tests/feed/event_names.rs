@@ -30,6 +30,15 @@ hmset h a 2 => h:hset
 hsetnx h b 1 => h:hset
 hincrby h a 1 => h:hincrby
 hincrbyfloat h a 1 => h:hincrbyfloat
+hexpire h 9 fields 1 a => h:hexpire
+hpexpire h 9 nx fields 1 a =>
+hexpireat h 9000000000 fields 1 a => h:hexpire
+hpersist h fields 1 a => h:hpersist
+hgetex h persist fields 1 a =>
+hgetex h ex 9 fields 1 a => h:hexpire
+hsetex h ex 9 fields 1 c 1 => h:hset h:hexpire
+hpexpireat h 1 fields 1 c => h:hdel
+hsetex gone ex 0 fields 1 c 1 => n:new h:hset h:hdel g:del
 hgetdel h fields 1 c =>
 hgetdel h fields 1 a => h:hdel
 hdel h a b => h:hdel g:del
@@ -139,6 +148,19 @@ fn hgetdel_of_the_last_field_deletes_the_key() {
 }
 
 /// `SORT` needs a script's host. The differential test compares its events.
+#[test]
+fn fields_that_expire_have_events() {
+    let mut machine = Machine { level: Level::THREE, ..shard() };
+    must(&mut machine, "hsetex h px 10 fields 2 a 1 b 1");
+    must(&mut machine, "hsetex h px 20 fields 1 c 1");
+    let start_ms = machine.log_time_ms();
+    for (after_ms, expected) in [(9, ""), (10, "h:hexpired"), (20, "h:hexpired g:del")] {
+        let from = end(&machine);
+        tick(&mut machine, start_ms + after_ms);
+        assert_eq!(events(&machine, from), expected);
+    }
+}
+
 #[test]
 fn every_call_row_that_writes_has_a_line() {
     for row in (0..=u16::MAX).filter_map(row_of).filter(|row| row.writes && row.name != "sort") {
