@@ -111,6 +111,9 @@ impl Generator {
         if self.chance(7) {
             self.break_up(&mut command);
         }
+        if super::redis::is_newer_than_7_0(&command) {
+            return Vec::new();
+        }
         let args: Vec<bytes::Bytes> = command.iter().map(|word| word.clone().into()).collect();
         // Those that Redis takes and this front end does not.
         let keys = match command_table::resolve(&args) {

@@ -78,3 +78,11 @@ impl Redis {
         panic!("{program} does not listen on {port}")
     }
 }
+
+/// Whether Redis 7.0 refuses an optional argument that later versions take. `families::newer_options` compares those.
+pub fn is_newer_than_7_0(command: &[Vec<u8>]) -> bool {
+    matches!(
+        (&command[0].to_ascii_lowercase()[..], command.len()),
+        (b"bitcount", 3) | (b"zrank" | b"zrevrank", 4..)
+    )
+}

@@ -10,7 +10,7 @@ use super::row::{KeyPositions, Row};
 use crate::text::glob;
 use crate::types::double::parse_double;
 use crate::types::limits::SCAN_KEYS_MAX;
-use crate::types::{RespValue, validate};
+use crate::types::{Level, RespValue, validate};
 
 /// Elements that a scan visits without `COUNT`.
 const SCAN_COUNT_DEFAULT: usize = 10;
@@ -178,8 +178,45 @@ impl<'a> ScanOptions<'a> {
     /// # Errors
     /// Redis's texts; ours for a pattern that is too long.
     pub fn parse(args: &'a [Bytes]) -> Result<Self, RespValue> {
+        Self::from_options(args.chunks(2))
+    }
+
+    /// As `parse`, for a hash or a sorted set. Also returns whether the scan shows values or scores: from level 3 on,
+    /// the keyword `names_only` leaves them out.
+    pub(super) fn of_pairs(
+        args: &'a [Bytes],
+        names_only: &'static str,
+        level: Level,
+    ) -> Result<(Self, bool), RespValue> {
+        if level < Level::THREE {
+            return Ok((Self::parse(args)?, true));
+        }
+        let options = || Self::split(args, names_only);
+        Ok((Self::from_options(options().flatten())?, options().all(|option| option.is_some())))
+    }
+
+    /// The level of a scan with this cursor and these options.
+    pub(super) fn level(args: &'a [Bytes], names_only: &'static str) -> Level {
+        let mut options = Self::split(args.get(1..).unwrap_or_default(), names_only);
+        if options.any(|option| option.is_none()) { Level::THREE } else { Level::TWO }
+    }
+
+    /// Each option with its value; `None` for the keyword `flag`, which has no value.
+    fn split(
+        mut args: &'a [Bytes],
+        flag: &'static str,
+    ) -> impl Iterator<Item = Option<&'a [Bytes]>> {
+        std::iter::from_fn(move || {
+            let is_flag = is(args.first()?, flag);
+            let (option, rest) = args.split_at(if is_flag { 1 } else { args.len().min(2) });
+            args = rest;
+            Some((!is_flag).then_some(option))
+        })
+    }
+
+    fn from_options(given: impl Iterator<Item = &'a [Bytes]>) -> Result<Self, RespValue> {
         let mut options = ScanOptions { count: SCAN_COUNT_DEFAULT, pattern: None };
-        for option in args.chunks(2) {
+        for option in given {
             match option {
                 [keyword, count] if is(keyword, "count") => match parse_i64(count)? {
                     count @ 1.. => options.count = magnitude(count).min(SCAN_KEYS_MAX as usize),

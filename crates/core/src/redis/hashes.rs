@@ -9,7 +9,7 @@ use super::call::{Db, TimeUse, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
 use super::field_arguments::counted_fields;
-use super::parse::{is, parse_i64};
+use super::parse::parse_i64;
 use super::picks;
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, READ_UPDATE, UPDATE};
 use super::row::{ChangeProof, Row};
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Row] = &[
     Row::read("hrandfield", -2, 114, Level::TWO, hrandfield).flags(&["readonly"]).key(&[READ])
         .about("hash", "Pick random fields of a hash").note("Picks as `SRANDMEMBER` does."),
     Row::read("hscan", -3, 115, Level::TWO, hscan).flags(&["readonly"]).key(&[READ])
-        .about("hash", "Read a hash page by page").level_of_options(level_of_hscan)
+        .about("hash", "Read a hash page by page").level_of_options(|args| ScanOptions::level(args, "novalues"))
         .note("Has other cursors and other pages. `COUNT` is capped at 4,096, and a pattern has at most 1,024 bytes. \
             A small collection is one page. `NOVALUES` needs level 3."),
     Row::write("hgetdel", -5, 116, Level::THREE, hgetdel).flags(&["write", "fast"]).key(&[POP])
@@ -294,22 +294,6 @@ fn hrandfield(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue
     }
 }
 
-/// The options of `HSCAN` without `NOVALUES`; `None` if it is not among them.
-fn without_novalues(mut options: &[Bytes]) -> Option<Vec<Bytes>> {
-    let (count, mut others) = (options.len(), Vec::new());
-    while let Some(option) = options.split_off_first() {
-        if !is(option, "novalues") {
-            others.push(option.clone());
-            others.extend(options.split_off_first().cloned());
-        }
-    }
-    (others.len() < count).then_some(others)
-}
-
-fn level_of_hscan(args: &[Bytes]) -> Level {
-    args.get(1..).and_then(without_novalues).map_or(Level::TWO, |_| Level::THREE)
-}
-
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.
 fn hscan(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     let cursor = arguments::cursor(&args[0])?;
@@ -318,9 +302,7 @@ fn hscan(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     if hash.is_empty() {
         return Ok(scan_reply(0, items));
     }
-    let others = (db.call_level() >= Level::THREE).then(|| without_novalues(&args[1..])).flatten();
-    let (options, with_values) =
-        (ScanOptions::parse(others.as_deref().unwrap_or(&args[1..]))?, others.is_none());
+    let (options, with_values) = ScanOptions::of_pairs(&args[1..], "novalues", db.call_level())?;
     let size =
         |(field, value): (&[u8], &[u8])| field.len() + if with_values { value.len() } else { 0 };
     let mut sizes = hash.scan(cursor, options.count).1.map(size);

@@ -180,8 +180,8 @@ pub(super) const ROWS: &[Row] = &[
         .level_of_options(rank_level).note("`WITHSCORE` needs level 3."),
     Row::read("zscan", -3, 431, Level::TWO, scan)
         .flags(&["readonly"]).key(&[READ])
-        .about(GROUP, "Iterate over members and their scores")
-        .note("As `HSCAN`. A whole score from 10^17 to 2^62 has an exponent only in a large sorted set. Redis has \
+        .about(GROUP, "Iterate over members and their scores").level_of_options(|args| ScanOptions::level(args, "noscores"))
+        .note("As `HSCAN`, with `NOSCORES`. A whole score from 10^17 to 2^62 has an exponent only in a large sorted set. Redis has \
             other thresholds."),
     Row::read("zscore", 3, 432, Level::TWO, score)
         .flags(&["readonly", "fast"]).key(&[READ])
@@ -391,14 +391,17 @@ fn scan(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     if set.is_empty() {
         return Ok(arguments::scan_reply(0, Vec::new()));
     }
-    let options = ScanOptions::parse(&args[1..])?;
+    let (options, with_scores) = ScanOptions::of_pairs(&args[1..], "noscores", view.call_level())?;
     let mut sizes =
         set.scan(cursor, options.count).1.map(|(member, _)| member.len() + DoubleText::BYTES_MAX);
     let (next, members) = set.scan(cursor, options.count_within_budget(&mut sizes));
     let mut items = Vec::new();
     for (member, score) in members {
         if is_scanned(view, &options, member)? {
-            items.extend([view.bulk(member)?, view.bulk(scanned_score(set, score).as_bytes())?]);
+            items.push(view.bulk(member)?);
+            if with_scores {
+                items.push(view.bulk(scanned_score(set, score).as_bytes())?);
+            }
         }
     }
     Ok(arguments::scan_reply(next, items))

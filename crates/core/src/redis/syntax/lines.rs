@@ -151,11 +151,13 @@ pub(super) const LINES: &[(&str, &str)] = &[
         | FT | MI) | BYBOX width height (M | KM | FT | MI)) [ASC | DESC] [COUNT count [ANY]] [STOREDIST]"),
     // Streams
     ("xack", "key group id..."),
+    ("xackdel", "key group [KEEPREF | DELREF | ACKED] IDS numids id..."),
     ("xadd", "key [NOMKSTREAM] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] (* | id) (field value)..."),
     ("xautoclaim", "key group consumer min-idle-ms from [COUNT count] [JUSTID]"),
     ("xclaim", "key group consumer min-idle-ms id... [IDLE milliseconds] [TIME unix-milliseconds] [RETRYCOUNT count] \
         [FORCE] [JUSTID] [LASTID id]"),
     ("xdel", "key id..."),
+    ("xdelex", "key [KEEPREF | DELREF | ACKED] IDS numids id..."),
     ("xgroup|create", "key group (id | $) [MKSTREAM] [ENTRIESREAD count]"),
     ("xgroup|createconsumer xgroup|delconsumer", "key group consumer"),
     ("xgroup|destroy xinfo|consumers", "key group"),

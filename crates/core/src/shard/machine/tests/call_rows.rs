@@ -139,3 +139,23 @@ proptest! {
         prop_assert_eq!(recency(&replica), recency(&applied));
     }
 }
+
+#[test]
+fn a_record_of_level_2_does_not_know_newer_options() {
+    let mut machine = machine_of(1 << 20);
+    for line in ["zadd z 1 a", "hset h a 1", "set s a"] {
+        redis(&mut machine, line);
+    }
+    for (line, error) in [
+        ("zrank z a withscore", "ERR wrong number of arguments for 'zrank' command"),
+        ("zscan z 0 noscores", "ERR syntax error"),
+        ("hscan h 0 novalues", "ERR syntax error"),
+        ("bitcount s 0", "ERR syntax error"),
+    ] {
+        let plan = planned(&Vec::from_iter(line.split(' ').map(str::as_bytes))).unwrap();
+        let mut call = crate::types::Call::clone(plan.steps()[0].call().unwrap());
+        assert_eq!(std::mem::replace(&mut call.level, Level::TWO), Level::THREE, "{line}");
+        let expected = crate::types::PackedResp::new(&RespValue::error(error));
+        assert_eq!(machine.read_reply(&call, 0, &mut 0), expected, "{line}");
+    }
+}
