@@ -6,7 +6,8 @@ use crate::resp_differential::client::{Client, Words, words};
 use crate::resp_differential::redis::Redis;
 
 /// How fields begin that ours has alone, and those of single commands, which are compared by themselves.
-const LEFT_OUT: [&str; 4] = ["latency_percentiles_", "raftcache_", "node_id:", "cmdstat_"];
+const LEFT_OUT: [&str; 5] =
+    ["expired_subkeys:", "latency_percentiles_", "raftcache_", "node_id:", "cmdstat_"];
 /// Fields that have the same value after the same commands.
 const SAME: [&str; 11] = [
     "redis_version",
