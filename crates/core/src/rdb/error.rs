@@ -11,8 +11,6 @@ pub enum Error {
     /// Valid in Redis, perhaps, but raftcache cannot hold it.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
-    #[error("the value holds times, and the wall time is unknown")]
-    NoWallTime,
 }
 
 pub(super) fn intact(condition: bool) -> Result<(), Error> {

@@ -1,13 +1,39 @@
-//! Values in the RDB format of Redis and Valkey.
+//! Values in the RDB format of Redis and Valkey (ADR 0045). The layouts are those that Redis 6.2, 7.0 and 8.8 and
+//! Valkey 9.1 write; `payloads.txt` has samples.
+//!
+//! ```text
+//! load, save                    parts to a size or a value; a value to bytes
+//! read_value, read_stream       bytes of any type to parts
+//! parts, value_type             the common form of all types; their numbers
+//! packed_list                   listpacks, ziplists and intsets
+//! primitives, lzf, footer       numbers and strings; version and checksum
+//! ```
+//!
+//! A payload of `DUMP` is a type, a value and a footer. A file has a key between type and value, so the type is passed
+//! apart. `RESTORE` logs its payload: the inputs that the reader accepts are a rule of level 3.
 
 mod error;
 mod footer;
+mod load;
 mod lzf;
+mod packed_list;
+mod parts;
 mod primitives;
+mod read_stream;
+mod read_value;
+mod save;
+mod value_type;
 
 pub use error::Error;
 pub use footer::{seal, unseal};
+pub use load::{EncodedValue, LoadedValue, ValueSize};
+pub use parts::RdbClock;
 pub use primitives::{RdbReader, put_string};
+pub use save::RdbWriter;
+pub use value_type::RdbType;
 
 /// Precedes the source of a function library.
 pub const OPCODE_FUNCTION: u8 = 245;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,196 @@
+//! Measures an encoded value, and builds it. A few compressed bytes can stand for many, so measuring comes first (INV-8).
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+
+use super::error::{Error, intact, within};
+use super::footer::unseal;
+use super::parts::{FIELD_DEADLINE_MS_MAX, PartReader, RdbClock, RdbDelivery, ValuePart};
+use super::primitives::RdbReader;
+use super::value_type::RdbType;
+use crate::collection::{Collection, ConsumerId, ConsumerTimes, Large, PendingEntry, StreamGroupId};
+use crate::types::{CollectionType, RequestLimits};
+
+/// A value may have this many times the bytes of the longest string, and one element for so many bytes of that string.
+const EXPANSION_MAX: usize = 4;
+/// Bounds a stream id, or the ids and times in one element of a side tree.
+const IDS_BYTES: usize = 48;
+
+#[derive(Debug)]
+pub enum LoadedValue<'a> {
+    String(Cow<'a, [u8]>),
+    /// A hash is empty if all its fields have expired.
+    Collection(Collection),
+}
+
+#[derive(Clone, Copy, Default, Debug)]
+pub struct ValueSize {
+    /// Stored elements, with those of deadlines and consumer groups.
+    pub elements: usize,
+    /// Upper bound of their bytes; the length of a string.
+    pub bytes: usize,
+    /// Decompressed to read it.
+    pub inflated_bytes: usize,
+    /// Loading it reads the clock.
+    pub has_times: bool,
+}
+
+impl ValueSize {
+    /// Upper bound of the size that counts against a shard's limit.
+    pub fn logical_bytes(self, layout: RdbType) -> u64 {
+        let sized_as = match layout.collection_type() {
+            None => return self.bytes as u64,
+            // `bytes` has the framing of entries already.
+            Some(CollectionType::Stream) => CollectionType::Hash,
+            Some(other) => other,
+        };
+        Large::empty(sized_as, 0).view().bytes_after_max(self.elements, self.bytes)
+    }
+
+    /// Returns the length of the part's longest string.
+    fn add(&mut self, part: &ValuePart<'_>) -> usize {
+        let mut longest = 0;
+        let mut length = |text: &[u8]| {
+            longest = longest.max(text.len());
+            text.len()
+        };
+        let (elements, bytes) = match *part {
+            ValuePart::Element(text) | ValuePart::Scored(text, _) => (1, length(text)),
+            ValuePart::Field(field, value, None) => (1, length(field) + length(value)),
+            ValuePart::Field(field, value, Some(_)) => (3, 3 * length(field) + length(value) + IDS_BYTES),
+            ValuePart::Entry(_, texts) => (1, IDS_BYTES + texts.iter().map(|text| length(text) + 5).sum::<usize>()),
+            ValuePart::Meta(_) => (0, 0),
+            ValuePart::Group(name, _) | ValuePart::Consumer(name, _) => (3, 2 * length(name) + 3 * IDS_BYTES),
+            ValuePart::Pending(_) => (2, 2 * IDS_BYTES),
+        };
+        self.has_times |= matches!(part, ValuePart::Field(.., Some(_)) | ValuePart::Consumer(..));
+        self.elements += elements;
+        self.bytes += bytes;
+        longest
+    }
+}
+
+/// Untrusted bytes that start with a value.
+#[derive(Clone, Copy, Debug)]
+pub struct EncodedValue<'a> {
+    pub layout: RdbType,
+    pub bytes: &'a [u8],
+    /// The longest string or element. The limits on the whole value follow from it.
+    pub value_bytes_max: usize,
+}
+
+impl<'a> EncodedValue<'a> {
+    /// The value of a payload of `DUMP`. It is measured into `size`.
+    ///
+    /// # Errors
+    /// As `measure`; `Footer`.
+    pub fn of_payload(payload: &'a [u8], value_bytes_max: usize, size: &mut ValueSize) -> Result<Self, Error> {
+        let (body, version) = unseal(payload)?;
+        let (layout, bytes) = body.split_first().ok_or(Error::Damaged)?;
+        let value = EncodedValue { layout: RdbType::new(*layout, version)?, bytes, value_bytes_max };
+        intact(value.measure(size)?.is_empty()).map(|()| value)
+    }
+
+    /// A low limit on strings does not limit collections.
+    fn scale_bytes(self) -> usize {
+        self.value_bytes_max.max(RequestLimits::DEFAULT.value_bytes)
+    }
+
+    fn reader<'s>(self, sink: &'s mut dyn FnMut(ValuePart<'_>) -> Result<(), Error>) -> PartReader<'a, 's> {
+        let input = RdbReader::new(self.bytes, self.scale_bytes() * EXPANSION_MAX);
+        PartReader { input, string_bytes_max: self.scale_bytes(), sink }
+    }
+
+    /// Reads the value without keeping it, and returns the bytes behind it.
+    ///
+    /// # Errors
+    /// `size` then counts the work so far.
+    pub fn measure(self, size: &mut ValueSize) -> Result<&'a [u8], Error> {
+        let mut count = |part: ValuePart<'_>| {
+            within(size.add(&part), self.value_bytes_max)?;
+            within(size.bytes, self.scale_bytes() * EXPANSION_MAX)?;
+            within(size.elements, self.scale_bytes() / EXPANSION_MAX)
+        };
+        let mut reader = self.reader(&mut count);
+        let (result, input) = (reader.value(self.layout), reader.input);
+        size.inflated_bytes = input.inflated_bytes;
+        result?;
+        intact(size.elements > 0 || self.layout.collection_type() == Some(CollectionType::Stream))?;
+        Ok(input.rest)
+    }
+
+    /// Builds a value that has passed `measure`. `seed` is the cluster's.
+    ///
+    /// # Errors
+    /// `Damaged` for duplicates, and for entries out of order.
+    pub fn load(self, seed: u64, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
+        let Some(of) = self.layout.collection_type() else {
+            return RdbReader::new(self.bytes, self.value_bytes_max).string().map(LoadedValue::String);
+        };
+        let mut builder = ValueBuilder { value: Collection::new(of, seed), clock, group: None, consumer: None };
+        self.reader(&mut |part| intact(builder.add(part) == Some(true))).value(self.layout)?;
+        Ok(LoadedValue::Collection(builder.value))
+    }
+}
+
+struct ValueBuilder {
+    value: Collection,
+    clock: RdbClock,
+    group: Option<StreamGroupId>,
+    consumer: Option<ConsumerId>,
+}
+
+impl ValueBuilder {
+    fn value_time_ms(&self, wall_ms: u64) -> u64 {
+        let now_ms = self.value.view().side().value_time_ms(self.clock.log_time_ms);
+        now_ms.saturating_add(wall_ms).saturating_sub(self.clock.wall_ms)
+    }
+
+    /// `Some(true)` if the part belongs to the value, and agrees with the earlier ones.
+    fn add(&mut self, part: ValuePart<'_>) -> Option<bool> {
+        let value = &mut self.value;
+        match part {
+            ValuePart::Element(element) => match value.set_mut() {
+                Some(mut set) => return Some(set.insert(element)),
+                None => value.list_mut()?.push_back(element),
+            },
+            ValuePart::Scored(member, score) => return Some(value.sorted_set_mut()?.insert(member, score).is_none()),
+            ValuePart::Field(_, _, Some(deadline_ms)) if deadline_ms <= self.clock.wall_ms => {}
+            ValuePart::Field(field, text, deadline_ms) => {
+                let mut hash = value.hash_mut()?;
+                let is_new = hash.insert(field, text);
+                if let Some(deadline_ms) = deadline_ms {
+                    let ttl_ms = deadline_ms.min(FIELD_DEADLINE_MS_MAX).saturating_sub(self.clock.wall_ms);
+                    hash.expire_after(field, self.clock.log_time_ms, ttl_ms);
+                }
+                return Some(is_new);
+            }
+            ValuePart::Entry(id, texts) => {
+                let pairs = Vec::from_iter(texts.iter().copied().map(Bytes::copy_from_slice));
+                return Some(value.stream_mut()?.append(id, &pairs));
+            }
+            ValuePart::Meta(meta) => return Some(value.stream_mut()?.set_meta(meta)),
+            ValuePart::Group(name, position) => {
+                let mut stream = value.stream_mut()?;
+                let is_new = stream.view().group(name).is_none();
+                self.group = Some(stream.put_group(name, position));
+                return Some(is_new);
+            }
+            ValuePart::Consumer(name, times) => {
+                let times = times.unwrap_or(ConsumerTimes { seen_ms: self.clock.wall_ms, active_ms: None });
+                let times = ConsumerTimes {
+                    seen_ms: self.value_time_ms(times.seen_ms),
+                    active_ms: times.active_ms.map(|ms| self.value_time_ms(ms)),
+                };
+                self.consumer = Some(self.value.stream_mut()?.put_consumer(self.group?, name, times));
+            }
+            ValuePart::Pending(RdbDelivery { id, delivered_ms, deliveries }) => {
+                let delivered_ms = self.value_time_ms(delivered_ms);
+                let entry = PendingEntry { id, consumer: self.consumer?, delivered_ms, deliveries };
+                self.value.stream_mut()?.put_pending(self.group?, entry);
+            }
+        }
+        Some(true)
+    }
+}

@@ -1,0 +1,199 @@
+//! Writes a value in the oldest layout that holds it, without compression.
+
+use super::footer::seal;
+use super::packed_list::{PackedItem, to_listpack};
+use super::parts::{ENTRY_HAS_NODE_FIELDS, FIELD_DEADLINE_MS_MAX, RdbClock, implied_entries_read};
+use super::primitives::{put_number, put_string};
+use super::value_type::RdbType;
+use crate::collection::{CollectionRef, GroupRef, HashRef, StreamId, StreamRef, StringValue};
+use crate::types::CollectionType;
+
+/// Redis's defaults for the size of a stream's node. It trims whole nodes.
+const NODE_ENTRIES: usize = 100;
+const NODE_BYTES: usize = 4096;
+
+/// Writes one value.
+pub struct RdbWriter<'a, E> {
+    /// The first byte is reserved for the type.
+    out: Vec<u8>,
+    charged_bytes: usize,
+    charge: &'a dyn Fn(usize) -> Result<(), E>,
+}
+
+impl<E> std::fmt::Debug for RdbWriter<'_, E> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "RdbWriter({} bytes)", self.out.len())
+    }
+}
+
+impl<'a, E> RdbWriter<'a, E> {
+    /// `charge` gets the bytes of each element before they are written. Its error ends the write.
+    pub fn new(charge: &'a dyn Fn(usize) -> Result<(), E>) -> Self {
+        RdbWriter { out: vec![0], charged_bytes: 0, charge }
+    }
+
+    /// The payload of `DUMP` for the value, whose write returned `layout`.
+    pub fn into_payload(mut self, layout: RdbType) -> Vec<u8> {
+        self.out[0] = layout as u8;
+        seal(&mut self.out, layout.version());
+        self.out
+    }
+
+    pub fn string(&mut self, value: &StringValue) -> Result<RdbType, E> {
+        self.count(value.len());
+        self.reserve(value.len())?;
+        value.slices(0..value.len()).for_each(|slice| self.out.extend_from_slice(slice));
+        Ok(RdbType::String)
+    }
+
+    pub fn collection(&mut self, value: CollectionRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
+        match value.collection_type() {
+            CollectionType::Hash => self.hash(value.hash().unwrap_or_default(), clock),
+            CollectionType::Stream => self.stream(value.stream().unwrap_or_default(), clock),
+            CollectionType::List => self.texts(value.list().unwrap_or_default().iter()).map(|()| RdbType::List),
+            CollectionType::Set => self.texts(value.set().unwrap_or_default().iter()).map(|()| RdbType::Set),
+            CollectionType::SortedSet => {
+                self.count(value.len());
+                // Redis inserts fastest at the head of its skip list.
+                for (member, score) in value.sorted_set().unwrap_or_default().iter().rev() {
+                    self.text(member)?;
+                    self.out.extend(score.to_le_bytes());
+                }
+                Ok(RdbType::SortedSet)
+            }
+        }
+    }
+
+    /// Charges these bytes, and the framing since the last charge.
+    fn reserve(&mut self, bytes: usize) -> Result<(), E> {
+        let total = self.out.len() + bytes;
+        (self.charge)(total - std::mem::replace(&mut self.charged_bytes, total))?;
+        // With room for a length and the footer, a long string is not moved again.
+        self.out.reserve(bytes + 32);
+        Ok(())
+    }
+
+    fn count(&mut self, count: usize) {
+        put_number(&mut self.out, count as u64);
+    }
+
+    fn text(&mut self, text: &[u8]) -> Result<(), E> {
+        self.reserve(text.len()).map(|()| put_string(&mut self.out, text))
+    }
+
+    fn texts<'t>(&mut self, mut texts: impl ExactSizeIterator<Item = &'t [u8]>) -> Result<(), E> {
+        self.count(texts.len());
+        texts.try_for_each(|text| self.text(text))
+    }
+
+    fn id(&mut self, id: StreamId) {
+        put_number(&mut self.out, id.ms);
+        put_number(&mut self.out, id.seq);
+    }
+
+    fn fixed_id(&mut self, id: StreamId) -> Result<(), E> {
+        self.reserve(16).map(|()| self.out.extend(id.number().to_be_bytes()))
+    }
+
+    fn hash(&mut self, hash: HashRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
+        let live = hash.live_at(clock.log_time_ms);
+        let deadline_ms = |field: &[u8]| {
+            live.ttl_ms(field).map(|ms| clock.wall_ms.saturating_add(ms).min(FIELD_DEADLINE_MS_MAX))
+        };
+        let earliest_ms = match live.has_deadlines() {
+            true => live.iter().filter_map(|(field, _)| deadline_ms(field)).min(),
+            false => None,
+        };
+        self.out.extend(earliest_ms.into_iter().flat_map(u64::to_le_bytes));
+        self.count(live.len());
+        for (field, value) in live.iter() {
+            if let Some(earliest_ms) = earliest_ms {
+                put_number(&mut self.out, deadline_ms(field).map_or(0, |ms| ms - earliest_ms + 1));
+            }
+            self.text(field)?;
+            self.text(value)?;
+        }
+        Ok(if earliest_ms.is_some() { RdbType::HashWithDeadlines } else { RdbType::Hash })
+    }
+
+    fn stream(&mut self, stream: StreamRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
+        self.nodes(stream)?;
+        let (meta, first) = (stream.meta(), stream.at(0).map_or(StreamId::MIN, |(id, _)| id));
+        let has_counters = meta.entries_added != stream.len() as u64
+            || meta.max_deleted_id != StreamId::MIN
+            || stream.groups().any(|group| {
+                group.position.entries_read != implied_entries_read(group.position.last_id, first, meta)
+            });
+        self.count(stream.len());
+        self.id(meta.last_id);
+        if has_counters {
+            self.id(first);
+            self.id(meta.max_deleted_id);
+            put_number(&mut self.out, meta.entries_added);
+        }
+        let now_ms = stream.collection().side().value_time_ms(clock.log_time_ms);
+        self.count(stream.groups().len());
+        for group in stream.groups() {
+            self.text(group.name)?;
+            self.id(group.position.last_id);
+            if has_counters {
+                put_number(&mut self.out, group.position.entries_read.unwrap_or(u64::MAX));
+            }
+            self.consumers(group, |ms| ms.saturating_add(clock.wall_ms).saturating_sub(now_ms))?;
+        }
+        Ok(if has_counters { RdbType::StreamWithCounters } else { RdbType::Stream })
+    }
+
+    fn nodes(&mut self, stream: StreamRef<'_>) -> Result<(), E> {
+        // A number of full width, which is filled in at the end.
+        put_number(&mut self.out, u32::MAX.into());
+        let (count_end, mut nodes) = (self.out.len(), 0_u32);
+        let integer = |number: usize| PackedItem::Integer(number as i64);
+        let mut entries = stream.iter().peekable();
+        while let Some((base, pairs)) = entries.peek().cloned() {
+            let names = pairs.step_by(2);
+            let mut items = vec![integer(0), integer(0), integer(names.len())];
+            items.extend(names.clone().map(PackedItem::Text).chain([integer(0)]));
+            let (mut live, mut bytes) = (0, 0);
+            while let Some((id, pairs)) = entries.next_if(|_| live < NODE_ENTRIES && bytes < NODE_BYTES) {
+                let (start, has_node_fields) = (items.len(), pairs.clone().step_by(2).eq(names.clone()));
+                let flags = if has_node_fields { ENTRY_HAS_NODE_FIELDS } else { 0 };
+                let [ms, seq] = [id.ms - base.ms, id.seq.wrapping_sub(base.seq)].map(u64::cast_signed);
+                items.extend([flags, ms, seq].map(PackedItem::Integer));
+                bytes += pairs.clone().map(<[u8]>::len).sum::<usize>();
+                if has_node_fields {
+                    items.extend(pairs.skip(1).step_by(2).map(PackedItem::Text));
+                } else {
+                    items.push(integer(pairs.len() / 2));
+                    items.extend(pairs.map(PackedItem::Text));
+                }
+                items.push(integer(items.len() - start));
+                live += 1;
+            }
+            items[0] = integer(live);
+            self.text(&base.number().to_be_bytes())?;
+            self.text(&to_listpack(&items))?;
+            nodes += 1;
+        }
+        self.out[count_end - 4..count_end].copy_from_slice(&nodes.to_be_bytes());
+        Ok(())
+    }
+
+    fn consumers(&mut self, group: GroupRef<'_>, wall_ms: impl Fn(u64) -> u64) -> Result<(), E> {
+        self.count(group.pending(StreamId::ALL).len());
+        for entry in group.pending(StreamId::ALL) {
+            self.fixed_id(entry.id)?;
+            self.out.extend(wall_ms(entry.delivered_ms).to_le_bytes());
+            put_number(&mut self.out, entry.deliveries);
+        }
+        self.count(group.consumers().len());
+        for consumer in group.consumers() {
+            self.text(consumer.name)?;
+            self.out.extend(wall_ms(consumer.times.seen_ms).to_le_bytes());
+            let mut owned = group.pending_of(consumer.id, StreamId::ALL);
+            self.count(owned.len());
+            owned.try_for_each(|id| self.fixed_id(id))?;
+        }
+        Ok(())
+    }
+}
