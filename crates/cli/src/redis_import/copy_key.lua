@@ -1,7 +1,8 @@
 -- Runs writes on a staging key. With a length command, then renames the staging key to the imported key.
--- Returns 0 if the imported key exists and is kept. Each write is its number of arguments, its name and its arguments.
+-- Returns 0 if the imported key exists and is kept, and -1 if the staging key is incomplete.
+-- Each write is its number of arguments, its name and its arguments.
 local staging, key = KEYS[1], KEYS[2]
-local database, replace, ttl_ms, length_command, length = unpack(ARGV, 1, 5)
+local database, replace, ttl_ms, length_command, length, is_staged = unpack(ARGV, 1, 6)
 redis.call('SELECT', database)
 
 local function fail(reply)
@@ -17,7 +18,8 @@ local function run(name, ...)
 end
 
 if replace == 'false' and redis.call('EXISTS', key) == 1 then return fail(0) end
-local at, problem, found = 6, nil, nil
+if is_staged == 'true' and redis.call('EXISTS', staging) == 0 then return -1 end
+local at, problem, found = 7, nil, nil
 while at <= #ARGV do
   local last = at + 1 + tonumber(ARGV[at])
   problem = run(unpack(ARGV, at + 1, last))
@@ -29,9 +31,7 @@ end
 if ttl_ms == '-1' then problem = run('PERSIST') else problem = run('PEXPIRE', ttl_ms == '0' and '1' or ttl_ms) end
 if not problem and length_command ~= '' then
   problem, found = run(length_command)
-  if not problem and found ~= tonumber(length) then
-    problem = redis.error_reply('ERR the copy is incomplete: a part of it was evicted, or the key changed')
-  end
+  if not problem and found ~= tonumber(length) then problem = -1 end
   problem = problem or run('RENAME', key)
 end
 return problem and fail(problem) or 1

@@ -1,26 +1,30 @@
 //! Copies one key, whole or not at all: its value is built under a staging key of the same slot, and then renamed.
 
-use anyhow::{bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_client::{self as client, CallReply, Client};
-use raftcache_core::types::Database;
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::ids::SLOTS;
 use raftcache_core::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Database, Level};
 use redis_protocol::resp2::types::BytesFrame;
 
-use super::source_server::{SourceConnection, command};
+use super::consumer_groups::SourceGroups;
+use super::source_server::{SourceConnection, UNEXPECTED, array, bulk, command, integer};
 use super::value_pages::{PageStart, REQUEST_BYTES, SourcePage, SourceType, request_bytes};
 use crate::exit;
 
 const SCRIPT: &str = include_str!("copy_key.lua");
+const WALL_MS_SCRIPT: &str =
+    "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000";
+pub(super) const NEEDS_UPGRADE: &str = "need level 3 (raftcache upgrade finish)";
 /// Attempts to read a key that changes.
 const READ_ATTEMPTS: usize = 3;
 /// The staging key of an interrupted import expires.
 const STAGING_TTL_MS: i64 = 10 * 60 * 1_000;
 
-#[derive(Debug)]
+#[derive(PartialEq, Eq, Debug)]
 pub(super) enum KeyResult {
     Copied,
     Present,
@@ -31,21 +35,22 @@ pub(super) enum KeyResult {
 
 #[derive(Debug)]
 pub(super) struct KeyCopier {
-    client: Client,
-    replace: bool,
+    pub client: Client,
+    pub replace: bool,
+    pub has_level_three: bool,
     /// For each slot, a number that is a hash tag of it.
     tags: Vec<u32>,
 }
 
 impl KeyCopier {
-    pub fn new(client: Client, replace: bool) -> Self {
+    pub fn new(client: Client, replace: bool, level: Level) -> Self {
         let (mut tags, mut missing, mut number) = (vec![0; usize::from(SLOTS)], SLOTS, 0_u32);
         while missing > 0 {
             number += 1;
             let tag = &mut tags[usize::from(slot_of(number.to_string().as_bytes()).0)];
             missing -= u16::from(std::mem::replace(tag, number) == 0);
         }
-        KeyCopier { client, replace, tags }
+        KeyCopier { client, replace, has_level_three: level >= Level::THREE, tags }
     }
 
     /// # Errors
@@ -57,10 +62,22 @@ impl KeyCopier {
         key: &Bytes,
     ) -> anyhow::Result<KeyResult> {
         let tag = self.tags[usize::from(slot_of(key).0)];
-        for _ in 0..READ_ATTEMPTS {
+        for attempt in 0..=READ_ATTEMPTS {
             let staging = format!("raftcache-import:{{{tag}}}:{:016x}", rand::random::<u64>());
-            let mut copy = StagedCopy { copier: self, database, key, staging, is_staged: false };
-            let result = match copy.attempt(source).await {
+            let mut copy = StagedCopy {
+                copier: self,
+                database,
+                key,
+                staging,
+                is_staged: false,
+                has_field_ttls: false,
+            };
+            let result = if attempt < READ_ATTEMPTS {
+                copy.attempt(source).await
+            } else {
+                copy.dump_hash(source).await
+            };
+            let result = match result {
                 Err(error) if ends_import(&error) => return Err(error),
                 Err(error) => Some(KeyResult::Failed(format!("{error:#}"))),
                 Ok(result) => result,
@@ -72,7 +89,9 @@ impl KeyCopier {
                 return Ok(result);
             }
         }
-        Ok(KeyResult::Failed(format!("it changed during each of {READ_ATTEMPTS} reads")))
+        Ok(KeyResult::Failed(format!(
+            "it changed during each of {READ_ATTEMPTS} reads, or its copy was evicted"
+        )))
     }
 }
 
@@ -89,8 +108,24 @@ struct StagedCopy<'a> {
     database: u32,
     key: &'a Bytes,
     staging: String,
-    /// The staging key may exist.
+    /// The staging key has been written.
     is_staged: bool,
+    /// Fields of the staging key may have expired, so its length proves nothing.
+    has_field_ttls: bool,
+}
+
+/// How the last request checks the staging key, before it renames it.
+#[derive(Clone, Copy)]
+struct CopyEnd {
+    ttl_ms: i64,
+    length_command: &'static str,
+    length: i64,
+}
+
+impl CopyEnd {
+    fn of_any_length(ttl_ms: i64) -> Self {
+        CopyEnd { ttl_ms, length_command: "EXISTS", length: 1 }
+    }
 }
 
 impl StagedCopy<'_> {
@@ -109,9 +144,59 @@ impl StagedCopy<'_> {
         );
         let found = source.ask_all(&[command!["UNWATCH"], command!["TYPE", key]]).await?;
         let Some(kind) = SourceType::of(&found)? else { return Ok(Some(KeyResult::Gone)) };
-        let mut start = PageStart::default();
         // A value of one page is read atomically, however often it changes.
-        let Some(mut page) = source.page(key, kind, &start).await? else { return Ok(None) };
+        let Some(page) = source.page(key, kind, &PageStart::default()).await? else {
+            return Ok(None);
+        };
+        let SourcePage { has_consumer_groups, has_producers, .. } = page;
+        let result = match has_consumer_groups && self.copier.has_level_three {
+            true => self.copy_with_groups(source).await?,
+            false => self.copy_pages(source, kind, page).await?,
+        };
+        // Also for a key that is kept: it may come from an earlier run.
+        if result.is_some() {
+            ensure!(
+                !has_consumer_groups || self.copier.has_level_three,
+                "only its entries can be copied: consumer groups {NEEDS_UPGRADE}"
+            );
+            ensure!(
+                !has_producers,
+                "everything but the ids of its idempotent producers can be copied"
+            );
+        }
+        Ok(result)
+    }
+
+    /// The entries are read after the groups, so that no group is ahead of them.
+    async fn copy_with_groups(
+        &mut self,
+        source: &mut SourceConnection,
+    ) -> anyhow::Result<Option<KeyResult>> {
+        let groups = SourceGroups::read(source, self.key).await?;
+        let ask_time = command!["EVAL", WALL_MS_SCRIPT, "1", self.staging];
+        let payload = groups.into_payload(self.call(ask_time).await?.try_into()?);
+        let result = self
+            .send(&[command!["RESTORE", "0", payload]], None)
+            .await
+            .context("its consumer groups")?;
+        if result != Some(KeyResult::Copied) {
+            return Ok(result);
+        }
+        match source.page(self.key, SourceType::Stream, &PageStart::default()).await? {
+            Some(page) => self.copy_pages(source, SourceType::Stream, page).await,
+            None => Ok(None),
+        }
+    }
+
+    /// Copies the value whose first page was read.
+    async fn copy_pages(
+        &mut self,
+        source: &mut SourceConnection,
+        kind: SourceType,
+        mut page: SourcePage,
+    ) -> anyhow::Result<Option<KeyResult>> {
+        let (key, mut start, had_groups) =
+            (self.key, PageStart::default(), page.has_consumer_groups);
         if page.next.is_some() {
             source.ask(command!["WATCH", key]).await?;
             loop {
@@ -119,73 +204,120 @@ impl StagedCopy<'_> {
                     return Ok(None);
                 };
                 page = read;
-                let Some(next) = page.next.take() else { break };
-                if !self.write(&page.writes, None).await? {
-                    return Ok(Some(KeyResult::Present));
+                let Some(next) = page.next.clone() else { break };
+                match self.write(kind, &page).await? {
+                    Some(KeyResult::Copied) => start = next,
+                    other => return Ok(other),
                 }
-                start = next;
             }
             let check = [command!["MULTI"], command!["TYPE", key], command!["EXEC"]];
-            if source.ask_all(&check).await? == BytesFrame::Null {
+            // `WATCH` does not see a new group.
+            if source.ask_all(&check).await? == BytesFrame::Null
+                || page.has_consumer_groups != had_groups
+            {
                 return Ok(None);
             }
         }
-        if !self.write(&page.writes, Some((kind, &page))).await? {
-            return Ok(Some(KeyResult::Present));
-        }
-        ensure!(!page.has_consumer_groups, "its entries were copied, but not its consumer groups");
-        Ok(Some(KeyResult::Copied))
+        self.write(kind, &page).await
     }
 
-    /// As `send`, in requests of bounded size.
+    /// The last resort for a hash, whose fields expire even after all writers have stopped. `DUMP` reads it at once, but
+    /// blocks the source meanwhile.
+    async fn dump_hash(
+        &mut self,
+        source: &mut SourceConnection,
+    ) -> anyhow::Result<Option<KeyResult>> {
+        let key = self.key;
+        let found = source.ask_all(&[command!["UNWATCH"], command!["TYPE", key]]).await?;
+        let Some(kind) = SourceType::of(&found)? else { return Ok(Some(KeyResult::Gone)) };
+        if kind != SourceType::Hash || !source.has_field_expiry || !self.copier.has_level_three {
+            return Ok(None);
+        }
+        let reads =
+            [command!["MULTI"], command!["PTTL", key], command!["DUMP", key], command!["EXEC"]];
+        let replies = source.pipeline(&reads).await?;
+        let read = array(replies.last().context(UNEXPECTED)?);
+        let [ttl_ms, payload] = read.context("it changed during each read, and DUMP failed")?
+        else {
+            bail!(UNEXPECTED)
+        };
+        if *payload == BytesFrame::Null {
+            return Ok(Some(KeyResult::Gone));
+        }
+        let end = CopyEnd::of_any_length(integer(ttl_ms)?);
+        self.send(&[command!["RESTORE", "0", bulk(payload)?]], Some(end)).await
+    }
+
+    /// Sends a page in requests of bounded size.
     async fn write(
         &mut self,
-        writes: &[Vec<Bytes>],
-        last: Option<(SourceType, &SourcePage)>,
-    ) -> anyhow::Result<bool> {
+        kind: SourceType,
+        page: &SourcePage,
+    ) -> anyhow::Result<Option<KeyResult>> {
+        if !self.copier.has_level_three {
+            ensure!(!page.is_hyperloglog, "HyperLogLogs {NEEDS_UPGRADE}");
+            ensure!(!page.has_field_ttls, "the TTLs of hash fields {NEEDS_UPGRADE}");
+        }
+        self.has_field_ttls |= page.has_field_ttls;
         let (mut first, mut bytes) = (0, 0);
-        for (at, write) in writes.iter().enumerate() {
+        for (at, write) in page.writes.iter().enumerate() {
             let size = request_bytes(write);
             bytes += size;
             if bytes > REQUEST_BYTES && at > first {
-                if !self.send(&writes[first..at], None).await? {
-                    return Ok(false);
+                match self.send(&page.writes[first..at], None).await? {
+                    Some(KeyResult::Copied) => (first, bytes) = (at, size),
+                    other => return Ok(other),
                 }
-                (first, bytes) = (at, size);
             }
         }
-        self.send(&writes[first..], last).await
+        let end = match self.has_field_ttls {
+            true => CopyEnd::of_any_length(page.ttl_ms),
+            false => CopyEnd {
+                ttl_ms: page.ttl_ms,
+                length_command: kind.length_command(),
+                length: page.length,
+            },
+        };
+        self.send(&page.writes[first..], page.next.is_none().then_some(end)).await
     }
 
-    /// Writes to the staging key, and renames it after the `last` page. False if the key exists and is kept.
+    /// Writes to the staging key, and renames it at the `end`. `None` if it is incomplete.
     async fn send(
         &mut self,
         writes: &[Vec<Bytes>],
-        last: Option<(SourceType, &SourcePage)>,
-    ) -> anyhow::Result<bool> {
-        let (ttl_ms, length_command, length) = match last {
-            Some((kind, page)) => (page.ttl_ms, kind.length_command(), page.length),
-            None => (STAGING_TTL_MS, "", 0),
-        };
+        end: Option<CopyEnd>,
+    ) -> anyhow::Result<Option<KeyResult>> {
+        let CopyEnd { ttl_ms, length_command, length } =
+            end.unwrap_or(CopyEnd { ttl_ms: STAGING_TTL_MS, length_command: "", length: 0 });
         let mut args = command!["EVAL", SCRIPT, "2", self.staging, self.key];
         args.extend(command![self.database.to_string(), self.copier.replace.to_string()]);
         args.extend(command![ttl_ms.to_string(), length_command, length.to_string()]);
+        args.push(self.is_staged.to_string().into());
         for write in writes {
             args.push((write.len() - 1).to_string().into());
             args.extend_from_slice(write);
         }
+        let outcome = self.call(args).await?;
+        // A page of a scan can be empty.
+        self.is_staged = outcome == 1 && end.is_none() && (self.is_staged || !writes.is_empty());
+        Ok(match outcome {
+            1 => Some(KeyResult::Copied),
+            0 => Some(KeyResult::Present),
+            _ => None,
+        })
+    }
+
+    async fn call(&self, args: Vec<Bytes>) -> anyhow::Result<i64> {
         let bytes = request_bytes(&args);
-        let is_written = match Box::pin(self.copier.client.call(args)).await {
-            Ok(CallReply::Integer(written)) => written == 1,
+        match Box::pin(self.copier.client.call(args)).await {
+            Ok(CallReply::Integer(number)) => Ok(number),
             Ok(CallReply::Error(error)) => bail!("the cluster answers {error}"),
             Ok(other) => bail!("the cluster answers {other:?}"),
             // gRPC refuses an oversized message without a reason of ours. That must not end the whole import.
             Err(error) if bytes > TRANSACTION_BYTES_MAX && error.reason == "bad_answer" => {
                 bail!("an element takes {bytes} bytes: {error}")
             }
-            Err(error) => return Err(error.into()),
-        };
-        self.is_staged = is_written && last.is_none();
-        Ok(is_written)
+            Err(error) => Err(error.into()),
+        }
     }
 }

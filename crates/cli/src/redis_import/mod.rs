@@ -1,6 +1,9 @@
 //! `raftcache import`: copies the keys of a running Redis, Valkey or Dragonfly (docs/guide/migrating.md).
 
+mod consumer_groups;
 mod copy_key;
+mod field_ttls;
+mod function_libraries;
 mod source_server;
 mod source_url;
 mod value_pages;
@@ -19,6 +22,7 @@ use raftcache_core::types::Level;
 use serde::Serialize;
 
 use self::copy_key::{KeyCopier, KeyResult};
+use self::function_libraries::SourceLibraries;
 use self::source_server::SourceConnection;
 use self::source_url::{RedisSource, SourceArgs};
 use crate::block_on;
@@ -38,9 +42,12 @@ pub struct Args {
     /// Copy only keys that match this glob pattern
     #[arg(long = "match", value_name = "PATTERN", default_value = "*")]
     pattern: String,
-    /// Overwrite keys that exist in the cluster
+    /// Overwrite keys and libraries that exist in the cluster
     #[arg(long)]
     replace: bool,
+    /// Do not copy function libraries; --match implies it
+    #[arg(long)]
+    skip_functions: bool,
     /// Import even if the cluster must evict keys to make room
     #[arg(long)]
     allow_eviction: bool,
@@ -48,7 +55,7 @@ pub struct Args {
     target: TargetArgs,
 }
 
-/// Numbers of keys.
+/// Numbers of keys, and of function libraries.
 #[derive(Debug, Default, Serialize)]
 struct ImportTotals {
     copied: u64,
@@ -60,18 +67,24 @@ struct ImportTotals {
     failed: u64,
     /// Imported keys, or the cluster's own.
     evicted: u64,
+    libraries_copied: u64,
+    libraries_present: u64,
+    libraries_failed: u64,
 }
 
 impl ImportTotals {
     fn text(&self) -> String {
         let others = [
-            (self.present, "existed and were kept; --replace overwrites them"),
-            (self.gone, "expired or were deleted at the source meanwhile"),
-            (self.failed, "were NOT COPIED whole"),
-            (self.evicted, "were EVICTED meanwhile"),
+            (self.present, "keys existed and were kept; --replace overwrites them"),
+            (self.gone, "keys expired or were deleted at the source meanwhile"),
+            (self.failed, "keys were NOT COPIED whole"),
+            (self.evicted, "keys were EVICTED meanwhile"),
+            (self.libraries_copied, "function libraries were copied"),
+            (self.libraries_present, "function libraries existed and were kept"),
+            (self.libraries_failed, "function libraries were NOT COPIED"),
         ];
         let others = others.iter().filter(|(count, _)| *count > 0);
-        let lines = others.map(|(count, what)| format!("{count} keys {what}\n"));
+        let lines = others.map(|(count, what)| format!("{count} {what}\n"));
         format!("copied {} keys\n{}", self.copied, lines.collect::<String>())
     }
 
@@ -82,18 +95,21 @@ impl ImportTotals {
             KeyResult::Gone => self.gone += 1,
             KeyResult::Failed(why) => {
                 self.failed += 1;
-                let (key, why) = (key.escape_ascii(), why.replace(char::is_control, " "));
-                // Hides `BrokenPipe`, which would end the unfinished command with exit code 0.
-                writeln!(stderr(), "database {database}, key \"{key}\": {why}")
-                    .map_err(io::Error::other)?;
+                name_failure(&format!("database {database}, key"), key, &why)?;
             }
         }
         Ok(())
     }
 }
 
+fn name_failure(what: &str, name: &[u8], why: &str) -> io::Result<()> {
+    let (name, why) = (name.escape_ascii(), why.replace(char::is_control, " "));
+    // Hides `BrokenPipe`, which would end the unfinished command with exit code 0.
+    writeln!(stderr(), "{what} \"{name}\": {why}").map_err(io::Error::other)
+}
+
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
-    let Args { source, pattern, replace, allow_eviction, target } = args;
+    let Args { source, pattern, replace, skip_functions, allow_eviction, target } = args;
     let target = Target::try_from(target)?;
     let source = source.load(target.timeout)?;
     block_on(async {
@@ -101,10 +117,11 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         level.allows(Level::TWO).map_err(|error| Error::Usage(error.to_string()))?;
         let mut errors = stderr();
         let mut import = RedisImport {
-            copier: KeyCopier::new(connect(&target).await?, replace),
+            copier: KeyCopier::new(connect(&target).await?, replace, level),
             before: usage(&target).await?,
             source: &source,
             target: &target,
+            copies_functions: !skip_functions && pattern == "*",
             pattern,
             allow_eviction,
             totals: ImportTotals::default(),
@@ -117,7 +134,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         drop(progress);
         let written = target.show(&totals, ImportTotals::text, &mut stdout());
         result.context("the import is incomplete")?;
-        after_output(written, totals.failed == 0)
+        after_output(written, totals.failed + totals.libraries_failed == 0)
     })
 }
 
@@ -131,6 +148,7 @@ struct RedisImport<'a> {
     source: &'a RedisSource,
     target: &'a Target,
     copier: KeyCopier,
+    copies_functions: bool,
     pattern: String,
     allow_eviction: bool,
     /// The eviction counters at the start.
@@ -163,6 +181,32 @@ impl RedisImport<'_> {
             source.masters().await? == masters,
             "the source's slots moved meanwhile; run the import again"
         );
+        if self.copies_functions {
+            self.copy_libraries(masters.keys()).await?;
+        }
+        Ok(())
+    }
+
+    async fn copy_libraries(
+        &mut self,
+        masters: impl Iterator<Item = &String>,
+    ) -> anyhow::Result<()> {
+        let mut libraries = SourceLibraries::new();
+        for address in masters {
+            let listed = self.source.connect(address, 0).await?.add_libraries(&mut libraries).await;
+            listed
+                .context("cannot read the function libraries; --skip-functions leaves them out")?;
+        }
+        for (name, codes) in libraries {
+            match self.copier.copy_library(codes).await {
+                KeyResult::Failed(why) => {
+                    self.totals.libraries_failed += 1;
+                    name_failure("function library", &name, &why)?;
+                }
+                KeyResult::Present => self.totals.libraries_present += 1,
+                KeyResult::Copied | KeyResult::Gone => self.totals.libraries_copied += 1,
+            }
+        }
         Ok(())
     }
 

@@ -29,13 +29,18 @@ impl RedisSource {
             }
         })?;
         let (address, timeout) = (address.to_owned(), self.timeout);
-        let mut connection = SourceConnection { socket, address, timeout, has_field_expiry: true };
+        let mut connection = SourceConnection {
+            socket,
+            address,
+            timeout,
+            has_field_expiry: false,
+            has_member_expiry: false,
+        };
         if database != 0 {
             connection.ask(command!["SELECT", database.to_string()]).await?;
         }
-        let probe = connection.pipeline(&[command!["HTTL"]]).await?;
-        connection.has_field_expiry =
-            !matches!(&probe[0], BytesFrame::Error(error) if error.contains("unknown command"));
+        connection.has_field_expiry = connection.knows(command!["HTTL"]).await?;
+        connection.has_member_expiry = connection.knows(command!["FIELDTTL"]).await?;
         Ok(connection)
     }
 
@@ -90,6 +95,8 @@ pub(super) struct SourceConnection {
     timeout: Duration,
     /// The server knows `HTTL`.
     pub has_field_expiry: bool,
+    /// The server knows `FIELDTTL`.
+    pub has_member_expiry: bool,
 }
 
 impl SourceConnection {
@@ -130,7 +137,14 @@ impl SourceConnection {
         self.ask_all(&[command]).await
     }
 
-    async fn info(&mut self, section: &str) -> anyhow::Result<String> {
+    /// Whether the server has this command, even if it refuses the call.
+    pub async fn knows(&mut self, command: Vec<Bytes>) -> Result<bool, Error> {
+        let replies = self.pipeline(&[command]).await?;
+        let BytesFrame::Error(error) = &replies[0] else { return Ok(true) };
+        Ok(!error.to_lowercase().contains("unknown "))
+    }
+
+    pub async fn info(&mut self, section: &str) -> anyhow::Result<String> {
         self.text(command!["INFO", section]).await
     }
 
@@ -187,6 +201,11 @@ pub(super) fn bulk(reply: &BytesFrame) -> anyhow::Result<Bytes> {
         BytesFrame::BulkString(bytes) | BytesFrame::SimpleString(bytes) => Ok(bytes.clone()),
         other => Err(unexpected(other)),
     }
+}
+
+pub(super) fn field<'a>(map: &'a [BytesFrame], name: &str) -> Option<&'a BytesFrame> {
+    let mut pairs = map.chunks_exact(2);
+    pairs.find(|pair| bulk(&pair[0]).is_ok_and(|found| found == name)).map(|pair| &pair[1])
 }
 
 pub(super) fn bulks(reply: &BytesFrame) -> anyhow::Result<Vec<Bytes>> {

@@ -1,12 +1,12 @@
 //! Reads a value of the source in pages, and turns each page into the writes that rebuild it.
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use raftcache_core::types::limits::{FEED_PATCH_BYTES_MAX, VALUE_BYTES_MAX};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::source_server::{
-    SourceConnection, UNEXPECTED, array, bulk, bulks, command, integer, scan_step,
+    SourceConnection, UNEXPECTED, array, bulk, bulks, command, field, integer, scan_step,
 };
 
 const PAGE_ELEMENTS: usize = 512;
@@ -74,6 +74,11 @@ pub(super) struct SourcePage {
     pub ttl_ms: i64,
     pub length: i64,
     pub has_consumer_groups: bool,
+    /// The stream remembers ids of `XADD IDMP`.
+    pub has_producers: bool,
+    /// Some of this page's fields expire.
+    pub has_field_ttls: bool,
+    pub is_hyperloglog: bool,
 }
 
 impl SourceConnection {
@@ -117,7 +122,12 @@ impl SourceConnection {
         let by_rank = ((rank as i64) < page.length).then_some(PageStart { rank, cursor: None });
         let by_cursor = |cursor| PageStart { rank, cursor: Some(cursor) };
         (page.writes, page.next) = match kind {
-            SourceType::String => (write_string(bulk(elements)?, start.rank)?, by_rank),
+            SourceType::String => {
+                let value = bulk(elements)?;
+                page.is_hyperloglog = start.rank == 0
+                    && matches!(*value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
+                (write_string(value, start.rank), by_rank)
+            }
             SourceType::List => (add_all("RPUSH", &bulks(elements)?, 1), by_rank),
             SourceType::SortedSet => {
                 let mut pairs = bulks(elements)?;
@@ -126,22 +136,25 @@ impl SourceConnection {
             }
             SourceType::Set => {
                 let (cursor, members) = scan_step(elements)?;
+                if !self.members_persist(key, &members).await? {
+                    return Ok(None);
+                }
                 (add_all("SADD", &members, 1), cursor.map(by_cursor))
             }
             SourceType::Hash => {
                 let (cursor, pairs) = scan_step(elements)?;
-                if self.has_field_expiry && !pairs.is_empty() {
-                    let mut ask = command!["HTTL", key, "FIELDS", (pairs.len() / 2).to_string()];
-                    ask.extend(pairs.iter().step_by(2).cloned());
-                    if !fields_persist(&self.ask(ask).await?)? {
-                        return Ok(None);
-                    }
-                }
-                (add_all("HSET", &pairs, 2), cursor.map(by_cursor))
+                let fields = Vec::from_iter(pairs.iter().step_by(2).cloned());
+                let Some(expiries) = self.field_expiries(key, &fields).await? else {
+                    return Ok(None);
+                };
+                page.has_field_ttls = !expiries.is_empty();
+                ([add_all("HSET", &pairs, 2), expiries].concat(), cursor.map(by_cursor))
             }
             SourceType::Stream => {
                 let info = array(info.first().context(UNEXPECTED)?)?;
                 page.has_consumer_groups = field(info, "groups") != Some(&BytesFrame::Integer(0));
+                page.has_producers =
+                    matches!(field(info, "iids-tracked"), Some(BytesFrame::Integer(1..)));
                 let mut writes = add_entries(array(elements)?)?;
                 let last = writes.last().filter(|_| by_rank.is_some());
                 let next = last.map(|add| by_cursor([b"(", &add[1][..]].concat().into()));
@@ -153,13 +166,6 @@ impl SourceConnection {
         };
         Ok(Some(page))
     }
-}
-
-/// Checks the reply of `HTTL`, because a copied field never expires. False if a field is gone: it may have expired.
-fn fields_persist(reply: &BytesFrame) -> anyhow::Result<bool> {
-    let ttls: Vec<i64> = array(reply)?.iter().map(integer).collect::<Result<_, _>>()?;
-    ensure!(ttls.iter().all(|ttl| *ttl < 0), "the expiry of hash fields is not supported");
-    Ok(!ttls.is_empty() && ttls.iter().all(|ttl| *ttl == -1))
 }
 
 fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
@@ -180,15 +186,13 @@ fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
 }
 
 /// The writes for the bytes of a string from `offset` on.
-fn write_string(value: Bytes, offset: usize) -> anyhow::Result<Vec<Vec<Bytes>>> {
+fn write_string(value: Bytes, offset: usize) -> Vec<Vec<Bytes>> {
     if offset > 0 {
         // After a longer edit, a follower cluster would get the whole string again.
         let parts = value.chunks(FEED_PATCH_BYTES_MAX / 2);
-        return Ok(parts.map(|part| command!["APPEND", part]).collect());
+        return parts.map(|part| command!["APPEND", part]).collect();
     }
-    let is_hyperloglog = matches!(*value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
-    ensure!(!is_hyperloglog, "HyperLogLog is not supported");
-    Ok(vec![vec!["SET".into(), value]])
+    vec![vec!["SET".into(), value]]
 }
 
 /// Bytes that some arguments take in a request, with their framing.
@@ -233,22 +237,4 @@ fn finish_stream(info: &[BytesFrame], length: i64) -> anyhow::Result<Vec<Vec<Byt
     }
     let create = (length == 0).then(|| command!["XADD", "MAXLEN", "0", "0-1", "", ""]);
     Ok(create.into_iter().chain([set_id]).collect())
-}
-
-fn field<'a>(map: &'a [BytesFrame], name: &str) -> Option<&'a BytesFrame> {
-    let mut pairs = map.chunks_exact(2);
-    pairs.find(|pair| bulk(&pair[0]).is_ok_and(|found| found == name)).map(|pair| &pair[1])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_field_that_expired_after_its_read_is_not_copied() {
-        let persist = |ttls: [i64; 2]| {
-            fields_persist(&BytesFrame::Array(ttls.map(BytesFrame::Integer).into())).ok()
-        };
-        assert_eq!([[-1, -1], [-1, -2], [-2, 0]].map(persist), [Some(true), Some(false), None]);
-    }
 }

@@ -9,7 +9,9 @@ use super::footer::unseal;
 use super::parts::{FIELD_DEADLINE_MS_MAX, PartReader, RdbClock, RdbDelivery, ValuePart};
 use super::primitives::RdbReader;
 use super::value_type::RdbType;
-use crate::collection::{Collection, ConsumerId, ConsumerTimes, Large, PendingEntry, StreamGroupId};
+use crate::collection::{
+    Collection, ConsumerId, ConsumerTimes, Large, PendingEntry, StreamGroupId,
+};
 use crate::types::{CollectionType, RequestLimits};
 
 /// A value may have this many times the bytes of the longest string, and one element for so many bytes of that string.
@@ -58,10 +60,16 @@ impl ValueSize {
         let (elements, bytes) = match *part {
             ValuePart::Element(text) | ValuePart::Scored(text, _) => (1, length(text)),
             ValuePart::Field(field, value, None) => (1, length(field) + length(value)),
-            ValuePart::Field(field, value, Some(_)) => (3, 3 * length(field) + length(value) + IDS_BYTES),
-            ValuePart::Entry(_, texts) => (1, IDS_BYTES + texts.iter().map(|text| length(text) + 5).sum::<usize>()),
+            ValuePart::Field(field, value, Some(_)) => {
+                (3, 3 * length(field) + length(value) + IDS_BYTES)
+            }
+            ValuePart::Entry(_, texts) => {
+                (1, IDS_BYTES + texts.iter().map(|text| length(text) + 5).sum::<usize>())
+            }
             ValuePart::Meta(_) => (0, 0),
-            ValuePart::Group(name, _) | ValuePart::Consumer(name, _) => (3, 2 * length(name) + 3 * IDS_BYTES),
+            ValuePart::Group(name, _) | ValuePart::Consumer(name, _) => {
+                (3, 2 * length(name) + 3 * IDS_BYTES)
+            }
             ValuePart::Pending(_) => (2, 2 * IDS_BYTES),
         };
         self.has_times |= matches!(part, ValuePart::Field(.., Some(_)) | ValuePart::Consumer(..));
@@ -85,10 +93,15 @@ impl<'a> EncodedValue<'a> {
     ///
     /// # Errors
     /// As `measure`; `Footer`.
-    pub fn of_payload(payload: &'a [u8], value_bytes_max: usize, size: &mut ValueSize) -> Result<Self, Error> {
+    pub fn of_payload(
+        payload: &'a [u8],
+        value_bytes_max: usize,
+        size: &mut ValueSize,
+    ) -> Result<Self, Error> {
         let (body, version) = unseal(payload)?;
         let (layout, bytes) = body.split_first().ok_or(Error::Damaged)?;
-        let value = EncodedValue { layout: RdbType::new(*layout, version)?, bytes, value_bytes_max };
+        let value =
+            EncodedValue { layout: RdbType::new(*layout, version)?, bytes, value_bytes_max };
         intact(value.measure(size)?.is_empty()).map(|()| value)
     }
 
@@ -97,7 +110,10 @@ impl<'a> EncodedValue<'a> {
         self.value_bytes_max.max(RequestLimits::DEFAULT.value_bytes)
     }
 
-    fn reader<'s>(self, sink: &'s mut dyn FnMut(ValuePart<'_>) -> Result<(), Error>) -> PartReader<'a, 's> {
+    fn reader<'s>(
+        self,
+        sink: &'s mut dyn FnMut(ValuePart<'_>) -> Result<(), Error>,
+    ) -> PartReader<'a, 's> {
         let input = RdbReader::new(self.bytes, self.scale_bytes() * EXPANSION_MAX);
         PartReader { input, string_bytes_max: self.scale_bytes(), sink }
     }
@@ -126,9 +142,12 @@ impl<'a> EncodedValue<'a> {
     /// `Damaged` for duplicates, and for entries out of order.
     pub fn load(self, seed: u64, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
         let Some(of) = self.layout.collection_type() else {
-            return RdbReader::new(self.bytes, self.value_bytes_max).string().map(LoadedValue::String);
+            return RdbReader::new(self.bytes, self.value_bytes_max)
+                .string()
+                .map(LoadedValue::String);
         };
-        let mut builder = ValueBuilder { value: Collection::new(of, seed), clock, group: None, consumer: None };
+        let mut builder =
+            ValueBuilder { value: Collection::new(of, seed), clock, group: None, consumer: None };
         self.reader(&mut |part| intact(builder.add(part) == Some(true))).value(self.layout)?;
         Ok(LoadedValue::Collection(builder.value))
     }
@@ -155,13 +174,16 @@ impl ValueBuilder {
                 Some(mut set) => return Some(set.insert(element)),
                 None => value.list_mut()?.push_back(element),
             },
-            ValuePart::Scored(member, score) => return Some(value.sorted_set_mut()?.insert(member, score).is_none()),
+            ValuePart::Scored(member, score) => {
+                return Some(value.sorted_set_mut()?.insert(member, score).is_none());
+            }
             ValuePart::Field(_, _, Some(deadline_ms)) if deadline_ms <= self.clock.wall_ms => {}
             ValuePart::Field(field, text, deadline_ms) => {
                 let mut hash = value.hash_mut()?;
                 let is_new = hash.insert(field, text);
                 if let Some(deadline_ms) = deadline_ms {
-                    let ttl_ms = deadline_ms.min(FIELD_DEADLINE_MS_MAX).saturating_sub(self.clock.wall_ms);
+                    let ttl_ms =
+                        deadline_ms.min(FIELD_DEADLINE_MS_MAX).saturating_sub(self.clock.wall_ms);
                     hash.expire_after(field, self.clock.log_time_ms, ttl_ms);
                 }
                 return Some(is_new);
@@ -178,12 +200,14 @@ impl ValueBuilder {
                 return Some(is_new);
             }
             ValuePart::Consumer(name, times) => {
-                let times = times.unwrap_or(ConsumerTimes { seen_ms: self.clock.wall_ms, active_ms: None });
+                let times =
+                    times.unwrap_or(ConsumerTimes { seen_ms: self.clock.wall_ms, active_ms: None });
                 let times = ConsumerTimes {
                     seen_ms: self.value_time_ms(times.seen_ms),
                     active_ms: times.active_ms.map(|ms| self.value_time_ms(ms)),
                 };
-                self.consumer = Some(self.value.stream_mut()?.put_consumer(self.group?, name, times));
+                self.consumer =
+                    Some(self.value.stream_mut()?.put_consumer(self.group?, name, times));
             }
             ValuePart::Pending(RdbDelivery { id, delivered_ms, deliveries }) => {
                 let delivered_ms = self.value_time_ms(delivered_ms);

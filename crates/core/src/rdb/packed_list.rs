@@ -103,7 +103,9 @@ fn listpack_item<'a>(input: &mut RdbReader<'a>) -> Result<PackedItem<'a>, Error>
     let item = match tag {
         0x00..=0x7f => PackedItem::Integer(tag.into()),
         0x80..=0xbf => text_item((tag & 0x3f).into(), input)?,
-        0xc0..=0xdf => PackedItem::Integer(((i16::from_be_bytes([tag, input.byte()?]) << 3) >> 3).into()),
+        0xc0..=0xdf => {
+            PackedItem::Integer(((i16::from_be_bytes([tag, input.byte()?]) << 3) >> 3).into())
+        }
         0xe0..=0xef => text_item(u16::from_be_bytes([tag & 0xf, input.byte()?]).into(), input)?,
         0xf0 => text_item(u32::from_le_bytes(input.array()?), input)?,
         0xf1..=0xf4 => PackedItem::Integer(input.signed([2, 3, 4, 8][usize::from(tag - 0xf1)])?),
@@ -120,13 +122,23 @@ fn size_digits(size: usize) -> usize {
     size.ilog2() as usize / 7 + 1
 }
 
+impl PackedItem<'_> {
+    /// Redis 7.0 puts a zero before the highest size of two or more digits. Redis 8.8 and Valkey 9.1 do not, and neither
+    /// side reads the other's form. We read both, and write the newer.
+    pub fn has_ambiguous_size(&self) -> bool {
+        matches!(self, PackedItem::Text(text) if matches!(text.len() + 5, 0x3fff | 0x1f_ffff | 0xfff_ffff))
+    }
+}
+
 fn ziplist_item<'a>(input: &mut RdbReader<'a>) -> Result<PackedItem<'a>, Error> {
     if input.byte()? == 0xfe {
         input.bytes(4)?;
     }
     let width = match input.byte()? {
         tag @ 0x00..=0x3f => return text_item(tag.into(), input),
-        tag @ 0x40..=0x7f => return text_item(u16::from_be_bytes([tag & 0x3f, input.byte()?]).into(), input),
+        tag @ 0x40..=0x7f => {
+            return text_item(u16::from_be_bytes([tag & 0x3f, input.byte()?]).into(), input);
+        }
         0x80 => return text_item(u32::from_be_bytes(input.array()?), input),
         tag @ 0xf1..=0xfd => return Ok(PackedItem::Integer((tag - 0xf1).into())),
         0xfe => 1,
@@ -147,7 +159,9 @@ pub(super) fn to_listpack(items: &[PackedItem<'_>]) -> Vec<u8> {
         let start = out.len();
         match *item {
             PackedItem::Integer(number @ 0..128) => out.push(number as u8),
-            PackedItem::Integer(number @ -4096..4096) => out.extend((0xc000 | (number as u16 & 0x1fff)).to_be_bytes()),
+            PackedItem::Integer(number @ -4096..4096) => {
+                out.extend((0xc000 | (number as u16 & 0x1fff)).to_be_bytes())
+            }
             PackedItem::Integer(number) => match i32::try_from(number) {
                 Ok(number) => out.extend([0xf3].into_iter().chain(number.to_le_bytes())),
                 Err(_) => out.extend([0xf4].into_iter().chain(number.to_le_bytes())),
@@ -162,8 +176,7 @@ pub(super) fn to_listpack(items: &[PackedItem<'_>]) -> Vec<u8> {
             }
         }
         let size = out.len() - start;
-        // Redis expects a leading zero before the highest size of two or more digits.
-        let digits = if size < 128 { 1 } else { size_digits(size + 1) };
+        let digits = size_digits(size);
         out.push((size >> (7 * (digits - 1))) as u8);
         out.extend((0..digits - 1).rev().map(|digit| (size >> (7 * digit)) as u8 | 0x80));
     }

@@ -65,13 +65,20 @@ impl<'a> PartReader<'a, '_> {
     }
 
     /// Reads a count, and so many items. Each takes input, so a false count fails at its end.
-    pub fn repeat(&mut self, mut read: impl FnMut(&mut Self) -> Result<(), Error>) -> Result<(), Error> {
+    pub fn repeat(
+        &mut self,
+        mut read: impl FnMut(&mut Self) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         (0..self.input.number()?).try_for_each(|_| read(self))
     }
 }
 
 /// The `entries_read` that Redis gives a group of a stream without counters: known only at either end.
-pub(super) fn implied_entries_read(group: StreamId, first: StreamId, meta: StreamMeta) -> Option<u64> {
+pub(super) fn implied_entries_read(
+    group: StreamId,
+    first: StreamId,
+    meta: StreamMeta,
+) -> Option<u64> {
     if meta.entries_added == 0 || group == meta.last_id {
         return Some(meta.entries_added);
     }

@@ -8,7 +8,9 @@ use std::borrow::Cow;
 
 use super::error::{Error, intact, within};
 use super::packed_list::{PackedList, listpack};
-use super::parts::{ENTRY_DELETED, ENTRY_HAS_NODE_FIELDS, PartReader, RdbDelivery, ValuePart, implied_entries_read};
+use super::parts::{
+    ENTRY_DELETED, ENTRY_HAS_NODE_FIELDS, PartReader, RdbDelivery, ValuePart, implied_entries_read,
+};
 use super::value_type::RdbType;
 use crate::collection::{ConsumerTimes, GroupPosition, StreamId, StreamMeta};
 
@@ -32,7 +34,11 @@ impl PartReader<'_, '_> {
         let mut seen = SeenEntries::default();
         self.repeat(|this| this.node(&mut seen))?;
         intact(self.input.number()? == seen.count)?;
-        let mut meta = StreamMeta { last_id: self.id()?, entries_added: seen.count, max_deleted_id: StreamId::MIN };
+        let mut meta = StreamMeta {
+            last_id: self.id()?,
+            entries_added: seen.count,
+            max_deleted_id: StreamId::MIN,
+        };
         if has_counters {
             let _first = self.id()?;
             (meta.max_deleted_id, meta.entries_added) = (self.id()?, self.input.number()?);
@@ -75,14 +81,22 @@ impl PartReader<'_, '_> {
             let ms = base.ms.wrapping_add_signed(items.integer()?);
             let id = StreamId { ms, seq: base.seq.wrapping_add_signed(items.integer()?) };
             let has_node_fields = flags & ENTRY_HAS_NODE_FIELDS != 0;
-            let count = if has_node_fields { names.len() } else { items.integer::<usize>()?.saturating_mul(2) };
+            let count = if has_node_fields {
+                names.len()
+            } else {
+                items.integer::<usize>()?.saturating_mul(2)
+            };
             let own = self.texts(count, &mut items)?;
             let _items_of_entry = items.item()?;
             if flags & ENTRY_DELETED != 0 {
                 continue;
             }
             let pairs: Vec<&[u8]> = match has_node_fields {
-                true => names.iter().zip(&own).flat_map(|(name, value)| [&name[..], &value[..]]).collect(),
+                true => names
+                    .iter()
+                    .zip(&own)
+                    .flat_map(|(name, value)| [&name[..], &value[..]])
+                    .collect(),
                 false => own.iter().map(|text| &text[..]).collect(),
             };
             self.emit(ValuePart::Entry(id, &pairs))?;
@@ -92,7 +106,11 @@ impl PartReader<'_, '_> {
         intact(!items.has_more() && seen.count - before == live)
     }
 
-    fn texts<'p>(&self, count: usize, items: &mut PackedList<'p>) -> Result<Vec<Cow<'p, [u8]>>, Error> {
+    fn texts<'p>(
+        &self,
+        count: usize,
+        items: &mut PackedList<'p>,
+    ) -> Result<Vec<Cow<'p, [u8]>>, Error> {
         within(count, self.string_bytes_max / ITEM_BYTES)?;
         (0..count).map(|_| items.text()).collect()
     }
@@ -109,17 +127,23 @@ impl PartReader<'_, '_> {
         let mut is_owned = vec![false; pending.len()];
         let mut read_owned = |this: &mut Self| {
             let id = id_of(this.input.array()?);
-            let at = pending.binary_search_by_key(&id, |entry| entry.id).map_err(|_| Error::Damaged)?;
+            let at =
+                pending.binary_search_by_key(&id, |entry| entry.id).map_err(|_| Error::Damaged)?;
             intact(!std::mem::replace(&mut is_owned[at], true))?;
             this.emit(ValuePart::Pending(pending[at]))
         };
         self.repeat(|this| {
             let (name, seen_ms) = (this.string()?, this.time_ms()?.unwrap_or(0));
-            let active_ms = if layout >= RdbType::StreamWithActiveTimes { this.time_ms()? } else { Some(seen_ms) };
+            let active_ms = if layout >= RdbType::StreamWithActiveTimes {
+                this.time_ms()?
+            } else {
+                Some(seen_ms)
+            };
             this.emit(ValuePart::Consumer(&name, Some(ConsumerTimes { seen_ms, active_ms })))?;
             this.repeat(&mut read_owned)
         })?;
-        let released = if layout >= RdbType::StreamWithReleased { self.input.number()? } else { 0 };
+        let released =
+            if layout >= RdbType::StreamWithReleased { self.input.number()? } else { 0 };
         if released > 0 {
             // After `XNACK` an entry has no owner, and `XPENDING` of Redis shows an empty name.
             self.emit(ValuePart::Consumer(b"", None))?;

@@ -49,12 +49,16 @@ impl PartReader<'_, '_> {
             RdbType::HashListpackWithDeadlines => {
                 let _earliest_ms = self.time_ms()?;
                 self.packed(listpack, |this, items| {
-                    let (field, value, ms) = (items.text()?, items.text()?, items.integer::<u64>()?);
+                    let (field, value, ms) =
+                        (items.text()?, items.text()?, items.integer::<u64>()?);
                     this.emit(ValuePart::Field(&field, &value, (ms > 0).then_some(ms)))
                 })
             }
-            RdbType::Stream | RdbType::StreamWithCounters | RdbType::StreamWithActiveTimes
-            | RdbType::StreamWithProducers | RdbType::StreamWithReleased => self.stream(layout),
+            RdbType::Stream
+            | RdbType::StreamWithCounters
+            | RdbType::StreamWithActiveTimes
+            | RdbType::StreamWithProducers
+            | RdbType::StreamWithReleased => self.stream(layout),
         }
     }
 
@@ -87,7 +91,9 @@ impl PartReader<'_, '_> {
     }
 
     fn packed_fields(&mut self, open: OpenPacked) -> Result<(), Error> {
-        self.packed(open, |this, items| this.emit(ValuePart::Field(&items.text()?, &items.text()?, None)))
+        self.packed(open, |this, items| {
+            this.emit(ValuePart::Field(&items.text()?, &items.text()?, None))
+        })
     }
 
     fn packed_scores(&mut self, open: OpenPacked) -> Result<(), Error> {

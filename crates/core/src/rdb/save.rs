@@ -11,12 +11,15 @@ use crate::types::CollectionType;
 /// Redis's defaults for the size of a stream's node. It trims whole nodes.
 const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4096;
+const REDIS_7_2_VERSION: u16 = 11;
 
 /// Writes one value.
 pub struct RdbWriter<'a, E> {
     /// The first byte is reserved for the type.
     out: Vec<u8>,
     charged_bytes: usize,
+    /// The payload gets a version that Redis 7.0 refuses, because it would misread a listpack.
+    has_ambiguous_size: bool,
     charge: &'a dyn Fn(usize) -> Result<(), E>,
 }
 
@@ -29,13 +32,14 @@ impl<E> std::fmt::Debug for RdbWriter<'_, E> {
 impl<'a, E> RdbWriter<'a, E> {
     /// `charge` gets the bytes of each element before they are written. Its error ends the write.
     pub fn new(charge: &'a dyn Fn(usize) -> Result<(), E>) -> Self {
-        RdbWriter { out: vec![0], charged_bytes: 0, charge }
+        RdbWriter { out: vec![0], charged_bytes: 0, has_ambiguous_size: false, charge }
     }
 
     /// The payload of `DUMP` for the value, whose write returned `layout`.
     pub fn into_payload(mut self, layout: RdbType) -> Vec<u8> {
         self.out[0] = layout as u8;
-        seal(&mut self.out, layout.version());
+        let version = if self.has_ambiguous_size { REDIS_7_2_VERSION } else { layout.version() };
+        seal(&mut self.out, version);
         self.out
     }
 
@@ -50,8 +54,12 @@ impl<'a, E> RdbWriter<'a, E> {
         match value.collection_type() {
             CollectionType::Hash => self.hash(value.hash().unwrap_or_default(), clock),
             CollectionType::Stream => self.stream(value.stream().unwrap_or_default(), clock),
-            CollectionType::List => self.texts(value.list().unwrap_or_default().iter()).map(|()| RdbType::List),
-            CollectionType::Set => self.texts(value.set().unwrap_or_default().iter()).map(|()| RdbType::Set),
+            CollectionType::List => {
+                self.texts(value.list().unwrap_or_default().iter()).map(|()| RdbType::List)
+            }
+            CollectionType::Set => {
+                self.texts(value.set().unwrap_or_default().iter()).map(|()| RdbType::Set)
+            }
             CollectionType::SortedSet => {
                 self.count(value.len());
                 // Redis inserts fastest at the head of its skip list.
@@ -122,7 +130,8 @@ impl<'a, E> RdbWriter<'a, E> {
         let has_counters = meta.entries_added != stream.len() as u64
             || meta.max_deleted_id != StreamId::MIN
             || stream.groups().any(|group| {
-                group.position.entries_read != implied_entries_read(group.position.last_id, first, meta)
+                group.position.entries_read
+                    != implied_entries_read(group.position.last_id, first, meta)
             });
         self.count(stream.len());
         self.id(meta.last_id);
@@ -155,10 +164,14 @@ impl<'a, E> RdbWriter<'a, E> {
             let mut items = vec![integer(0), integer(0), integer(names.len())];
             items.extend(names.clone().map(PackedItem::Text).chain([integer(0)]));
             let (mut live, mut bytes) = (0, 0);
-            while let Some((id, pairs)) = entries.next_if(|_| live < NODE_ENTRIES && bytes < NODE_BYTES) {
-                let (start, has_node_fields) = (items.len(), pairs.clone().step_by(2).eq(names.clone()));
+            while let Some((id, pairs)) =
+                entries.next_if(|_| live < NODE_ENTRIES && bytes < NODE_BYTES)
+            {
+                let (start, has_node_fields) =
+                    (items.len(), pairs.clone().step_by(2).eq(names.clone()));
                 let flags = if has_node_fields { ENTRY_HAS_NODE_FIELDS } else { 0 };
-                let [ms, seq] = [id.ms - base.ms, id.seq.wrapping_sub(base.seq)].map(u64::cast_signed);
+                let [ms, seq] =
+                    [id.ms - base.ms, id.seq.wrapping_sub(base.seq)].map(u64::cast_signed);
                 items.extend([flags, ms, seq].map(PackedItem::Integer));
                 bytes += pairs.clone().map(<[u8]>::len).sum::<usize>();
                 if has_node_fields {
@@ -171,6 +184,7 @@ impl<'a, E> RdbWriter<'a, E> {
                 live += 1;
             }
             items[0] = integer(live);
+            self.has_ambiguous_size |= items.iter().any(PackedItem::has_ambiguous_size);
             self.text(&base.number().to_be_bytes())?;
             self.text(&to_listpack(&items))?;
             nodes += 1;

@@ -86,13 +86,24 @@ impl RdbType {
     pub fn collection_type(self) -> Option<CollectionType> {
         Some(match self {
             Self::String => return None,
-            Self::List | Self::ListZiplist | Self::ListOfZiplists | Self::ListOfListpacks => CollectionType::List,
+            Self::List | Self::ListZiplist | Self::ListOfZiplists | Self::ListOfListpacks => {
+                CollectionType::List
+            }
             Self::Set | Self::SetIntset | Self::SetListpack => CollectionType::Set,
-            Self::SortedSet | Self::SortedSetZiplist | Self::SortedSetListpack => CollectionType::SortedSet,
-            Self::Hash | Self::HashZiplist | Self::HashListpack | Self::ValkeyHashWithDeadlines
-            | Self::HashWithDeadlines | Self::HashListpackWithDeadlines => CollectionType::Hash,
-            Self::Stream | Self::StreamWithCounters | Self::StreamWithActiveTimes
-            | Self::StreamWithProducers | Self::StreamWithReleased => CollectionType::Stream,
+            Self::SortedSet | Self::SortedSetZiplist | Self::SortedSetListpack => {
+                CollectionType::SortedSet
+            }
+            Self::Hash
+            | Self::HashZiplist
+            | Self::HashListpack
+            | Self::ValkeyHashWithDeadlines
+            | Self::HashWithDeadlines
+            | Self::HashListpackWithDeadlines => CollectionType::Hash,
+            Self::Stream
+            | Self::StreamWithCounters
+            | Self::StreamWithActiveTimes
+            | Self::StreamWithProducers
+            | Self::StreamWithReleased => CollectionType::Stream,
         })
     }
 }

@@ -68,7 +68,8 @@ impl RestoreOptions {
                 u64::try_from(number()?).map_err(|_| invalid("IDLETIME", ""))?;
                 has_idle_time = true;
             } else if is(option, "freq") && !has_idle_time {
-                options.frequency = Some(u8::try_from(number()?).map_err(|_| invalid("FREQ", " and <= 255"))?);
+                options.frequency =
+                    Some(u8::try_from(number()?).map_err(|_| invalid("FREQ", " and <= 255"))?);
             } else {
                 return Err(syntax_error());
             }
@@ -85,7 +86,9 @@ fn payload_error(error: rdb::Error) -> RespValue {
     match error {
         rdb::Error::Footer => RespValue::error("ERR DUMP payload version or checksum are wrong"),
         rdb::Error::Damaged => RespValue::error("ERR Bad data format"),
-        rdb::Error::TooLarge => RespValue::error("ERR value: the payload expands beyond the limit (limits.value_max)"),
+        rdb::Error::TooLarge => {
+            RespValue::error("ERR value: the payload expands beyond the limit (limits.value_max)")
+        }
         rdb::Error::Unsupported(_) => RespValue::error(format!("ERR Bad data format: {error}")),
     }
 }
