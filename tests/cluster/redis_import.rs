@@ -21,11 +21,16 @@ struct SourceProcess {
 impl SourceProcess {
     async fn start(cluster_enabled: &str) -> Option<Self> {
         let program = std::env::var("IMPORT_FROM").unwrap_or("redis-server".to_owned());
+        Self::start_as(&program, &["--cluster-enabled", cluster_enabled]).await
+    }
+
+    async fn start_as(program: &str, flags: &[&str]) -> Option<Self> {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(2, 1));
-        let child = Command::new(&program)
+        let child = Command::new(program)
             .args(["--port", &ports[0].to_string(), "--cluster-port", &ports[1].to_string()])
             .args(["--bind", "127.0.0.1", "--save", "", "--requirepass", "p@ss"])
-            .args(["--databases", "17", "--cluster-enabled", cluster_enabled])
+            .args(["--databases", "17"])
+            .args(flags)
             .current_dir(dir.path())
             .stdout(Stdio::null())
             .spawn();
@@ -156,13 +161,83 @@ async fn every_type_arrives_with_its_ttl_and_existing_keys_stay() {
     assert!(code == 1 && said.contains("replica without a link"), "{said}");
 }
 
+const GROUPS_AND_DEADLINES: &str = r"
+    for n = 1, 2500 do
+        r('XADD', 'jobs', n, 'n', n)
+        r('PFADD', 'visitors', n)
+        r('HSET', 'sessions', n, n)
+        if n % 2 == 0 then r('HEXPIRE', 'sessions', 9000, 'FIELDS', 1, n) end
+    end
+    r('GEOADD', 'places', 13.361389, 38.115556, 'Palermo')
+    r('XGROUP', 'CREATE', 'empty', 'g', '$', 'MKSTREAM')
+    r('XGROUP', 'CREATE', 'jobs', 'g', 0)
+    r('XREADGROUP', 'GROUP', 'g', 'first', 'COUNT', 2400, 'STREAMS', 'jobs', '>')
+    r('XCLAIM', 'jobs', 'g', 'second', 0, 7, 'IDLE', 9000000, 'RETRYCOUNT', 4)
+    r('XGROUP', 'CREATECONSUMER', 'jobs', 'g', 'idle')
+    r('XDEL', 'jobs', 7)";
+
+fn fill_with_a_library(source: &SourceProcess) -> Connection {
+    let mut theirs = connect(&source.url).unwrap();
+    lua(&mut theirs, GROUPS_AND_DEADLINES);
+    let code = "#!lua name=tools\nredis.register_function('seven', function() return 7 end)";
+    redis::cmd("FUNCTION").arg("LOAD").arg(code).exec(&mut theirs).unwrap();
+    theirs
+}
+
+#[tokio::test]
+async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
+    let _turn = crate::half_a_turn().await;
+    let flags = ["--rename-command", "DUMP", ""];
+    let Some(source) = SourceProcess::start_as("redis-server-8", &flags).await else { return };
+    let (cluster, mut ours) = target(&[]).await;
+    let mut theirs = fill_with_a_library(&source);
+    for expected in ["1 function libraries were copied", "1 function libraries existed"] {
+        let (code, said) = import(&cluster, &source.url, &[]);
+        assert!(code == 0 && said.contains(expected), "{said}");
+    }
+    assert!(contents(&mut ours) == contents(&mut theirs));
+    let reads = "XINFO GROUPS jobs,XINFO GROUPS empty,XPENDING jobs g,PFCOUNT visitors,GEOHASH places Palermo,FCALL seven 0";
+    for read in reads.split(',') {
+        assert_eq!(ask::<Value>(&mut ours, read), ask::<Value>(&mut theirs, read), "{read}");
+    }
+    let old: Vec<(String, String, u64, u64)> = ask(&mut ours, "XPENDING jobs g IDLE 8000000 - + 9");
+    assert!(
+        matches!(&old[..], [(id, owner, ..9_900_000, 4)] if id == "7-0" && owner == "second"),
+        "{old:?}"
+    );
+    let ttls: (i64, i64) = ask(&mut ours, "HTTL sessions FIELDS 2 2499 2500");
+    assert!(matches!(ttls, (-1, 8_000..=9_900)), "{ttls:?}");
+
+    ask::<()>(&mut theirs, "ACL SETUSER default -function");
+    let (code, said) = import(&cluster, &source.url, &[]);
+    assert!(code != 0 && said.contains("--skip-functions"), "{said}");
+    assert_eq!(import(&cluster, &source.url, &["--skip-functions"]).0, 0);
+    ask::<()>(&mut theirs, "XADD events IDMP producer 1 * a b");
+    let (code, said) = import(&cluster, &source.url, &["--match", "events"]);
+    assert!(code == 1 && said.contains("idempotent producers"), "{said}");
+}
+
+#[tokio::test]
+async fn a_hash_arrives_while_its_fields_expire() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = SourceProcess::start_as("valkey-server", &["--hz", "500"]).await else {
+        return;
+    };
+    let (cluster, mut ours) = target(&[]).await;
+    let fill = "r('HSET', 'h', 'kept', 1) for n = 1, 5000 do r('HSETEX', 'h', 'PX', n, 'FIELDS', 1, n, n) end";
+    lua(&mut connect(&source.url).unwrap(), fill);
+    let (code, said) = import(&cluster, &source.url, &[]);
+    assert_eq!(code, 0, "{said}");
+    assert!(matches!(ask::<(i64, i64)>(&mut ours, "HTTL h FIELDS 2 kept 5000"), (-1, -2 | 0..)));
+}
+
 #[tokio::test]
 async fn the_script_leaves_no_key_whose_ttl_was_refused() {
     let Some(server) = SourceProcess::start("no").await else { return };
     let mut server = connect(&server.url).unwrap();
     ask::<()>(&mut server, "ACL SETUSER default -pexpire");
     let script = include_str!("../../crates/cli/src/redis_import/copy_key.lua");
-    let args = Vec::from_iter("2 staging key 0 false 60000 LLEN 1 1 RPUSH a".split(' '));
+    let args = Vec::from_iter("2 staging key 0 false 60000 LLEN 1 false 1 RPUSH a".split(' '));
     redis::cmd("EVAL").arg(script).arg(args).exec(&mut server).unwrap_err();
     assert_eq!(ask::<u64>(&mut server, "DBSIZE"), 0);
 }
@@ -176,8 +251,8 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
     let fill = r"
         local long = string.rep('x', 1024 * 1024 + 1)
         for n = 1, 3000 do r('RPUSH', 'tail', n) r('RPUSH', 'turning', n) end
-        r('RPUSH', 'tail', long) r('SADD', 'long\n', long) r('PFADD', 'hll', 'a') r('SET', '', 'v')
-        r('XGROUP', 'CREATE', 'grouped', 'g', '$', 'MKSTREAM') r('SET', 'fine', 'v')
+        r('RPUSH', 'tail', long) r('SADD', 'long\n', long) r('SET', '', 'v')
+        r('SET', 'fine', 'v')
         r('RPUSH', 'huge', string.rep(long, 5))
         r('SELECT', 16) r('SET', 'far', 'v')";
     lua(&mut theirs, fill);
@@ -193,14 +268,14 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
         result
     });
     assert_eq!(code, 1, "{said}");
-    for key in ["tail", r"long\n", "hll", "", "grouped", "far", "huge"] {
+    for key in ["tail", r"long\n", "", "far", "huge"] {
         assert!(said.contains(&format!("key \"{key}\": ")), "{key}: {said}");
     }
     // The writer may have paused for a whole read.
     let turning: BTreeSet<u32> = ask(&mut ours, "LRANGE turning 0 -1");
     assert_eq!(turning.len(), if said.contains("\"turning\": it changed") { 0 } else { 3_000 });
     ask::<()>(&mut ours, "DEL turning");
-    assert_eq!(Vec::from_iter(contents(&mut ours).into_keys()), ["fine", "grouped"]);
+    assert_eq!(Vec::from_iter(contents(&mut ours).into_keys()), ["fine"]);
 }
 
 #[tokio::test]

@@ -157,6 +157,6 @@ tests! {
     resp_requests resp_commands http_requests json_values grpc_operations grpc_many log_records
     applied_batches snapshots store_records forward_frames remembered_replies cluster_records
     raft_frames pubsub_frames wait_frames feed_calls feed_cursors feed_messages link_messages
-    follower_updates compressed_values
+    follower_updates compressed_values rdb_payloads
     acl_rules authorization_headers globs decimals
 }

@@ -10,7 +10,7 @@ use super::parts::{FIELD_DEADLINE_MS_MAX, PartReader, RdbClock, RdbDelivery, Val
 use super::primitives::RdbReader;
 use super::value_type::RdbType;
 use crate::collection::{
-    Collection, ConsumerId, ConsumerTimes, Large, PendingEntry, StreamGroupId,
+    Collection, ConsumerId, ConsumerTimes, Large, PendingEntry, SIDE_TREE_BYTES, StreamGroupId,
 };
 use crate::types::{CollectionType, RequestLimits};
 
@@ -48,6 +48,7 @@ impl ValueSize {
             Some(other) => other,
         };
         Large::empty(sized_as, 0).view().bytes_after_max(self.elements, self.bytes)
+            + SIDE_TREE_BYTES
     }
 
     /// Returns the length of the part's longest string.

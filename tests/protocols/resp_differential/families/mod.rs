@@ -8,6 +8,7 @@ mod comparison;
 mod field_ttls;
 mod newer_options;
 mod sort;
+mod payloads;
 mod sorted_families;
 mod swapdb;
 mod templates;

@@ -11,6 +11,7 @@ mod grpc;
 mod http;
 mod link_messages;
 mod peers;
+mod rdb_payloads;
 mod records;
 mod resp;
 mod resp_commands;
@@ -75,6 +76,7 @@ targets! {
     link_messages: link_messages::link_messages,
     follower_updates: follower_updates::applied,
     compressed_values: stored_values::compressed,
+    rdb_payloads: rdb_payloads::restored,
     acl_rules: access::acl_rules,
     authorization_headers: access::authorization_headers,
     globs: grammars::globs,

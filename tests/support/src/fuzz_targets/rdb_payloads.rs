@@ -1,0 +1,38 @@
+//! Payloads of `RESTORE`. An input lacks the checksum, which random changes would never get right.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbWriter, ValueSize};
+
+use super::Target;
+
+const CLOCK: RdbClock = RdbClock { log_time_ms: 70, wall_ms: 1_800_000_000_000 };
+const SAMPLES: &str = include_str!("../../../../crates/core/src/rdb/payloads.txt");
+
+/// Our payload for the same value; `None` for a string or an expired hash.
+fn rewritten(payload: &[u8]) -> Result<Option<Vec<u8>>, rdb::Error> {
+    let mut size = ValueSize::default();
+    let encoded = EncodedValue::of_payload(payload, 1 << 20, &mut size)?;
+    let LoadedValue::Collection(value) = encoded.load(7, CLOCK)? else { return Ok(None) };
+    assert!(value.view().logical_bytes() <= size.logical_bytes(encoded.layout));
+    let mut writer = RdbWriter::<rdb::Error>::new(&|_| Ok(()));
+    let layout = writer.collection(value.view(), CLOCK)?;
+    Ok(value.view().is_storable().then(|| writer.into_payload(layout)))
+}
+
+/// A value that loads is within its measured size, and its own payload loads as the same value.
+pub fn restored() -> Target {
+    let sound = SAMPLES.lines().skip(1).filter_map(|line| line.rsplit(' ').next()).map(|text| {
+        let payload = BASE64_STANDARD.decode(text).expect("samples are in Base64");
+        payload[..payload.len() - 8].to_vec()
+    });
+    Target::new(sound, |input| {
+        let Some((body, version)) = input.split_last_chunk() else { return false };
+        let mut payload = body.to_vec();
+        rdb::seal(&mut payload, u16::from_le_bytes(*version));
+        let Ok(ours) = rewritten(&payload) else { return false };
+        if let Some(ours) = ours {
+            assert_eq!(rewritten(&ours), Ok(Some(ours)));
+        }
+        true
+    })
+}
