@@ -16,8 +16,10 @@ use crate::types::{CollectionType, RequestLimits};
 
 /// A value may have this many times the bytes of the longest string, and one element for so many bytes of that string.
 const EXPANSION_MAX: usize = 4;
-/// Bounds a stream id, or the ids and times in one element of a side tree.
-const IDS_BYTES: usize = 48;
+/// Bounds the ids and times in one element of a side tree.
+const IDS_BYTES: usize = 40;
+/// A stream entry's id and count.
+const ENTRY_HEADER_BYTES: usize = 21;
 
 #[derive(Debug)]
 pub enum LoadedValue<'a> {
@@ -65,7 +67,7 @@ impl ValueSize {
                 (3, 3 * length(field) + length(value) + IDS_BYTES)
             }
             ValuePart::Entry(_, texts) => {
-                (1, IDS_BYTES + texts.iter().map(|text| length(text) + 5).sum::<usize>())
+                (1, ENTRY_HEADER_BYTES + texts.iter().map(|text| length(text) + 5).sum::<usize>())
             }
             ValuePart::Meta(_) => (0, 0),
             ValuePart::Group(name, _) | ValuePart::Consumer(name, _) => {

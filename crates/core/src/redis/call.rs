@@ -121,7 +121,7 @@ pub trait Db: View {
     /// Redis's text for a string that is too long.
     fn check_length(&self, key: &[u8], length: u64) -> Result<(), RespValue>;
 
-    /// Stores a string. With `Ttl::Reset` it replaces a value of any type.
+    /// Stores a string. Without `Ttl::Keep` it replaces a value of any type.
     ///
     /// # Errors
     /// `WRONGTYPE`, or as `check_length`. Nothing has changed.
@@ -169,7 +169,24 @@ pub trait Db: View {
     ///
     /// # Errors
     /// The collection exceeds its share of the shard; `WRONGTYPE` for a lock. Nothing has changed.
-    fn store(&mut self, key: &[u8], value: Collection) -> Result<(), RespValue>;
+    fn store(&mut self, key: &[u8], value: Collection) -> Result<(), RespValue> {
+        self.store_with(key, value, Ttl::Reset)
+    }
+
+    /// As `store`, with any deadline.
+    fn store_with(&mut self, key: &[u8], value: Collection, ttl: Ttl) -> Result<(), RespValue>;
+
+    /// Checks that a collection of this logical size can be stored, before it is built.
+    ///
+    /// # Errors
+    /// It would exceed its share of the shard.
+    fn check_collection_bytes(&self, key: &[u8], bytes: u64) -> Result<(), RespValue>;
+
+    /// The longest string or element that the call may store.
+    fn value_bytes_max(&self) -> usize;
+
+    /// Sets a key's counter, if the policy is LFU.
+    fn set_frequency(&mut self, key: &[u8], frequency: u8);
 }
 
 /// What a write does with the key's deadline. A new key gets `cache.default_ttl`.
@@ -178,6 +195,7 @@ pub enum Ttl {
     Keep,
     /// As for a new key.
     Reset,
+    AfterMs(u64),
 }
 
 /// Runs a write on its keys and its other arguments. It must be deterministic, and its behaviour is part of the log
@@ -186,6 +204,9 @@ pub type WriteFn = fn(&mut dyn Db, &[Bytes], &[Bytes]) -> Result<RespValue, Resp
 
 /// As `WriteFn`, for a read.
 pub type ReadFn = fn(&dyn View, &[Bytes], &[Bytes]) -> Result<RespValue, RespValue>;
+
+/// Upper bound of the logical bytes of the value that the arguments encode, under this `limits.value_max`.
+pub type LoadedBytesFn = fn(&[Bytes], usize) -> u64;
 
 #[derive(Clone, Copy, Debug)]
 pub enum CallFn {
@@ -219,6 +240,8 @@ pub struct CallRow {
     pub(super) blocking: Option<BlockingFn>,
     /// See `Row::key_calls`.
     pub(super) key_calls: Option<KeyCallsFn>,
+    /// See `Row::loads`.
+    pub(super) loaded_bytes: Option<LoadedBytesFn>,
     /// See `Row::makes_length`.
     pub(super) length: Option<fn(&[Bytes]) -> u64>,
     /// See `Row::level_of_options`.
@@ -237,6 +260,7 @@ impl CallRow {
             if_abandoned: IfAbandoned::Finish,
             blocking: None,
             key_calls: None,
+            loaded_bytes: None,
             length: None,
             level_of_options: None,
         }
@@ -269,12 +293,15 @@ pub(super) fn plan(
     // A longer value is refused when the call runs.
     let length =
         call.length.map(|length| length(&others)).filter(|n| *n <= context.limits.value_max as u64);
+    let loaded = call
+        .loaded_bytes
+        .map(|of| of(&others, context.limits.value_max).min(Call::LENGTH_CEILING as u64));
     let logged = Arc::new(Call {
         id: call.id,
         level: call.level_of_options.map_or(call.level, |of| of(&others).max(call.level)),
         keys,
         args: others,
-        length_max: length.unwrap_or(0) as usize,
+        length_max: length.or(loaded).unwrap_or(0) as usize,
         value_bytes_max: 0,
         new_ttl_ms: None,
         effect: call.effect,

@@ -10,15 +10,16 @@ use super::cause::{self, CauseRow};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
-    bits, counters, expiry, field_expiry, hashes, keys, lists, pubsub, scan, scripts, server, sets,
-    sort, sorted_sets, stream_acks, stream_claims, stream_group_read, stream_groups, stream_info,
-    streams, strings, swapdb, unsupported,
+    bits, counters, dump, expiry, field_expiry, hashes, keys, lists, pubsub, scan, scripts, server,
+    sets, sort, sorted_sets, stream_acks, stream_claims, stream_group_read, stream_groups,
+    stream_info, streams, strings, swapdb, unsupported,
 };
 use crate::types::{Call, RespValue};
 
 const FAMILIES: &[&[Row]] = &[
     bits::ROWS,
     counters::ROWS,
+    dump::ROWS,
     expiry::ROWS,
     field_expiry::ROWS,
     hashes::ROWS,
@@ -235,7 +236,11 @@ mod tests {
             );
             let Some(call) = row.as_call() else { continue };
             if call.effect != CallEffect::Strings {
-                assert_eq!(row.writes, call.effect != CallEffect::Reads, "the effect of {name}");
+                assert_eq!(
+                    row.writes,
+                    !matches!(call.effect, CallEffect::Reads | CallEffect::Dumps),
+                    "the effect of {name}"
+                );
             }
             if let Some(cause) = call.cause {
                 assert!(row.writes && cause_row(cause.tag()).is_some(), "the cause of {name}");

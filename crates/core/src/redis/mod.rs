@@ -12,6 +12,7 @@ pub mod call;
 pub mod cause;
 pub mod command_table;
 mod counters;
+mod dump;
 mod elements;
 pub mod error_reply;
 mod expiry;

@@ -229,6 +229,12 @@ impl Row {
         Row { run: Run::Call(CallRow { level_of_options: Some(level), ..self.call() }), ..self }
     }
 
+    /// For a call with the effect `Loads`. Quotas need the size of its value before it runs.
+    pub(super) const fn loads(self, bytes: call::LoadedBytesFn) -> Self {
+        Row { run: Run::Call(CallRow { loaded_bytes: Some(bytes), ..self.call() }), ..self }
+            .effect(CallEffect::Loads)
+    }
+
     /// The log holds the effect with each call. The default suits only a read of collections.
     pub(super) const fn effect(self, effect: CallEffect) -> Self {
         Row { run: Run::Call(CallRow { effect, ..self.call() }), ..self }

@@ -185,6 +185,11 @@ impl VictimOrder {
         }
     }
 
+    /// The grade with the nearest counter, under an LFU policy.
+    pub fn grade_of_frequency(&self, frequency: u8) -> Option<Grade> {
+        self.settings.policy.is_lfu().then(|| Grade::ranked(frequency.min(RANKS - 1)))
+    }
+
     /// The entry's counter, under an LFU policy.
     pub fn frequency(&self, keyspace: &Keyspace, id: EntryId) -> Option<u8> {
         self.settings.policy.is_lfu().then(|| match self.resident(keyspace, id) {

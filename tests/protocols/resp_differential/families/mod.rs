@@ -7,8 +7,8 @@
 mod comparison;
 mod field_ttls;
 mod newer_options;
-mod sort;
 mod payloads;
+mod sort;
 mod sorted_families;
 mod swapdb;
 mod templates;

@@ -142,6 +142,14 @@ impl CallScope<'_, &mut Machine> {
         }
     }
 
+    fn deadline_by(&self, ttl: Ttl, found: Option<EntryId>) -> u64 {
+        match ttl {
+            Ttl::Keep => self.deadline_ms(found),
+            Ttl::Reset => self.deadline_ms(None),
+            Ttl::AfterMs(ttl_ms) => self.machine.deadline_after(Some(ttl_ms)),
+        }
+    }
+
     fn check_size(&self, key: &[u8], value_bytes: u64) -> Result<(), RespValue> {
         let bytes_max = match self.call.origin {
             // The overlay decides, and apply follows it.
@@ -269,7 +277,7 @@ impl Db for CallScope<'_, &mut Machine> {
             return Err(wrong_type());
         }
         let (kind, deadline_ms, version) =
-            (ValueKind::Bytes, self.deadline_ms(kept), self.take_version());
+            (ValueKind::Bytes, self.deadline_by(ttl, found), self.take_version());
         let parts = EntryParts { key, value, kind, deadline_ms, version };
         if self.machine.needs_pages(value.len()) {
             self.machine.put_paged(found, parts, None);
@@ -356,13 +364,29 @@ impl Db for CallScope<'_, &mut Machine> {
         Ok(())
     }
 
-    fn store(&mut self, key: &[u8], value: Collection) -> Result<(), RespValue> {
+    fn check_collection_bytes(&self, key: &[u8], bytes: u64) -> Result<(), RespValue> {
+        self.check_size(key, bytes)
+    }
+
+    fn value_bytes_max(&self) -> usize {
+        self.call.value_bytes_max
+    }
+
+    fn set_frequency(&mut self, key: &[u8], frequency: u8) {
+        if let Some(grade) = self.machine.order.grade_of_frequency(frequency)
+            && let Some(id) = self.machine.find_alive(key)
+        {
+            self.machine.requeue(id, grade);
+        }
+    }
+
+    fn store_with(&mut self, key: &[u8], value: Collection, ttl: Ttl) -> Result<(), RespValue> {
         let found = self.find(key)?;
         if value.view().is_storable() {
             self.check_size(key, value.view().logical_bytes())?;
         }
         self.machine.popped.remove(key);
-        self.put(key, found, value.view(), self.deadline_ms(None));
+        self.put(key, found, value.view(), self.deadline_by(ttl, found));
         Ok(())
     }
 }

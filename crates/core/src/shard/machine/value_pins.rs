@@ -69,7 +69,7 @@ impl<'a> ValuePins<'a> {
     }
 
     pub(super) fn add_call(&mut self, call: &Call) {
-        if call.effect == CallEffect::Strings {
+        if matches!(call.effect, CallEffect::Strings | CallEffect::Dumps) {
             call.keys.iter().for_each(|key| self.add_key(key));
         }
     }

@@ -276,7 +276,9 @@ impl Machine {
         let entries = || call.keys.iter().filter_map(|key| self.live_entry(key));
         let of_new = |elements, bytes| entry_bytes + new_collection_bytes_max(elements, bytes);
         match call.effect {
-            CallEffect::Reads | CallEffect::Removes | CallEffect::Pops => 0,
+            CallEffect::Reads | CallEffect::Dumps | CallEffect::Removes | CallEffect::Pops => 0,
+            CallEffect::Loads if call.length_max == Call::LENGTH_CEILING => self.collection_share(),
+            CallEffect::Loads => logical_bytes(call.keys[0].len() + call.length_max),
             CallEffect::Strings if call.keys.len() < 2 => entry_bytes,
             // One key may get the value of another.
             CallEffect::Strings => {

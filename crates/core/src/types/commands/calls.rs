@@ -26,6 +26,7 @@ pub struct Call {
     /// The other arguments, in their order, without the command's name.
     pub args: Vec<Bytes>,
     /// The call makes no value longer than this, its longest existing value or its arguments. Bytes.
+    /// With `Loads` it bounds the logical size of the value, unless it is `Call::LENGTH_CEILING`.
     pub length_max: usize,
     /// `limits.value_max` of the node that took the request.
     pub value_bytes_max: usize,
@@ -38,7 +39,7 @@ pub struct Call {
 /// What quotas and reply budgets know of a call before it runs. The numbers are tags of the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum CallEffect {
-    /// Reads or writes strings. All other effects are on collections.
+    /// Reads or writes strings. The other effects are on collections, unless they say otherwise.
     #[default]
     Strings = 0,
     Reads = 1,
@@ -53,12 +54,16 @@ pub enum CallEffect {
     Stores = 6,
     /// Returns entries of streams, and records them as pending. Level 3.
     Delivers = 7,
+    /// Reads values of any type, and returns stored data. Level 3.
+    Dumps = 8,
+    /// Replaces its key by a value of any type that its arguments encode. Level 3.
+    Loads = 9,
     /// May give the hash fields among its arguments values and deadlines, and reply for each. Level 3.
     Expires = 10,
 }
 
 impl CallEffect {
-    const BY_TAG: [Self; 9] = [
+    const BY_TAG: [Self; 11] = [
         Self::Strings,
         Self::Reads,
         Self::Adds,
@@ -67,6 +72,8 @@ impl CallEffect {
         Self::Moves,
         Self::Stores,
         Self::Delivers,
+        Self::Dumps,
+        Self::Loads,
         Self::Expires,
     ];
 
@@ -82,11 +89,11 @@ impl CallEffect {
 
     /// Whether the reply may be far longer than the call.
     pub fn returns_data(self) -> bool {
-        matches!(self, Self::Reads | Self::Expires) || self.returns_elements()
+        matches!(self, Self::Reads | Self::Dumps | Self::Expires) || self.returns_elements()
     }
 
     pub(super) fn may_increase_size(self) -> bool {
-        matches!(self, Self::Strings | Self::Adds | Self::Stores | Self::Expires)
+        matches!(self, Self::Strings | Self::Adds | Self::Stores | Self::Loads | Self::Expires)
     }
 }
 
@@ -103,16 +110,23 @@ pub enum CallOrigin {
 }
 
 impl Call {
+    /// The highest `length_max`.
+    pub const LENGTH_CEILING: usize = VALUE_BYTES_CEILING;
+
     /// The key whose collection gains elements.
     pub fn target(&self) -> Option<&Bytes> {
         match self.effect {
-            CallEffect::Adds | CallEffect::Delivers | CallEffect::Stores | CallEffect::Expires => {
-                self.keys.first()
-            }
+            CallEffect::Adds
+            | CallEffect::Delivers
+            | CallEffect::Stores
+            | CallEffect::Loads
+            | CallEffect::Expires => self.keys.first(),
             CallEffect::Moves => self.keys.last(),
-            CallEffect::Strings | CallEffect::Reads | CallEffect::Removes | CallEffect::Pops => {
-                None
-            }
+            CallEffect::Strings
+            | CallEffect::Reads
+            | CallEffect::Dumps
+            | CallEffect::Removes
+            | CallEffect::Pops => None,
         }
     }
 }
@@ -141,7 +155,7 @@ impl CommandBody for Call {
     fn stamp(&mut self, limits: &Limits, cache: &CacheSettings) {
         (self.value_bytes_max, self.new_ttl_ms) = (limits.value_max, cache.new_ttl_ms());
         // It was planned under higher limits, and is refused when it runs.
-        if self.length_max > limits.value_max {
+        if self.length_max > limits.value_max && self.effect != CallEffect::Loads {
             self.length_max = 0;
         }
     }

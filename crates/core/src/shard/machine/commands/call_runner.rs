@@ -264,6 +264,9 @@ impl Machine {
             for key in keys.filter(|key| self.may_have_length(key, longest)) {
                 work.grow(key, longest);
             }
+        } else if call.effect == CallEffect::Loads {
+            work.touch(call.length_max);
+            work.grow(&call.keys[0], call.length_max.min(call.value_bytes_max));
         }
     }
 
