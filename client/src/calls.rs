@@ -11,7 +11,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::ask::{Answer, Ask};
 use super::attempts::{Attempts, Next};
-use super::commands::generic::changes_users;
+use super::commands::generic::ignores_request_id;
 use super::error::{Error, Failure};
 use super::node::Node;
 use super::options::Options;
@@ -96,7 +96,7 @@ impl Task {
     /// Makes an unknown outcome final if a retry could apply the request twice.
     pub fn limit_retry(&self, failure: Failure) -> Failure {
         let is_final = failure.outcome == Outcome::Unknown
-            && matches!(&self.ask, Ask::Call(call) if changes_users(&call.args_bytes));
+            && matches!(&self.ask, Ask::Call(call) if ignores_request_id(&call.args_bytes));
         Failure { retryable: failure.retryable && !is_final, ..failure }
     }
 

@@ -23,18 +23,18 @@ async fn cluster(shape: Shape) -> (ProcessCluster, Client) {
     (cluster, client)
 }
 
-fn run(cluster: &ProcessCluster, line: &str) -> String {
+pub fn run(cluster: &ProcessCluster, line: &str) -> String {
     raftcache(cluster, 0, &Vec::from_iter(line.split(' ')))
 }
 
-fn assert_refused(cluster: &ProcessCluster, line: &str, part: &str) {
+pub fn assert_refused(cluster: &ProcessCluster, line: &str, part: &str) {
     let output = ask(cluster, 0, &Vec::from_iter(line.split(' ')));
     let problem = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && problem.contains(part), "{line}: {output:?}");
 }
 
 /// The replies of the first node's Redis port to inline commands.
-fn redis(cluster: &ProcessCluster, lines: &str) -> String {
+pub fn redis(cluster: &ProcessCluster, lines: &str) -> String {
     let mut socket = std::net::TcpStream::connect(&cluster.members[0].resp).unwrap();
     socket.set_read_timeout(Some(PATIENCE)).unwrap();
     socket.write_all(format!("{lines}\nQUIT\n").as_bytes()).unwrap();
@@ -55,7 +55,7 @@ fn assert_replica_of(follower: &ProcessCluster, source: &ProcessCluster) {
     assert_eq!(redis(source, "ROLE"), "*3 $6 master :0 *0 +OK ");
 }
 
-fn start_from(source: &ProcessCluster) -> String {
+pub fn start_from(source: &ProcessCluster) -> String {
     let addrs = Vec::from_iter(source.members.iter().map(|node| node.grpc.as_str()));
     format!("follow start --from {}", addrs.join(","))
 }

@@ -18,6 +18,7 @@ mod disk;
 mod following;
 mod formation;
 mod full_cluster;
+mod function_store;
 mod health;
 mod kill;
 mod large_transfers;

@@ -104,6 +104,7 @@ async fn in_memory_nodes_that_restart_in_a_hurry_lose_nothing() {
 async fn a_controller_that_lost_its_majority_is_begun_anew() {
     let _turn = half_a_turn().await;
     let mut cluster = ProcessCluster::start(Shape { shards: SHARDS, ..Shape::new("wal") }).await;
+    crate::function_store::load(&cluster, 1, "f", 7).await;
     for at in [1, 2] {
         cluster.kill(at);
         std::fs::remove_dir_all(cluster.data_dir(at)).unwrap();
@@ -151,6 +152,7 @@ async fn a_controller_that_lost_its_majority_is_begun_anew() {
     cluster.all_ready().await;
     load.finish(&cluster).await;
     cluster.converged().await;
+    crate::function_store::assert_returns(&cluster, "f", Some(7)).await;
 }
 
 /// Slots move while clients write, and a node dies in the middle: nothing is lost, and all slots come where they belong.

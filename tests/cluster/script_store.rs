@@ -7,7 +7,7 @@ use redis::{FromRedisValue, RedisResult};
 use crate::half_a_turn;
 
 /// Sends a command until the node gives an answer that a client would not retry.
-async fn call<T: FromRedisValue>(
+pub async fn call<T: FromRedisValue>(
     cluster: &ProcessCluster,
     at: usize,
     arguments: &[&str],

@@ -99,11 +99,13 @@ pub(super) fn read(answer: Answer, attempts: &Attempts) -> Result<CallReply, Fai
 }
 
 /// Nodes ignore the request id of such a command, so a retry could undo another admin's change.
-pub(crate) fn changes_users(args: &[Bytes]) -> bool {
+pub(crate) fn ignores_request_id(args: &[Bytes]) -> bool {
     let is = |at: usize, word: &str| {
         args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };
-    is(0, "acl") && (is(1, "setuser") || is(1, "deluser"))
+    let changes_libraries = ["load", "delete", "flush", "restore"].iter().any(|word| is(1, word));
+    (is(0, "acl") && (is(1, "setuser") || is(1, "deluser")))
+        || (is(0, "function") && changes_libraries)
 }
 
 /// Whether the node may hold this command until a key has an element.
@@ -123,8 +125,8 @@ impl Client {
     /// error, such as a syntax error or `WRONGTYPE`, is a [`CallReply::Error`].
     ///
     /// The client does not know a command's keys, or whether it writes. So it sends every command to any node, which
-    /// forwards it, and retries it under a request id. A script must declare its keys. `ACL SETUSER` and
-    /// `ACL DELUSER` are not retried once they may have been applied.
+    /// forwards it, and retries it under a request id. A script must declare its keys. `ACL SETUSER`,
+    /// `ACL DELUSER` and the changes of `FUNCTION` are not retried once they may have been applied.
     ///
     /// # Errors
     /// As [`Client::set`]: the outcome can be `Unknown` for a read too. `invalid_argument` for `KEYS`, `RANDOMKEY` and
@@ -147,12 +149,17 @@ impl Client {
     ) -> Result<CallReply, Error> {
         let args_bytes: Vec<Bytes> =
             args.into_iter().map(|arg| Bytes::copy_from_slice(arg.as_ref())).collect();
-        let start = args_bytes.first().and_then(|name| name.get(..4));
-        let is_script = start.is_some_and(|start| start.eq_ignore_ascii_case(b"eval"));
+        let is_script = ["eval", "fcall"].iter().any(|prefix| {
+            let start = args_bytes.first().and_then(|name| name.get(..prefix.len()));
+            start.is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
+        });
         let wait = if is_script { SCRIPT_WAIT } else { Duration::ZERO };
-        // A change of users has only one attempt. It gets the whole deadline, as does a command that may block.
-        let wait =
-            if changes_users(&args_bytes) || may_block(&args_bytes) { self.deadline } else { wait };
+        // A change of users or libraries has only one attempt. It gets the whole deadline, as does a command that may block.
+        let wait = if ignores_request_id(&args_bytes) || may_block(&args_bytes) {
+            self.deadline
+        } else {
+            wait
+        };
         let (consistency, max_staleness) = messages::consistency(options.consistency);
         let ticket = self.ticket()?;
         let ask = Ask::Call(pb::CallRequest {

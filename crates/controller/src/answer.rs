@@ -123,7 +123,11 @@ impl Controller {
             biased;
             () = self.inner.cancel.cancelled() => TableAnswer { newer: None },
             found = timeout_at(until, wait) => {
-                TableAnswer { newer: found.ok().and_then(Result::ok) }
+                let mut newer = found.ok().and_then(Result::ok);
+                if let Some(table) = newer.as_mut().filter(|it| it.had_libraries_at(request.epoch)) {
+                    table.libraries = Arc::new(table.libraries.placeholder());
+                }
+                TableAnswer { newer }
             }
         }
     }

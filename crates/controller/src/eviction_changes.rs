@@ -85,7 +85,7 @@ impl Controller {
                 return Err(Reason::NotReady.into());
             }
         }
-        let (generation, epoch) = (placement.generation, table.eviction.epoch);
+        let (generation, epoch) = (placement.generation, table.settings_epoch());
         if placement.eviction_epoch < epoch {
             let report = Reconfigure::EvictionApplied { shard, generation, epoch };
             self.propose_for_table(ClusterCommand::Reconfigure(report), now() + REPORT_TIMEOUT)

@@ -77,6 +77,7 @@ impl Controller {
             Ok(
                 ClusterCommand::LoadScript(_)
                 | ClusterCommand::FlushScripts
+                | ClusterCommand::EditLibraries(_)
                 | ClusterCommand::Reconfigure(_)
                 | ClusterCommand::Follow(_)
                 | ClusterCommand::SetUsers(_),

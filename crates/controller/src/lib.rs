@@ -24,6 +24,7 @@ mod join_state;
 mod leader;
 mod leader_gathering;
 pub mod leader_load;
+mod library_calls;
 mod membership;
 mod memory_reports;
 pub mod messages;

@@ -65,7 +65,7 @@ pub struct TableRequest {
     pub wait_ms: u64,
 }
 
-/// The receiver's table, if it is newer than the requested epoch.
+/// The receiver's table, if it is newer than the requested epoch. Libraries that the sender has are left out.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TableAnswer {
     pub newer: Option<RoutingTable>,

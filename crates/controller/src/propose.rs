@@ -207,6 +207,17 @@ impl Controller {
         self.wait_for_table(epoch, deadline).await
     }
 
+    /// A table with every change from before this call.
+    ///
+    /// # Errors
+    /// As `propose`, but always `Rejected`: only a no-op is proposed.
+    pub async fn current_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        self.propose_for_table(NO_OP, deadline).await.map_err(|error| match error.outcome() {
+            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
+            Outcome::Rejected => error,
+        })
+    }
+
     /// Waits until this node has the table of `epoch`, or a later one.
     pub(crate) async fn wait_for_table(
         &self,

@@ -196,7 +196,8 @@ impl Controller {
 
     /// Asks a peer for a newer table, waiting up to `wait`. Returns true if the local table advanced.
     pub(crate) async fn fetch(&self, peer: NodeId, wait: Duration) -> Result<bool, String> {
-        let epoch = self.epoch();
+        let known = Arc::clone(&self.inner.table.borrow());
+        let epoch = known.epoch;
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
         let request = encode(&TableRequest { epoch, wait_ms });
         let until = now() + wait + HELLO_TIMEOUT;
@@ -205,7 +206,10 @@ impl Controller {
         let answer = call.await.map_err(|error| error.to_string());
         let answer = answer.inspect_err(|error| tracing::debug!(error, "no table"))?;
         let answer = TableAnswer::decode(&answer).map_err(|refusal| refusal.to_string())?;
-        let Some(table) = answer.newer else { return Ok(false) };
+        let Some(mut table) = answer.newer else { return Ok(false) };
+        if table.had_libraries_at(epoch) {
+            table.libraries = Arc::clone(&known.libraries);
+        }
         let ours = self.inner.formation.lock().settled().map(Founders::cluster_id);
         if !table.is_consistent() || Some(table.cluster_id) != ours {
             return Err(format!("{peer} sent a table that is not of this cluster"));

@@ -10,11 +10,10 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
 use raftcache_core::cluster::stored_users::StoredUsers;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, Level, Outcome, Reason};
+use raftcache_core::types::{Error, Level, Reason};
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::handle::Controller;
-use crate::propose::NO_OP;
 use crate::propose::epoch_of;
 use crate::timing::{REPORT_TIMEOUT, RETRY_PAUSE, WARN_EVERY};
 
@@ -66,12 +65,7 @@ impl Controller {
         deadline: Instant,
     ) -> Result<(Option<StoredUsers>, usize), Error> {
         let known = &self.inner.settings.users;
-        // A no-op gives a current table. Whatever its outcome, the change was not proposed.
-        let read = self.propose_for_table(NO_OP, deadline);
-        let table = read.await.map_err(|error| match error.outcome() {
-            Outcome::Unknown => Reason::DeadlineBeforePropose.into(),
-            Outcome::Rejected => error,
-        })?;
+        let table = self.current_table(deadline).await?;
         table.level.allows(Level::TWO)?;
         let newest = known.newest();
         known.drop_imported(&newest.imported).await?;

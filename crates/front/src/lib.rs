@@ -8,12 +8,14 @@
 
 pub mod access;
 mod acl_commands;
+mod compiler_thread;
 mod cross_shard;
 pub mod diagnosis;
 pub mod follow_page;
 pub mod front_end;
 pub mod front_handle;
 pub mod front_limits;
+mod function_commands;
 pub mod generic_call;
 pub mod grpc;
 mod heavy_polls;

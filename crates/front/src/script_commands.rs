@@ -5,14 +5,12 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::scripts::{self, NO_SCRIPT, ScriptPlan};
 use raftcache_core::types::script::ScriptSource;
-use raftcache_core::types::{Error, Reason, RespValue, Script};
+use raftcache_core::types::{Error, RespValue, Script};
 use raftcache_service::Execute;
-use tokio::sync::{Semaphore, oneshot};
 
-/// Scripts that a process compiles at a time for `SCRIPT LOAD`: a compiler cannot be interrupted.
-static COMPILERS: Semaphore = Semaphore::const_new(2);
+use crate::{compiler_thread, function_commands};
 
-/// Gives the plan that runs a script with its user's rights, or the reply of a `SCRIPT` subcommand.
+/// Gives the plan that runs a script with its user's rights, or the reply of a `SCRIPT` or `FUNCTION` subcommand.
 ///
 /// # Errors
 /// The store cannot be reached by the deadline.
@@ -43,6 +41,10 @@ pub async fn resolve(
             script.source = source;
             return Ok(run(script));
         }
+        ScriptPlan::Fcall(script) => return Ok(run(script)),
+        ScriptPlan::Function(plan) => {
+            Box::pin(function_commands::run(service, *plan, deadline)).await?
+        }
         ScriptPlan::Load(source) => Box::pin(load(service, source, deadline)).await?,
         ScriptPlan::Exists(digests) => {
             let mut replies = Vec::with_capacity(digests.len());
@@ -71,24 +73,12 @@ async fn load(
     source: ScriptSource,
     deadline: Instant,
 ) -> Result<RespValue, Error> {
-    let compiled = tokio::time::timeout_at(deadline, compile(source.clone())).await;
-    if let Some(error) = compiled.map_err(|_| Reason::DeadlineBeforePropose)?? {
+    let checked = source.clone();
+    if let Err(error) =
+        compiler_thread::run(deadline, move || raftcache_script::check(&checked)).await?
+    {
         return Ok(error);
     }
     let name = RespValue::text(source.sha.to_string());
     service.load_script(source, deadline).await.map(|()| name)
-}
-
-/// The error reply if the script does not compile. The compiler needs a thread with a large stack.
-async fn compile(source: ScriptSource) -> Result<Option<RespValue>, Error> {
-    let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
-    let permit = COMPILERS.acquire().await.map_err(|error| failed(error.to_string()))?;
-    let (sender, receiver) = oneshot::channel();
-    let thread = std::thread::Builder::new().name("script-compiler".to_owned());
-    let started = thread.stack_size(raftcache_script::STACK_BYTES).spawn(move || {
-        // The caller may be gone.
-        drop((sender.send(raftcache_script::check(&source).err()), permit));
-    });
-    started.map_err(|error| failed(format!("no thread for the compiler: {error}")))?;
-    receiver.await.map_err(|_| failed("the compiler failed".to_owned()))
 }

@@ -75,8 +75,10 @@ impl Handler for PeerHandler {
             }
             FrameKind::Feed => self.service.feed_hub().handle(group, payload),
             FrameKind::HotKeys => {
-                let report = self.service.hot_keys().report();
-                Box::pin(async move { Ok(report) })
+                Box::pin(std::future::ready(Ok(self.service.hot_keys().report())))
+            }
+            FrameKind::BusyFunction => {
+                Box::pin(std::future::ready(Ok(self.service.report_busy_functions())))
             }
             FrameKind::Publish | FrameKind::Census => {
                 let broker = self.service.broker().cloned().expect("a node's service has a broker");

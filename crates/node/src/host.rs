@@ -228,6 +228,9 @@ impl Host {
                 return Err(error.into());
             }
         }
+        if let Some(tables) = self.table.get() {
+            group.set_tables(tables);
+        }
         if let Some(broker) = self.broker.get() {
             group.set_broker(broker);
         }

@@ -13,6 +13,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{LoadScript, Order};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::libraries::LibraryEdit;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use raftcache_service::follow::SourceDialer;
@@ -94,6 +95,23 @@ impl ClusterControl for NodeControl {
     fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {
         let controller = self.controller.clone();
         async move { controller.flush_scripts(deadline).await }.boxed()
+    }
+
+    fn current_table(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.current_table(deadline).await }.boxed()
+    }
+
+    fn edit_libraries(
+        &self,
+        edit: LibraryEdit,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.edit_libraries(edit, deadline).await }.boxed()
     }
 
     fn change_follow(

@@ -11,11 +11,14 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::denials::{DenialLog, Requester};
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::watch;
 use raftcache_core::acl::Denial;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{ScriptOutcome, ScriptShell};
+use raftcache_core::text::units::time::millis;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
-use raftcache_core::types::script::Interpreter;
+use raftcache_core::types::script::{BusyFunction, Interpreter};
 use raftcache_core::types::{Error, GroupId, Reason};
 use raftcache_script::{LuaVm, STACK_BYTES};
 
@@ -47,6 +50,17 @@ pub(crate) struct ScriptControl {
     pub(crate) kill_switch: KillSwitch,
     /// Without it, no message has receivers.
     pub(crate) broker: OnceLock<Weak<Broker>>,
+    /// Without it, no function runs.
+    pub(crate) tables: OnceLock<watch::Receiver<Arc<RoutingTable>>>,
+    /// With the time of its report. parking_lot: held for a copy.
+    busy_function: Mutex<Option<(BusyFunction, Instant)>>,
+}
+
+impl ScriptControl {
+    pub(crate) fn busy_function(&self) -> Option<BusyFunction> {
+        let (function, reported) = self.busy_function.lock().clone()?;
+        Some(BusyFunction { ran_ms: function.ran_ms + millis(reported.elapsed()), ..function })
+    }
 }
 
 thread_local!(static VM: RefCell<Option<LuaVm>> = const { RefCell::new(None) });
@@ -104,6 +118,10 @@ impl<S> ScriptContext<S> {
         self.control.kill_switch.kill()
     }
 
+    pub fn busy_function(&self) -> Option<BusyFunction> {
+        self.control.busy_function()
+    }
+
     /// Runs `work` with this thread's interpreter. `None` after a panic, which the panic hook has logged.
     pub fn with_interpreter<T>(&self, work: impl FnOnce(&mut dyn Interpreter) -> T) -> Option<T> {
         let mut vm = VM.take().unwrap_or_default();
@@ -136,6 +154,14 @@ impl<S> ScriptContext<S> {
 impl<S> ScriptShell for ScriptContext<S> {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         self.receivers.lock().last_known(message)
+    }
+
+    fn table(&self) -> Option<Arc<RoutingTable>> {
+        self.control.tables.get().map(|tables| Arc::clone(&tables.borrow()))
+    }
+
+    fn set_busy_function(&self, function: Option<BusyFunction>) {
+        *self.control.busy_function.lock() = function.map(|function| (function, now()));
     }
 
     fn now_us(&self) -> u64 {

@@ -48,29 +48,39 @@ pub fn check(source: &ScriptSource) -> Result<(), RespValue> {
 }
 
 pub(crate) fn compile(text: &[u8]) -> Result<Compiled, RespValue> {
-    if text.len() > SOURCE_BYTES_MAX {
-        return Err(RespValue::error(format!(
-            "ERR the script has {} bytes, the limit is {SOURCE_BYTES_MAX}",
-            text.len()
-        )));
-    }
+    check_size("script", text)?;
     let (writes, body) = split_shebang(text)?;
+    let bytecode = bytecode_of(body, "Error compiling script (new function): user_script:")?;
+    Ok(Compiled { bytecode, writes })
+}
+
+pub(crate) fn check_size(what: &str, text: &[u8]) -> Result<(), RespValue> {
+    match text.len() {
+        ..=SOURCE_BYTES_MAX => Ok(()),
+        bytes => Err(RespValue::error(format!(
+            "ERR the {what} has {bytes} bytes, the limit is {SOURCE_BYTES_MAX}"
+        ))),
+    }
+}
+
+/// `body` has passed `check_size`. The reply for bad syntax begins with `error_prefix`.
+pub(crate) fn bytecode_of(body: &[u8], error_prefix: &str) -> Result<Vec<u8>, RespValue> {
     // Level 0 folds no constants, which can take gigabytes for strings. It also calls each builtin through its
     // global, so no call bypasses our replacement or the interrupt.
     let compiler = Compiler::new().set_optimization_level(0).set_debug_level(1);
     match compiler.compile([FIRST_TOKENS, &to_luau(body)[..]].concat()) {
-        Ok(bytecode) => Ok(Compiled { bytecode, writes }),
+        Ok(bytecode) => Ok(bytecode),
         Err(error) => {
             let message = match error {
                 mlua::Error::SyntaxError { message, .. } => message,
                 other => other.to_string(),
             };
-            Err(quoting("Error compiling script (new function): user_script:", message.as_bytes()))
+            Err(quoting(error_prefix, message.as_bytes()))
         }
     }
 }
 
-fn quoting(message: &str, quote: &[u8]) -> RespValue {
+pub(crate) fn quoting(message: &str, quote: &[u8]) -> RespValue {
     let quote = error_line(&quote[..quote.len().min(QUOTE_BYTES_MAX)]);
     RespValue::error(format!("ERR {message}{quote}"))
 }
@@ -109,7 +119,7 @@ fn split_shebang(text: &[u8]) -> Result<(Writes, &[u8]), RespValue> {
 }
 
 /// Splits at white space. A word may end with a quoted part; `None` if a quote is open or text follows it.
-fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+pub(crate) fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line.trim_ascii();
     while !rest.is_empty() {

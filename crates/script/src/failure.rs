@@ -1,14 +1,16 @@
 //! Errors as a script and its client see them.
 
+use std::fmt::Display;
+
 use mlua::{Error, Lua, Value};
 use raftcache_core::types::RespValue;
-use raftcache_core::types::script::ScriptSha;
 
 use crate::convert::{error_line, root_cause, text_of};
 use crate::interrupt::{Limits, Stop};
 
 /// Chunk names. Luau puts them, without the `=`, before its messages.
 pub(crate) const SCRIPT_CHUNK: &str = "=user_script";
+pub(crate) const LIBRARY_CHUNK: &str = "=user_function";
 pub(crate) const PRELUDE_CHUNK: &str = "=raftcache_prelude";
 
 /// Luau's message when an allocation fails. A handler has no other way to tell that error.
@@ -24,6 +26,8 @@ const FRAMES_MAX: usize = 16;
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Position {
     pub(crate) line: Option<usize>,
+    /// The name of the chunk with that line.
+    chunk: &'static str,
     /// `pcall` called the failing builtin itself. Lua 5.1 then puts no position before the message.
     called_by_pcall: bool,
 }
@@ -34,8 +38,9 @@ impl Position {
         let mut position = Position::default();
         for level in 1..FRAMES_MAX {
             let frame = lua.inspect_stack(level, |frame| {
-                if frame.source().source.as_deref() == Some(SCRIPT_CHUNK) {
-                    position.line = frame.current_line();
+                let is_here = |chunk: &&str| frame.source().source.as_deref() == Some(*chunk);
+                if let Some(chunk) = [SCRIPT_CHUNK, LIBRARY_CHUNK].into_iter().find(is_here) {
+                    (position.chunk, position.line) = (&chunk[1..], frame.current_line());
                 } else if frame.names().name.as_deref() == Some("xpcall") {
                     position.called_by_pcall = true;
                 }
@@ -49,7 +54,7 @@ impl Position {
 
     fn before(self, lua: &Lua, message: &[u8]) -> mlua::Result<Value> {
         let prefix = match self.line {
-            Some(line) if !self.called_by_pcall => format!("user_script:{line}: "),
+            Some(line) if !self.called_by_pcall => format!("{}:{line}: ", self.chunk),
             _ => String::new(),
         };
         lua.create_string([prefix.as_bytes(), message].concat()).map(Value::String)
@@ -97,13 +102,9 @@ fn strip_prelude_position(text: &[u8]) -> Option<&[u8]> {
     rest[digits..].strip_prefix(b": ")
 }
 
-/// The reply of a script that ended with the normalized error `raised`.
-pub(crate) fn error_reply(
-    raised: &Value,
-    sha: ScriptSha,
-    position: Position,
-) -> mlua::Result<RespValue> {
-    let message = match raised {
+/// The text of the normalized error `raised`, with its code.
+pub(crate) fn message_of(raised: &Value) -> mlua::Result<String> {
+    Ok(match raised {
         Value::Table(table) => match text_of(&table.raw_get("err")?) {
             Some(text) => error_line(&text),
             None => "ERR unknown error".to_owned(),
@@ -113,9 +114,18 @@ pub(crate) fn error_reply(
             Some(text) => format!("ERR {}", error_line(&text)),
             None => format!("ERR {}", other.type_name()),
         },
-    };
+    })
+}
+
+/// The reply of a script that ended with `raised`. `name` is its digest, or the name of its function.
+pub(crate) fn error_reply(
+    raised: &Value,
+    name: &dyn Display,
+    position: Position,
+) -> mlua::Result<RespValue> {
+    let message = message_of(raised)?;
     Ok(RespValue::Error(match position.line {
-        Some(line) => format!("{message} script: {sha}, on @user_script:{line}."),
-        None => format!("{message} script: {sha}"),
+        Some(line) => format!("{message} script: {name}, on @{}:{line}.", position.chunk),
+        None => format!("{message} script: {name}"),
     }))
 }

@@ -1,8 +1,9 @@
-//! Runs the Lua scripts of `EVAL` on Luau, with the environment that Redis 7.0 gives them.
+//! Runs the Lua scripts of `EVAL` and the functions of `FCALL` on Luau, with the environment that Redis 7.0 gives them.
 //!
 //! ```text
 //! vm            a run from start to reply; the cache of compiled scripts
 //! environment   the globals of a script: `prelude.lua` and the Rust functions behind it
+//! registration  a library's first line, and `functions.lua`, which collects its functions
 //! libraries     bit, cjson, cmsgpack, struct
 //! failure       errors as a script and its client see them
 //! convert       Lua values <-> commands and replies
@@ -22,6 +23,7 @@ mod environment;
 mod failure;
 mod interrupt;
 mod libraries;
+mod registration;
 mod relay;
 #[cfg(test)]
 mod tests;

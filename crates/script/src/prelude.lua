@@ -25,6 +25,7 @@ local env = pick(_G, [[assert error gcinfo getmetatable ipairs next pairs rawequ
   setmetatable tonumber type bit cjson cmsgpack struct]])
 env._G, env._VERSION = env, "Lua 5.1"
 env.string = pick(string, "char")
+env.os = pick(os, "clock")
 env.table = pick(table, "getn insert maxn remove")
 env.math = pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp floor fmod frexp huge ldexp log10
   max min modf pi pow rad sin sinh sqrt tan tanh]])
@@ -346,7 +347,7 @@ end
 local redis = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
-  REDIS_VERSION = "7.0.15", REDIS_VERSION_NUM = 0x07000f,
+  REDIS_VERSION = "7.0.15", REDIS_VERSION_NUM = 0x07000f, SERVER_NAME = "raftcache",
 }
 env.redis, env.server = redis, redis
 
@@ -457,11 +458,11 @@ setmetatable(env, table.freeze({
 }))
 local string_metatable = getmetatable("")
 string_metatable.__index = env.string
-for _, shared in { string_metatable, env.string, env.table, env.math, redis, env } do
+for _, shared in { string_metatable, env.string, env.table, env.math, env.os, redis, env } do
   table.freeze(shared)
 end
 
-return env, function(script)
-  local ok, result = xpcall(script, normalize)
+return env, function(script, ...)
+  local ok, result = xpcall(script, normalize, ...)
   return ok, if ok then result else caught(result)
 end

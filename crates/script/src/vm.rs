@@ -1,5 +1,6 @@
-//! A run of a script from its start to its reply, and the cache of compiled scripts.
+//! A run of a script or function from its start to its reply, and the caches of compiled code.
 
+use std::fmt::Display;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -7,15 +8,18 @@ use lru::LruCache;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaOptions, LuaString, StdLib, Table, Value};
 use raftcache_core::types::RespValue;
+use raftcache_core::types::libraries::{FunctionInfo, LIBRARIES_BYTES_MAX, LIBRARIES_MAX, Library};
 use raftcache_core::types::script::{
-    Abort, Interpreter, Invocation, REPLY_ELEMENT_BYTES, ScriptHost, ScriptSha,
+    Abort, Halted, Interpreter, Invocation, REPLY_ELEMENT_BYTES, ScriptHost, ScriptSha,
+    ScriptSource, WRITE_FLAG_IN_READ_ONLY,
 };
 
-use crate::compile::{Compiled, Writes, compile};
+use crate::compile::{Compiled, Writes, check_size, compile, quoting};
 use crate::convert::{Fields, ToReply, abort_of};
 use crate::environment::{self, Context};
-use crate::failure::{self, SCRIPT_CHUNK};
+use crate::failure::{self, LIBRARY_CHUNK, SCRIPT_CHUNK};
 use crate::libraries;
+use crate::registration::{LibraryRuntime, compile_library, registered};
 
 /// Compiled scripts that are kept, and their bytecode. The latest script is kept whatever its size.
 pub(crate) const CACHE_SCRIPTS_MAX: usize = 512;
@@ -23,6 +27,8 @@ pub(crate) const CACHE_BYTES_MAX: usize = 4 << 20;
 
 /// A heap that is larger after a run is dropped, with its compiled scripts.
 const IDLE_HEAP_BYTES_MAX: usize = 32 << 20;
+/// Memory for the code of a library at `FUNCTION LOAD`. Its variables then fit in an idle heap.
+const LOAD_BYTES_MAX: usize = IDLE_HEAP_BYTES_MAX / 2;
 
 /// The interpreter. Its thread needs [`STACK_BYTES`](crate::STACK_BYTES).
 #[derive(Default)]
@@ -40,7 +46,62 @@ impl LuaVm {
     /// The number of cached scripts and their bytes, if there is a state.
     #[cfg(test)]
     pub(crate) fn cached(&self) -> Option<(usize, usize)> {
-        self.state.as_ref().map(|state| (state.scripts.len(), state.scripts_bytes))
+        self.state.as_ref().map(|state| (state.scripts.entries.len(), state.scripts.bytes))
+    }
+
+    /// Runs the code of a library to find its functions, until `is_late`.
+    ///
+    /// # Errors
+    /// The reply of `FUNCTION LOAD`.
+    pub fn inspect(
+        &mut self,
+        code: Bytes,
+        is_late: &dyn Fn() -> bool,
+    ) -> Result<Library, RespValue> {
+        check_size("library", &code)?;
+        let source = ScriptSource::new(code);
+        let invocation = Invocation {
+            source: &source,
+            function: None,
+            keys: &[],
+            args: &[],
+            read_only: true,
+            memory_bytes_max: LOAD_BYTES_MAX,
+            reply_bytes_max: 0,
+        };
+        let loaded = self.with_state(|state, context| {
+            let loaded = state.load_library(context, invocation, &mut LoadHost(is_late))?;
+            Ok(loaded.map(|it| {
+                (it.name, Vec::from_iter(it.functions.into_iter().map(|(info, _)| info)))
+            }))
+        });
+        let (name, functions) = loaded.map_err(|abort| match abort {
+            Abort::Halted => not_registered("ERR FUNCTION LOAD timeout"),
+            Abort::Internal(detail) => not_registered(&detail),
+            Abort::Memory | Abort::ReplySize => {
+                not_registered(&format!("ERR it needed more than {LOAD_BYTES_MAX} bytes of memory"))
+            }
+        })??;
+        if functions.is_empty() {
+            return Err(RespValue::error("ERR No functions registered"));
+        }
+        Ok(Library { name, source, functions })
+    }
+
+    fn with_state<T>(
+        &mut self,
+        work: impl FnOnce(&mut State, &Context) -> Result<T, Abort>,
+    ) -> Result<T, Abort> {
+        let mut state = match self.state.take() {
+            Some(state) => state,
+            None => State::new(&self.context).map_err(abort_of)?,
+        };
+        let outcome = work(&mut state, &self.context);
+        let suspect = matches!(outcome, Err(Abort::Memory | Abort::Internal(_)));
+        if !suspect && state.lua.used_memory() <= IDLE_HEAP_BYTES_MAX {
+            self.state = Some(state);
+        }
+        outcome
     }
 }
 
@@ -50,30 +111,76 @@ impl Interpreter for LuaVm {
         invocation: Invocation<'_>,
         host: &mut dyn ScriptHost,
     ) -> Result<RespValue, Abort> {
-        let mut state = match self.state.take() {
-            Some(state) => state,
-            None => State::new(&self.context).map_err(abort_of)?,
-        };
-        let outcome = state.run(&self.context, invocation, host);
-        let suspect = matches!(outcome, Err(Abort::Memory | Abort::Internal(_)));
-        if !suspect && state.lua.used_memory() <= IDLE_HEAP_BYTES_MAX {
-            self.state = Some(state);
-        }
-        outcome
+        self.with_state(|state, context| match invocation.function {
+            Some(name) => state.run_function(context, name, invocation, host),
+            None => state.run_script(context, invocation, host),
+        })
     }
 }
 
-#[derive(Clone)]
-struct Script {
-    function: Function,
-    writes: Writes,
+fn not_registered(why: &str) -> RespValue {
+    quoting("Error registering functions: ", why.as_bytes())
+}
+
+/// The host of a library's code, whose globals reach no command. It halts when its function returns true.
+struct LoadHost<'a>(&'a dyn Fn() -> bool);
+
+impl ScriptHost for LoadHost<'_> {
+    fn call(&mut self, _: &[Bytes], _: bool) -> Result<RespValue, Halted> {
+        Err(Halted)
+    }
+
+    fn check_rights(&self, _: &[Bytes]) -> RespValue {
+        RespValue::Integer(0)
+    }
+
+    fn poll(&mut self) -> Result<(), Halted> {
+        if self.0() { Err(Halted) } else { Ok(()) }
+    }
+}
+
+struct LoadedLibrary {
+    name: String,
+    functions: Vec<(FunctionInfo, Function)>,
+    /// Of its bytecode.
     bytes: usize,
 }
 
+/// Compiled code by recency of use, each with the bytes of its bytecode.
+struct CodeCache<T> {
+    entries: LruCache<ScriptSha, (T, usize)>,
+    /// Invariant: the sum over `entries`.
+    bytes: usize,
+    entries_max: usize,
+    bytes_max: usize,
+}
+
+impl<T: Clone> CodeCache<T> {
+    fn new(entries_max: usize, bytes_max: usize) -> Self {
+        CodeCache { entries: LruCache::unbounded(), bytes: 0, entries_max, bytes_max }
+    }
+
+    fn get(&mut self, sha: &ScriptSha) -> Option<(T, usize)> {
+        self.entries.get(sha).cloned()
+    }
+
+    fn insert(&mut self, sha: ScriptSha, code: T, bytes: usize) -> (T, usize) {
+        while (self.entries.len() >= self.entries_max || self.bytes + bytes > self.bytes_max)
+            && let Some((_, (_, evicted_bytes))) = self.entries.pop_lru()
+        {
+            self.bytes -= evicted_bytes;
+        }
+        self.bytes += bytes;
+        self.entries.put(sha, (code.clone(), bytes));
+        (code, bytes)
+    }
+}
+
 struct State {
-    scripts: LruCache<ScriptSha, Script>,
-    /// Invariant: the sum of `bytes` over `scripts`.
-    scripts_bytes: usize,
+    scripts: CodeCache<(Function, Writes)>,
+    /// The callbacks of each library, by name.
+    libraries: CodeCache<Table>,
+    runtime: LibraryRuntime,
     globals: Table,
     keys_name: LuaString,
     args_name: LuaString,
@@ -87,14 +194,17 @@ struct State {
 
 impl State {
     fn new(context: &Rc<Context>) -> mlua::Result<Self> {
-        let standard = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::DEBUG;
+        let standard = StdLib::STRING | StdLib::TABLE | StdLib::MATH | StdLib::DEBUG | StdLib::OS;
         let lua = Lua::new_with(standard, LuaOptions::new())?;
         let (globals, runner) = environment::build(&lua, context)?;
+        let runtime = LibraryRuntime::new(&lua, &globals, &runner)?;
         let context = Rc::clone(context);
         lua.set_interrupt(move |lua| context.limits.interrupt(lua));
         Ok(State {
-            scripts: LruCache::unbounded(),
-            scripts_bytes: 0,
+            scripts: CodeCache::new(CACHE_SCRIPTS_MAX, CACHE_BYTES_MAX),
+            // Bytecode can be larger than its text.
+            libraries: CodeCache::new(LIBRARIES_MAX, 3 * LIBRARIES_BYTES_MAX),
+            runtime,
             globals,
             keys_name: lua.create_string("KEYS")?,
             args_name: lua.create_string("ARGV")?,
@@ -105,82 +215,143 @@ impl State {
         })
     }
 
-    fn run(
+    fn run_script(
         &mut self,
         context: &Context,
         mut invocation: Invocation<'_>,
         host: &mut dyn ScriptHost,
     ) -> Result<RespValue, Abort> {
         let sha = invocation.source.sha;
-        let script = match self.scripts.get(&sha) {
-            Some(script) => script.clone(),
+        let ((function, writes), bytes) = match self.scripts.get(&sha) {
+            Some(script) => script,
             None => match compile(&invocation.source.text) {
-                Ok(compiled) => self.load(sha, &compiled).map_err(abort_of)?,
+                Ok(Compiled { bytecode, writes }) => {
+                    let function = self.chunk(&bytecode, SCRIPT_CHUNK, &self.globals)?;
+                    self.scripts.insert(sha, (function, writes), bytecode.len())
+                }
                 Err(reply) => return Ok(reply),
             },
         };
-        if invocation.read_only && script.writes == Writes::Allowed {
-            return Ok(RespValue::error(
-                "ERR Can not execute a script with write flag using *_ro command.",
-            ));
+        if invocation.read_only && writes == Writes::Allowed {
+            return Ok(RespValue::error(WRITE_FLAG_IN_READ_ONLY));
         }
-        invocation.read_only |= script.writes == Writes::Forbidden;
+        invocation.read_only |= writes == Writes::Forbidden;
+        self.set_arguments(invocation).map_err(abort_of)?;
+        let ended =
+            self.execute(context, bytes, invocation, host, || self.runner.call(&function))?;
+        self.reply(context, ended, &sha, invocation.reply_bytes_max, host)
+    }
 
-        let ended = self.execute(context, &script, invocation, host);
-        if let Some(stop) = context.limits.end(&self.lua).map_err(abort_of)? {
-            return Err(stop.into());
+    fn run_function(
+        &mut self,
+        context: &Context,
+        name: &str,
+        invocation: Invocation<'_>,
+        host: &mut dyn ScriptHost,
+    ) -> Result<RespValue, Abort> {
+        let sha = invocation.source.sha;
+        let (callbacks, bytes) = match self.libraries.get(&sha) {
+            Some(library) => library,
+            None => match self.load_library(context, invocation, host)? {
+                Ok(LoadedLibrary { functions, bytes, .. }) => {
+                    let callbacks = functions.into_iter().map(|(info, body)| (info.name, body));
+                    let callbacks = self.lua.create_table_from(callbacks).map_err(abort_of)?;
+                    self.libraries.insert(sha, callbacks, bytes)
+                }
+                Err(reply) => return Ok(reply),
+            },
+        };
+        let Some(callback) = callbacks.raw_get::<Option<Function>>(name).map_err(abort_of)? else {
+            return Ok(RespValue::error(format!("ERR the library no longer registers '{name}'")));
+        };
+        let keys = self.strings(invocation.keys).map_err(abort_of)?;
+        let args = self.strings(invocation.args).map_err(abort_of)?;
+        let call = || self.runtime.call.call((callback, keys, args));
+        let ended = self.execute(context, bytes, invocation, host, call)?;
+        self.reply(context, ended, &name, invocation.reply_bytes_max, host)
+    }
+
+    /// Compiles and runs the code of a library. The inner error is a reply.
+    fn load_library(
+        &self,
+        context: &Context,
+        invocation: Invocation<'_>,
+        host: &mut dyn ScriptHost,
+    ) -> Result<Result<LoadedLibrary, RespValue>, Abort> {
+        let (name, bytecode) = match compile_library(&invocation.source.text) {
+            Ok(compiled) => compiled,
+            Err(reply) => return Ok(Err(reply)),
+        };
+        let (code, bytes) =
+            (self.chunk(&bytecode, LIBRARY_CHUNK, &self.runtime.globals)?, bytecode.len());
+        Ok(
+            match self.execute(context, bytes, invocation, host, || self.runtime.load.call(code))? {
+                (true, Value::Table(entries)) => Ok(LoadedLibrary {
+                    name,
+                    functions: registered(&entries).map_err(abort_of)?,
+                    bytes,
+                }),
+                (_, raised) => {
+                    Err(not_registered(&failure::message_of(&raised).map_err(abort_of)?))
+                }
+            },
+        )
+    }
+
+    fn chunk(&self, bytecode: &[u8], name: &str, globals: &Table) -> Result<Function, Abort> {
+        let chunk = self.lua.load(bytecode).set_mode(ChunkMode::Binary);
+        chunk.set_name(name).set_environment(globals.clone()).into_function().map_err(abort_of)
+    }
+
+    fn set_arguments(&self, invocation: Invocation<'_>) -> mlua::Result<()> {
+        self.globals.set_readonly(false);
+        self.globals.raw_set(&self.keys_name, self.strings(invocation.keys)?)?;
+        self.globals.raw_set(&self.args_name, self.strings(invocation.args)?)?;
+        self.globals.set_readonly(true);
+        Ok(())
+    }
+
+    /// Runs `body` under the invocation's limits. It returns `true` and a result, or `false` and an error.
+    fn execute(
+        &self,
+        context: &Context,
+        code_bytes: usize,
+        invocation: Invocation<'_>,
+        host: &mut dyn ScriptHost,
+        body: impl FnOnce() -> mlua::Result<(bool, Value)>,
+    ) -> Result<(bool, Value), Abort> {
+        let Invocation { keys, args, memory_bytes_max, .. } = invocation;
+        context.begin_run(memory_bytes_max);
+        libraries::begin_run(&self.lua, memory_bytes_max);
+        let input_bytes = keys.iter().chain(args).map(|text| text.len() + size_of::<Bytes>());
+        let input_bytes = code_bytes + input_bytes.sum::<usize>();
+        let ended = context.limits.relay.lend(&self.empty, host, invocation.read_only, || {
+            context.limits.begin(&self.lua, input_bytes, memory_bytes_max)?;
+            body()
+        });
+        match context.limits.end(&self.lua).map_err(abort_of)? {
+            Some(stop) => Err(stop.into()),
+            None => ended.map_err(abort_of),
         }
-        let (ok, value) = ended.map_err(abort_of)?;
-        let bytes_max = invocation.reply_bytes_max;
+    }
+
+    fn reply(
+        &self,
+        context: &Context,
+        (ok, value): (bool, Value),
+        name: &dyn Display,
+        bytes_max: usize,
+        host: &mut dyn ScriptHost,
+    ) -> Result<RespValue, Abort> {
         if ok {
             return ToReply::new(&self.fields, context.resp.get(), host, bytes_max).reply(&value);
         }
-        match failure::error_reply(&value, sha, context.position.get()).map_err(abort_of)? {
+        match failure::error_reply(&value, name, context.position.get()).map_err(abort_of)? {
             RespValue::Error(text) if text.len() + REPLY_ELEMENT_BYTES > bytes_max => {
                 Err(Abort::ReplySize)
             }
             reply => Ok(reply),
         }
-    }
-
-    fn load(&mut self, sha: ScriptSha, compiled: &Compiled) -> mlua::Result<Script> {
-        let chunk = self.lua.load(&compiled.bytecode).set_mode(ChunkMode::Binary);
-        let chunk = chunk.set_name(SCRIPT_CHUNK).set_environment(self.globals.clone());
-        let bytes = compiled.bytecode.len();
-        let script = Script { function: chunk.into_function()?, writes: compiled.writes, bytes };
-        while (self.scripts.len() >= CACHE_SCRIPTS_MAX
-            || self.scripts_bytes + bytes > CACHE_BYTES_MAX)
-            && let Some((_, evicted)) = self.scripts.pop_lru()
-        {
-            self.scripts_bytes -= evicted.bytes;
-        }
-        self.scripts_bytes += bytes;
-        self.scripts.put(sha, script.clone());
-        Ok(script)
-    }
-
-    /// Runs the script under its limits. The caller ends them.
-    fn execute(
-        &self,
-        context: &Context,
-        script: &Script,
-        invocation: Invocation<'_>,
-        host: &mut dyn ScriptHost,
-    ) -> mlua::Result<(bool, Value)> {
-        let Invocation { keys, args, memory_bytes_max, .. } = invocation;
-        context.begin_run(memory_bytes_max);
-        libraries::begin_run(&self.lua, memory_bytes_max);
-        self.globals.set_readonly(false);
-        self.globals.raw_set(&self.keys_name, self.strings(keys)?)?;
-        self.globals.raw_set(&self.args_name, self.strings(args)?)?;
-        self.globals.set_readonly(true);
-        let input_bytes = keys.iter().chain(args).map(|text| text.len() + size_of::<Bytes>());
-        let input_bytes = script.bytes + input_bytes.sum::<usize>();
-
-        context.limits.relay.lend(&self.empty, host, invocation.read_only, || {
-            context.limits.begin(&self.lua, input_bytes, memory_bytes_max)?;
-            self.runner.call(&script.function)
-        })
     }
 
     fn strings(&self, texts: &[Bytes]) -> mlua::Result<Table> {

@@ -13,8 +13,9 @@ use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};
-use raftcache_core::types::script::{ScriptSha, ScriptSource};
+use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
 use raftcache_core::types::{
     CallerRequestId, Error, Level, NodeId, RequestId, RequestLimits, ShardId, Slot,
 };
@@ -50,7 +51,7 @@ pub struct Request {
 ///
 /// Front ends hold it as a trait object, so that they and the service each compile once, in their own crate.
 pub trait Execute:
-    ClusterView + AccessControl + Messaging + Scripting + Configure + 'static
+    ClusterView + AccessControl + Messaging + Scripting + LibraryStore + Configure + 'static
 {
     /// Runs one operation to its end or its deadline.
     fn execute(&self, request: Request) -> BoxFuture<'_, Result<Response, Error>>;
@@ -186,6 +187,29 @@ pub trait Scripting: Send + Sync {
     /// # Errors
     /// `LevelTooLow` below level 2; `ResourceExhausted` if too many callers wait; the deadline passed.
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error>;
+}
+
+/// The libraries of functions. Each call needs level 3 and the controller's quorum.
+#[async_trait]
+pub trait LibraryStore: Send + Sync {
+    /// A linearizable read.
+    async fn libraries(&self, deadline: Instant) -> Result<Arc<Libraries>, Error>;
+
+    /// Returns once no shard can run the code from before the change. The inner error refuses the change.
+    ///
+    /// # Errors
+    /// `ReadOnly` in a follower cluster; a shard has no leader; any error of the controller's group.
+    async fn change_libraries(
+        &self,
+        change: LibraryChange,
+        deadline: Instant,
+    ) -> Result<Result<(), libraries::Error>, Error>;
+
+    /// The newest libraries, and the function that has been busy for longest at a node that answers.
+    async fn function_stats(
+        &self,
+        deadline: Instant,
+    ) -> Result<(Arc<Libraries>, Option<BusyFunction>), Error>;
 }
 
 /// The cluster settings that `CONFIG SET` changes.

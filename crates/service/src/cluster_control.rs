@@ -12,6 +12,7 @@ use raftcache_core::cluster::follow_config::FollowOrder;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::machine::{LoadScript, Order};
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::libraries::LibraryEdit;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 
@@ -105,6 +106,19 @@ pub trait ClusterControl: Send + Sync + 'static {
     /// Any error of the controller's group.
     fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>>;
 
+    /// A routing table with every change from before this call. Each error is `Rejected`.
+    fn current_table(
+        &self,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+
+    /// Returns the epoch of the edit; `None` if the libraries or the cluster's role had changed, and it was not applied.
+    fn edit_libraries(
+        &self,
+        edit: LibraryEdit,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>>;
+
     /// As `Admin::change_follow`.
     fn change_follow(
         &self,
@@ -138,6 +152,21 @@ pub trait ClusterControl: Send + Sync + 'static {
 pub struct NoController;
 
 impl ClusterControl for NoController {
+    fn current_table(
+        &self,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
+    fn edit_libraries(
+        &self,
+        _edit: LibraryEdit,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
     fn change_follow(
         &self,
         _order: FollowOrder,

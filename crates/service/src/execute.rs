@@ -11,6 +11,7 @@
 //! once).
 
 mod admin_calls;
+mod library_store;
 mod start_waits;
 
 use std::sync::Arc;

@@ -63,8 +63,8 @@ pub use raftcache_core::types::commands::fields::Limits;
 pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
-    AccessControl, ClusterView, Configure, Execute, Messaging, Multi, Operation, Request, Response,
-    ScanRequest, Scripting, ShardSpan,
+    AccessControl, ClusterView, Configure, Execute, LibraryStore, Messaging, Multi, Operation,
+    Request, Response, ScanRequest, Scripting, ShardSpan,
 };
 pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
 pub use cross_shard::Coordinator;

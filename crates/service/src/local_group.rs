@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::codec::forward::Confirmation;
+use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{
     Answer, Consistency, Error, FillAnswer, Freshness, GetOrFill, NodeId, Query, Reason, Reply,
     Write,
@@ -115,9 +116,18 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
 
     /// Waits until the leading node, as believed here, is not `seen` any more.
     fn leader_changed(&self, seen: Option<NodeId>) -> impl Future<Output = Option<NodeId>> + Send;
+
+    /// For `FUNCTION STATS`.
+    fn busy_function(&self) -> Option<BusyFunction> {
+        None
+    }
 }
 
 impl LocalGroup for ShardGroup {
+    fn busy_function(&self) -> Option<BusyFunction> {
+        ShardGroup::busy_function(self)
+    }
+
     fn write(
         &self,
         writes: Vec<Write>,

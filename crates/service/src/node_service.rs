@@ -38,6 +38,8 @@ pub trait NodeService: Admin {
 
     fn admission(&self) -> &Admission;
 
+    fn report_busy_functions(&self) -> Bytes;
+
     async fn run_internal(
         &self,
         shard: ShardId,
@@ -79,6 +81,10 @@ impl NodeService for Service<ShardGroup> {
 
     fn coordinator(&self) -> &Arc<Coordinator> {
         Service::coordinator(self)
+    }
+
+    fn report_busy_functions(&self) -> Bytes {
+        Service::report_busy_functions(self)
     }
 
     fn admission(&self) -> &Admission {

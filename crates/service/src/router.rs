@@ -33,7 +33,7 @@ pub(crate) struct Router<G> {
     node: NodeId,
     registry: Registry<G>,
     /// Knows which peers are connected.
-    transport: SharedTransport,
+    pub(crate) transport: SharedTransport,
     table: watch::Receiver<Arc<RoutingTable>>,
     /// Highest epoch seen in any reply; the task that fetches the table watches it.
     epoch_seen: Arc<watch::Sender<RoutingEpoch>>,

@@ -132,6 +132,7 @@ mod tests {
             read_only: false,
             reports_reads: true,
             may_span: false,
+            is_function: false,
             settings: Default::default(),
             user: None,
             growth: 0,

@@ -24,7 +24,7 @@ use tokio::time::timeout_at;
 use crate::cluster_control::{ClusterControl, ScriptLookup};
 use crate::metrics::ServiceMetrics;
 
-/// Loads and flushes that a node has in flight to the controller. Each is a log entry there.
+/// Loads, flushes and reads of libraries that a node has in flight to the controller. Each is a log entry there.
 const WRITES_IN_FLIGHT_MAX: usize = 4;
 /// Cache misses that a node has in flight to the controller.
 const READS_IN_FLIGHT_MAX: usize = 8;
@@ -36,7 +36,9 @@ pub struct ScriptStore {
     /// parking_lot: held for one look-up or insertion, never across an await.
     cache: Mutex<ScriptCache>,
     control: Arc<dyn ClusterControl>,
-    writes: CallQueue,
+    pub(crate) writes: CallQueue,
+    /// One at a time, so that the changes of one node do not conflict.
+    pub(crate) library_changes: CallQueue,
     reads: CallQueue,
     script_bytes_max: usize,
 }
@@ -69,6 +71,7 @@ impl ScriptStore {
             cache: Mutex::new(cache),
             control,
             writes: queue("script loads waiting for the controller", WRITES_IN_FLIGHT_MAX),
+            library_changes: queue("changes of libraries waiting for the controller", 1),
             reads: queue("script look-ups waiting for the controller", READS_IN_FLIGHT_MAX),
             script_bytes_max: limits.script_size_max,
         }
@@ -216,7 +219,7 @@ impl ScriptCache {
 }
 
 /// Bounds the calls of one kind to the controller. Callers wait in order of arrival.
-struct CallQueue {
+pub(crate) struct CallQueue {
     what: &'static str,
     callers: Semaphore,
     in_flight: Semaphore,
@@ -225,7 +228,7 @@ struct CallQueue {
 
 impl CallQueue {
     /// The call may run while the permits are held.
-    async fn enter(&self, deadline: Instant) -> Result<[SemaphorePermit<'_>; 2], Error> {
+    pub(crate) async fn enter(&self, deadline: Instant) -> Result<[SemaphorePermit<'_>; 2], Error> {
         let Ok(caller) = self.callers.try_acquire() else {
             self.refused.inc();
             return Err(Error::exhausted(self.what, CALLERS_MAX));

@@ -143,7 +143,7 @@ async fn walk_commands(node: &Member) {
         let reply = Redis::connect(node, "reader").await.ask(&command).await;
         let denied =
             format!("NOPERM User reader has no permissions to run the '{}' command", row.name);
-        let reads = row.has_flag("readonly") && !row.name.starts_with("eval");
+        let reads = row.has_flag("readonly") && row.group != "scripting";
         assert!(
             if reads { !reply.starts_with("NOPERM") } else { reply == denied },
             "{command}: {reply}"

@@ -16,6 +16,7 @@ mod info;
 mod key_changes;
 mod long;
 mod lua;
+mod lua_functions;
 mod pair;
 mod redis;
 mod reply;

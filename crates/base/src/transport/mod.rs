@@ -100,6 +100,8 @@ pub enum FrameKind {
     Suspicion = 36,
     /// Raft vote before the election time-out. Sent from level 3 on.
     EarlyVote = 37,
+    /// Read the functions that are busy at a node. Sent from level 3 on.
+    BusyFunction = 45,
 }
 
 impl FrameKind {
@@ -136,6 +138,7 @@ impl FrameKind {
             33 => FrameKind::CrossShard,
             36 => FrameKind::Suspicion,
             37 => FrameKind::EarlyVote,
+            45 => FrameKind::BusyFunction,
             _ => return None,
         })
     }

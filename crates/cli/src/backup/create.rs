@@ -252,6 +252,19 @@ impl Backup<'_, '_> {
         backup: Option<u64>,
     ) -> anyhow::Result<Result<(), Obstacle>> {
         let (mut admin, shard_id) = (leader.admin(), u32::from(shard.0));
+        // From a leader, because a change of libraries is acknowledged only after all leaders have it.
+        if self.directory.manifest().parts.is_empty() {
+            match admin.backup_libraries(timed(pb::BackupLibrariesRequest {})).await {
+                Ok(answer) => self.directory.set_libraries(&answer.get_ref().payload)?,
+                // Its build has no functions.
+                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(status) => {
+                    return Ok(Err(
+                        format!("{}: {}", leader.addr, problem_of(&leader, &status)?).into()
+                    ));
+                }
+            }
+        }
         let opened = match backup {
             Some(backup_id) => {
                 admin.backup_read(timed(pb::BackupReadRequest { backup_id, shard_id })).await

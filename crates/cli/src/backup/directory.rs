@@ -1,5 +1,5 @@
 //! The directory of a backup: a snapshot of each shard, in the replicas' format, and the manifest `backup.json`, which
-//! assigns each slot to one snapshot.
+//! assigns each slot to one snapshot. `functions.dump` has the libraries of functions, if there are any.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,10 +7,12 @@ use std::{fs, io};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_core::redis::functions::decode_payload;
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record;
 use raftcache_core::types::Level;
+use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, ShardId, SlotSet, Version, wire};
 use raftcache_storage::disk::{Disk as _, RealDisk};
 use raftcache_storage::identity::DirLock;
@@ -24,13 +26,17 @@ use crate::exit::Error;
 use crate::render::utc;
 
 const MANIFEST: &str = "backup.json";
-/// The next manifest while it is written. Not `backup.tmp`, which may be the user's.
+/// A payload of `FUNCTION DUMP`.
+const LIBRARIES: &str = "functions.dump";
+/// The next manifest or `LIBRARIES` while it is written. Not `backup.tmp`, which may be the user's.
 const MANIFEST_TEMPORARY: &str = ".backup.json.raftcache";
 /// Entries that file systems create on an empty volume, apart from hidden files; and the file of `DirLock`.
 const IGNORED_NAMES: [&str; 6] =
     ["lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", "lock"];
 /// Version of the directory's layout.
 const FORMAT: u32 = 1;
+/// The layout with libraries, which an older build would not restore.
+const LIBRARIES_FORMAT: u32 = 2;
 /// The oldest snapshot format in a released backup. Never raise it: every backup must restore.
 const SNAPSHOTS_MIN: u64 = 6;
 /// An older backup is not resumed: its first parts would be much older than the rest.
@@ -52,6 +58,9 @@ pub struct BackupManifest {
     pub ended_unix_ms: Option<u64>,
     /// In the order in which they were taken.
     pub parts: Vec<BackupPart>,
+    /// The SHA-1 of `functions.dump`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub libraries: Option<String>,
 }
 
 /// One snapshot of a shard.
@@ -118,6 +127,7 @@ impl BackupDirectory {
             begun_unix_ms: unix_ms,
             ended_unix_ms: None,
             parts: Vec::new(),
+            libraries: None,
         });
         let directory = BackupDirectory { lock: Some(lock), ..BackupDirectory::of(dir, manifest) };
         for part in &directory.manifest.parts {
@@ -218,6 +228,36 @@ impl BackupDirectory {
         Ok(())
     }
 
+    /// Saves the libraries of this payload, in place of those of an earlier attempt.
+    ///
+    /// # Errors
+    /// If the payload is damaged, or the write fails.
+    pub fn set_libraries(&mut self, payload: &[u8]) -> anyhow::Result<()> {
+        let codes = decode_payload(payload).map_err(anyhow::Error::msg);
+        if codes.context("the node sent damaged libraries")?.is_empty()
+            && self.manifest.libraries.is_none()
+        {
+            return Ok(());
+        }
+        self.replace_file(LIBRARIES, payload)?;
+        self.manifest.format = LIBRARIES_FORMAT;
+        self.manifest.libraries = Some(ScriptSha::of(payload).to_string());
+        self.write_manifest()
+    }
+
+    /// The code of each library.
+    ///
+    /// # Errors
+    /// If the file is missing, damaged, or from another backup.
+    pub fn libraries(&self) -> anyhow::Result<Vec<Bytes>> {
+        let Some(digest) = &self.manifest.libraries else { return Ok(Vec::new()) };
+        let path = self.dir.join(LIBRARIES);
+        let payload = fs::read(&path).map_err(|error| io_error("read", &path, &error))?;
+        let is_same = ScriptSha::of(&payload).to_string() == *digest;
+        anyhow::ensure!(is_same, "{LIBRARIES} does not match its digest in {MANIFEST}");
+        decode_payload(&payload).map_err(|problem| anyhow::anyhow!("{LIBRARIES}: {problem}"))
+    }
+
     /// Marks the backup as complete.
     ///
     /// # Errors
@@ -236,15 +276,19 @@ impl BackupDirectory {
         self.files.offload(move || read_part(&files, &part)).await
     }
 
-    /// Replaces the manifest atomically.
     fn write_manifest(&self) -> anyhow::Result<()> {
-        let path = self.dir.join(MANIFEST);
         let mut text = serde_json::to_vec_pretty(&self.manifest)?;
         text.push(b'\n');
+        self.replace_file(MANIFEST, &text)
+    }
+
+    /// Atomic and durable.
+    fn replace_file(&self, name: &str, content: &[u8]) -> anyhow::Result<()> {
+        let path = self.dir.join(name);
         let replace = || {
             let temporary = self.dir.join(MANIFEST_TEMPORARY);
             let mut file = RealDisk.create(&temporary)?;
-            file.append(&text)?;
+            file.append(content)?;
             file.sync()?;
             RealDisk.rename(&temporary, &path)?;
             RealDisk.sync_dir(&self.dir)
@@ -325,7 +369,7 @@ struct Formats {
 
 impl Formats {
     fn check(&self) -> Result<(), String> {
-        let layout = ("the backup", self.format, 1, FORMAT.into());
+        let layout = ("the backup", self.format, 1, LIBRARIES_FORMAT.into());
         let (min, max) = (SNAPSHOTS_MIN, snapshot_record::FORMAT.into());
         let snapshots = self.snapshots.map(|found| ("each snapshot", found, min, max));
         for (what, found, min, max) in std::iter::once(layout).chain(snapshots) {

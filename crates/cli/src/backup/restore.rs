@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::{DATABASE_METADATA, StatusPage, capacity_error};
@@ -39,6 +40,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 1024 };
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
+/// The codes with which a cluster refuses a library for good.
+const REFUSALS: [Code; 4] =
+    [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::Unimplemented];
 
 /// Entries of one database and one form.
 type Entries = Vec<ExportedEntry>;
@@ -59,6 +63,18 @@ pub struct Restored {
     pub locks: u64,
     /// Keys that the cluster evicted meanwhile: restored ones, or its own.
     pub evicted: u64,
+    /// `None` if the backup has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub libraries: Option<RestoredLibraries>,
+}
+
+/// The same for the libraries of functions.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
+pub struct RestoredLibraries {
+    pub written: u64,
+    pub present: u64,
+    /// The reason of each refusal.
+    pub refused: Vec<String>,
 }
 
 impl Restored {
@@ -112,7 +128,7 @@ impl Restored {
     }
 
     fn text(&self) -> String {
-        let Restored { written, present, expired, refused, why, locks, evicted } = self;
+        let Restored { written, present, expired, refused, why, locks, evicted, libraries } = self;
         let mut text = format!("restored {written} keys\n");
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
@@ -128,6 +144,12 @@ impl Restored {
         }
         if let Some(why) = why {
             text += &format!("{refused} are LOST: {why}\n");
+        }
+        if let Some(RestoredLibraries { written, present, refused }) = libraries {
+            text += &format!(
+                "restored {written} libraries of functions; {present} were there already\n"
+            );
+            refused.iter().for_each(|why| text += &format!("a library is LOST: {why}\n"));
         }
         text
     }
@@ -173,6 +195,9 @@ pub async fn run_restore(
     let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
     let mut importer = Importer { connections, node, progress, restored };
     let parts = &directory.manifest().parts;
+    for code in &inventory.libraries {
+        importer.import_library(code, parts.len()).await?;
+    }
     for (part, at) in parts.iter().zip(1..) {
         let left = parts.len() + 1 - at;
         importer.progress.show(left, format!("part {at} of {}", parts.len()))?;
@@ -195,7 +220,9 @@ pub async fn run_restore(
     })?;
     restored.evicted = after.usage.evicted_since(&before.usage).into_values().sum();
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
-    let succeeded = restored.refused == 0 && (restored.evicted == 0 || allow_eviction);
+    let has_libraries = restored.libraries.as_ref().is_none_or(|all| all.refused.is_empty());
+    let succeeded =
+        restored.refused == 0 && has_libraries && (restored.evicted == 0 || allow_eviction);
     after_output(target.show(&restored, Restored::text, out), succeeded)
 }
 
@@ -208,6 +235,38 @@ struct Importer<'a, 'p> {
 }
 
 impl Importer<'_, '_> {
+    /// Sends a library until it is counted.
+    async fn import_library(&mut self, code: &Bytes, parts_left: usize) -> anyhow::Result<()> {
+        let began = now();
+        loop {
+            let request =
+                request_in(Database::ZERO, pb::RestoreLibraryRequest { code: code.clone() });
+            let answer = self.node.admin().restore_library(request).await;
+            let (counts, addr) = (self.restored.libraries.get_or_insert_default(), &self.node.addr);
+            match answer {
+                Ok(answer) if answer.get_ref().written => counts.written += 1,
+                Ok(_) => counts.present += 1,
+                Err(status) if REFUSALS.contains(&status.code()) => {
+                    counts.refused.push(describe(&status))
+                }
+                Err(status) => {
+                    if let Some(denial) = denial(addr, &status) {
+                        return Err(denial.into());
+                    }
+                    let failure = format!("{addr}: {}", describe(&status));
+                    if now() - began > STALLED_MAX {
+                        let text = format!("stopped at a library, run it again: {failure}");
+                        return Err(Error::Unavailable(text).into());
+                    }
+                    self.progress.show(parts_left, format!("retrying: {failure}"))?;
+                    self.change_node().await;
+                    continue;
+                }
+            }
+            return Ok(());
+        }
+    }
+
     /// Imports all batches in their order. `parts_left` is for the progress bar.
     async fn import_part(
         &mut self,

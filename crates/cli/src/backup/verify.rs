@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
+use bytes::Bytes;
 use raftcache_admin_model::ImportNeeds;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::size;
@@ -37,6 +38,8 @@ pub struct Inventory {
     pub compressed: u64,
     /// The same for paged strings.
     pub paged: u64,
+    /// The code of each library of functions.
+    pub libraries: Vec<Bytes>,
     /// The same for values with a side tree.
     pub with_side: u64,
 }
@@ -52,6 +55,7 @@ impl Inventory {
             largest_collection_bytes: 0,
             compressed: 0,
             paged: 0,
+            libraries: Vec::new(),
             with_side: 0,
         }
     }
@@ -67,6 +71,7 @@ impl Inventory {
         let damaged = |error| anyhow!("nothing was restored, the backup is damaged: {error:#}");
         check_coverage(directory.manifest()).map_err(damaged)?;
         let (parts, mut inventory) = (&directory.manifest().parts, Inventory::empty());
+        inventory.libraries = directory.libraries().map_err(damaged)?;
         for (part, at) in parts.iter().zip(1..) {
             // The bar continues while `restore` writes the parts.
             let left = 2 * parts.len() + 1 - at;
@@ -81,6 +86,7 @@ impl Inventory {
         for (count, what, needed) in [
             (self.collections, "collections", Level::TWO),
             (self.compressed, "compressed values", Level::TWO),
+            (self.libraries.len() as u64, "libraries of functions", Level::THREE),
             (self.paged, "strings above 1 MiB", Level::THREE),
             (self.with_side, "keys with consumer groups or expiring fields", Level::THREE),
         ] {
@@ -178,9 +184,13 @@ pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<Exit
         rows.push(row(part, counts));
     }
     let mut text = aligned(&["SHARD", "SLOTS", "KEYS", "SIZE", "TAKEN", ""], rows);
-    if let Err(error) = check_coverage(directory.manifest()) {
-        intact = false;
-        text += &format!("DAMAGED: {error}\n");
+    match check_coverage(directory.manifest()).and_then(|()| directory.libraries()) {
+        Ok(codes) if codes.is_empty() => {}
+        Ok(codes) => text += &format!("{} libraries of functions: intact\n", codes.len()),
+        Err(error) => {
+            intact = false;
+            text += &format!("DAMAGED: {error}\n");
+        }
     }
     after_output(out.write_all(text.as_bytes()).map_err(Into::into), intact)
 }

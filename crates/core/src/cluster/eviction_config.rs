@@ -128,6 +128,11 @@ impl RoutingTable {
         RequestLimits { reply_bytes, ..current }.at(self.level)
     }
 
+    /// Every shard logs a `SetEviction` of at least this epoch. That also fences the code of older libraries.
+    pub fn settings_epoch(&self) -> RoutingEpoch {
+        self.eviction.epoch.max(self.libraries.epoch)
+    }
+
     /// The settings that `shard` shall have. Slots that move count for both of their shards.
     pub fn eviction_of(&self, shard: ShardId) -> SetEviction {
         let slots = if self.eviction.entries_max == 0 { 0 } else { self.slots_involving(shard) };
@@ -159,7 +164,7 @@ impl RoutingTable {
         keys: u64,
     ) -> Option<SetEviction> {
         // Equal settings of an older epoch are logged again: a later leader may still have a table from in between.
-        let is_done = applied.epoch >= self.eviction.epoch
+        let is_done = applied.epoch >= self.settings_epoch()
             && (applied.policy, applied.entries_max) == (wanted.policy, wanted.entries_max)
             && applied.shard_memory == wanted.shard_memory
             && [SizeLimits::NONE, applied.sizes].contains(&wanted.sizes)

@@ -6,6 +6,7 @@ mod controller_replicas;
 mod follow_orders;
 mod leaders;
 mod levels;
+mod library_edits;
 mod losses;
 mod migrations;
 mod moves;
@@ -31,6 +32,7 @@ use self::alarms::{AckAlarms, RaiseAlarm};
 pub use self::follow_orders::{FollowCommand, RoleReport};
 pub use self::leaders::{LeaderShift, TransferLeader};
 pub use self::levels::{ReportLevel, SetClusterLevel};
+pub use self::library_edits::FunctionLookup;
 pub use self::losses::ReportLost;
 pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};
 pub use self::moves::{ChangeNode, NodeChange, ReportSilent};
@@ -51,6 +53,7 @@ use super::table::{
 };
 use super::table_record;
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::libraries::LibraryEdit;
 use crate::types::limits::{CONTROLLER_REPLICAS_MAX, SHARD_BYTES_MAX_FLOOR, SHARDS_MAX};
 use crate::types::{Generation, Level, NodeId, ReplicaId, RoutingEpoch, ShardId, wire};
 
@@ -135,6 +138,8 @@ pub enum ClusterCommand {
     Reconfigure(Reconfigure),
     /// The cluster's role as a follower changes, or a shard has applied it.
     Follow(FollowCommand),
+    /// A node adds or removes libraries of functions.
+    EditLibraries(LibraryEdit),
 }
 
 /// A node's registration.
@@ -332,6 +337,7 @@ impl ClusterMachine {
             ClusterCommand::SetUsers(users) => self.set_users(users),
             ClusterCommand::Reconfigure(command) => self.reconfigure(command),
             ClusterCommand::Follow(command) => self.follow(command),
+            ClusterCommand::EditLibraries(edit) => self.edit_libraries(&edit),
         };
         if refused.is_none() {
             self.place();
@@ -342,6 +348,7 @@ impl ClusterMachine {
             self.state.table.settle_sizes(before.shards.len());
             self.share_memory();
             self.advance_role();
+            self.state.table.advance_libraries();
         }
         if self.state.table != before {
             assert!(refused.is_none(), "a refused command changes nothing");

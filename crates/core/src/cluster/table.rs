@@ -14,6 +14,7 @@ use super::machine::alarms::Alarms;
 use super::placement::Site;
 use super::sizing::MemoryReports;
 use super::stored_users::StoredUsers;
+use crate::types::libraries::Libraries;
 use crate::types::{
     Generation, GroupId, Level, MigrationId, NodeId, ReplicaId, RoutingEpoch, SLOTS, ShardId,
     ShardRole, Slot, SlotSet,
@@ -93,6 +94,12 @@ pub struct RoutingTable {
     /// Invariant: the default below level 3.
     #[serde(skip)]
     pub balancing: Balancing,
+    /// Invariant: empty below level 3.
+    #[serde(skip)]
+    pub libraries: Arc<Libraries>,
+    /// The last `Libraries::epoch` that all shards have logged. Invariant: only grows, up to `libraries.epoch`.
+    #[serde(skip)]
+    pub libraries_in_force: RoutingEpoch,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).
@@ -230,7 +237,7 @@ pub struct ShardPlacement {
     /// The level that the group is known to have reached. Invariant: at most the cluster's.
     #[serde(skip)]
     pub level: Level,
-    /// The last `EvictionConfig::epoch` that the group is known to have applied.
+    /// The last `RoutingTable::settings_epoch` that the group is known to have applied.
     #[serde(skip)]
     pub eviction_epoch: RoutingEpoch,
     /// An operator chose the preferred leader, so load does not change it. Invariant: false at level 1.

@@ -9,6 +9,7 @@
 //!             | (0 | 0 | 'K' | the keyspace events, postcard), if there are any
 //!             | (0 | 0 | 'M' | the memory reports, postcard), if there are any
 //!             | (0 | 0 | 'B' | the balancing, postcard), unless it is the default
+//!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
@@ -23,6 +24,7 @@ use super::keyspace_events::KeyspaceEvents;
 use super::sizing::MemoryReports;
 use super::stored_users::StoredUsers;
 use super::table::{Balancing, RoutingTable};
+use crate::types::libraries::Libraries;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
 use crate::types::{Level, RoutingEpoch, ShardRole};
 
@@ -34,6 +36,7 @@ const KEYSPACE_EVENTS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'K'];
 /// Likewise for the memory reports.
 const MEMORY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'M'];
 const BALANCING_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'B'];
+const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
 
 /// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -41,6 +44,7 @@ type ShardSettingsRecord = (EvictionConfig, Vec<LostLimits>, RoutingEpoch, bool)
 
 fn has_settings(table: &RoutingTable) -> bool {
     (table.hot_keys, table.eviction) != Default::default()
+        || table.libraries.epoch > RoutingEpoch(0)
         || table.shards.values().any(|of| of.is_leader_pinned)
 }
 
@@ -148,6 +152,24 @@ fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
     (table.level >= Level::THREE && table.balancing != Balancing::default()).then_some(rest)
 }
 
+fn encode_libraries(table: &RoutingTable, out: &mut Vec<u8>) {
+    if table.libraries.epoch > RoutingEpoch(0) {
+        let record = (&*table.libraries, table.libraries_in_force);
+        out.extend(LIBRARIES_TAG);
+        out.extend(postcard::to_stdvec(&record).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// As `decode_settings`.
+fn decode_libraries<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let Some(rest) = input.strip_prefix(&LIBRARIES_TAG) else { return Some(input) };
+    let ((libraries, in_force), rest) =
+        postcard::take_from_bytes::<(Libraries, RoutingEpoch)>(rest).ok()?;
+    let is_ordered = (in_force.0.max(1)..=table.epoch.0).contains(&libraries.epoch.0);
+    (table.libraries, table.libraries_in_force) = (libraries.into(), in_force);
+    (table.level >= Level::THREE && is_ordered).then_some(rest)
+}
+
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
@@ -161,6 +183,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_keyspace_events(table.keyspace_events, &mut out);
         encode_memory(&table.memory, &mut out);
         encode_balancing(table.balancing, &mut out);
+        encode_libraries(table, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
@@ -192,6 +215,7 @@ pub fn decode<T: DeserializeOwned>(
         let rest = decode_keyspace_events(table, &input).ok_or(Error::Malformed { what })?;
         input = input.slice_ref(decode_memory(table, rest).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_balancing(table, &input).ok_or(Error::Malformed { what })?);
+        input = input.slice_ref(decode_libraries(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();

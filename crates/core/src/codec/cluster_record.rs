@@ -27,8 +27,10 @@ use crate::cluster::table::{
     LinearizableReads, NodeInfo, OnMajorityLoss, ReplicaPlacement, RoutingTable,
 };
 use crate::cluster::table_record;
+use crate::types::libraries::LIBRARIES_BYTES_MAX;
 use crate::types::limits::{
-    ALARMS_MAX, CONTROLLER_REPLICAS_MAX, LOST_REPORTED_MAX, SCRIPT_BYTES_MAX,
+    ALARMS_MAX, APPEND_BYTES_MAX, CONTROLLER_REPLICAS_MAX, FRAME_BYTES_MAX, LOST_REPORTED_MAX,
+    SCRIPT_BYTES_MAX,
 };
 use crate::types::wire::{Error, Newer, finish, get_varint};
 use crate::types::{
@@ -41,15 +43,17 @@ mod proto {
 }
 
 /// The highest field number of `Command` in `proto/cluster.proto`. It serves as the format of a command.
-const COMMAND_FIELD_MAX: u64 = 28;
+const COMMAND_FIELD_MAX: u64 = 29;
 /// Longest address or zone, bytes.
 const TEXT_BYTES_MAX: usize = 1024;
 /// Longest command that is decoded, bytes: decoded lists take more memory than their encoding. The longest part of a
-/// command is a routing table or a script.
-const COMMAND_BYTES_MAX: usize = 1024 * 1024;
+/// command is a routing table with its libraries.
+const COMMAND_BYTES_MAX: usize = 1024 * 1024 + LIBRARIES_BYTES_MAX;
+const _: () = assert!(APPEND_BYTES_MAX + COMMAND_BYTES_MAX + 1024 < FRAME_BYTES_MAX);
 const _: () = assert!(5 * TEXT_BYTES_MAX + 10 * LOST_REPORTED_MAX + 1024 < COMMAND_BYTES_MAX);
 const _: () = assert!(10 * ALARMS_MAX + 1024 < COMMAND_BYTES_MAX);
-const _: () = assert!(3 * stored_users::ENCODED_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () =
+    assert!(3 * stored_users::ENCODED_BYTES_MAX + LIBRARIES_BYTES_MAX < COMMAND_BYTES_MAX);
 const _: () = assert!(SCRIPT_BYTES_MAX + 1024 < COMMAND_BYTES_MAX);
 
 /// Encodes a log entry: a command and the leader's wall time when it proposed the command.
@@ -127,8 +131,9 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
         }
         ClusterCommand::FlushScripts => Change::FlushScripts(proto::Nothing {}),
         ClusterCommand::SetUsers(users) => Change::SetUsers(users.encode()),
-        ClusterCommand::Follow(it) => Change::Follow(table_record::encode(&it, None)),
-        ClusterCommand::Reconfigure(it) => Change::Reconfigure(table_record::encode(&it, None)),
+        ClusterCommand::Follow(it) => Change::Follow(postcard_of(&it)),
+        ClusterCommand::EditLibraries(it) => Change::EditLibraries(postcard_of(&it)),
+        ClusterCommand::Reconfigure(it) => Change::Reconfigure(postcard_of(&it)),
     };
     proto::Command { change: Some(change) }.encode_to_vec().into()
 }
@@ -208,9 +213,14 @@ pub fn decode_command(input: Bytes) -> Result<ClusterCommand, Error> {
         Change::LoadScript(load) => ClusterCommand::LoadScript(load_script(load)?),
         Change::FlushScripts(proto::Nothing {}) => ClusterCommand::FlushScripts,
         Change::SetUsers(users) => ClusterCommand::SetUsers(StoredUsers::decode(&users)?),
+        Change::EditLibraries(bytes) => ClusterCommand::EditLibraries(settings(&bytes)?),
         Change::Follow(bytes) => ClusterCommand::Follow(settings(&bytes)?),
         Change::Reconfigure(bytes) => ClusterCommand::Reconfigure(settings(&bytes)?),
     })
+}
+
+fn postcard_of(command: &impl serde::Serialize) -> Bytes {
+    table_record::encode(command, None)
 }
 
 fn settings<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {

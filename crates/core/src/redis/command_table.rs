@@ -10,9 +10,9 @@ use super::cause::{self, CauseRow};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
-    bits, counters, dump, expiry, field_expiry, hashes, keys, lists, pubsub, scan, scripts, server,
-    sets, sort, sorted_sets, stream_acks, stream_claims, stream_group_read, stream_groups,
-    stream_info, streams, strings, swapdb, unsupported,
+    bits, counters, dump, expiry, field_expiry, functions, hashes, keys, lists, pubsub, scan,
+    scripts, server, sets, sort, sorted_sets, stream_acks, stream_claims, stream_group_read,
+    stream_groups, stream_info, streams, strings, swapdb, unsupported,
 };
 use crate::types::{Call, RespValue};
 
@@ -22,6 +22,7 @@ const FAMILIES: &[&[Row]] = &[
     dump::ROWS,
     expiry::ROWS,
     field_expiry::ROWS,
+    functions::ROWS,
     hashes::ROWS,
     keys::ROWS,
     lists::ROWS,

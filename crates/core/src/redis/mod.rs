@@ -18,6 +18,7 @@ pub mod error_reply;
 mod expiry;
 mod field_arguments;
 mod field_expiry;
+pub mod functions;
 mod hashes;
 pub mod key_calls;
 mod key_positions;

@@ -88,6 +88,7 @@ impl Plan {
         match self {
             Plan::Step { step, .. } => step.level(),
             Plan::Steps { steps, .. } => level_of(&[], steps),
+            Plan::Script(ScriptPlan::Fcall(_) | ScriptPlan::Function(_)) => Level::THREE,
             Plan::Script(_) => Level::TWO,
             Plan::Operation { .. } | Plan::Procedure(_) | Plan::Reply(_) => Level::ONE,
         }

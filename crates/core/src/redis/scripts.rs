@@ -9,13 +9,14 @@ use super::render;
 use super::row::Row;
 use crate::types::commands::{ScriptSettings, ScriptUser};
 use crate::types::database::key_in_slot;
+use crate::types::libraries::AddPolicy;
 use crate::types::request::{Operation, Response};
 use crate::types::script::{ScriptSha, ScriptSource};
 use crate::types::{Command, Level, Reply, RespValue, Script, ShardAnswer, Slot, TransactionStep};
 
-const EVAL_FLAGS: &[&str] =
+pub(super) const EVAL_FLAGS: &[&str] =
     &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
-const EVAL_RO_FLAGS: &[&str] =
+pub(super) const EVAL_RO_FLAGS: &[&str] =
     &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
 
 #[rustfmt::skip]
@@ -75,6 +76,54 @@ pub enum ScriptPlan {
     Exists(Vec<Option<ScriptSha>>),
     Show(ScriptSha),
     Flush,
+    /// The script has the name of a function.
+    Fcall(Box<Script>),
+    Function(Box<FunctionPlan>),
+}
+
+/// A subcommand of `FUNCTION`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum FunctionPlan {
+    Load {
+        code: Bytes,
+        policy: AddPolicy,
+    },
+    /// Also `FLUSH`, without codes.
+    Restore {
+        codes: Vec<Bytes>,
+        policy: AddPolicy,
+    },
+    Delete {
+        name: String,
+        may_be_absent: bool,
+    },
+    /// The pattern is in lower case.
+    List {
+        pattern: Vec<u8>,
+        with_code: bool,
+    },
+    Dump,
+    Stats,
+}
+
+impl FunctionPlan {
+    /// A cluster client sends a change to every master, and expects each to succeed.
+    pub fn allow_repeats(&mut self) {
+        match self {
+            FunctionPlan::Load { policy, .. } | FunctionPlan::Restore { policy, .. }
+                if *policy == AddPolicy::Append =>
+            {
+                *policy = AddPolicy::AppendOrRepeat;
+            }
+            FunctionPlan::Delete { may_be_absent, .. } => *may_be_absent = true,
+            _ => {}
+        }
+    }
+}
+
+/// Whether the row of this name runs a script or a function.
+pub fn runs_script(name: &str) -> bool {
+    name.starts_with("eval") || name.starts_with("fcall")
 }
 
 /// The step that runs a script whose text is known.
@@ -134,7 +183,7 @@ fn sha(arg: &[u8]) -> Result<ScriptSha, RespValue> {
     ScriptSha::parse(arg).ok_or_else(|| RespValue::error(NO_SCRIPT))
 }
 
-fn script(
+pub(super) fn script(
     row: &Row,
     source: ScriptSource,
     args: &[Bytes],
@@ -174,6 +223,7 @@ fn routed_by(
         read_only: row.has_flag("readonly"),
         reports_reads: false,
         may_span: false,
+        is_function: false,
         settings: ScriptSettings::default(),
         user: None,
         growth: 0,
@@ -214,7 +264,7 @@ fn flush(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespV
 }
 
 /// `SCRIPT KILL`: at every shard. A script that has written is ended too, and leaves nothing.
-fn kill(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
+pub(super) fn kill(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
     Ok(Plan::operation(Operation::KillScripts, |result| {
         render::answer(result, |response| match response {
             Response::Shard(ShardAnswer::Written(Reply::Done)) => Some(RespValue::OK),

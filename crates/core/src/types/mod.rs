@@ -14,6 +14,7 @@ pub mod idempotency;
 pub mod ids;
 pub mod key_type;
 pub mod level;
+pub mod libraries;
 mod limit_setting;
 pub mod limits;
 pub mod operation;

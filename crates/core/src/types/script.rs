@@ -3,11 +3,12 @@
 use std::fmt;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use super::RespValue;
 
 /// The SHA-1 of a script's text: its name in `EVALSHA`.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ScriptSha(pub [u8; 20]);
 
 impl ScriptSha {
@@ -46,7 +47,7 @@ impl fmt::Debug for ScriptSha {
 }
 
 /// A script as its client sent it, with its shebang line if it has one.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ScriptSource {
     /// Invariant: the SHA-1 of `text`, unless that is left out because an earlier step of the transaction has it.
     pub sha: ScriptSha,
@@ -63,17 +64,32 @@ impl ScriptSource {
 #[derive(Clone, Copy, Debug)]
 pub struct Invocation<'a> {
     pub source: &'a ScriptSource,
+    /// The function to call, if `source` is a library.
+    pub function: Option<&'a str>,
     /// `KEYS`.
     pub keys: &'a [Bytes],
     /// `ARGV`.
     pub args: &'a [Bytes],
-    /// Called by `EVAL_RO` or `EVALSHA_RO`.
+    /// Called by `EVAL_RO` or `EVALSHA_RO`, or a function with the flag `no-writes`.
     pub read_only: bool,
     /// Memory that the script may allocate.
     pub memory_bytes_max: usize,
     /// Largest reply: the bytes of its strings, and `REPLY_ELEMENT_BYTES` for each element.
     pub reply_bytes_max: usize,
 }
+
+/// A function that has run for `SCRIPT_BUSY_MS`, for `FUNCTION STATS`. Peers exchange it in postcard.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BusyFunction {
+    pub name: String,
+    /// The start of its command line.
+    pub command: Vec<Bytes>,
+    pub ran_ms: u64,
+}
+
+/// Redis's text where a read-only command names code that lacks the flag `no-writes`.
+pub const WRITE_FLAG_IN_READ_ONLY: &str =
+    "ERR Can not execute a script with write flag using *_ro command.";
 
 /// Counted for each element of a script's reply, besides its string.
 pub const REPLY_ELEMENT_BYTES: usize = 16;

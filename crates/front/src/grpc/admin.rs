@@ -14,6 +14,7 @@ use raftcache_admin_model::{
 use raftcache_client::pb;
 use raftcache_core::acl::Access;
 use raftcache_core::cluster::machine::alarms::Alarm;
+use raftcache_core::redis::functions::encode_payload;
 use raftcache_core::types::{Error, Reason, Version};
 use raftcache_service::Admin;
 use raftcache_service::follow::SourceAccess;
@@ -28,6 +29,7 @@ use crate::access::Category;
 use crate::diagnosis::{check_page, doctor_page, log_level_page};
 use crate::follow_page::{FollowStartOrder, follow_page_by};
 use crate::front_end::FrontEnd;
+use crate::function_commands::restore_absent;
 use crate::hot_keys_page::hot_keys_page;
 use crate::orders::{Perform as _, change_slots, shard_id};
 use crate::upgrade_page::upgrade_page;
@@ -427,6 +429,28 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let deadline = deadline(&self.front, request.extensions());
         let json = self.json(PromoteOrder {}.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::FollowResponse { json }))
+    }
+
+    async fn backup_libraries(
+        &self,
+        request: Request<pb::BackupLibrariesRequest>,
+    ) -> Result<Response<pb::BackupLibrariesResponse>, Status> {
+        self.audit(&request, Some(Access::READ)).await?;
+        let payload = encode_payload(&self.admin.table().libraries);
+        Ok(self.answer(pb::BackupLibrariesResponse { payload }))
+    }
+
+    async fn restore_library(
+        &self,
+        request: Request<pb::RestoreLibraryRequest>,
+    ) -> Result<Response<pb::RestoreLibraryResponse>, Status> {
+        let order = format!("RestoreLibrary of {} bytes", request.get_ref().code.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let written =
+            restore_absent(&*self.front.service, request.into_inner().code, deadline).await;
+        let written = written.map_err(|error| self.refused(&error))?;
+        Ok(self.answer(pb::RestoreLibraryResponse { written }))
     }
 
     async fn versions_raise(

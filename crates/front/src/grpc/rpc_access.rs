@@ -37,12 +37,10 @@ pub fn category(path: &str) -> Option<Category> {
             }
             "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
             "FollowStop" | "FollowPromote" => Category::Admin(None),
-            "Backup" | "BackupBegin" | "BackupRead" | "HotKeys" | "Replicate" => {
-                Category::Admin(Some(Access::READ))
-            }
-            "Restore" | "RestorePieces" | "RestoreCheck" | "VersionsRaise" | "FollowStart" => {
-                Category::Admin(Some(Access::WRITE))
-            }
+            "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "HotKeys"
+            | "Replicate" => Category::Admin(Some(Access::READ)),
+            "Restore" | "RestorePieces" | "RestoreCheck" | "RestoreLibrary" | "VersionsRaise"
+            | "FollowStart" => Category::Admin(Some(Access::WRITE)),
             _ => return None,
         },
         "grpc.health.v1.Health" => Category::Probe,

@@ -14,7 +14,7 @@ use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
 use raftcache_core::redis::row::Row;
-use raftcache_core::redis::scripts::as_step;
+use raftcache_core::redis::scripts::{as_step, runs_script};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
     Answer, Consistency, Error, Inspect, LimitSetting, Query, Reason, Reply, ShardAnswer,
@@ -196,7 +196,7 @@ impl Exec {
                 messages.push(message);
             }
             let value = command.render(&mut results);
-            if let Some(tracking) = session.tracking.as_ref().filter(|_| name.starts_with("eval")) {
+            if let Some(tracking) = session.tracking.as_ref().filter(|_| runs_script(name)) {
                 tracking.on_script_reply(&value, service.auth());
             }
             let value = detach_messages(value, &mut messages);

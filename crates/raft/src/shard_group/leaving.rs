@@ -237,6 +237,7 @@ mod tests {
             is_keyless: false,
             reports_reads: false,
             may_span: false,
+            is_function: false,
             args: vec![key.into()],
             key_count: 1,
             database: Database::ZERO,

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_base::runtime::watch;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Command, Error, Outcome, Refusal, Reply, TransactionStep, Write};
 
 use super::ShardGroup;
@@ -36,6 +39,15 @@ impl ShardGroup {
     /// Lets scripts count the receivers of their messages.
     pub fn set_broker(&self, broker: &Arc<Broker>) {
         self.inner.script_control.broker.get_or_init(|| Arc::downgrade(broker));
+    }
+
+    /// Lets the group find the code of functions.
+    pub fn set_tables(&self, tables: &watch::Receiver<Arc<RoutingTable>>) {
+        self.inner.script_control.tables.get_or_init(|| tables.clone());
+    }
+
+    pub fn busy_function(&self) -> Option<BusyFunction> {
+        self.inner.script_control.busy_function()
     }
 
     /// As `write`, after its checks.

@@ -1,6 +1,7 @@
 //! Scripts against a fake host. Unless a test says otherwise, expected replies are those of Redis 7.0.15.
 
 mod bounds;
+mod function_runs;
 mod replies;
 mod sandbox;
 
@@ -54,6 +55,7 @@ fn source(text: &str) -> ScriptSource {
 fn invocation(source: &ScriptSource) -> Invocation<'_> {
     Invocation {
         source,
+        function: None,
         keys: &[],
         args: &[],
         read_only: false,

@@ -33,7 +33,7 @@ fn the_globals_are_these() {
     let list =
         "local t={} for k in pairs(_G) do t[#t+1]=k end table.sort(t) return table.concat(t,' ')";
     let names = "ARGV KEYS _G _VERSION assert bit cjson cmsgpack collectgarbage error gcinfo \
-        getmetatable ipairs math next pairs pcall rawequal rawget rawset redis select server \
+        getmetatable ipairs math next os pairs pcall rawequal rawget rawset redis select server \
         setmetatable string struct table tonumber tostring type unpack xpcall";
     assert_eq!(run(&mut LuaVm::new(), list), Ok(RespValue::text(names)));
 }

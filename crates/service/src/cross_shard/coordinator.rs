@@ -15,6 +15,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::CrossRequest;
 use raftcache_core::types::batch_commit::BatchId;
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
+use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Command, Error, GroupId, Reason, Reply, RoutingEpoch, Write};
 use raftcache_raft::cross_shard::Participants;
 use raftcache_raft::script_context::ScriptContext;
@@ -97,6 +98,10 @@ impl Coordinator {
             batches: AtomicU64::new(1),
             metrics: Arc::clone(metrics),
         })
+    }
+
+    pub(crate) fn busy_function(&self) -> Option<BusyFunction> {
+        self.scripts.busy_function()
     }
 
     /// Starts the tasks. Until then the service refuses requests over several shards.

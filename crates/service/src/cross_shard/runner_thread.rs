@@ -19,6 +19,7 @@ use raftcache_core::shard::machine::{
     ScriptShell,
 };
 use raftcache_core::testing::with_switches;
+use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Error, Reason, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
 use raftcache_raft::script_context::{
@@ -222,6 +223,14 @@ impl HeldShards for BatchShell {
 impl ScriptShell for BatchShell {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         self.scripts.receivers(message)
+    }
+
+    fn table(&self) -> Option<Arc<RoutingTable>> {
+        Some(Arc::clone(&self.table))
+    }
+
+    fn set_busy_function(&self, function: Option<BusyFunction>) {
+        self.scripts.set_busy_function(function);
     }
 
     fn now_us(&self) -> u64 {

@@ -12,11 +12,18 @@ use raftcache_admin_model::FeederState;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::log_limit::LogLimit;
+use raftcache_base::runtime::watch;
 use raftcache_core::cluster::follow_config::FollowConfig;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::feed::Cursor;
 use raftcache_core::shard::follower::{FollowPoint, UpdateError, UpdatePacker, is_long_update};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{self, Command, Level, SLOTS, ShardId, SlotSet, Write};
+use raftcache_core::types::libraries::{
+    self, AddPolicy, CopiedLibraries, LibraryChange, LibraryEdit,
+};
+use raftcache_core::types::{
+    self, Command, Level, NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet, Write,
+};
 use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::sleep;
 
@@ -38,6 +45,8 @@ const TURN_MAX: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A move or an election outdates a stream. Only more failures in a row are reported.
 const OUTDATED_MAX: u32 = 4;
+/// The stream with this slot also carries the libraries of functions.
+const LIBRARIES_SLOT: Slot = Slot(0);
 
 #[derive(Debug, thiserror::Error)]
 enum Error {
@@ -45,6 +54,8 @@ enum Error {
     Link { addr: String, problem: String },
     #[error("the stored credentials are unreadable; run raftcache follow start again")]
     Credentials,
+    #[error("the source's libraries: {0}")]
+    Libraries(#[from] libraries::Error),
     #[error(transparent)]
     Update(#[from] UpdateError),
     #[error(transparent)]
@@ -61,6 +72,8 @@ pub(super) struct FeederReport {
 }
 
 pub(super) struct Feeder {
+    pub(super) node: NodeId,
+    pub(super) tables: watch::Receiver<Arc<RoutingTable>>,
     pub(super) shard: ShardId,
     pub(super) group: ShardGroup,
     pub(super) config: FollowConfig,
@@ -147,7 +160,9 @@ impl Feeder {
             self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
         let slots = point.slots.intersection(only.unwrap_or(&point.slots));
         let (cursor, is_extended) = (point.cursor.restrict(&slots), point.level >= Level::THREE);
-        let request = LinkRequest { slots, cursor, bytes_per_second, is_extended };
+        let libraries_after = (is_extended && slots.contains(LIBRARIES_SLOT))
+            .then(|| self.copied_epoch(&self.tables.borrow()));
+        let request = LinkRequest { slots, cursor, bytes_per_second, is_extended, libraries_after };
         let turn_ends = now() + TURN_MAX;
         let opened = SourceConnection::open(self.control.dialer()?, addr, access, &request).await;
         let (mut connection, source) = opened.map_err(broken)?;
@@ -167,6 +182,7 @@ impl Feeder {
             // Pages alone are no success: their step may fail each time.
             let has_step =
                 received.messages.iter().any(|message| matches!(message, LinkMessage::Step(_)));
+            self.copy_libraries(&received.messages).await?;
             self.log(packer.pack(received.messages)?).await?;
             if !self.group.replica().with_machine(|machine| machine.is_followed_from(point)) {
                 break;
@@ -181,6 +197,28 @@ impl Feeder {
             }
         }
         Ok(())
+    }
+
+    /// The source's routing epoch whose libraries `table` has; 0 if they are not of this source.
+    fn copied_epoch(&self, table: &RoutingTable) -> RoutingEpoch {
+        let copied = table.libraries.copied.filter(|copied| copied.since == self.config.role.since);
+        copied.map_or(RoutingEpoch(0), |copied| copied.source_epoch)
+    }
+
+    /// Gives the controller the last libraries among these messages.
+    async fn copy_libraries(&self, messages: &[LinkMessage]) -> Result<(), Error> {
+        let last = messages.iter().rfind(|message| matches!(message, LinkMessage::Libraries(..)));
+        let Some(LinkMessage::Libraries(source_epoch, libraries)) = last else { return Ok(()) };
+        let table = self.control.current_table(now() + CALL_TIMEOUT).await?;
+        if self.copied_epoch(&table) >= *source_epoch {
+            return Ok(());
+        }
+        let change = LibraryChange::Add(libraries.clone(), AddPolicy::Flush);
+        let copied =
+            Some(CopiedLibraries { since: self.config.role.since, source_epoch: *source_epoch });
+        let edit = LibraryEdit { copied, ..table.libraries.plan(&change, self.node)? };
+        let edited = self.control.edit_libraries(edit, now() + CALL_TIMEOUT).await?;
+        edited.map(drop).ok_or(UpdateError::Outdated.into())
     }
 
     /// Proposes the commands at once, up to each long one. Returns the first failure in their order: it causes the later ones.
@@ -220,6 +258,7 @@ impl StreamPacker {
             match message {
                 LinkMessage::Greeting(_) => return Err(UpdateError::Malformed),
                 LinkMessage::Piece(piece) => commands.extend(self.packer.piece(piece)?),
+                LinkMessage::Libraries(..) => {}
                 LinkMessage::Step(step) if self.can_skip(&step) => {}
                 LinkMessage::Step(LinkStep { events, cursor, version_epoch, .. }) => {
                     commands.extend(self.packer.step(events, &cursor, version_epoch)?);

@@ -124,7 +124,17 @@ impl Feeders {
         if config.role.is_fed {
             let (control, metrics, stop) =
                 (Arc::clone(&self.control), self.metrics.clone(), stop.clone());
-            let feeder = Feeder { shard, group, config: config.clone(), control, metrics, report };
+            let (node, tables) = (self.node, self.tables.clone());
+            let feeder = Feeder {
+                node,
+                tables,
+                shard,
+                group,
+                config: config.clone(),
+                control,
+                metrics,
+                report,
+            };
             self.tasks.spawn(task::inherited("feeder", async move {
                 let run = || feeder.group.replica().between_long_entries(feeder.run());
                 stop.run_until_cancelled(task::restarted("feeder", run)).await;

@@ -10,23 +10,28 @@ use flate2::Compression;
 use flate2::bufread::GzDecoder;
 use flate2::write::GzEncoder;
 use raftcache_core::cluster::follow_config::is_source_addr;
+use raftcache_core::cluster::table_record;
 use raftcache_core::feed::{Content, Cursor, FeedEvent, TreeRequest};
 use raftcache_core::shard::follower::key_effect;
+use raftcache_core::types::libraries::{LIBRARIES_BYTES_MAX, Library};
 use raftcache_core::types::limits::UPDATE_BYTES_MAX;
 use raftcache_core::types::wire::{self, Error, get_u8, get_u32, get_u64, get_varint, put_varint};
-use raftcache_core::types::{Slot, SlotSet};
+use raftcache_core::types::{RoutingEpoch, Slot, SlotSet};
 
 pub(super) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// The request names the format of the whole stream.
 const FORMAT: u8 = 1;
 /// The same with deltas, and with an address in the greeting. A follower asks for it from level 3 on.
 const EXTENDED_FORMAT: u8 = 2;
+/// The extended format with the libraries of functions.
+const LIBRARIES_FORMAT: u8 = 3;
 const REQUEST: &str = "replication request";
 const MESSAGE: &str = "replication message";
 
 const TAG_GREETING: u8 = 1;
 const TAG_PIECE: u8 = 2;
 const TAG_STEP: u8 = 3;
+const TAG_LIBRARIES: u8 = 4;
 
 /// Asks for the feed of some slots. Without slots, the stream ends after the greeting.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +43,8 @@ pub struct LinkRequest {
     pub bytes_per_second: u64,
     /// The follower reads `EXTENDED_FORMAT`.
     pub is_extended: bool,
+    /// Asks for libraries that changed after this routing epoch of the source; with 0, for any. Implies `is_extended`.
+    pub libraries_after: Option<RoutingEpoch>,
 }
 
 impl LinkRequest {
@@ -48,24 +55,34 @@ impl LinkRequest {
 
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
-        out.put_u8(if self.is_extended { EXTENDED_FORMAT } else { FORMAT });
+        out.put_u8(match self.libraries_after {
+            Some(_) => LIBRARIES_FORMAT,
+            None if self.is_extended => EXTENDED_FORMAT,
+            None => FORMAT,
+        });
         self.slots.encode(&mut out);
         self.cursor.encode(&mut out);
         put_varint(&mut out, self.bytes_per_second);
+        if let Some(epoch) = self.libraries_after {
+            put_varint(&mut out, epoch.0);
+        }
         out.freeze()
     }
 
     pub fn decode(mut input: Bytes) -> Result<Self, Error> {
         let format = get_u8(&mut input, REQUEST)?;
-        wire::check_format(REQUEST, format, FORMAT..=EXTENDED_FORMAT)?;
-        let is_extended = format == EXTENDED_FORMAT;
+        wire::check_format(REQUEST, format, FORMAT..=LIBRARIES_FORMAT)?;
+        let is_extended = format >= EXTENDED_FORMAT;
         let (slots, cursor) = (SlotSet::decode(&mut input)?, Cursor::decode(&mut input)?);
         let bytes_per_second = get_varint(&mut input, REQUEST)?;
+        let after = (format == LIBRARIES_FORMAT).then(|| get_varint(&mut input, REQUEST));
+        let libraries_after = after.transpose()?.map(RoutingEpoch);
         wire::finish(&input, REQUEST).map(|()| LinkRequest {
             slots,
             cursor,
             bytes_per_second,
             is_extended,
+            libraries_after,
         })
     }
 }
@@ -77,6 +94,8 @@ pub enum LinkMessage {
     /// A page of a large collection in the next step.
     Piece(Bytes),
     Step(LinkStep),
+    /// All libraries of the source at one of its routing epochs.
+    Libraries(RoutingEpoch, Vec<Library>),
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -127,6 +146,10 @@ impl LinkMessage {
                 out.put_u8(TAG_PIECE);
                 out.put_slice(piece);
             }
+            LinkMessage::Libraries(epoch, libraries) => {
+                out.put_u8(TAG_LIBRARIES);
+                out.put_slice(&table_record::encode(&(epoch, libraries), None));
+            }
             LinkMessage::Step(step) => {
                 out.put_u8(TAG_STEP);
                 out.put_u32_le(step.version_epoch);
@@ -153,6 +176,13 @@ impl LinkMessage {
                 Ok(LinkMessage::Greeting(SourceIdentity { cluster_id, version_epoch, redis_addr }))
             }
             TAG_PIECE => Ok(LinkMessage::Piece(input)),
+            TAG_LIBRARIES if input.len() > LIBRARIES_BYTES_MAX => {
+                Err(Error::Malformed { what: MESSAGE })
+            }
+            TAG_LIBRARIES => {
+                let (epoch, libraries) = table_record::decode(&input, MESSAGE, |_| None)?;
+                Ok(LinkMessage::Libraries(epoch, libraries))
+            }
             TAG_STEP => {
                 let version_epoch = get_u32(&mut input, MESSAGE)?;
                 let sent_ms = get_varint(&mut input, MESSAGE)?;

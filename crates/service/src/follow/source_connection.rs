@@ -42,19 +42,21 @@ pub(super) struct SourceConnection {
 }
 
 impl SourceConnection {
-    /// Falls back to the first format if the source's build has no other.
+    /// Falls back to earlier formats until the source's build reads one.
     pub(super) async fn open(
         dialer: &dyn SourceDialer,
         addr: &str,
         access: &SourceAccess,
         request: &LinkRequest,
     ) -> Result<(Self, SourceIdentity), String> {
-        match Self::dial(dialer, addr, access, request).await {
-            Err(problem) if request.is_extended && LinkRequest::is_unreadable(&problem) => {}
-            opened => return opened,
+        let mut request = request.clone();
+        loop {
+            match Self::dial(dialer, addr, access, &request).await {
+                Err(problem) if request.is_extended && LinkRequest::is_unreadable(&problem) => {}
+                opened => return opened,
+            }
+            request.is_extended = request.libraries_after.take().is_some();
         }
-        Self::dial(dialer, addr, access, &LinkRequest { is_extended: false, ..request.clone() })
-            .await
     }
 
     async fn dial(
@@ -197,7 +199,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn an_older_source_is_asked_again_in_its_format() {
         let (slots, cursor) = (SlotSet::all(), Cursor::new(1));
-        let request = LinkRequest { slots, cursor, bytes_per_second: 0, is_extended: true };
+        let request = LinkRequest {
+            slots,
+            cursor,
+            bytes_per_second: 0,
+            is_extended: true,
+            libraries_after: Some(Default::default()),
+        };
         let opened =
             SourceConnection::open(&OlderSource, "", &SourceAccess::default(), &request).await;
         assert_eq!(opened.unwrap().1.cluster_id, 1);

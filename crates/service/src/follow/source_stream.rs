@@ -13,7 +13,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, TreeReply, TreeRequest};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Error, Level, Reason, Slot, SlotSet};
+use raftcache_core::types::{Error, Level, Reason, RoutingEpoch, Slot, SlotSet};
 use raftcache_raft::send_rate::SendRate;
 use tokio::time::timeout_at;
 
@@ -93,6 +93,8 @@ struct SourceStream {
     trees: VecDeque<(Slot, TreeRequest)>,
     /// Slots to list again. A second rewind must not forget those of the first.
     gone: SlotSet,
+    /// As in the request, and then the epoch of the last ones that were sent.
+    libraries_after: Option<RoutingEpoch>,
 }
 
 impl SourceStream {
@@ -101,7 +103,7 @@ impl SourceStream {
         request: LinkRequest,
         greeted: Instant,
     ) -> Result<Self, Error> {
-        let LinkRequest { slots, cursor: sent, is_extended, .. } = request;
+        let LinkRequest { slots, cursor: sent, is_extended, libraries_after, .. } = request;
         let level = service.table().level;
         let detail =
             if is_extended && level >= Level::THREE { Detail::Deltas } else { Detail::Replication };
@@ -126,6 +128,7 @@ impl SourceStream {
             as_of: None,
             trees,
             gone: SlotSet::empty(),
+            libraries_after,
         })
     }
 
@@ -138,6 +141,9 @@ impl SourceStream {
 
     async fn next_message(&mut self) -> Result<Option<LinkMessage>, Error> {
         loop {
+            if let Some(libraries) = self.changed_libraries()? {
+                return Ok(Some(libraries));
+            }
             if let Some(piece) = self.next_piece().await? {
                 return Ok(Some(LinkMessage::Piece(piece)));
             }
@@ -149,6 +155,19 @@ impl SourceStream {
             }
             self.gather().await?;
         }
+    }
+
+    /// A node with an outdated table sends none, so the follower's libraries never go back.
+    fn changed_libraries(&mut self) -> Result<Option<LinkMessage>, Error> {
+        let Some(after) = self.libraries_after else { return Ok(None) };
+        let table = self.service.table();
+        if after > RoutingEpoch(0) && table.libraries.epoch <= after {
+            return Ok(None);
+        }
+        // A source that has begun to follow has another cluster's libraries.
+        identity(&table)?;
+        self.libraries_after = Some(table.epoch);
+        Ok(Some(LinkMessage::Libraries(table.epoch, table.libraries.iter().cloned().collect())))
     }
 
     /// Stops after an update with a large collection: the watch reads the pages of its last update only.

@@ -75,6 +75,7 @@ impl StartFollowing {
             cursor: Cursor::new(0),
             bytes_per_second: 0,
             is_extended: level >= Level::THREE,
+            libraries_after: None,
         };
         let mut probes = Vec::new();
         for addr in &self.from {

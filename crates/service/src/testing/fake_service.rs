@@ -18,7 +18,8 @@ use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::script::{ScriptSha, ScriptSource};
+use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
+use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
 use raftcache_core::types::{
     Error, Level, NodeId, Reason, RequestId, RequestLimits, ShardId, Slot, Version,
 };
@@ -31,8 +32,8 @@ use crate::follow::{Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::{
     AccessControl, Admin, ClusterView, Configure, EvictionChanged, Execute, Import, ImportCheck,
-    Imported, Messaging, NodeStatus, Permit, RecoverShard, Request, Response, Scripting,
-    ShardRecovery, ShardUsage, Shedder, Verified,
+    Imported, LibraryStore, Messaging, NodeStatus, Permit, RecoverShard, Request, Response,
+    Scripting, ShardRecovery, ShardUsage, Shedder, Verified,
 };
 
 /// Makes a test double an [`Execute`] and an [`Admin`] without users or limits. Calls that are not listed here fail
@@ -192,6 +193,28 @@ impl<T: FakeService> Scripting for T {
     }
 
     async fn flush_scripts(&self, _: Instant) -> Result<(), Error> {
+        Err(Reason::NotReady.into())
+    }
+}
+
+#[async_trait]
+impl<T: FakeService> LibraryStore for T {
+    async fn libraries(&self, _: Instant) -> Result<Arc<Libraries>, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn change_libraries(
+        &self,
+        _: LibraryChange,
+        _: Instant,
+    ) -> Result<Result<(), libraries::Error>, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn function_stats(
+        &self,
+        _: Instant,
+    ) -> Result<(Arc<Libraries>, Option<BusyFunction>), Error> {
         Err(Reason::NotReady.into())
     }
 }

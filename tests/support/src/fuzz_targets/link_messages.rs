@@ -2,7 +2,9 @@
 
 use bytes::Bytes;
 use raftcache_core::feed::{Cursor, FeedEvent};
-use raftcache_core::types::SlotSet;
+use raftcache_core::types::libraries::{FunctionInfo, Library};
+use raftcache_core::types::script::ScriptSource;
+use raftcache_core::types::{RoutingEpoch, SlotSet};
 use raftcache_service::follow::link_format::{
     ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity,
 };
@@ -15,6 +17,7 @@ pub fn link_messages() -> Target {
         cursor: Cursor::new(7),
         bytes_per_second: 1 << 20,
         is_extended: true,
+        libraries_after: Some(RoutingEpoch(3)),
     };
     let events = vec![FeedEvent::ListingBegan { slots: SlotSet::all() }];
     let step = LinkMessage::Step(LinkStep {
@@ -29,7 +32,11 @@ pub fn link_messages() -> Target {
         version_epoch: 1,
         redis_addr: Some("east:6379".to_owned()),
     });
-    let valid = [request.encode(), greeting.encode(), step.encode()];
+    let functions = vec![FunctionInfo { name: "f".to_owned(), description: None, flags: 1 }];
+    let library =
+        Library { name: "l".to_owned(), source: ScriptSource::new("x".into()), functions };
+    let libraries = LinkMessage::Libraries(RoutingEpoch(4), vec![library]);
+    let valid = [libraries.encode(), request.encode(), greeting.encode(), step.encode()];
     Target::new(valid.into_iter().chain(step.chunks()), |input| {
         let input = Bytes::copy_from_slice(input);
         let request = LinkRequest::decode(input.clone())

@@ -86,8 +86,9 @@ impl ClusterMachine {
             }
             Reconfigure::Eviction { change, .. } => table.change_eviction(change),
             Reconfigure::EvictionApplied { shard, generation, epoch } => {
+                let epoch = epoch.min(table.settings_epoch());
                 let of = table.shards.get_mut(&shard).filter(|of| of.generation == generation)?;
-                of.eviction_epoch = of.eviction_epoch.max(epoch.min(table.eviction.epoch));
+                of.eviction_epoch = of.eviction_epoch.max(epoch);
                 Ok(())
             }
             Reconfigure::NodeMemory { node, incarnation, memory } => {

@@ -88,6 +88,11 @@ impl RoutingTable {
         self.epoch.0 >> LINEAGE_BITS
     }
 
+    /// Whether the table of an earlier `epoch` surely has the same libraries. That of another controller may not.
+    pub fn had_libraries_at(&self, epoch: RoutingEpoch) -> bool {
+        self.libraries.epoch <= epoch && epoch.0 >> ATTEMPT_BITS == self.epoch.0 >> ATTEMPT_BITS
+    }
+
     /// The highest replica id that the table names.
     pub fn highest_replica(&self) -> ReplicaId {
         let groups = self.shards.values().flat_map(|placement| placement.all());

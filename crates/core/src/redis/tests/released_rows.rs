@@ -110,7 +110,7 @@ fn abandoned_pops_keep_their_sources() {
          rpoplpush spop=Set zmpop=key,SortedSet zpopmax=SortedSet zpopmin=SortedSet"
     );
     let others = commands().iter().filter(|row| row.as_call().is_none() && may_pop(row));
-    assert_eq!(Vec::from_iter(others.map(|row| row.name)), ["eval", "evalsha"]);
+    assert_eq!(Vec::from_iter(others.map(|row| row.name)), ["eval", "evalsha", "fcall"]);
 }
 
 #[test]

@@ -16,8 +16,8 @@ use crate::types::commands::SwapDatabases;
 use crate::types::database::client_key;
 use crate::types::limits::VERSION_IMPORTED_MAX;
 use crate::types::{
-    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, Scan, SetEviction,
-    SlotSet,
+    Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, RoutingEpoch, Scan,
+    SetEviction, SlotSet,
 };
 
 /// The overlay's versions are above all real ones. Only a watch sees them, as a change.
@@ -36,6 +36,8 @@ pub trait ShardSource {
 
 pub(super) struct Overlay {
     pub(super) machine: Machine,
+    /// Of the shard's last `SetEviction`.
+    pub(super) epoch: RoutingEpoch,
     /// The keys that were looked up in the shard. The overlay alone knows their state now.
     loaded: BTreeSet<Bytes>,
     /// Logical bytes of these keys.
@@ -73,6 +75,7 @@ impl Overlay {
         machine.budget.long_limits = shard.may_go_long().then(|| shard.request_limits());
         Overlay {
             machine,
+            epoch: shard.eviction().epoch,
             loaded: BTreeSet::new(),
             loaded_bytes: 0,
             undo: BTreeMap::new(),

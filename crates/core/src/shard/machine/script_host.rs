@@ -1,10 +1,12 @@
 //! Runs one script, or one transaction with scripts, on the keys of one shard or of several.
 
+mod function_calls;
 mod hosted_commands;
 mod key_listing;
 mod script_limits;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -12,6 +14,7 @@ use super::request_steps::{stopped, unless_too_large, within_shard};
 use super::script_keys::{ScriptKeys, ShardRules};
 use super::step_runner::{AtLimit, run_steps};
 use crate::acl::{Denial, Rights};
+use crate::cluster::table::RoutingTable;
 use crate::redis::error_reply::error_reply;
 use crate::redis::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
@@ -23,10 +26,12 @@ use crate::redis::{command_table, parse};
 use crate::text::units::time::millis;
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::request::{Multi, Operation, Response};
-use crate::types::script::{Abort, Halted, Interpreter, Invocation, ScriptHost, ScriptSource};
+use crate::types::script::{
+    Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, ScriptSource,
+};
 use crate::types::{
     Command, Consistency, Database, Error, Level, PackedResp, Reason, Refusal, Reply,
-    RequestLimits, RespValue, Script, ShardAnswer, Transaction, TransactionStep,
+    RequestLimits, RespValue, RoutingEpoch, Script, ShardAnswer, Transaction, TransactionStep,
 };
 
 /// The clock is read after so many commands, besides the interpreter's polls.
@@ -39,6 +44,14 @@ pub trait ScriptShell {
         let _ = message;
         0
     }
+
+    /// The node's routing table, which has the code of functions.
+    fn table(&self) -> Option<Arc<RoutingTable>> {
+        None
+    }
+
+    /// A function has become busy, or with `None` has ended.
+    fn set_busy_function(&self, _function: Option<BusyFunction>) {}
 
     /// A monotonic clock, microseconds.
     fn now_us(&self) -> u64;
@@ -92,6 +105,10 @@ pub(super) struct ScriptRun<'a> {
     shell: &'a dyn ScriptShell,
     level: Level,
     wall_ms: Option<u64>,
+    /// See `ShardRules::epoch`.
+    epoch: RoutingEpoch,
+    /// At the last poll.
+    ran_ms: u64,
     settings: ScriptSettings,
     budget: RequestLimits,
     database: Database,
@@ -119,7 +136,7 @@ impl<'a> ScriptRun<'a> {
     pub(super) fn new(
         keys: &'a mut dyn ScriptKeys,
         shell: &'a dyn ScriptShell,
-        ShardRules { level, budget, wall_ms }: ShardRules,
+        ShardRules { level, budget, wall_ms, epoch }: ShardRules,
         settings: ScriptSettings,
         began_us: u64,
     ) -> Self {
@@ -128,6 +145,8 @@ impl<'a> ScriptRun<'a> {
             shell,
             level,
             wall_ms,
+            epoch,
+            ran_ms: 0,
             budget,
             settings: within_shard(settings, budget),
             database: Database::ZERO,
@@ -219,10 +238,18 @@ impl<'a> ScriptRun<'a> {
         let (keys, args) = script.args.split_at(script.key_count);
         let memory_bytes_max = self.settings.limits.script_memory_max;
         let read_only = script.read_only;
-        let invocation =
-            Invocation { source, keys, args, read_only, memory_bytes_max, reply_bytes_max };
+        let invocation = Invocation {
+            source,
+            function: None,
+            keys,
+            args,
+            read_only,
+            memory_bytes_max,
+            reply_bytes_max,
+        };
         let result = match script.is_command() {
             true => self.call(&script.args, read_only).map_err(|Halted| Abort::Halted),
+            false if script.is_function => self.function(invocation, interpreter),
             false => interpreter.run(invocation, self),
         };
         // Whatever the interpreter says: the script cannot catch this.
@@ -408,9 +435,10 @@ impl<'a> ScriptRun<'a> {
         }
     }
 
-    fn check_time(&self) -> Result<(), Refusal> {
+    fn check_time(&mut self) -> Result<(), Refusal> {
         let ran_ms =
             self.shell.now_us().saturating_sub(self.began_us + self.keys.waited_us()) / 1_000;
+        self.ran_ms = ran_ms;
         let limit = millis(self.settings.limits.script_time_max);
         match ran_ms >= limit {
             true => Err(Refusal::ScriptStopped { cause: StopCause::Time, limit }),

@@ -6,8 +6,8 @@ use super::overlay::{Overlay, ShardSource};
 use super::request_steps::RequestSteps;
 use crate::types::commands::SwapDatabases;
 use crate::types::{
-    Database, Keys, Level, Refusal, Reply, RequestLimits, SLOTS, Scan, Slot, SlotSet, Transaction,
-    TransactionStep,
+    Database, Keys, Level, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan, Slot, SlotSet,
+    Transaction, TransactionStep,
 };
 
 /// The clock is read after a read with more work than this, bytes.
@@ -20,6 +20,8 @@ pub(super) struct ShardRules {
     pub(super) budget: RequestLimits,
     /// The wall time of the stamp.
     pub(super) wall_ms: Option<u64>,
+    /// A function needs a routing table of at least this epoch.
+    pub(super) epoch: RoutingEpoch,
 }
 
 impl ShardRules {
@@ -27,7 +29,12 @@ impl ShardRules {
         let machine = &overlay.machine;
         let wall_ms =
             machine.wall_offset_ms.and_then(|ms| machine.log_time_ms.checked_add_signed(ms));
-        ShardRules { level: machine.level, budget: machine.budget_limits(), wall_ms }
+        ShardRules {
+            level: machine.level,
+            budget: machine.budget_limits(),
+            wall_ms,
+            epoch: overlay.epoch,
+        }
     }
 }
 

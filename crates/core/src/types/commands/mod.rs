@@ -351,7 +351,7 @@ impl Command {
             }
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
             Command::Call(call) => call_level(call),
-            Command::Script(script) if script.is_command() => Level::THREE,
+            Command::Script(script) if script.is_command() || script.is_function => Level::THREE,
             Command::Script(_)
             | Command::RestorePiece(_)
             | Command::ScriptResult(_)

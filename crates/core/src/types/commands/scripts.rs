@@ -46,6 +46,8 @@ pub struct Script {
     pub reports_reads: bool,
     /// Its node sends it to the coordinator after `ForeignKey`, so it may list and flush the keys of all shards. Level 3.
     pub may_span: bool,
+    /// The text of `source` is the name of a function, in lower case. Level 3.
+    pub is_function: bool,
     pub settings: ScriptSettings,
     /// `None` if the script may call everything.
     pub user: Option<ScriptUser>,
@@ -172,7 +174,8 @@ impl CommandBody for Script {
         out.put_u8(
             u8::from(self.read_only)
                 | u8::from(self.reports_reads) << 1
-                | u8::from(self.may_span) << 2,
+                | u8::from(self.may_span) << 2
+                | u8::from(self.is_function) << 3,
         );
         self.settings.encode(out);
         out.put_u8(self.user.is_some().into());
@@ -191,7 +194,7 @@ impl CommandBody for Script {
         let is_keyless = get_bool(input, WHAT)?;
         let key_count = get_count(input, WHAT, args.len())?;
         let database = Database::new(get_u8(input, WHAT)?).ok_or_else(malformed)?;
-        let flags @ 0..8 = get_u8(input, WHAT)? else { return Err(malformed()) };
+        let flags @ 0..16 = get_u8(input, WHAT)? else { return Err(malformed()) };
         Ok(Script {
             source: ScriptSource { sha: ScriptSha(sha), text },
             keys,
@@ -202,6 +205,7 @@ impl CommandBody for Script {
             read_only: flags & 1 != 0,
             reports_reads: flags & 2 != 0,
             may_span: flags & 4 != 0,
+            is_function: flags & 8 != 0,
             settings: ScriptSettings::decode(input)?,
             user: match get_bool(input, WHAT)? {
                 true => Some(ScriptUser {

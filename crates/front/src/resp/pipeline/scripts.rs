@@ -12,7 +12,7 @@ use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::lowering::{PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::{Plan, RenderOne};
-use raftcache_core::redis::scripts::ScriptPlan;
+use raftcache_core::redis::scripts::{ScriptPlan, runs_script};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, Outcome, Reason, RespValue, ShardAnswer, TransactionStep};
 use raftcache_service::{Multi, Operation, Response};
@@ -45,7 +45,11 @@ impl<O: ReplySink> Pipeline<'_, O> {
 
     /// Whether the next command may share a transaction with this script.
     pub(super) fn joins_next(&self, plan: &ScriptPlan, requests: &VecDeque<Parsed>) -> bool {
-        let (ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script)) = plan else { return false };
+        let (ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) | ScriptPlan::Fcall(script)) =
+            plan
+        else {
+            return false;
+        };
         script.keys.len() > 1
             && self.session.tracking.is_none()
             && requests.front().is_some_and(|next| self.is_cross_shard_script(next))
@@ -56,7 +60,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
     fn is_cross_shard_script(&self, request: &Parsed) -> bool {
         let Parsed::Arguments(args) = request else { return false };
         let Some(Ok(row)) = command_table::resolve(args) else { return false };
-        row.name.starts_with("eval") && spans_shards(&self.resp.front.table(), row.keys_of(args))
+        runs_script(row.name) && spans_shards(&self.resp.front.table(), row.keys_of(args))
     }
 
     /// Runs and answers a script, and the cross-shard scripts that directly follow it in `requests`.
@@ -127,6 +131,11 @@ impl<O: ReplySink> Pipeline<'_, O> {
     async fn resolve(&mut self, mut script: ScriptPlan) -> ResolvedScript {
         if let Some(tracking) = &mut self.session.tracking {
             tracking.on_script(&mut script, self.resp.front.service.level());
+        }
+        if let ScriptPlan::Function(plan) = &mut script
+            && redirect::is_cluster_client(self.resp, self.session)
+        {
+            plan.allow_repeats();
         }
         let limits = self.session.limits;
         let (context, deadline) =

@@ -73,7 +73,8 @@ impl Tracking {
 
     /// Makes a script report the keys that it reads. Call this before it starts.
     pub fn on_script(&mut self, plan: &mut ScriptPlan, level: Level) {
-        if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) = plan
+        if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) | ScriptPlan::Fcall(script) =
+            plan
             && level >= Level::THREE
             && self.tracks_reads()
             && !script.is_command()

@@ -16,7 +16,8 @@ use crate::types::commands::{
 use crate::types::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_varint};
 use crate::types::{
-    Database, Level, Query, Reply, RequestLimits, SlotSet, Transaction, TransactionStep, Watch,
+    Database, Level, Query, Reply, RequestLimits, RoutingEpoch, SlotSet, Transaction,
+    TransactionStep, Watch,
 };
 
 const WHAT: &str = "message of an overlay";
@@ -243,6 +244,7 @@ fn put_rules(out: &mut BytesMut, rules: &ShardRules) {
         put_varint(out, size as u64);
     }
     put_option(out, rules.wall_ms);
+    put_varint(out, rules.epoch.0);
 }
 
 fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
@@ -256,6 +258,7 @@ fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
             work_bytes: get_size(input)?,
         },
         wall_ms: get_option(input, WHAT)?,
+        epoch: RoutingEpoch(get_varint(input, WHAT)?),
     })
 }
 

@@ -1,0 +1,64 @@
+//! Changes the libraries of functions, and decides which code a shard may run (docs/adr/0019-scripts.md).
+
+use std::sync::Arc;
+
+use super::{ClusterMachine, ClusterReply};
+use crate::cluster::table::RoutingTable;
+use crate::types::libraries::{LibraryEdit, StoredFunction};
+use crate::types::{Level, RoutingEpoch};
+
+/// The result of looking a function up for a shard.
+#[derive(Clone, Copy, Debug)]
+pub enum FunctionLookup<'a> {
+    Found(StoredFunction<'a>),
+    Absent,
+    /// A newer routing table will tell.
+    Undecided,
+}
+
+impl ClusterMachine {
+    pub(super) fn edit_libraries(&mut self, edit: &LibraryEdit) -> Option<ClusterReply> {
+        if let Some(refusal) = self.refuse_unless_formed_at(Level::THREE) {
+            return Some(refusal);
+        }
+        let table = &mut self.state.table;
+        let role = &table.follow.role;
+        let fits_role = match edit.copied {
+            Some(copied) => role.is_fed && role.since == copied.since,
+            None => role.source.is_none(),
+        };
+        if edit.after != table.libraries.epoch || !fits_role {
+            return Some(ClusterReply::AlreadyDecided { epoch: table.epoch });
+        }
+        // The epoch that `apply` gives to the changed table.
+        match table.libraries.edited(edit, RoutingEpoch(table.epoch.0 + 1)) {
+            Ok(libraries) => table.libraries = Arc::new(libraries),
+            Err(error) => return Some(ClusterReply::Invalid { problem: error.to_string() }),
+        }
+        None
+    }
+}
+
+impl RoutingTable {
+    /// An edit takes effect here, once no shard can run the code from before it.
+    pub(super) fn advance_libraries(&mut self) {
+        if self.shards_before_eviction(self.libraries.epoch).next().is_none() {
+            self.libraries_in_force = self.libraries.epoch;
+        }
+    }
+
+    /// The function that a shard may run, if its last `SetEviction` has `shard_epoch`. `name` is in lower case.
+    pub fn function_for(&self, name: &[u8], shard_epoch: RoutingEpoch) -> FunctionLookup<'_> {
+        match self.libraries.function(name) {
+            // INV-1: this table may lack an edit that has taken effect.
+            _ if self.epoch < shard_epoch => FunctionLookup::Undecided,
+            Some(found) if found.loaded <= self.libraries_in_force => FunctionLookup::Found(found),
+            None if self.libraries.epoch == self.libraries_in_force => FunctionLookup::Absent,
+            // INV-1: another shard may still run the old code.
+            Some(_) | None => FunctionLookup::Undecided,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;
