@@ -39,7 +39,7 @@ fn unpack(level: u8, name: &str, to: &Path) {
 }
 
 /// Starts on a copy of a stored directory, and waits for the end of its interrupted migration.
-async fn start_on(level: u8, name: &str) -> ProcessCluster {
+pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
     let flags = match name {
         "sled" => &["--set", "wal.engine=sled"],
         _ => &["--set", "wal.engine=raft-engine"],

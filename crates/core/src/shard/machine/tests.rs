@@ -25,6 +25,7 @@ pub(crate) mod policies;
 mod prepared_batches;
 mod put_backs;
 pub(crate) mod recency;
+mod restored_payloads;
 pub(crate) mod retries;
 mod script_rules;
 mod shard_memory;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::redis::command_table::{find, row_of};
+use crate::shard::machine::tests::restored_payloads::{dump, restore};
 use crate::types::RespValue;
 
 /// Commands in sequence, with the class and name of their events. Redis 7.0 has the same events, in another order for
@@ -147,7 +148,6 @@ fn hgetdel_of_the_last_field_deletes_the_key() {
     assert_eq!(events(&machine, from), "h:hdel g:del");
 }
 
-/// `SORT` needs a script's host. The differential test compares its events.
 #[test]
 fn fields_that_expire_have_events() {
     let mut machine = Machine { level: Level::THREE, ..shard() };
@@ -162,8 +162,23 @@ fn fields_that_expire_have_events() {
 }
 
 #[test]
+fn restore_has_one_event_whatever_its_ttl() {
+    let mut machine = Machine { level: Level::THREE, ..shard() };
+    must(&mut machine, "rpush a 1");
+    let (payload, from) = (dump(&mut machine, "a"), end(&machine));
+    for options in ["0 @", "90 @ replace", "1 @ replace absttl", "1 @ absttl"] {
+        assert_eq!(restore(&mut machine, &format!("restore b {options}"), &payload), None);
+    }
+    assert_eq!(events(&machine, from), "n:new g:restore g:restore g:del");
+}
+
+/// `SORT` needs a script's host, so the differential test compares its events. `RESTORE` needs binary data.
+#[test]
 fn every_call_row_that_writes_has_a_line() {
-    for row in (0..=u16::MAX).filter_map(row_of).filter(|row| row.writes && row.name != "sort") {
+    for row in (0..=u16::MAX)
+        .filter_map(row_of)
+        .filter(|row| row.writes && !matches!(row.name, "sort" | "restore"))
+    {
         assert!(SESSION.contains(&format!("\n{} ", row.name.replace('|', " "))), "{}", row.name);
     }
 }
