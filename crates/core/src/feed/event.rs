@@ -1,7 +1,8 @@
 //! The output of a reader.
 
-use super::effect::{Effect, KeyEffect};
+use super::effect::{Effect, EffectKind, KeyEffect};
 use super::position::FeedPosition;
+use crate::redis::cause::{Cause, LEVEL_TWO_CAUSE_TAG_MAX};
 use crate::types::SlotSet;
 
 /// One item of a watch.
@@ -32,6 +33,23 @@ pub enum FeedEvent {
         slots: SlotSet,
         reason: ResyncReason,
     },
+}
+
+impl FeedEvent {
+    /// Replaces a cause that an older follower cluster cannot decode by a general one.
+    pub fn use_level_two_cause(&mut self) {
+        if let FeedEvent::Change { effect: Effect::Key(effect), .. } | FeedEvent::Listed(effect) =
+            self
+            && effect.cause.tag() > LEVEL_TWO_CAUSE_TAG_MAX
+        {
+            effect.cause = match effect.kind {
+                EffectKind::Set => Cause::RESTORE,
+                EffectKind::Delete => Cause::DEL,
+                EffectKind::Expire => Cause::EXPIRED,
+                EffectKind::Evict => Cause::EVICTED,
+            };
+        }
+    }
 }
 
 /// Why a reader cannot continue from its position. The numbers are part of the formats of level 2.

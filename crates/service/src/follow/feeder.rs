@@ -160,8 +160,11 @@ impl Feeder {
             self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
         let slots = point.slots.intersection(only.unwrap_or(&point.slots));
         let (cursor, is_extended) = (point.cursor.restrict(&slots), point.level >= Level::THREE);
-        let libraries_after = (is_extended && slots.contains(LIBRARIES_SLOT))
-            .then(|| self.copied_epoch(&self.tables.borrow()));
+        let libraries_after = is_extended.then(|| match slots.contains(LIBRARIES_SLOT) {
+            true => self.copied_epoch(&self.tables.borrow()),
+            // No libraries, but the causes of that format.
+            false => RoutingEpoch(u64::MAX),
+        });
         let request = LinkRequest { slots, cursor, bytes_per_second, is_extended, libraries_after };
         let turn_ends = now() + TURN_MAX;
         let opened = SourceConnection::open(self.control.dialer()?, addr, access, &request).await;

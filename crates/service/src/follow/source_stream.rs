@@ -221,6 +221,9 @@ impl SourceStream {
                 self.gone.remove_all(slots);
             }
         }
+        if self.libraries_after.is_none() {
+            self.events.iter_mut().for_each(FeedEvent::use_level_two_cause);
+        }
         Ok(LinkStep {
             events: std::mem::take(&mut self.events),
             cursor: self.sent.clone(),

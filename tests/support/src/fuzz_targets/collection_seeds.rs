@@ -1,7 +1,7 @@
 //! Valid inputs that carry collections: pieces of a restore, parts of a migration, and a snapshot.
 
 use bytes::Bytes;
-use raftcache_core::collection::{Collection, Form, Large, StreamId};
+use raftcache_core::collection::{Collection, Form, Large, PendingEntry, StreamId};
 use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::pieces::{CollectionPiece, NumberedPage};
 use raftcache_core::types::slot::slot_of;
@@ -49,8 +49,16 @@ fn pieces(mut collection: Collection) -> Vec<CollectionPiece> {
 fn with_side_trees() -> [Collection; 2] {
     let [mut hash, mut stream] =
         [CollectionType::Hash, CollectionType::Stream].map(|of| Collection::new(of, SEED));
-    hash.side_mut().put(b"key", b"value");
-    stream.side_mut().put(b"key", b"value");
+    let mut fields = hash.hash_mut().expect("it is a hash");
+    for (field, ttl_ms) in [(b"a", 1), (b"b", 1 << 50)] {
+        fields.insert(field, b"value");
+        fields.expire_after(field, 0, ttl_ms);
+    }
+    let mut groups = stream.stream_mut().expect("it is a stream");
+    let group = groups.put_group(b"g", Default::default());
+    let (id, consumer) =
+        (StreamId { ms: 1, seq: 0 }, groups.put_consumer(group, b"c", Default::default()));
+    groups.put_pending(group, PendingEntry { id, consumer, delivered_ms: 1, deliveries: 1 });
     [hash, stream]
 }
 

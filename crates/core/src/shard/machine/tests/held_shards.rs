@@ -516,7 +516,7 @@ fn field_deadlines_and_idle_times_survive_a_change_of_shard() {
         let times = "hpttl NEWh fields 2 gone f; xpending NEWx g - + 1";
         assert_eq!(
             exec_at(300, &format!("rename OLDh NEWh; copy OLDx NEWx; {times}")),
-            [1, -2, 700, 300, 1]
+            [1, -2, 720, 300, 1]
         );
         assert_eq!(exec_at(350, times), [-2, 670, 330, 1], "from {from} to {to}");
     }

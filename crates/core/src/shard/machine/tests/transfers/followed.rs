@@ -16,7 +16,7 @@ use crate::feed::{
     Content, Cursor, Detail, FeedEvent, FeedReply, Filter, Reader, ReaderOptions, Topology,
     TreeReply, TreeRequest,
 };
-use crate::shard::follower::{UpdateError, UpdatePacker, key_effect};
+use crate::shard::follower::{SourceUpdate, UpdateError, UpdatePacker, key_effect};
 use crate::shard::machine::commands::tests::{get, put, version};
 use crate::shard::machine::versions_from;
 use crate::shard::pieces::PieceSource;
@@ -135,7 +135,10 @@ impl SourceShard {
             reader.shards(self).pop().and_then(|shard| reader.request(shard, self))
         {
             let reply = filled(self.machine.read_feed_where(&request, &mut |_| true));
-            let step = reader.absorb(&request, reply);
+            let mut step = reader.absorb(&request, reply);
+            if point.level < Level::THREE {
+                step.events.iter_mut().for_each(FeedEvent::use_level_two_cause);
+            }
             let mut commands = self.pages(&step.events, &mut packer);
             commands.extend(packer.step(step.events, &reader.cursor(), 0).unwrap());
             steps.push(commands);
@@ -186,6 +189,28 @@ fn migrate(machine: &mut Machine, step: MigrationStep) {
     let (slots, epoch) = (SlotSet::from_iter([slot_of(b"t")]), RoutingEpoch(1));
     let command = Command::Migrate(Migrate { migration: MigrationId(1), slots, epoch, step });
     assert_eq!(log(machine, &command), Reply::Done);
+}
+
+#[test]
+fn a_follower_at_level_two_logs_only_causes_of_its_level() {
+    let (mut source, mut follower) =
+        (SourceShard::with_keys(0), follower_at(Level::TWO, SlotSet::all(), 0));
+    source.sync(&mut follower);
+    for line in ["pfadd p a", "sadd s a"] {
+        source.must(line);
+    }
+    let mut causes = Vec::new();
+    for command in source.steps(&follower).concat() {
+        if let Command::Replicate(update) = command
+            && let Ok(SourceUpdate::Step(step)) = SourceUpdate::decode(update.part, Level::TWO)
+        {
+            causes.extend(
+                step.events.iter().filter_map(key_effect).map(|effect| effect.cause.name()),
+            );
+        }
+    }
+    assert_eq!(causes, ["restore", "sadd"]);
+    source.sync(&mut follower);
 }
 
 /// Moves the slot `{t}` to a new shard, and returns that.
