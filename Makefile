@@ -68,7 +68,7 @@ PARTITION_ON ?=
 PARTITION_PORT ?= 18080
 # More flags for `cargo package`, such as `--allow-dirty`.
 PACKAGE_FLAGS ?=
-# More flags for bench-valkey, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
+# More flags for bench-valkey, bench-commands, bench-scaling, bench-compare and bench-long, such as `--rows get,set --no-write`; `--help` lists them.
 BENCH_FLAGS ?=
 
 LINT = $(CARGO) clippy --workspace --all-targets --locked -- -D warnings
@@ -256,7 +256,7 @@ $(DEMOS):
 	exec python3 -B benches/demos.py $(@:-demo=) "$$binary"
 
 ##@ Measure
-.PHONY: bench bench-load bench-table bench-valkey bench-scaling bench-compare bench-long bench-instructions profile
+.PHONY: bench bench-load bench-table bench-valkey bench-commands bench-scaling bench-compare bench-long bench-instructions profile
 
 bench: ## Put load on a running cluster (make run) and measure it
 	@$(if $(BINARY),"$(BINARY)",$(CARGO) run --release --locked --) bench
@@ -270,6 +270,10 @@ bench-table: ## Measure gRPC with 1 to 1,000 callers (three processes, memory an
 bench-valkey: ## Measure beside Valkey; writes the tables of README.md and docs/operate/performance.md
 	@$(SERVER)
 	exec python3 -m benches.compare --binary "$$binary" --rows valkey --seconds 1 $(BENCH_FLAGS)
+
+bench-commands: ## Measure consumer groups, HyperLogLog and geo beside Valkey; writes docs/operate/performance.md
+	@$(SERVER)
+	exec python3 -m benches.compare --binary "$$binary" --rows commands --shards 6 --seconds 1 $(BENCH_FLAGS)
 
 bench-scaling: ## Count CPU and messages at 3, 5 and 9 nodes, and the serial work; writes docs/operate/performance.md
 	@$(SERVER)

@@ -28,6 +28,8 @@ class Load:
     command: tuple[str, ...]
     clients: int = CLIENTS
     depth: int = 1
+    # For the generator. They override its other flags.
+    flags: tuple[str, ...] = ()
 
 
 def _counters(cluster: Cluster, name: str) -> tuple[float, int, int]:
@@ -57,7 +59,7 @@ class PeerGenerator:
 
     def _rate(self, cluster: Cluster, load: Load, *length: object) -> float:
         command = [self.program, "-h", "127.0.0.1", "-p", cluster.resp_ports()[cluster.entry], *self.flags.split()]
-        command += ["--csv", "-c", load.clients, "-P", load.depth, "-d", 64, *length, *load.command]
+        command += ["--csv", "-c", load.clients, "-P", load.depth, "-d", 64, *length, *load.flags, *load.command]
         for _ in range(ATTEMPTS_MAX):
             done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=RUN_TIMEOUT_S, check=False)
             # The generator counts a redirection as an operation, so a run during which a leader moved is void.

@@ -16,7 +16,7 @@ EVAL = ("eval", "return redis.call('incr', KEYS[1])", "1", "counter:__rand_int__
 STEADY_RATE = 1000
 
 
-def _attract_leaders(bench: Bench, clusters: list[Raftcache]) -> None:
+def attract_leaders(bench: Bench, clusters: list[Raftcache], when: str) -> None:
     """Leaders move only under a steady load, which alternating turns are not."""
     began, seconds = time.monotonic(), bench.options.settle
     load = {"via": "resp", "op": "get", "keys": 1000, "rate": STEADY_RATE, "connections": 1, "duration": 2 * seconds}
@@ -27,10 +27,10 @@ def _attract_leaders(bench: Bench, clusters: list[Raftcache]) -> None:
         if process.poll() is not None:
             raise RuntimeError(f"the steady load ended early: {process.stderr.read()}")
         process.kill()
-    bench.systems.add(f"between the first rows and the others: {time.monotonic() - began:.0f} s at {STEADY_RATE:,} op/s")
+    bench.systems.add(f"{when}: {time.monotonic() - began:.0f} s at {STEADY_RATE:,} op/s")
 
 
-def _note_leaders(bench: Bench, when: str, comparison: Comparison) -> None:
+def note_leaders(bench: Bench, when: str, comparison: Comparison) -> None:
     shares = " and ".join(f"{ours.led()[ours.entry]} of {sum(ours.led())}" for ours in comparison.peers)
     bench.systems.add(f"the clients' node led {shares} shards after the {when} rows")
 
@@ -50,14 +50,14 @@ def rates(bench: Bench) -> Iterator[Line]:
 
     yield from memory.lines("plain SET, before leaders move", Load(SET), None)
     yield from memory.lines("plain GET, before leaders move", Load(GET), None)
-    _note_leaders(bench, "first", memory)
-    _attract_leaders(bench, clusters)
+    note_leaders(bench, "first", memory)
+    attract_leaders(bench, clusters, "between the first rows and the others")
     yield from memory.lines("plain SET", Load(SET), ">= 0.8x", *waiting("plain SET", "WAIT 1", ">= 1.3x"))
     yield from memory.lines("plain GET", Load(GET), ">= 0.8x")
     yield from memory.lines("plain SET, one client", Load(SET, clients=1), ">= 0.45x")
     yield from memory.lines("plain GET, one client", Load(GET, clients=1), ">= 0.4x")
     yield from memory.lines("plain ZADD to one set", Load(ZADD), ">= 0.7x")
     yield from memory.lines("plain EVAL of one INCR", Load(EVAL), ">= 0.6x")
-    _note_leaders(bench, "other memory", memory)
+    note_leaders(bench, "other memory", memory)
     yield from wal.lines("plain SET, wal", Load(SET), ">= 1.0x", *waiting("plain SET, wal", "WAITAOF 1 1", None))
-    _note_leaders(bench, "wal", wal)
+    note_leaders(bench, "wal", wal)
