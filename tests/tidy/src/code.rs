@@ -56,6 +56,10 @@ const BANNED_IN_CORE: [&str; 11] = [
     "async",
 ];
 
+/// Methods of floats whose last bits depend on the platform or the compiler. The core takes them from `libm`.
+const INEXACT_FLOAT_METHODS: &str = "acos acosh asin asinh atan atan2 atanh cbrt cos cosh exp exp2 exp_m1 hypot ln ln_1p \
+    log log10 log2 powf powi sin sin_cos sinh tan tanh to_degrees to_radians";
+
 /// A concept is not cut in two to satisfy a length: two files that import each other are one file.
 const FILE_LINES_MAX_WITHOUT_TESTS: usize = 600;
 const FILE_LINES_MAX: usize = 900;
@@ -114,6 +118,7 @@ fn nodes_are_no_clients() {
 
 #[test]
 fn core_is_pure() {
+    let methods = Vec::from_iter(INEXACT_FLOAT_METHODS.split(' '));
     let mut findings = Vec::new();
     let mut seen = 0;
     for source in sources() {
@@ -125,7 +130,9 @@ fn core_is_pure() {
         }
         seen += 1;
         for (line, text) in source.code_lines() {
-            for word in BANNED_IN_CORE.iter().filter(|word| has_word(text, word)) {
+            let banned = BANNED_IN_CORE.into_iter().filter(|word| has_word(text, word));
+            let inexact = methods.iter().copied().filter(|name| has_float_method(text, name));
+            for word in banned.chain(inexact) {
                 findings.push(format!("{}:{line}: {word}", source.path));
             }
         }
@@ -148,6 +155,13 @@ fn unit_tests_are_the_child_module_tests() {
         }
     }
     none(findings, "unit tests and their helpers stand in `mod tests`, inline or in `tests.rs`");
+}
+
+/// Whether `text` calls the method `name`, or names it as a function of floats.
+fn has_float_method(text: &str, name: &str) -> bool {
+    text.contains(name)
+        && (text.contains(&format!(".{name}("))
+            || ["f32", "f64"].iter().any(|float| has_word(text, &format!("{float}::{name}"))))
 }
 
 /// True if `word` stands in `text`, not as a part of a longer name.

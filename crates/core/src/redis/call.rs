@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::blocking_command::BlockingFn;
 use super::cause::Cause;
+use super::command_table;
 use super::error_reply::error_reply;
 use super::key_calls::KeyCallsFn;
 use super::parse::key;
@@ -140,6 +141,9 @@ pub trait Db: View {
         bytes: &[(usize, u8)],
     ) -> Result<(), RespValue>;
 
+    /// Counts as a use of the key for eviction, for a write that changes nothing.
+    fn touch(&mut self, key: &[u8]);
+
     /// Deletes a key, if it exists.
     ///
     /// # Errors
@@ -267,6 +271,12 @@ impl CallRow {
     }
 }
 
+/// `GEORADIUS_RO` for `GEORADIUS`. It serves a command line without a destination, outside the log.
+#[inline(never)]
+fn read_only_form(row: &Row) -> Option<&'static Row> {
+    command_table::find(&[row.name.as_bytes(), b"_ro"].concat())
+}
+
 /// Separates the keys from the other arguments.
 pub(super) fn plan(
     row: &Row,
@@ -283,6 +293,11 @@ pub(super) fn plan(
         }
     }
     if let KeyPositions::SourceAndStore(_) = row.key_positions {
+        if let ([_], Some(read_only)) = (&keys[..], read_only_form(row)) {
+            return read_only.plan(args, context);
+        }
+        // `CallEffect::Stores` writes the first key.
+        keys.reverse();
         others = args[2..].to_vec();
     }
     // All keys of a waiter travel in one small frame.

@@ -10,9 +10,9 @@ use super::cause::{self, CauseRow};
 use super::parse::printable;
 use super::row::{Row, Run};
 use super::{
-    bits, counters, dump, expiry, field_expiry, functions, hashes, keys, lists, pubsub, scan,
-    scripts, server, sets, sort, sorted_sets, stream_acks, stream_claims, stream_group_read,
-    stream_groups, stream_info, streams, strings, swapdb, unsupported,
+    bits, counters, dump, expiry, field_expiry, functions, geo, hashes, hyperloglog, keys, lcs,
+    lists, pubsub, scan, scripts, server, sets, sort, sorted_sets, stream_acks, stream_claims,
+    stream_group_read, stream_groups, stream_info, streams, strings, swapdb, unsupported,
 };
 use crate::types::{Call, RespValue};
 
@@ -23,8 +23,11 @@ const FAMILIES: &[&[Row]] = &[
     expiry::ROWS,
     field_expiry::ROWS,
     functions::ROWS,
+    geo::ROWS,
     hashes::ROWS,
+    hyperloglog::ROWS,
     keys::ROWS,
+    lcs::ROWS,
     lists::ROWS,
     pubsub::ROWS,
     scan::ROWS,
@@ -47,7 +50,9 @@ const CAUSES: &[&[CauseRow]] = &[
     cause::CAUSES,
     bits::CAUSES,
     field_expiry::CAUSES,
+    geo::CAUSES,
     hashes::CAUSES,
+    hyperloglog::CAUSES,
     lists::CAUSES,
     sets::CAUSES,
     sort::CAUSES,

@@ -29,7 +29,7 @@ pub enum KeyPositions {
     SourceAndStore(&'static StoreOption),
 }
 
-/// An option whose value is a destination key. Of several, the last counts. The destination is a call's second key, and
+/// An option whose value is a destination key. Of several, the last counts. The destination is a call's first key, and
 /// also stays among its other arguments, so the options parse as the client sent them.
 #[derive(PartialEq, Eq, Debug)]
 pub struct StoreOption {

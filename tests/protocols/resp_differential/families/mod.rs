@@ -6,6 +6,9 @@
 
 mod comparison;
 mod field_ttls;
+mod geo;
+mod hyperloglog;
+mod lcs;
 mod newer_options;
 mod payloads;
 mod sort;

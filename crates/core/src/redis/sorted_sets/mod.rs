@@ -2,7 +2,7 @@
 
 mod algebra;
 mod ranges;
-mod scored_members;
+pub(super) mod scored_members;
 
 use bytes::Bytes;
 
@@ -199,12 +199,12 @@ pub(super) const ROWS: &[Row] = &[
 
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Default)]
-struct AddFlags {
-    nx: bool,
-    xx: bool,
+pub(super) struct AddFlags {
+    pub nx: bool,
+    pub xx: bool,
     gt: bool,
     lt: bool,
-    ch: bool,
+    pub ch: bool,
     incr: bool,
 }
 
@@ -259,15 +259,26 @@ fn add(
     let members: smallvec::SmallVec<[_; 4]> = members
         .collect::<Option<_>>()
         .ok_or_else(|| RespValue::error("ERR value is not a valid float"))?;
+    add_members(db, key, &members, flags)
+}
+
+/// `ZADD` and `GEOADD` after parsing. There is at least one member.
+#[inline]
+pub(super) fn add_members(
+    db: &mut dyn Db,
+    key: &[u8],
+    members: &[(&[u8], f64)],
+    flags: AddFlags,
+) -> Result<RespValue, RespValue> {
     if !flags.xx {
-        check_room(db, key, &members)?;
+        check_room(db, key, members)?;
     }
     if flags.incr {
         return increment(db, key, members[0], flags);
     }
     let (mut added, mut changed) = (0, 0);
     change(db, key, &mut |set| {
-        for &(member, score) in &members {
+        for &(member, score) in members {
             if !flags.has_condition() || flags.allows(set.view().score(member), score) {
                 let old = set.insert(member, stored_score(score));
                 added += usize::from(old.is_none());

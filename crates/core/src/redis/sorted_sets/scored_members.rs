@@ -9,7 +9,7 @@ use crate::types::limits::WORK_LOOKUP_BYTES;
 use crate::types::{CollectionType, FlatBuilder, FlatShape, RespValue};
 
 /// A member and its score.
-pub(super) type Scored<'a> = (&'a [u8], f64);
+pub(in crate::redis) type Scored<'a> = (&'a [u8], f64);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum ScoreOrder {
@@ -48,7 +48,7 @@ pub(super) fn stored_score(score: f64) -> f64 {
 }
 
 /// An absent key is an empty sorted set.
-pub(super) fn sorted_set<'a>(
+pub(in crate::redis) fn sorted_set<'a>(
     view: &'a dyn View,
     key: &[u8],
 ) -> Result<SortedSetRef<'a>, RespValue> {
@@ -85,7 +85,7 @@ pub(super) fn remove_ranks(
     change(db, key, &mut |set| set.remove_range(ranks.clone()) > 0)
 }
 
-pub(super) fn members_reply(
+pub(in crate::redis) fn members_reply(
     view: &dyn View,
     members: &mut dyn Iterator<Item = Scored<'_>>,
     with_scores: bool,
@@ -103,7 +103,7 @@ pub(super) fn members_reply(
 }
 
 /// A new sorted set.
-pub(super) fn build(
+pub(in crate::redis) fn build(
     view: &dyn View,
     members: &mut dyn ExactSizeIterator<Item = Scored<'_>>,
 ) -> Result<Collection, RespValue> {
@@ -118,7 +118,7 @@ pub(super) fn build(
 }
 
 /// Replaces `key`, and replies with the number of members.
-pub(super) fn store_result(
+pub(in crate::redis) fn store_result(
     db: &mut dyn Db,
     key: &[u8],
     result: Collection,

@@ -33,6 +33,8 @@ const SECTIONS: &[(&str, &str)] = &[
     ("list", "Lists"),
     ("set", "Sets"),
     ("sorted-set", "Sorted sets"),
+    ("geo", "Geospatial indexes"),
+    ("hyperloglog", "HyperLogLog"),
     ("stream", "Streams"),
     ("generic", "Keys and expiry"),
     ("transactions", "Transactions"),

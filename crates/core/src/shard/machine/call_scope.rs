@@ -219,6 +219,12 @@ impl CallScope<'_, &mut Machine> {
         }
     }
 
+    fn promote_unchanged(&mut self, id: EntryId) {
+        let version = self.machine.keyspace.get(id).version;
+        self.machine.before_change(id);
+        self.machine.promote(id, version, version);
+    }
+
     fn update_tree(
         &mut self,
         key: &[u8],
@@ -315,6 +321,12 @@ impl Db for CallScope<'_, &mut Machine> {
         Ok(())
     }
 
+    fn touch(&mut self, key: &[u8]) {
+        if let Some(id) = self.machine.find_alive(key) {
+            self.promote_unchanged(id);
+        }
+    }
+
     fn delete(&mut self, key: &[u8]) -> Result<(), RespValue> {
         let found = self.find(key)?;
         self.remove(key, found);
@@ -354,9 +366,7 @@ impl Db for CallScope<'_, &mut Machine> {
         if change(&mut value) || value.is_changed() {
             self.put(key, found, value.view(), self.deadline_ms(found));
         } else if let Some(id) = found {
-            let version = self.machine.keyspace.get(id).version;
-            self.machine.before_change(id);
-            self.machine.promote(id, version, version);
+            self.promote_unchanged(id);
         }
         if let (Some(_), Form::Small(buffer)) = (found, value.into_form()) {
             self.machine.small_form = buffer;

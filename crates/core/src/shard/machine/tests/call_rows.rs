@@ -41,13 +41,17 @@ pub(crate) fn level_two(bytes_max: u64) -> Machine {
     Machine { wall_offset_ms: Some(1_700_000_000_000), ..machine_of(bytes_max) }
 }
 
+pub(crate) fn level_three(bytes_max: u64) -> Machine {
+    Machine { level: Level::THREE, ..level_two(bytes_max) }
+}
+
 /// Runs a command whose arguments are separated by spaces.
 pub(crate) fn redis(machine: &mut Machine, line: &str) -> RespValue {
     run_at(machine, 0, &Vec::from_iter(line.split(' ').map(str::as_bytes)))
 }
 
 /// Plans a command of one step and runs it, a write in an entry of its own.
-pub(super) fn run_at(machine: &mut Machine, stamp_ms: u64, words: &[&[u8]]) -> RespValue {
+pub(crate) fn run_at(machine: &mut Machine, stamp_ms: u64, words: &[&[u8]]) -> RespValue {
     let (steps, render): (_, crate::redis::plan::RenderAll) = match planned(words) {
         Ok(Plan::Step { step, render }) => {
             (vec![step], Box::new(|results| render(results.next().unwrap())))

@@ -247,6 +247,8 @@ fn numbers<const N: usize>(numbers: [i64; N]) -> [RespValue; N] {
 const SAMPLES: &str = "set T V; set T V px 25; append T V; incr T; pexpire K 35; pttl K; del K K; exists K K; mget T T; \
     mset T V T V; msetnx T V T V; rename K K; renamenx K K; copy K K; copy K K replace; copy K K db 1; dbsize; \
     sort L alpha store K; sort Z by {a}* get # get {c}*->x desc store L; sort_ro S alpha limit N 2; \
+    pfadd K V; pfcount K K; pfmerge K K K; lcs T T idx; geoadd Z N N V; georadius Z N N 900 km store K; \
+    georadiusbymember Z x 900 km storedist Z; geosearchstore Z Z frommember x byradius 900 km; \
     bitop xor T T T; bitop not T T; rpush L V V V; lmove L L left right; lmove L L right up; blmove L L right right 0; \
     rpoplpush L L; brpoplpush L L 0; brpoplpush L L -1; blpop L L 0; brpop L L L 0; lmpop 2 L L left count N; \
     blmpop 0 2 L L right; sadd S V V N; smove S S V; sinter S S; sunion S S S; sdiff S S; sintercard 2 S S; \
