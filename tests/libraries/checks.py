@@ -334,6 +334,7 @@ CHECKS = {
     "phpredis: sessions with locking": php_sessions,
     "Laravel: queue and cache": partial(php_framework, "laravel", "Illuminate/Queue"),
     "Symfony: tag-aware cache": partial(php_framework, "symfony", "Symfony/Component/Cache"),
+    "Symfony: Messenger": partial(php_framework, "messenger", "Symfony/Component/Messenger/Bridge/Redis"),
     "Sidekiq: jobs and heartbeat": sidekiq,
     "node-redis: createClient": partial(node_redis, "plain"),
     "node-redis: createCluster": partial(node_redis, "cluster"),

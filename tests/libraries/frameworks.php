@@ -1,6 +1,6 @@
 <?php
 // Does one round with a framework for each key on standard input, and prints "ok".
-// Usage: frameworks.php laravel|symfony HOST PORT
+// Usage: frameworks.php laravel|symfony|messenger HOST PORT
 
 function equal($found, $expected) {
     if ($found !== $expected) {
@@ -47,8 +47,12 @@ function symfony($host, $port) {
     };
 }
 
+function messenger($host, $port) {
+    return require __DIR__ . '/messenger.php';
+}
+
 [, $framework, $host, $port] = $argv;
-$round = ['laravel' => laravel(...), 'symfony' => symfony(...)][$framework]($host, $port);
+$round = ['laravel' => laravel(...), 'symfony' => symfony(...), 'messenger' => messenger(...)][$framework]($host, $port);
 while ($line = fgets(STDIN)) {
     $round(trim($line));
     echo "ok\n";

@@ -4,7 +4,7 @@ use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 
 use super::client::{Client, Words, words};
-use super::redis::Redis;
+use super::redis::{Oracle, Redis};
 
 /// `0> a; b` sends a pipeline on connection 0 and waits until it blocks, `0<` reads a reply there, and `0x` closes it.
 /// Other steps run on a further connection, with `#0` for the id of connection 0.
@@ -30,6 +30,23 @@ const SCENARIOS: &[&str] = &[
     "0> BLPOP q 0 | 1> BLPOP q 0 | CLIENT KILL ID #0 | RPUSH q x | 1<",
     "0> BLPOP q 0 | CLIENT UNBLOCK #0 | 0< | CLIENT UNBLOCK #0 | 0> BLPOP q 0 | CLIENT UNBLOCK #0 ERROR | 0<",
 ];
+
+/// Each runs after `GROUP_SETUP`. `READ c` stands for `XREADGROUP GROUP g c BLOCK 0`.
+const GROUP_SCENARIOS: &[&str] = &[
+    "0> READ c STREAMS a > | 1> READ d NOACK STREAMS a > | XGROUP CREATECONSUMER a g c | XADD a 1 f v | 0< \
+     | XADD a 2 f v | 1< | XPENDING a g | READ d STREAMS a b 0 >",
+    "XGROUP CREATE a h 0 | 0> READ c STREAMS a > | 1> XREADGROUP GROUP h c BLOCK 0 STREAMS a > | XADD a 1 f v | 0< | 1<",
+    "0> READ c STREAMS a b > > | XADD b 1 f v | 0< | XADD a 2 f v | XADD b 2 f v | READ c STREAMS a b > > \
+     | XADD a 3 f v | READ c STREAMS a none > > | READ d STREAMS a b > > | XINFO GROUPS b",
+    "0> READ c STREAMS a > | 1> READ d STREAMS b a > > | DEL a | 0< | 1<",
+    "0> READ c STREAMS a > | 1> READ c STREAMS b > | XGROUP DESTROY a g | 0< | SET b v | 1<",
+    "0> READ c STREAMS a > | FLUSHALL | 0<",
+    "XADD a 1 f v | READ c STREAMS a > | 0> READ d STREAMS a > | XGROUP SETID a g 0 | 0< | XPENDING a g",
+    "0> READ c STREAMS a > | XGROUP DELCONSUMER a g c | XADD a 1 f v | 0< | XINFO GROUPS a",
+    "0> READ c STREAMS a > | 0x | XADD a 1 f v | READ d STREAMS a > | READ e BLOCK 1 STREAMS a > | XINFO GROUPS a",
+    "0> XREAD BLOCK 0 STREAMS a none + + | XADD a 1 f v | 0<",
+];
+const GROUP_SETUP: &str = "XGROUP CREATE a g $ MKSTREAM | XGROUP CREATE b g $ MKSTREAM";
 
 async fn blocked_clients(control: &mut Client) -> usize {
     let info = control.ask(&words("INFO clients")).await.text();
@@ -68,11 +85,24 @@ async fn replies(port: u16, protocol: &str, scenario: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn blocked_clients_get_the_replies_of_redis() {
-    let Some(redis) = Redis::start().await else { return };
+    compare(Oracle::Redis7, SCENARIOS, str::to_owned).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocked_consumers_get_the_replies_of_redis() {
+    let expand = |steps: &str| {
+        format!("{GROUP_SETUP} | {steps}").replace(" READ ", " XREADGROUP BLOCK 0 GROUP g ")
+    };
+    compare(Oracle::Redis8, GROUP_SCENARIOS, expand).await;
+}
+
+async fn compare(oracle: Oracle, scenarios: &[&str], expand: fn(&str) -> String) {
+    let Some(redis) = Redis::start_as(oracle).await else { return };
     let ours = ProcessCluster::start(Shape { nodes: 1, shards: 4, ..Shape::new("memory") }).await;
     let port = ours.members[0].resp.rsplit_once(':').unwrap().1.parse().unwrap();
     for protocol in ["2", "3"] {
-        for scenario in SCENARIOS {
+        for scenario in scenarios {
+            let scenario = &expand(scenario);
             let theirs = replies(redis.port, protocol, scenario).await;
             assert_eq!(
                 replies(port, protocol, scenario).await,

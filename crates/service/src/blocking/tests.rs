@@ -123,6 +123,49 @@ async fn a_waiter_on_two_shards_pops_once_and_passes_its_other_turn_on() {
     assert_eq!(pops(&pair), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_entry_wakes_one_consumer_and_waiting_writes_once() {
+    let pair = pair();
+    write(&pair, 1, "XGROUP CREATE a g $ MKSTREAM");
+    for _ in 0..5 {
+        let poll = block(&pair, 0, "XREADGROUP GROUP g c BLOCK 1 STREAMS a >").await;
+        assert_eq!((reply(poll).await.as_str(), pops(&pair)), ("NullArray", 1));
+    }
+    let older = block(&pair, 0, "XREADGROUP GROUP g c COUNT 1 BLOCK 0 STREAMS a >").await;
+    let younger = block(&pair, 1, "XREADGROUP GROUP g d COUNT 1 BLOCK 0 STREAMS a >").await;
+    sleep(OUTAGE_MAX).await;
+    let added = now();
+    write(&pair, 1, "XADD a 1-1 f v");
+    assert_eq!((reply(older).await.as_str(), pops(&pair)), ("a 1-1 f v", 3));
+    write(&pair, 1, "XGROUP DESTROY a g");
+    assert_eq!((reply(younger).await.contains("NOGROUP"), now()), (true, added));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_takes_fewer_entries_from_a_full_shard() {
+    let pair = pair();
+    for line in ["XADD a 1-1 f v", "XADD a 2-1 f v", "XGROUP CREATE a g 0"] {
+        write(&pair, 1, line);
+    }
+    pair.groups[1].state.lock().failures = vec![Reason::OutOfMemory];
+    let read = block(&pair, 1, "XREADGROUP GROUP g c COUNT 8 BLOCK 1 STREAMS a >").await;
+    assert_eq!(reply(read).await, "a 1-1 f v");
+}
+
+/// INV-6. The write that creates the consumer does not use up the request id.
+#[tokio::test(start_paused = true)]
+async fn a_retry_gets_the_entry_that_a_new_consumer_has_waited_for() {
+    let pair = pair();
+    write(&pair, 1, "XGROUP CREATE a g $ MKSTREAM");
+    for sent in [Sent::First, Sent::Before { ms: 10 }] {
+        let request_id = Some(CallerRequestId { id: RequestId { session: 7, sequence: 1 }, sent });
+        let options = WaitOptions { deadline: Some(now() + 100 * TICK), request_id };
+        let read = block_with(&pair, 0, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >", options).await;
+        write(&pair, 1, "XADD a 1-* f v");
+        assert_eq!(reply(read).await, "a 1-0 f v");
+    }
+}
+
 /// INV-1.
 #[tokio::test(start_paused = true)]
 async fn a_dead_waiter_makes_no_nil_and_no_hang() {

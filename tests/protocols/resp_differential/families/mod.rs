@@ -5,6 +5,7 @@
 //! [`compare_everywhere`].
 
 mod comparison;
+mod consumer_groups;
 mod field_ttls;
 mod geo;
 mod hyperloglog;
@@ -145,6 +146,7 @@ fn can_run(command: &Words, wrapping: Wrapping) -> bool {
     });
     !has_invalid_key
         && !field_ttls::expires_soon(command)
+        && !consumer_groups::depends_on_timing(command)
         && (!may_wait || wrapping == Wrapping::Transaction)
 }
 

@@ -6,6 +6,7 @@ pub(crate) mod call_rows;
 mod collection_keys;
 mod collection_limits;
 mod compressed_values;
+mod consumer_groups;
 mod databases;
 mod element_commands;
 mod expiring_fields;

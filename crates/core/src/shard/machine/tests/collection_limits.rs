@@ -40,7 +40,7 @@ pub(super) fn with_long_elements(count: usize) -> Machine {
 }
 
 #[track_caller]
-fn assert_refused(machine: &mut Machine, line: &str, prefix: &str) {
+pub(super) fn assert_refused(machine: &mut Machine, line: &str, prefix: &str) {
     let before = machine.content_digest;
     let RespValue::Error(text) = redis(machine, line) else { panic!("no error") };
     assert!(text.starts_with(prefix), "{text}");

@@ -1,0 +1,113 @@
+//! Consumer groups under retries, limits and an idle log. The differential test covers their replies.
+
+use super::call_rows::{redis, restored};
+use super::collection_limits::{assert_refused, command, step};
+use super::pinned_replies::{request, send};
+use super::policies::change;
+use super::transfers::must;
+use super::{apply, at, config, put};
+use crate::redis::pops::is_pop;
+use crate::shard::machine::{Machine, MachineConfig};
+use crate::types::RespValue::{self, Array, Integer};
+use crate::types::{Answer, EvictionPolicy, Level, Reply, TransactionStep};
+
+/// The stream `s` has the group `g`, and as many of these entries as fit. Their ids count from 1-0.
+fn shard(bytes_max: u64, entries: usize, entry_bytes: usize) -> Machine {
+    let mut machine = Machine::new(MachineConfig { level: Level::THREE, ..config(bytes_max) });
+    apply(&mut machine, &at(0, vec![change(EvictionPolicy::NoEviction, 0)]));
+    must(&mut machine, "xgroup create s g 0 mkstream");
+    for _ in 0..entries {
+        redis(&mut machine, &format!("xadd s 1-* f {}", "v".repeat(entry_bytes)));
+    }
+    machine
+}
+
+fn pending(machine: &mut Machine) -> RespValue {
+    let Array(mut summary) = redis(machine, "xpending s g").expanded() else { panic!() };
+    summary.remove(0)
+}
+
+/// INV-6.
+#[test]
+fn a_retry_at_another_replica_gets_the_first_reply() {
+    let machine = &mut shard(1 << 24, 3, 1);
+    let lines = [
+        "xreadgroup group g c count 1 streams s >",
+        "xreadgroup group g c count 1 noack streams s >",
+        "xclaim s g d 0 1-0",
+        "xautoclaim s g c 0 0",
+        "xack s g 1-0",
+    ];
+    for (line, sequence) in lines.into_iter().zip(1..) {
+        let write = request(sequence, line);
+        assert!(is_pop(&write.command) || line.starts_with("xack"), "the reply is pinned");
+        let first = send(machine, write.clone());
+        let replica = &mut restored(machine);
+        assert_eq!(send(replica, write), first, "{line}");
+        assert_eq!(replica.content_digest, machine.content_digest, "{line}");
+    }
+}
+
+#[test]
+fn a_large_delivery_happens_whole_or_not_at_all_and_is_remembered() {
+    let machine = &mut shard(256 << 20, 3, 1_000_000);
+    assert_refused(machine, "xreadgroup group g c count 2 streams s s > >", "ERR reply");
+    let write = request(1, "xreadgroup group g c streams s >");
+    let first = machine.as_long(|machine| send(machine, write.clone()));
+    assert!(first.payload_bytes() > 3_000_000);
+    let replica = &mut restored(machine);
+    assert!(replica.as_long(|replica| send(replica, write)) == first);
+    assert_eq!(pending(replica), Integer(3));
+}
+
+#[test]
+fn consumers_drain_a_full_stream_in_a_full_shard() {
+    let machine = &mut shard(1 << 15, 700, 1);
+    apply(machine, &at(0, (0..300).map(|n| put(&n.to_string(), "v")).collect()));
+    assert_refused(machine, "xadd s 1-* f v", "ERR value");
+    assert_refused(machine, "xgroup create other g 0 mkstream", "OOM");
+    assert_refused(machine, "xreadgroup group g c streams s >", "ERR value");
+    must(machine, "xreadgroup group g c count 5 streams s >");
+    assert!(machine.bytes() > machine.bytes_max());
+    must(machine, "xautoclaim s g d 0 0");
+    must(machine, "xgroup setid s g 1-6 entriesread 300");
+    let with_result = send(machine, request(1, "multi: xack s g 1-0; hset {s}results 1-0 done"));
+    assert!(matches!(with_result, Reply::Transaction(_)), "{with_result:?}");
+    assert_eq!(redis(machine, "xack s g 1-1 1-2"), Integer(2));
+    assert_eq!((pending(machine), machine.stats().evictions), (Integer(2), 0));
+}
+
+#[test]
+fn no_command_adds_more_than_quotas_expect() {
+    let (machine, name) = (&mut shard(1 << 24, 300, 1), "n".repeat(4_000));
+    for line in [
+        "xgroup destroy s g",
+        "xgroup create s g 0",
+        &format!("xgroup createconsumer s g {name}"),
+        &format!("xclaim s g {name}a 0 1-7 1-8 force"),
+        &format!("xreadgroup group g {name}b count 3 streams s s > >"),
+        "xreadgroup group g c streams s >",
+    ] {
+        let expected = machine.bytes() + machine.growth(&[command(line)]);
+        must(machine, line);
+        assert!(machine.bytes() <= expected, "{line:.30}");
+    }
+    assert_refused(machine, &format!("xgroup create s {name}{name} 0"), "ERR group");
+    assert_refused(machine, &format!("xautoclaim s g {name}{name} 0 0"), "ERR consumer");
+}
+
+/// INV-3: only a read outside the log sees the leader's clock.
+#[test]
+fn idle_times_grow_without_writes() {
+    let machine = &mut shard(1 << 24, 1, 1);
+    must(machine, "xreadgroup group g c streams s >");
+    let (replica, line) = (&mut restored(machine), "xpending s g idle 40 - + 1");
+    let TransactionStep::Read(query) = step(line) else { panic!() };
+    for (later_ms, count) in [(39, 0), (40, 1)] {
+        let answer = machine.read(&query, machine.log_time_ms + later_ms);
+        let Ok(Answer::Resp(reply, _)) = answer else { panic!() };
+        assert!(matches!(reply.unpack().expanded(), Array(found) if found.len() == count));
+    }
+    let logged = request(1, &format!("multi: {line}; xclaim s g d 40 1-0"));
+    assert_eq!(send(machine, logged.clone()), send(replica, logged));
+}
