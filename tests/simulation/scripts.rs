@@ -119,14 +119,16 @@ pub fn numbers(reply: RespValue) -> Vec<i64> {
     }
 }
 
-/// The command of `EVAL` or `EVAL_RO`, as the command table plans it.
+/// The command of `EVAL`, `EVAL_RO` or `FCALL`, as the command table plans it.
 pub fn eval(name: &str, text: &str, keys: &[&str], args: &[&[u8]]) -> Command {
     let key_count = keys.len().to_string();
     let mut all = vec![name.as_bytes(), text.as_bytes(), key_count.as_bytes()];
     all.extend(keys.iter().map(|key| key.as_bytes()));
     all.extend_from_slice(args);
     match planned(&all) {
-        CommandPlan::Script(ScriptPlan::Eval(script)) => Command::Script(script),
+        CommandPlan::Script(ScriptPlan::Eval(script) | ScriptPlan::Fcall(script)) => {
+            Command::Script(script)
+        }
         other => panic!("no plan of a script: {other:?}"),
     }
 }

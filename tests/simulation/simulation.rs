@@ -27,6 +27,7 @@ mod feed_model;
 mod field_lifetimes;
 mod fills;
 mod follower_cluster;
+mod function_changes;
 mod history;
 mod intent;
 mod interleavings;
