@@ -61,7 +61,7 @@ pub struct Imported {
 }
 
 /// An entry that is not imported yet.
-struct PendingEntry {
+struct QueuedImport {
     position: u32,
     entry: ExportedEntry,
     /// Its shard does not know the time of day, so the expiry is sent as a time to live.
@@ -80,9 +80,9 @@ enum Stored {
     NeedsPiece(u64),
 }
 
-type Attempted = Vec<(PendingEntry, Result<Stored, Error>)>;
+type Attempted = Vec<(QueuedImport, Result<Stored, Error>)>;
 
-impl PendingEntry {
+impl QueuedImport {
     /// Only a fill stores a soft expiry and a cost. The cost matters only to a value that is ever refreshed.
     fn needs_fill(&self) -> bool {
         let ExportedEntry { stale_at_ms, expire_at_ms, cost_ms, .. } = self.entry;
@@ -159,9 +159,9 @@ impl Imported {
     /// Counts the result of an attempt. Returns the entry and the error if the entry is to be tried again.
     fn count(
         &mut self,
-        mut pending: PendingEntry,
+        mut pending: QueuedImport,
         result: Result<Stored, Error>,
-    ) -> Option<(PendingEntry, Error)> {
+    ) -> Option<(QueuedImport, Error)> {
         match result {
             Ok(Stored::Written) => self.written += 1,
             Ok(Stored::NeedsPiece(number)) => self.incomplete.push((pending.position, number)),
@@ -189,14 +189,14 @@ impl<G: LocalGroup> Inner<G> {
         let began = now();
         // An attempt that starts later is likely to be cut off by the deadline, with an unknown outcome.
         let retry_until = began + deadline.saturating_duration_since(began) * 3 / 4;
-        let pending = import.entries.into_iter().zip(0..).map(|(entry, position)| PendingEntry {
+        let pending = import.entries.into_iter().zip(0..).map(|(entry, position)| QueuedImport {
             position,
             entry,
             relative: false,
             alone: false,
             token: None,
         });
-        let mut pending: Vec<PendingEntry> = pending.collect();
+        let mut pending: Vec<QueuedImport> = pending.collect();
         let mut imported = Imported::default();
         loop {
             let now_unix_ms = import.now_unix_ms.saturating_add(millis(now() - began));
@@ -223,7 +223,7 @@ impl<G: LocalGroup> Inner<G> {
     /// One attempt for each entry.
     async fn attempt_all(
         &self,
-        pending: Vec<PendingEntry>,
+        pending: Vec<QueuedImport>,
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
@@ -258,7 +258,7 @@ impl<G: LocalGroup> Inner<G> {
 
     async fn attempt_sets(
         &self,
-        batch: Vec<PendingEntry>,
+        batch: Vec<QueuedImport>,
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
@@ -284,7 +284,7 @@ impl<G: LocalGroup> Inner<G> {
 
     async fn attempt_fill(
         &self,
-        mut entry: PendingEntry,
+        mut entry: QueuedImport,
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
@@ -295,7 +295,7 @@ impl<G: LocalGroup> Inner<G> {
     /// A fill has no condition, but its token is outdated by any write to the key.
     async fn fill_if_absent(
         &self,
-        entry: &mut PendingEntry,
+        entry: &mut QueuedImport,
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Result<Stored, Error> {

@@ -459,7 +459,7 @@ impl Condition {
     }
 }
 
-pub(super) fn put_bounded(out: &mut BytesMut, bytes: &[u8], max: usize) {
+pub(crate) fn put_bounded(out: &mut BytesMut, bytes: &[u8], max: usize) {
     assert!(bytes.len() <= max, "{} bytes where {max} can be read", bytes.len());
     put_bytes(out, bytes);
 }
@@ -476,7 +476,7 @@ pub(crate) fn get_count(
     }
 }
 
-pub(super) fn get_bounded(
+pub(crate) fn get_bounded(
     input: &mut Bytes,
     what: &'static str,
     max: usize,
