@@ -142,7 +142,7 @@ impl<'a> EncodedValue<'a> {
     /// Builds a value that has passed `measure`. `seed` is the cluster's.
     ///
     /// # Errors
-    /// `Damaged` for duplicates, and for entries out of order.
+    /// `Damaged` for duplicate members, fields and groups, and for entries out of order.
     pub fn load(self, seed: u64, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
         let Some(of) = self.layout.collection_type() else {
             return RdbReader::new(self.bytes, self.value_bytes_max)

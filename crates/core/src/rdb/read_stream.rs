@@ -16,6 +16,8 @@ use crate::collection::{ConsumerTimes, GroupPosition, StreamId, StreamMeta};
 
 /// Memory for one field name or value while its entry is read, besides its bytes.
 const ITEM_BYTES: usize = 64;
+/// Replies show counters as signed numbers.
+const COUNTER_MAX: u64 = i64::MAX.cast_unsigned();
 
 /// The live entries so far.
 #[derive(Default)]
@@ -41,14 +43,15 @@ impl PartReader<'_, '_> {
         };
         if has_counters {
             let _first = self.id()?;
-            (meta.max_deleted_id, meta.entries_added) = (self.id()?, self.input.number()?);
+            (meta.max_deleted_id, meta.entries_added) =
+                (self.id()?, self.input.number()?.min(COUNTER_MAX));
             intact(meta.entries_added >= seen.count)?;
         }
         self.emit(ValuePart::Meta(meta))?;
         self.repeat(|this| {
             let (name, last_id) = (this.string()?, this.id()?);
             let entries_read = match has_counters {
-                true => Some(this.input.number()?).filter(|count| count.cast_signed() >= 0),
+                true => Some(this.input.number()?).filter(|count| *count <= COUNTER_MAX),
                 false => implied_entries_read(last_id, seen.first.unwrap_or_default(), meta),
             };
             this.emit(ValuePart::Group(&name, GroupPosition { last_id, entries_read }))?;
@@ -120,7 +123,8 @@ impl PartReader<'_, '_> {
         let mut pending = Vec::new();
         self.repeat(|this| {
             let (id, delivered_ms) = (id_of(this.input.array()?), this.time_ms()?.unwrap_or(0));
-            pending.push(RdbDelivery { id, delivered_ms, deliveries: this.input.number()? });
+            let deliveries = this.input.number()?.min(COUNTER_MAX);
+            pending.push(RdbDelivery { id, delivered_ms, deliveries });
             Ok(())
         })?;
         intact(pending.is_sorted_by(|a, b| a.id < b.id))?;
