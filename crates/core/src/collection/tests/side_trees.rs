@@ -58,7 +58,11 @@ fn a_page_with_a_side_tree_is_pinned_and_needs_level_three() {
     let value = large(&with_side(CollectionType::Hash, 1)).with_clock(|clock| clock.moved(5, 9));
     let page = value.pages(1000).next().unwrap();
     assert_eq!((page_level(&page), value.logical_bytes()), (Level::THREE, 781));
-    assert_eq!(hex(&page), "PINNED");
+    assert_eq!(
+        hex(&page),
+        "011369894e8fb396402b05000000000000010900000000000000\
+         010131017601013001760610000000000000000000000000000000000176"
+    );
 }
 
 #[test]
