@@ -29,7 +29,7 @@ fn trigonometry_is_golden() {
         let [radius, east, north] = [radius_m, middle.longitude, middle.latitude].map(f64::to_bits);
         digest = fold(&[digest, radius, east, north, covered]);
     }
-    assert_eq!(digest, 0);
+    assert_eq!(digest, 13_652_492_507_416_902_464);
 }
 
 #[test]

@@ -84,7 +84,7 @@ proptest! {
             }
         } else {
             redis(machine, "pfadd h a b");
-            prop_assert_eq!(redis(machine, "pfmerge h"), RespValue::OK);
+            prop_assert_eq!(redis(machine, "pfmerge h"), RespValue::Status("OK".into()));
         }
     }
 }
