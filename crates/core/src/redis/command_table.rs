@@ -77,7 +77,7 @@ pub fn commands() -> &'static [&'static Row] {
     &SORTED
 }
 
-/// The subcommands of all containers, in the order of their names.
+/// The subcommands of all containers, by container and then by name.
 pub fn subcommands() -> impl Iterator<Item = &'static Row> {
     commands().iter().flat_map(|row| row.subcommands)
 }
@@ -205,7 +205,7 @@ mod tests {
     #[test]
     fn names_are_in_order_and_found_in_any_case() {
         assert!(commands().windows(2).all(|pair| pair[0].name < pair[1].name));
-        assert!(subcommands().is_sorted_by(|a, b| a.name < b.name));
+        assert!(commands().iter().all(|row| row.subcommands.is_sorted_by(|a, b| a.name < b.name)));
         for command in commands() {
             assert_eq!(find(command.name.to_uppercase().as_bytes()).unwrap().name, command.name);
             assert_eq!(unsupported::refusal(command.name.as_bytes()), None);

@@ -51,7 +51,9 @@ pub fn argument_docs(row: &Row) -> Vec<RespValue> {
 /// The reply of a `HELP` subcommand: the syntax and summary of each subcommand of its container.
 pub fn help(row: &Row) -> RespValue {
     let container = row.name.split('|').next().unwrap_or_default();
-    let mut lines = vec![format!("{} has these subcommands:", container.to_uppercase())];
+    let mut lines = vec![
+        container.to_uppercase() + " <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+    ];
     for sub in command_table::find(container.as_bytes()).iter().flat_map(|row| row.subcommands) {
         let name = sub.name[container.len() + 1..].to_uppercase();
         lines.push(format!("{name} {}", line_of(sub)).trim_end().to_owned());
