@@ -51,7 +51,8 @@ fn a_retry_at_another_replica_gets_the_first_reply() {
 #[test]
 fn a_large_delivery_happens_whole_or_not_at_all_and_is_remembered() {
     let machine = &mut shard(256 << 20, 3, 1_000_000);
-    assert_refused(machine, "xreadgroup group g c count 2 streams s s > >", "ERR reply");
+    // It needs a long entry.
+    assert_refused(machine, "xreadgroup group g c count 2 streams s s > >", "TRYAGAIN");
     let write = request(1, "xreadgroup group g c streams s >");
     let first = machine.as_long(|machine| send(machine, write.clone()));
     assert!(first.payload_bytes() > 3_000_000);
