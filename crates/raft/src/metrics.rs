@@ -16,6 +16,8 @@ metric_set! {
         #[metric(Section::Shards, "keys")]
         pub leader_expirations: IntCounter =
             r.counter("cache_leader_expirations_total", "Cache entries expired, counted at the leader");
+        /// Expired hash fields removed while this node was the leader; `expired_subkeys` in `INFO`.
+        #[metric(Section::Shards, "fields")]
         pub leader_field_expirations: IntCounter =
             r.counter("cache_leader_field_expirations_total", "Hash fields expired, counted at the leader");
         /// Wait time in a queue: `admission`, `shard_writes`, `shard_quota` (waiting for memory), `shard_reads` or
