@@ -1,9 +1,8 @@
 //! HyperLogLogs, and their values in both directions.
 
-use raftcache_test_support::one_shard;
-
 use super::{Family, Oracle, Redis, Reply, compare_everywhere, words};
 use crate::resp_differential::client::Client;
+use crate::resp_differential::lua;
 
 #[rustfmt::skip]
 const HYPERLOGLOGS: Family = Family {
@@ -29,10 +28,10 @@ async fn hyperloglogs_match_redis() {
 /// The servers add the same elements, and swap their values after each step.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_pass_both_ways() {
-    let node = one_shard::serve().await;
+    let (_node, port) = lua::node().await;
     for oracle in [Oracle::Redis7, Oracle::Redis8, Oracle::Valkey9] {
         let Some(redis) = Redis::start_as(oracle).await else { continue };
-        let mut ours = Client::fresh(node.port, "2").await;
+        let mut ours = Client::fresh(port, "2").await;
         let mut theirs = Client::fresh(redis.port, "2").await;
         for count in [1, 30, 400, 1_000, 500, 20_000, 2] {
             let elements = Vec::from_iter((0..count).map(|n| format!("{count}:{n}"))).join(" ");
