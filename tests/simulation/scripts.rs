@@ -89,7 +89,7 @@ fn planned(all: &[&[u8]]) -> CommandPlan {
         consistency: Consistency::Linearizable,
         database: Database::ZERO,
     };
-    command_table::find(&all[0]).expect("it is a command").plan(&all, &context).unwrap()
+    command_table::resolve(&all).expect("it is a command").unwrap().plan(&all, &context).unwrap()
 }
 
 /// The only one of [`redis_steps`].
