@@ -50,7 +50,9 @@ async fn a_change_of_libraries_holds_at_once_at_every_node() {
         let replies = redis(&cluster, &format!("{first}\nFUNCTION DELETE kept\nEXEC"));
         assert!(replies.contains("on its own -EXECABORT"), "{replies}");
     }
-    call::<()>(&cluster, 1, &["FUNCTION", "DELETE", "f"]).await.unwrap();
+    let beyond_memory = "EVAL \"return ('x'):rep(1e9)\" 0";
+    let replies = redis(&cluster, &format!("MULTI\nFUNCTION DELETE f\n{beyond_memory}\nEXEC"));
+    assert!(replies.contains("-UNKNOWN libraries were changed"), "{replies}");
     assert_returns(&cluster, "f", None).await;
     assert_returns(&cluster, "kept", Some(7)).await;
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::redis::command_table;
 use raftcache_core::redis::functions::{encode_payload, render_list, render_stats};
 use raftcache_core::redis::scripts::FunctionPlan;
 use raftcache_core::types::libraries::{
@@ -26,6 +28,7 @@ const LOAD_TIME_MAX: Duration = Duration::from_secs(1);
 pub(crate) async fn run(
     service: &dyn Execute,
     plan: FunctionPlan,
+    user: Option<&User>,
     deadline: Instant,
 ) -> Result<RespValue, Error> {
     let (codes, policy, is_load) = match plan {
@@ -47,7 +50,14 @@ pub(crate) async fn run(
             return Ok(RespValue::Bulk(encode_payload(&*service.libraries(deadline).await?)));
         }
         FunctionPlan::Stats => {
-            let (libraries, busy) = service.function_stats(deadline).await?;
+            let (libraries, mut busy) = service.function_stats(deadline).await?;
+            let fcall = command_table::find(b"fcall").expect("FCALL has a row");
+            if let (Some(busy), Some(user)) = (&mut busy, user)
+                && !user.rights().may_observe(fcall, &busy.command)
+            {
+                // Without its keys and arguments.
+                busy.command.truncate(2);
+            }
             return Ok(render_stats(&libraries, busy));
         }
     };

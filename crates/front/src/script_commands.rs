@@ -43,7 +43,7 @@ pub async fn resolve(
         }
         ScriptPlan::Fcall(script) => return Ok(run(script)),
         ScriptPlan::Function(plan) => {
-            Box::pin(function_commands::run(service, *plan, deadline)).await?
+            Box::pin(function_commands::run(service, *plan, user, deadline)).await?
         }
         ScriptPlan::Load(source) => Box::pin(load(service, source, deadline)).await?,
         ScriptPlan::Exists(digests) => {

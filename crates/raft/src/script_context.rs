@@ -17,6 +17,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{ScriptOutcome, ScriptShell};
 use raftcache_core::text::units::time::millis;
+use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
 use raftcache_core::types::{Error, GroupId, Reason};
@@ -156,8 +157,8 @@ impl<S> ScriptShell for ScriptContext<S> {
         self.receivers.lock().last_known(message)
     }
 
-    fn table(&self) -> Option<Arc<RoutingTable>> {
-        self.control.tables.get().map(|tables| Arc::clone(&tables.borrow()))
+    fn functions(&self) -> Option<Arc<dyn FunctionSource>> {
+        Some(Arc::<RoutingTable>::clone(&self.control.tables.get()?.borrow()))
     }
 
     fn set_busy_function(&self, function: Option<BusyFunction>) {

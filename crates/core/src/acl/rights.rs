@@ -92,7 +92,17 @@ impl Rights {
         }
         let access = |at| Access::of(row.key_access_in(args, at));
         let keys = || row.keys_of(args).enumerate().map(|(at, key)| (&key[..], access(at)));
-        self.check_keys(row, args.get(1).map(|first| &first[..]), keys)
+        self.check_keys(row, args.get(1).map(|first| &first[..]), keys)?;
+        // Read-only users have `+@scripting -script`. They must not replace or stop the code that others run.
+        match row.name.strip_prefix("function|") {
+            Some(_) if row.writes => self.check_as("set", None),
+            Some("kill") => {
+                let line = ["script", "kill"].map(Bytes::from);
+                let same = command_table::resolve(&line).and_then(Result::ok);
+                self.check(same.expect("SCRIPT KILL has a row"), &line)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether one selector allows both the command line and reading every key. The patterns of `SORT` need that.

@@ -38,6 +38,11 @@ fn a_command_needs_its_name_and_its_keys_in_one_selector() {
         ("+@all ~a*", "eval x 2 a b", "b"),
         ("+mget ~a (+mget ~b)", "mget b", ""),
         ("+mget ~a (+mget ~b)", "mget a b", "a"),
+        ("+@all ~a*", "fcall f 2 a b", "b"),
+        ("+@all ~a*", "function load x", "*"),
+        ("~* +@read +@scripting -script", "function flush", "set"),
+        ("~* +@read +@scripting -script", "function kill", "script|kill"),
+        ("~* +@write", "function load x", ""),
         ("+@all ~a*", "flushall", "*"),
         ("+@all %W~*", "flushdb", ""),
     ] {

@@ -32,7 +32,6 @@ use self::alarms::{AckAlarms, RaiseAlarm};
 pub use self::follow_orders::{FollowCommand, RoleReport};
 pub use self::leaders::{LeaderShift, TransferLeader};
 pub use self::levels::{ReportLevel, SetClusterLevel};
-pub use self::library_edits::FunctionLookup;
 pub use self::losses::ReportLost;
 pub use self::migrations::{ChangeShards, DecideMigration, EndMigration, StartMigration};
 pub use self::moves::{ChangeNode, NodeChange, ReportSilent};

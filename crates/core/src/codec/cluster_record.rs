@@ -86,12 +86,7 @@ pub fn encode_command(command: &ClusterCommand) -> Bytes {
             replica: report.replica.0,
             voters: report.voters.iter().map(voters_message).collect(),
         }),
-        ClusterCommand::RaiseAlarm(raise) => Change::RaiseAlarm(proto::RaiseAlarm {
-            kind: raise.kind.tag().into(),
-            shard: raise.shard.0.into(),
-            replica: raise.replica.replica.0,
-            node: raise.replica.node.0,
-        }),
+        ClusterCommand::RaiseAlarm(raise) => Change::RaiseAlarm(alarm_message(&raise)),
         ClusterCommand::AckAlarms(AckAlarms::Ids(ids)) => {
             Change::AckAlarms(proto::AckAlarms { ids })
         }
@@ -340,6 +335,15 @@ fn report_voters(report: &proto::ReportVoters) -> Result<ReportVoters, Error> {
         replica: ReplicaId(report.replica),
         voters: report.voters.iter().map(voters).collect(),
     })
+}
+
+fn alarm_message(raise: &RaiseAlarm) -> proto::RaiseAlarm {
+    proto::RaiseAlarm {
+        kind: raise.kind.tag().into(),
+        shard: raise.shard.0.into(),
+        replica: raise.replica.replica.0,
+        node: raise.replica.node.0,
+    }
 }
 
 fn raise_alarm(raise: &proto::RaiseAlarm) -> Result<RaiseAlarm, Error> {

@@ -4,9 +4,8 @@ use bytes::Bytes;
 
 use super::parse::{is, parse_i64, printable};
 use super::plan::{Context, Plan};
-use super::render;
 use super::row::Row;
-use super::scripts::{self, EVAL_FLAGS, EVAL_RO_FLAGS, FunctionPlan, ScriptPlan};
+use super::scripts::{self, EVAL_FLAGS, EVAL_RO_FLAGS, FunctionPlan, ScriptPlan, help};
 use crate::rdb::{self, RdbReader};
 use crate::text::glob;
 use crate::types::libraries::{
@@ -147,56 +146,34 @@ fn list(_: &'static Row, args: &[Bytes], _: &Context<'_>) -> Result<Plan, RespVa
     planned(FunctionPlan::List { pattern, with_code })
 }
 
-fn help(_: &'static Row, _: &[Bytes], _: &Context<'_>) -> Result<Plan, RespValue> {
-    Ok(render::help(&[
-        "FUNCTION <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        "DELETE <library>",
-        "    Remove one library.",
-        "DUMP",
-        "    Get all libraries as one payload.",
-        "FLUSH [ASYNC|SYNC]",
-        "    Remove every library.",
-        "KILL",
-        "    End the functions and scripts that are busy. They have no effect.",
-        "LIST [LIBRARYNAME <pattern>] [WITHCODE]",
-        "    Describe the libraries and their functions.",
-        "LOAD [REPLACE] <code>",
-        "    Store a library for every node. Its first line is: #!lua name=<library>",
-        "RESTORE <payload> [APPEND|REPLACE|FLUSH]",
-        "    Store the libraries of a DUMP: beside the others, over those of the same name, or in place of all.",
-        "STATS",
-        "    Show a busy function, and count the libraries.",
-        "HELP",
-        "    Show this list.",
-    ]))
+/// The commands of this family that a transaction has queued.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct QueuedFunctions {
+    has_call: bool,
+    subcommands: usize,
+    listings: usize,
 }
 
-/// The error if `row` cannot follow the `queued` commands of a transaction. `EXEC` changes libraries before it runs the
-/// other commands, which neither a watch nor an earlier `FCALL` would allow.
-pub fn refusal_in_multi(
-    row: &Row,
-    queued: impl Iterator<Item = &'static Row> + Clone,
-    has_watches: bool,
-) -> Option<String> {
-    let is_subcommand = |row: &Row| row.name.starts_with("function|");
-    if !is_subcommand(row) {
-        return None;
-    }
-    let is_listing = |row: &Row| matches!(row.name, "function|list" | "function|dump");
-    let count = |is: fn(&Row) -> bool| queued.clone().filter(|row| is(row)).count();
-    if row.writes && (has_watches || count(|row| row.name.starts_with("fcall")) > 0) {
-        Some(format!(
-            "ERR '{}' cannot follow WATCH or FCALL in a transaction; send it on its own",
-            row.name
-        ))
-    } else if count(is_subcommand) >= QUEUED_MAX
-        || is_listing(row) && count(is_listing) >= QUEUED_LISTINGS_MAX
-    {
-        Some(format!(
-            "ERR a transaction has at most {QUEUED_MAX} FUNCTION commands, and {QUEUED_LISTINGS_MAX} of LIST and DUMP"
-        ))
-    } else {
-        None
+impl QueuedFunctions {
+    /// Counts the next command, and returns its error if it cannot be queued. `EXEC` changes libraries before it runs
+    /// the other commands, which neither a watch nor an earlier `FCALL` would allow.
+    pub fn add(&mut self, row: &Row, has_watches: bool) -> Option<String> {
+        let name = row.name;
+        self.has_call |= name.starts_with("fcall");
+        let subcommand = name.strip_prefix("function|")?;
+        self.subcommands += 1;
+        self.listings += usize::from(matches!(subcommand, "list" | "dump"));
+        if row.writes && (has_watches || self.has_call) {
+            Some(format!(
+                "ERR '{name}' cannot follow WATCH or FCALL in a transaction; send it on its own"
+            ))
+        } else if self.subcommands > QUEUED_MAX || self.listings > QUEUED_LISTINGS_MAX {
+            Some(format!(
+                "ERR a transaction has at most {QUEUED_MAX} FUNCTION commands, and {QUEUED_LISTINGS_MAX} of LIST and DUMP"
+            ))
+        } else {
+            None
+        }
     }
 }
 

@@ -123,6 +123,21 @@ pub struct StoredFunction<'a> {
     pub loaded: RoutingEpoch,
 }
 
+/// The result of looking a function up for a shard.
+#[derive(Clone, Copy, Debug)]
+pub enum FunctionLookup<'a> {
+    Found(StoredFunction<'a>),
+    Absent,
+    /// A newer routing table will tell.
+    Undecided,
+}
+
+/// What a shard needs of the routing table.
+pub trait FunctionSource {
+    /// The function that a shard may run, if its last `SetEviction` has `shard_epoch`. `name` is in lower case.
+    fn function_for(&self, name: &[u8], shard_epoch: RoutingEpoch) -> FunctionLookup<'_>;
+}
+
 /// All libraries of a cluster.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "LibrariesRecord", into = "LibrariesRecord")]

@@ -5,7 +5,6 @@ use raftcache_core::codec::resp::parse::{OverLimit, Parsed, ParserLimits};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::redis::functions::refusal_in_multi;
 use raftcache_core::redis::is_too_long_for_redis;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::row::{KeyPositions, Row, Run};
@@ -277,11 +276,7 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
                 limits.transaction_size_setting()
             ))
         }
-        _ if queue.dirty => None,
-        _ => {
-            let queued = queue.requests.iter().map(|(row, _)| *row);
-            refusal_in_multi(command, queued, session.watches.bytes() > 0)
-        }
+        _ => queue.functions.add(command, session.watches.bytes() > 0),
     };
     if let Some(text) = refused {
         session.command = "";

@@ -297,6 +297,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         }
         let database = self.session.database;
         let reply = self.exec_queued().await;
+        let reply = transaction::with_outcome(self.session, reply);
         // Planning has run any `SELECT` of the transaction. It stays only if the transaction was applied.
         if !matches!(reply, RespValue::Array(_)) {
             self.session.select(database);

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::encode::Protocol;
+use raftcache_core::redis::functions::QueuedFunctions;
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
@@ -44,6 +45,8 @@ pub(super) struct Session {
     pub(super) queue: Option<MultiState>,
     /// Keys that must not change until `EXEC`.
     pub(super) watches: WatchedKeys,
+    /// The running `EXEC` has changed libraries, so its failure is no longer a rejection.
+    pub(super) has_changed_libraries: bool,
     /// The limits in force, which follow from `cluster_limits`.
     pub(super) limits: Limits,
     cluster_limits: RequestLimits,
@@ -91,6 +94,7 @@ pub(super) struct MultiState {
     pub(super) bytes: usize,
     /// A command was refused, so `EXEC` will abort.
     pub(super) dirty: bool,
+    pub(super) functions: QueuedFunctions,
     /// One of them writes.
     pub(super) writes: bool,
     /// The node had no spare memory, and has dropped the commands.
@@ -150,6 +154,7 @@ impl Session {
             asked_slots: false,
             queue: None,
             watches: WatchedKeys::default(),
+            has_changed_libraries: false,
             limits: front.limits.commands.within(cluster_limits),
             cluster_limits,
             subscriptions: None,

@@ -220,6 +220,16 @@ impl Exec {
     }
 }
 
+/// The reply of `EXEC`. A change of libraries stays if the rest fails, so the outcome is then unknown (INV-5).
+pub(super) fn with_outcome(session: &mut Session, reply: RespValue) -> RespValue {
+    match (std::mem::take(&mut session.has_changed_libraries), reply) {
+        (true, RespValue::Error(text)) => {
+            RespValue::error(format!("UNKNOWN libraries were changed; {text}"))
+        }
+        (_, reply) => reply,
+    }
+}
+
 /// Turns a plan that would run alone into a step.
 ///
 /// # Errors
@@ -240,6 +250,9 @@ async fn joinable(
             let context = dispatch::context_under(&limits, resp, session, true);
             let user = session.login.user();
             let plan = script_commands::resolve(service, script, user, &context, deadline).await;
+            session.has_changed_libraries |= row.writes
+                && row.group == "scripting"
+                && matches!(&plan, Ok(Plan::Reply(reply)) if !matches!(reply, RespValue::Error(_)));
             plan.map_err(|error| error_reply(&error))
         }
         Plan::Operation { .. } | Plan::Procedure(_)

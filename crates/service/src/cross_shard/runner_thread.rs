@@ -19,6 +19,7 @@ use raftcache_core::shard::machine::{
     ScriptShell,
 };
 use raftcache_core::testing::with_switches;
+use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Error, Reason, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
@@ -225,8 +226,8 @@ impl ScriptShell for BatchShell {
         self.scripts.receivers(message)
     }
 
-    fn table(&self) -> Option<Arc<RoutingTable>> {
-        Some(Arc::clone(&self.table))
+    fn functions(&self) -> Option<Arc<dyn FunctionSource>> {
+        Some(Arc::<RoutingTable>::clone(&self.table))
     }
 
     fn set_busy_function(&self, function: Option<BusyFunction>) {

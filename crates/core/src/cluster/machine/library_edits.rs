@@ -4,17 +4,8 @@ use std::sync::Arc;
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::table::RoutingTable;
-use crate::types::libraries::{LibraryEdit, StoredFunction};
+use crate::types::libraries::{FunctionLookup, FunctionSource, LibraryEdit};
 use crate::types::{Level, RoutingEpoch};
-
-/// The result of looking a function up for a shard.
-#[derive(Clone, Copy, Debug)]
-pub enum FunctionLookup<'a> {
-    Found(StoredFunction<'a>),
-    Absent,
-    /// A newer routing table will tell.
-    Undecided,
-}
 
 impl ClusterMachine {
     pub(super) fn edit_libraries(&mut self, edit: &LibraryEdit) -> Option<ClusterReply> {
@@ -46,9 +37,10 @@ impl RoutingTable {
             self.libraries_in_force = self.libraries.epoch;
         }
     }
+}
 
-    /// The function that a shard may run, if its last `SetEviction` has `shard_epoch`. `name` is in lower case.
-    pub fn function_for(&self, name: &[u8], shard_epoch: RoutingEpoch) -> FunctionLookup<'_> {
+impl FunctionSource for RoutingTable {
+    fn function_for(&self, name: &[u8], shard_epoch: RoutingEpoch) -> FunctionLookup<'_> {
         match self.libraries.function(name) {
             // INV-1: this table may lack an edit that has taken effect.
             _ if self.epoch < shard_epoch => FunctionLookup::Undecided,

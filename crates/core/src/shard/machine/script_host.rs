@@ -14,7 +14,6 @@ use super::request_steps::{stopped, unless_too_large, within_shard};
 use super::script_keys::{ScriptKeys, ShardRules};
 use super::step_runner::{AtLimit, run_steps};
 use crate::acl::{Denial, Rights};
-use crate::cluster::table::RoutingTable;
 use crate::redis::error_reply::error_reply;
 use crate::redis::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
@@ -25,6 +24,7 @@ use crate::redis::server::ServerCommand;
 use crate::redis::{command_table, parse};
 use crate::text::units::time::millis;
 use crate::types::commands::{ScriptSettings, StopCause};
+use crate::types::libraries::FunctionSource;
 use crate::types::request::{Multi, Operation, Response};
 use crate::types::script::{
     Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, ScriptSource,
@@ -46,7 +46,7 @@ pub trait ScriptShell {
     }
 
     /// The node's routing table, which has the code of functions.
-    fn table(&self) -> Option<Arc<RoutingTable>> {
+    fn functions(&self) -> Option<Arc<dyn FunctionSource>> {
         None
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::ScriptRun;
-use crate::cluster::machine::FunctionLookup;
+use crate::types::libraries::FunctionLookup;
 use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::{
     Abort, BusyFunction, Halted, Interpreter, Invocation, ScriptHost, WRITE_FLAG_IN_READ_ONLY,
@@ -21,7 +21,7 @@ impl ScriptRun<'_> {
         call: Invocation<'_>,
         interpreter: &mut dyn Interpreter,
     ) -> Result<RespValue, Abort> {
-        let table = self.shell.table();
+        let table = self.shell.functions();
         let lookup = table.as_ref().map(|table| table.function_for(&call.source.text, self.epoch));
         let found = match lookup {
             Some(FunctionLookup::Found(found)) => found,
