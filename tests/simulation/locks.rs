@@ -7,7 +7,7 @@ use crate::lifetimes::earliest_end;
 use crate::plan::{Bug, Plan};
 
 /// How early a lock may end once a leader's clock has run at a wrong rate: a majority corrects it only when it answers.
-const WRONG_RATE_EARLY_MS: u64 = 1_000;
+pub const WRONG_RATE_EARLY_MS: u64 = 1_000;
 
 /// What became of a command about a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
