@@ -56,6 +56,9 @@ const CALLS: &[&str] = &[
     "zunionstore d 0 a",
     "xread count 1 streams a b 0 0",
     "xinfo stream k",
+    "sort k by w* limit 0 1 store d",
+    "sort_ro k get store",
+    "xreadgroup group g c noack streams a b > >",
     "nope a",
     "object help",
     "config get x",
@@ -73,6 +76,10 @@ fn sorted(reply: &Reply) -> Vec<String> {
 /// Keys' positions, ACL categories, and how each key is used. For collections, also the flags.
 fn told(reply: &Reply) -> String {
     let Some([Reply::Array(Some(fields))]) = reply.array() else { panic!("{reply:?}") };
+    // Redis calls the place of `SORT`'s further keys unknown. `CALLS` compares the keys themselves.
+    if fields[0].text().starts_with("sort") {
+        return format!("{:?} {:?}", &fields[1..6], sorted(&fields[6]));
+    }
     let uses: Vec<Vec<String>> = fields[8]
         .array()
         .expect("key specifications")
