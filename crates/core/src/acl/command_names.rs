@@ -12,7 +12,7 @@ const REFUSED_AT_LEVEL_2: &str = "\
     bgrewriteaof bgsave dump failover fcall fcall_ro function geoadd geodist geohash geopos georadius georadius_ro \
     georadiusbymember georadiusbymember_ro geosearch geosearchstore hexpire hexpireat hexpiretime hgetdel hgetex hpersist \
     hpexpire hpexpireat hpexpiretime hpttl hsetex httl lastsave lcs lolwut migrate module monitor pfadd pfcount pfdebug \
-    pfmerge pfselftest psync replconf replicaof restore restore-asking save shutdown slaveof sort sort_ro swapdb sync \
+    pfmerge pfselftest psync replconf replicaof restore restore-asking role save shutdown slaveof sort sort_ro swapdb sync \
     xack xackdel xautoclaim xclaim xdelex xgroup xpending xreadgroup";
 
 /// Names that level 2 does not know. A container stands for its subcommands too.

@@ -146,10 +146,12 @@ pub(super) const LINES: &[(&str, &str)] = &[
     ("georadiusbymember_ro", "key member radius (M | KM | FT | MI) [WITHCOORD] [WITHDIST] [WITHHASH] [ASC | DESC] [COUNT \
         count [ANY]]"),
     ("geosearch", "key ((FROMMEMBER member | FROMLONLAT longitude latitude) (BYRADIUS radius (M | KM | FT | MI) | BYBOX \
-        width height (M | KM | FT | MI)) | BYPOLYGON count (longitude latitude)...) [ASC | DESC] [COUNT count [ANY]] \
+        width height (M | KM | FT | MI)) | BYPOLYGON count longitude latitude \
+        (longitude latitude)...) [ASC | DESC] [COUNT count [ANY]] \
         [WITHCOORD] [WITHDIST] [WITHHASH]"),
     ("geosearchstore", "destination source ((FROMMEMBER member | FROMLONLAT longitude latitude) (BYRADIUS radius (M | KM \
-        | FT | MI) | BYBOX width height (M | KM | FT | MI)) | BYPOLYGON count (longitude latitude)...) [ASC | DESC] \
+        | FT | MI) | BYBOX width height (M | KM | FT | MI)) | BYPOLYGON count longitude latitude \
+        (longitude latitude)...) [ASC | DESC] \
         [COUNT count [ANY]] [STOREDIST]"),
     // Streams
     ("xack", "key group id..."),
