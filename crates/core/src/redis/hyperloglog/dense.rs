@@ -6,7 +6,8 @@ pub(super) const BYTES: usize = REGISTERS / 4 * 3;
 
 fn unpack([low, middle, high]: [u8; 3]) -> [u8; 4] {
     let bits = u32::from_le_bytes([low, middle, high, 0]);
-    [0, 6, 12, 18].map(|shift| (bits >> shift) as u8 & 63)
+    let halves = (bits & 0xfff) | (bits >> 12 << 16);
+    ((halves & 0x003f_003f) | ((halves << 2) & 0x3f00_3f00)).to_le_bytes()
 }
 
 fn pack(quad: [u8; 4]) -> [u8; 3] {
@@ -32,9 +33,13 @@ pub(super) fn quads(body: &[u8]) -> impl Iterator<Item = [u8; 4]> {
 }
 
 pub(super) fn merge_into(registers: &mut Registers, body: &[u8]) {
-    for (own, other) in registers.as_chunks_mut::<4>().0.iter_mut().zip(quads(body)) {
-        *own = std::array::from_fn(|at| own[at].max(other[at]));
-    }
+    // Two passes, so that the compiler vectorises the second.
+    let mut others = [[0; 4]; REGISTERS / 4];
+    others.iter_mut().zip(quads(body)).for_each(|(other, quad)| *other = quad);
+    registers
+        .iter_mut()
+        .zip(others.as_flattened())
+        .for_each(|(own, other)| *own = (*own).max(*other));
 }
 
 pub(super) fn encode(registers: &Registers) -> Vec<u8> {
