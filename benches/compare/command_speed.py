@@ -7,7 +7,7 @@ from . import machine, pairs, plain_client
 from .bench import Bench
 from .clusters import Cluster, Raftcache
 from .pairs import Comparison, Line, Report
-from .peer_generator import GET, SET, Load
+from .peer_generator import GET, SET, Load, PeerGenerator
 from .protocols import resp
 
 # Of the ratio that the baseline command has.
@@ -22,12 +22,18 @@ def _load(text: str, *flags: str) -> Load:
     return Load(tuple(text.split()), flags=flags)
 
 
-QUEUE = _load(
-    "xadd jobs maxlen ~ 10000 1-* body __data__ ; xreadgroup group workers one count 1 streams jobs > ; "
-    "xack jobs workers 1-__rand_int__", "--sequential", "-r", "1000000000",
+QUEUE_STEPS = (
+    "xadd jobs maxlen ~ 100000 1-* body __data__",
+    "xreadgroup group workers one count 1 streams jobs >",
+    "xack jobs workers 1-__rand_int__",
 )
+SEQUENTIAL = ("--sequential", "-r", "1000000000")
+# One phase for each command, over the same entries.
+QUEUE_PHASES = tuple(Load(tuple(step.split()), flags=SEQUENTIAL, count=30_000) for step in QUEUE_STEPS)
+QUEUE_PIPELINE = (_load(" ; ".join(QUEUE_STEPS), *SEQUENTIAL),)
 WRITES = {
-    "XADD, XREADGROUP and XACK, sent together": QUEUE,
+    "XADD, XREADGROUP and XACK of an entry, three round trips": QUEUE_PHASES,
+    "XADD, XREADGROUP and XACK of an entry, one pipeline": QUEUE_PIPELINE,
     "PFADD of new elements to one dense key": _load("pfadd visitors __rand_int__:__rand_int__"),
     "PFADD to many sparse keys": _load("pfadd visitors:__rand_int__ __rand_int__"),
 }
@@ -56,19 +62,26 @@ def _reset_queue(port: int) -> None:
     resp(port, "XREADGROUP GROUP workers one STREAMS jobs >")
 
 
+def _run_queue(generator: PeerGenerator, cluster: Cluster, phases: tuple[Load, ...]) -> Report:
+    """An operation is one entry through all phases."""
+    _reset_queue(_port(cluster))
+    reports = [generator.run(cluster, phase) for phase in phases]
+    pending = resp(_port(cluster), "XPENDING jobs workers")[0]
+    if abs(pending - PENDING) > PENDING / 2:
+        raise RuntimeError(f"{cluster.name}: {pending} entries are pending, not about {PENDING}")
+    return reports[0] | {
+        "operations_per_second": 1 / sum(1 / report["operations_per_second"] for report in reports),
+        "cpu_us_per_operation": sum(report["cpu_us_per_operation"] for report in reports),
+    }
+
+
 def rates(bench: Bench) -> Iterator[Line]:
     generator = pairs.generator(bench, is_plain=True)
     if not (generator.has_sequences and generator.has_duration):
         raise machine.LeftOut("needs the valkey-benchmark of Valkey 9.1")
 
-    def run(cluster: Cluster, load: Load) -> Report:
-        if load != QUEUE:
-            return generator.run(cluster, load)
-        _reset_queue(_port(cluster))
-        report = generator.run(cluster, load)
-        if (pending := resp(_port(cluster), "XPENDING jobs workers")[0]) > 2 * PENDING:
-            raise RuntimeError(f"{cluster.name}: XACK left {pending} entries pending")
-        return report
+    def run(cluster: Cluster, load: Load | tuple[Load, ...]) -> Report:
+        return generator.run(cluster, load) if isinstance(load, Load) else _run_queue(generator, cluster, load)
 
     comparison = Comparison(bench, bench.primary, run)
     generator.fill(comparison.clusters)

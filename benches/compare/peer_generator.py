@@ -30,6 +30,8 @@ class Load:
     depth: int = 1
     # For the generator. They override its other flags.
     flags: tuple[str, ...] = ()
+    # Ends a run after this many commands, instead of after a time.
+    count: int | None = None
 
 
 def _counters(cluster: Cluster, name: str) -> tuple[float, int, int]:
@@ -76,7 +78,9 @@ class PeerGenerator:
     def run(self, cluster: Cluster, load: Load) -> dict[str, Any]:
         """A report with the fields of `raftcache bench --json`. An error reply raises RuntimeError."""
         length = ("--duration", self.seconds)
-        if not self.has_duration:
+        if load.count:
+            length = ("-n", load.count)
+        elif not self.has_duration:
             length = ("-n", int(self.seconds * self._rate(cluster, load, "-n", 400 * load.clients * load.depth)))
         name = next(word for word in load.command if word != "-t")
         before = _counters(cluster, name)
