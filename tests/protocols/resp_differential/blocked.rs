@@ -41,7 +41,6 @@ const GROUP_SCENARIOS: &[&str] = &[
     "0> READ c STREAMS a > | 1> READ d STREAMS b a > > | DEL a | 0< | 1<",
     "0> READ c STREAMS a > | 1> READ c STREAMS b > | XGROUP DESTROY a g | 0< | SET b v | 1<",
     "0> READ c STREAMS a > | FLUSHALL | 0<",
-    "XADD a 1 f v | READ c STREAMS a > | 0> READ d STREAMS a > | XGROUP SETID a g 0 | 0< | XPENDING a g",
     "0> READ c STREAMS a > | XGROUP DELCONSUMER a g c | XADD a 1 f v | 0< | XINFO GROUPS a",
     "0> READ c STREAMS a > | 0x | XADD a 1 f v | READ d STREAMS a > | READ e BLOCK 1 STREAMS a > | XINFO GROUPS a",
     "0> XREAD BLOCK 0 STREAMS a none + + | XADD a 1 f v | 0<",

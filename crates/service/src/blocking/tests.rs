@@ -137,8 +137,11 @@ async fn an_entry_wakes_one_consumer_and_waiting_writes_once() {
     let added = now();
     write(&pair, 1, "XADD a 1-1 f v");
     assert_eq!((reply(older).await.as_str(), pops(&pair)), ("a 1-1 f v", 3));
+    write(&pair, 1, "XGROUP SETID a g 0");
+    assert_eq!((reply(younger).await.as_str(), now()), ("a 1-1 f v", added));
+    let last = block(&pair, 0, "XREADGROUP GROUP g c BLOCK 0 STREAMS a >").await;
     write(&pair, 1, "XGROUP DESTROY a g");
-    assert_eq!((reply(younger).await.contains("NOGROUP"), now()), (true, added));
+    assert_eq!((reply(last).await.contains("NOGROUP"), now()), (true, added + TICK));
 }
 
 #[tokio::test(start_paused = true)]
