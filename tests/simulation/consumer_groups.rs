@@ -43,7 +43,7 @@ fn key(stream: u64) -> String {
 fn words(reply: RespValue) -> Vec<String> {
     match reply.expanded() {
         RespValue::Array(items) => items.into_iter().flat_map(words).collect(),
-        RespValue::NestedMap(streams) => {
+        RespValue::Map(streams) => {
             streams.into_iter().flat_map(|(_, entries)| words(entries)).collect()
         }
         RespValue::Bulk(text) => vec![String::from_utf8_lossy(&text).into_owned()],
