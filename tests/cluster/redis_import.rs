@@ -174,7 +174,9 @@ const GROUPS_AND_DEADLINES: &str = r"
     r('XREADGROUP', 'GROUP', 'g', 'first', 'COUNT', 2400, 'STREAMS', 'jobs', '>')
     r('XCLAIM', 'jobs', 'g', 'second', 0, 7, 'IDLE', 9000000, 'RETRYCOUNT', 4)
     r('XGROUP', 'CREATECONSUMER', 'jobs', 'g', 'idle')
-    r('XDEL', 'jobs', 7)";
+    r('XDEL', 'jobs', 7)
+    r('SELECT', 3)
+    r('XGROUP', 'CREATE', 'other', 'g', '$', 'MKSTREAM')";
 
 fn fill_with_a_library(source: &SourceProcess) -> Connection {
     let mut theirs = connect(&source.url).unwrap();
@@ -207,6 +209,8 @@ async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
     );
     let ttls: (i64, i64) = ask(&mut ours, "HTTL sessions FIELDS 2 2499 2500");
     assert!(matches!(ttls, (-1, 8_000..=9_900)), "{ttls:?}");
+    ask::<()>(&mut ours, "SELECT 3");
+    assert_eq!(ask::<u64>(&mut ours, "XGROUP DESTROY other g"), 1);
 
     ask::<()>(&mut theirs, "ACL SETUSER default -function");
     let (code, said) = import(&cluster, &source.url, &[]);
@@ -225,7 +229,7 @@ async fn every_run_names_what_level_two_cannot_hold() {
     fill_with_a_library(&source);
     for _ in 0..2 {
         let (code, said) = import(&cluster, &source.url, &[]);
-        assert_eq!((code, said.matches("need level 3").count()), (1, 5), "{said}");
+        assert_eq!((code, said.matches("need level 3").count()), (1, 6), "{said}");
     }
     let mut ours = connect(&format!("redis://{}", cluster.members[0].resp)).unwrap();
     let reads = ["XLEN jobs", "ZCARD places", "EXISTS sessions visitors"];

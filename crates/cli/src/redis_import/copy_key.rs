@@ -1,11 +1,13 @@
 //! Copies one key, whole or not at all: its value is built under a staging key of the same slot, and then renamed.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_client::{self as client, CallReply, Client};
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::ids::SLOTS;
-use raftcache_core::types::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
+use raftcache_core::types::limits::{DEADLINE_MS_MAX, KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Level};
 use redis_protocol::resp2::types::BytesFrame;
@@ -172,16 +174,15 @@ impl StagedCopy<'_> {
         &mut self,
         source: &mut SourceConnection,
     ) -> anyhow::Result<Option<KeyResult>> {
+        if self.send(&[], None).await? == Some(KeyResult::Present) {
+            return Ok(Some(KeyResult::Present));
+        }
         let groups = SourceGroups::read(source, self.key).await?;
-        let ask_time = command!["EVAL", WALL_MS_SCRIPT, "1", self.staging];
-        let payload = groups.into_payload(self.call(ask_time).await?.try_into()?);
-        let result = self
-            .send(&[command!["RESTORE", "0", payload]], None)
+        let wall_ms =
+            call(&self.copier.client, command!["EVAL", WALL_MS_SCRIPT, "1", self.staging]).await?;
+        self.restore(groups.into_payload(wall_ms.try_into()?))
             .await
             .context("its consumer groups")?;
-        if result != Some(KeyResult::Copied) {
-            return Ok(result);
-        }
         match source.page(self.key, SourceType::Stream, &PageStart::default()).await? {
             Some(page) => self.copy_pages(source, SourceType::Stream, page).await,
             None => Ok(None),
@@ -244,8 +245,20 @@ impl StagedCopy<'_> {
         if *payload == BytesFrame::Null {
             return Ok(Some(KeyResult::Gone));
         }
-        let end = CopyEnd::of_any_length(integer(ttl_ms)?);
-        self.send(&[command!["RESTORE", "0", bulk(payload)?]], Some(end)).await
+        self.restore(bulk(payload)?).await?;
+        self.send(&[], Some(CopyEnd::of_any_length(integer(ttl_ms)?))).await
+    }
+
+    /// Creates the staging key. A large value takes longer than a script may run, and a plain call has only database 0.
+    async fn restore(&mut self, payload: Bytes) -> anyhow::Result<()> {
+        let client = self.copier.client.within(Duration::from_millis(DEADLINE_MS_MAX));
+        call(&client, command!["RESTORE", self.staging, STAGING_TTL_MS.to_string(), payload])
+            .await?;
+        self.is_staged = true;
+        if self.database != 0 {
+            call(&client, command!["MOVE", self.staging, self.database.to_string()]).await?;
+        }
+        Ok(())
     }
 
     /// Sends a page in requests of bounded size.
@@ -297,7 +310,7 @@ impl StagedCopy<'_> {
             args.push((write.len() - 1).to_string().into());
             args.extend_from_slice(write);
         }
-        let outcome = self.call(args).await?;
+        let outcome = call(&self.copier.client, args).await?;
         // A page of a scan can be empty.
         self.is_staged = outcome == 1 && end.is_none() && (self.is_staged || !writes.is_empty());
         Ok(match outcome {
@@ -306,18 +319,20 @@ impl StagedCopy<'_> {
             _ => None,
         })
     }
+}
 
-    async fn call(&self, args: Vec<Bytes>) -> anyhow::Result<i64> {
-        let bytes = request_bytes(&args);
-        match Box::pin(self.copier.client.call(args)).await {
-            Ok(CallReply::Integer(number)) => Ok(number),
-            Ok(CallReply::Error(error)) => bail!("the cluster answers {error}"),
-            Ok(other) => bail!("the cluster answers {other:?}"),
-            // gRPC refuses an oversized message without a reason of ours. That must not end the whole import.
-            Err(error) if bytes > TRANSACTION_BYTES_MAX && error.reason == "bad_answer" => {
-                bail!("an element takes {bytes} bytes: {error}")
-            }
-            Err(error) => Err(error.into()),
+/// Runs a command that answers with a number, or with `OK` for 1.
+async fn call(client: &Client, args: Vec<Bytes>) -> anyhow::Result<i64> {
+    let bytes = request_bytes(&args);
+    match Box::pin(client.call(args)).await {
+        Ok(CallReply::Integer(number)) => Ok(number),
+        Ok(CallReply::Status(_)) => Ok(1),
+        Ok(CallReply::Error(error)) => bail!("the cluster answers {error}"),
+        Ok(other) => bail!("the cluster answers {other:?}"),
+        // gRPC refuses an oversized message without a reason of ours. That must not end the whole import.
+        Err(error) if bytes > TRANSACTION_BYTES_MAX && error.reason == "bad_answer" => {
+            bail!("an element takes {bytes} bytes: {error}")
         }
+        Err(error) => Err(error.into()),
     }
 }

@@ -105,18 +105,16 @@ impl<'a, E> RdbWriter<'a, E> {
 
     fn hash(&mut self, hash: HashRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
         let live = hash.live_at(clock.log_time_ms);
-        let deadline_ms = |field: &[u8]| {
-            live.ttl_ms(field).map(|ms| clock.wall_ms.saturating_add(ms).min(FIELD_DEADLINE_MS_MAX))
-        };
-        let earliest_ms = match live.has_deadlines() {
-            true => live.iter().filter_map(|(field, _)| deadline_ms(field)).min(),
-            false => None,
-        };
+        let after = |ttl_ms| clock.wall_ms.saturating_add(ttl_ms).min(FIELD_DEADLINE_MS_MAX);
+        let first_ms =
+            hash.collection().field_deadlines().and_then(|all| all.first_after(clock.log_time_ms));
+        let earliest_ms = first_ms.map(|ms| after(ms - clock.log_time_ms));
         self.out.extend(earliest_ms.into_iter().flat_map(u64::to_le_bytes));
         self.count(live.len());
         for (field, value) in live.iter() {
             if let Some(earliest_ms) = earliest_ms {
-                put_number(&mut self.out, deadline_ms(field).map_or(0, |ms| ms - earliest_ms + 1));
+                let later_ms = live.ttl_ms(field).map(|ms| after(ms).saturating_sub(earliest_ms));
+                put_number(&mut self.out, later_ms.map_or(0, |ms| ms + 1));
             }
             self.text(field)?;
             self.text(value)?;

@@ -39,7 +39,7 @@ fn dump(view: &dyn View, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespV
             let has_times = !value.side().is_empty();
             view.charge_scan(value.len() + value.side().len(), 0)?;
             if has_times && value.hash().is_some() {
-                view.charge_lookups(2 * value.len(), 0)?;
+                view.charge_lookups(value.len(), 0)?;
             }
             writer.collection(value, clock(view, has_times)?)?
         }
