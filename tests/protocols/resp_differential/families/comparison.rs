@@ -28,6 +28,13 @@ pub enum Wrapping {
     Script,
 }
 
+/// Valkey has removed the name of Redis from the errors of scripts.
+fn in_redis_wording(reply: &Reply) -> Reply {
+    let Some(text) = reply.error() else { return reply.clone() };
+    let text = text.replace("calling command from", "calling Redis command from");
+    Reply::Error(text.replace("Unknown command called", "Unknown Redis command called").into())
+}
+
 fn name(command: &Words) -> String {
     String::from_utf8_lossy(&command[0]).to_ascii_lowercase()
 }
@@ -116,7 +123,7 @@ impl Comparison {
         };
         for (command, (ours, theirs)) in batch.iter().zip(ours.iter().zip(&theirs)) {
             let [ours, theirs] =
-                &[ours, theirs].map(|reply| (self.normalize)(command, reply.clone()));
+                &[ours, theirs].map(|reply| (self.normalize)(command, in_redis_wording(reply)));
             if ours == theirs {
                 continue;
             }

@@ -58,13 +58,14 @@ const GEO: Family = Family {
         "GEORADIUSBYMEMBER_RO $key $member $radius $detail?",
     ],
     rules: &[
-        ("located", &["13.25 38.01|38.02 m1", "-73.9 40.7 m2", "13.9 38.2 m9", "13.05 38.6 $binary"]),
+        ("located", &["13.25 $latitude m1", "-73.9 $latitude m2", "13.9 $latitude m9", "13.05 $latitude $binary"]),
+        ("latitude", &["38|38.02|38.1|38.15|38.23|38.3|38.35|38.4|38.5|38.6|38.7|38.8|39|40.7|1.5|-33.9"]),
         ("point", &["13.1|13.3|13.55 38.2|38.45"]),
         ("from_point", &["FROMLONLAT $point"]),
         ("center", &["FROMMEMBER $member", "$from_point"]),
         ("radius", &["0|3|20|9000 km|mi", "900|30000 m|ft"]),
         ("outline", &["BYRADIUS $radius", "BYBOX 5|30|200 5|30|200 km|mi"]),
-        ("order", &["ASC|DESC", "DESC? COUNT $count", "ASC COUNT 5000 ANY"]),
+        ("order", &["ASC|DESC", "DESC? COUNT $count"]),
         ("detail", &["WITHDIST|WITHHASH|WITHCOORD"]),
         ("store", &["STORE $key", "STOREDIST f:distances"]),
     ],
@@ -90,7 +91,7 @@ const GEO: Family = Family {
 const POLYGONS: Family = Family {
     oracle: Oracle::Valkey9,
     commands: &[
-        "GEOSEARCH $key BYPOLYGON $polygon ASC|DESC? WITHDIST|WITHCOORD?",
+        "GEOSEARCH $key BYPOLYGON $polygon ASC|DESC? WITHHASH|WITHCOORD?",
         "GEOSEARCHSTORE $key $key BYPOLYGON $polygon COUNT $count",
     ],
     rules: &[
@@ -98,6 +99,7 @@ const POLYGONS: Family = Family {
         ("vertex", &["12.9|13.2|13.45|14 37.9|38.3|38.55|39.1"]),
     ],
     cases: &[
+        "GEOADD g 13.36 38.11 a 15.08 37.5 b 0 0 c\nGEOSEARCH g BYPOLYGON 3 10 30 20 30 14 45 WITHDIST DESC COUNT 9 ANY",
         "GEOSEARCH g BYPOLYGON 2 1 1 2 2\nGEOSEARCH g BYPOLYGON 4 1 1 2 2 3 3\nGEOSEARCH g BYPOLYGON x 1 1 2 2\n\
          GEOSEARCH g FROMLONLAT 1 1 BYPOLYGON 3 1 1 2 2 3 1\nGEOSEARCH g BYPOLYGON 3 1 1 2 2 3 1 BYRADIUS 1 m",
     ],
