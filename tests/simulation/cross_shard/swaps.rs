@@ -29,7 +29,7 @@ const FILL: &str = "
     for database = 0, 1 do
         redis.call('SELECT', database)
         for n = 1, ARGV[1] do
-            redis.call('SET', 'counter' .. n, -database, 'NX')
+            redis.call('SET', 'counter' .. n, 0 - database, 'NX')
             redis.call('SADD', 'numbers', n)
         end
     end
