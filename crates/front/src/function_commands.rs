@@ -9,7 +9,7 @@ use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::functions::{encode_payload, render_list, render_stats};
-use raftcache_core::redis::scripts::FunctionPlan;
+use raftcache_core::redis::scripts::{FunctionPlan, ScriptPlan};
 use raftcache_core::types::libraries::{
     self, AddPolicy, LIBRARIES_BYTES_MAX, Library, LibraryChange,
 };
@@ -22,6 +22,19 @@ use crate::validate::invalid;
 
 /// How long a library's code may take to register its functions. Each leader runs it again.
 const LOAD_TIME_MAX: Duration = Duration::from_secs(1);
+/// A busy node compiles this much code in a second.
+const CODE_BYTES_PER_SECOND: usize = 256 << 10;
+
+/// The time that a command needs beyond a default deadline, up to `seconds_max`.
+pub(crate) fn allowance(plan: &ScriptPlan, seconds_max: u16) -> Duration {
+    let ScriptPlan::Function(plan) = plan else { return Duration::ZERO };
+    let bytes = match &**plan {
+        FunctionPlan::Load { code, .. } => code.len(),
+        FunctionPlan::Restore { codes, .. } => codes.iter().map(Bytes::len).sum(),
+        _ => 0,
+    };
+    Duration::from_secs((bytes / CODE_BYTES_PER_SECOND).min(seconds_max.into()) as u64)
+}
 
 /// # Errors
 /// The cluster is a follower, or the controller or a shard cannot be reached by the deadline.

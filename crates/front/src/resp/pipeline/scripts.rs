@@ -18,6 +18,7 @@ use raftcache_core::types::{Error, Outcome, Reason, RespValue, ShardAnswer, Tran
 use raftcache_service::{Multi, Operation, Response};
 
 use super::{Pipeline, QueuedReply};
+use crate::function_commands::allowance;
 use crate::resp::action::Action;
 use crate::resp::reply_sink::ReplySink;
 use crate::resp::{dispatch, redirect};
@@ -140,6 +141,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let limits = self.session.limits;
         let (context, deadline) =
             (dispatch::context_under(&limits, self.resp, self.session, true), self.call().deadline);
+        let deadline = deadline + allowance(&script, self.resp.front.limits.extension_s());
         let (service, user) = (&*self.resp.front.service, self.session.login.user());
         let resolve = pin!(script_commands::resolve(service, script, user, &context, deadline));
         match self.sink.write_during(resolve).await {
