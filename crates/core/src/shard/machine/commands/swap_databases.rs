@@ -11,9 +11,10 @@ use crate::shard::machine::Machine;
 use crate::testing::tiny;
 use crate::types::Command;
 
-/// A step ends at the first position after it has visited this many entries, or copies this many bytes.
-const STEP_ENTRIES: usize = 4 * 1024;
-const STEP_BYTES: usize = 4 << 20;
+/// A step ends at the first position after it has visited this many entries, or copies this many bytes. All shards of
+/// a node step together on its workers, and heartbeats wait behind them.
+const STEP_ENTRIES: usize = 1024;
+const STEP_BYTES: usize = 1 << 20;
 
 impl Machine {
     /// The pairs of keys that the next step exchanges, and the position of the step after it.
