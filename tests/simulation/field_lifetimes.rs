@@ -80,7 +80,8 @@ async fn use_hashes(mut client: Client, stop: &CancellationToken) -> Vec<HashEve
     history
 }
 
-fn check(history: &[HashEvent], early_ms_max: u64) -> Vec<String> {
+/// `early_ms_max` gives the tolerance for a read.
+fn check(history: &[HashEvent], early_ms_max: impl Fn(&Span) -> u64) -> Vec<String> {
     let (mut violations, mut expired) = (Vec::new(), 0);
     for (hash, access, set) in history {
         let FieldAccess::Set { field, ttl_ms } = access else { continue };
@@ -93,7 +94,8 @@ fn check(history: &[HashEvent], early_ms_max: u64) -> Vec<String> {
         };
         let Some(miss) = reads(false).min_by_key(|read| read.returned) else { continue };
         expired += 1;
-        if miss.returned_ms < earliest_end(set.call_ms, *ttl_ms).saturating_sub(early_ms_max) {
+        if miss.returned_ms < earliest_end(set.call_ms, *ttl_ms).saturating_sub(early_ms_max(miss))
+        {
             violations.push(format!("{access:?} at {set:?} expired early, by {miss:?}"));
         }
         if let Some(hit) = reads(true).find(|read| miss.returned < read.call) {
@@ -116,10 +118,11 @@ async fn under_faults(plan: Plan) -> Vec<String> {
     })
     .await;
     // The bounds of ADR 0005. One node has no clock to compare its own with.
-    let early_ms_max = match book.era.lock().locks.fast_clock {
+    let wrong_rate_ms = book.era.lock().bounded.first_rate_change_ms();
+    let early_ms_max = |read: &Span| match wrong_rate_ms {
         _ if cluster.plan.nodes == 1 => u64::MAX,
-        true => WRONG_RATE_EARLY_MS,
-        false => 0,
+        Some(since_ms) if since_ms <= read.returned_ms => WRONG_RATE_EARLY_MS,
+        _ => 0,
     };
     violations.extend(check(&histories.concat(), early_ms_max));
     violations
