@@ -49,7 +49,7 @@ fn write(pair: &Pair, shard: usize, line: &'static str) {
     let (args, limits, consistency) =
         (arguments(line), &Default::default(), Consistency::Linearizable);
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
-    let plan = command_table::find(&args[0]).unwrap().plan(&args, &context);
+    let plan = command_table::resolve(&args).unwrap().unwrap().plan(&args, &context);
     let Ok(Plan::Step { step: TransactionStep::Write(mut command), .. }) = plan else {
         panic!("{line}")
     };
