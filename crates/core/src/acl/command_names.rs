@@ -18,7 +18,7 @@ const REFUSED_AT_LEVEL_2: &str = "\
 /// Names that level 2 does not know. A container stands for its subcommands too.
 pub(super) const NEWER_NAMES: &str = "\
     client|capa client|import-source cluster|cancelslotmigrations cluster|flushslot cluster|getslotmigrations \
-    cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog waitaof";
+    cluster|migrateslots cluster|myshardid cluster|slot-stats cluster|syncslots clusterscan commandlog sentinel waitaof";
 
 /// Whether `name` is `command`, or one of its subcommands.
 pub(super) fn is_within(name: &str, command: &str) -> bool {
@@ -42,4 +42,19 @@ pub(super) fn stored_prefix(name: &str) -> &'static str {
 /// The newer name that a stored name stands for.
 pub(super) fn newer_name(stored: &str) -> Option<&str> {
     stored.strip_prefix(STORED_PREFIX).filter(|name| is_listed(name, NEWER_NAMES))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_names_of_level_2_are_stored_plainly() {
+        let rows = command_table::commands().iter().copied().chain(command_table::subcommands());
+        let plain = rows.filter(|row| {
+            stored_prefix(row.name).is_empty() && !is_listed(row.name, REFUSED_AT_LEVEL_2)
+        });
+        // The rows of level 2, and the subcommands that it knew without serving them.
+        assert_eq!(plain.count(), 290, "a name that level 2 does not know belongs in NEWER_NAMES");
+    }
 }

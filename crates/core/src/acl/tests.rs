@@ -112,7 +112,8 @@ fn orders_need_the_admin_category() {
 #[test]
 fn rules_of_valkey_are_stored_as_level_2_reads_them() {
     assert_eq!(rights("~a alldbs +get (~b ALLDBS +set)"), rights("~a +get (~b +set)"));
-    for name in command_names::NEWER_NAMES.split(' ').chain(["commandlog|get", "waitaof|1"]) {
+    let longer = ["commandlog|get", "sentinel|masters", "waitaof|1"];
+    for name in command_names::NEWER_NAMES.split(' ').chain(longer) {
         let given = rights(&format!("&* +{name} (&* +{name})"));
         let stored = format!("{given:#}");
         assert_eq!(stored, format!("&* -@all +sync|{name} (&* -@all +sync|{name})"));

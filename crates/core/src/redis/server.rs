@@ -249,7 +249,7 @@ const CLIENT: &[Row] = &[
         .about("connection", "Controls whether commands sent by the client affect the LRU/LFU of accessed keys")
         .note("As in Redis 7.2, for reads outside transactions and scripts. They are confirmed by a quorum, also after \
             `READONLY`. An `MGET` or `EXISTS` over shards counts as a use if writes interrupt it. Below \
-            level 3, all reads count."),
+            level 3, it answers `OK` and has no effect."),
     Row::server("client|pause", -3, Client).flags(&["admin", "noscript", "loading", "stale"])
         .about("connection", "Stop processing commands from clients for some time")
         .note("Does not block `UNPAUSE`, gRPC clients, HTTP clients or the clients of other nodes."),
