@@ -205,7 +205,7 @@ impl Backup<'_, '_> {
         let (_, (node, _)) = leaders.first().context("bad routing table")?;
         let backup_id = match node.admin().backup_begin(timed(pb::BackupBeginRequest {})).await {
             Ok(begun) => begun.into_inner().backup_id,
-            Err(status) if status.code() == Code::Unimplemented => 0,
+            Err(status) if is_unknown_call(&status) => 0,
             Err(status) => return Ok(InstantCopy::Failed(problem_of(node, &status)?.into())),
         };
         if backup_id == 0 {
@@ -257,7 +257,7 @@ impl Backup<'_, '_> {
             match admin.backup_libraries(timed(pb::BackupLibrariesRequest {})).await {
                 Ok(answer) => self.directory.set_libraries(&answer.get_ref().payload)?,
                 // Its build has no functions.
-                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(status) if is_unknown_call(&status) => {}
                 Err(status) => {
                     return Ok(Err(
                         format!("{}: {}", leader.addr, problem_of(&leader, &status)?).into()
@@ -310,6 +310,15 @@ fn timed<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CHUNK_TIMEOUT);
     request
+}
+
+/// Whether the node's build lacks the call. It denies an unknown call to a user who may not write all keys, a right that
+/// no call of a backup needs.
+fn is_unknown_call(status: &Status) -> bool {
+    match status.code() {
+        Code::PermissionDenied => status.message().contains("access all keys (~*)"),
+        code => code == Code::Unimplemented,
+    }
 }
 
 /// Fails if the user lacks the right: no retry helps then.
@@ -404,7 +413,18 @@ fn summary(manifest: &BackupManifest) -> String {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::acl::{Access, Denial};
+
     use super::*;
+
+    #[test]
+    fn an_older_node_denies_unknown_calls_to_a_reader() {
+        let denied = |denial: Denial| Status::permission_denied(denial.to_string());
+        assert!(is_unknown_call(&Status::unimplemented("")));
+        assert!(is_unknown_call(&denied(Denial::AllKeys(Access::BOTH))));
+        assert!(!is_unknown_call(&denied(Denial::AllKeys(Access::READ))));
+        assert!(!is_unknown_call(&denied(Denial::Admin)));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_backup_without_progress_fails_after_five_minutes() {
