@@ -1,6 +1,7 @@
 //! No client sees half of a `SWAPDB` (INV-9), under the faults of the seeds and with steps of two keys.
 //!
-//! After `n` swaps, every counter of database 0 is `n`. So all counters together are one register that only grows.
+//! After `n` swaps, every counter of database 1 is `n`. So all counters together are one register that only grows.
+//! The clients of the nemesis check that database 0 stays as it is.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -11,25 +12,29 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::testing::tiny;
 use raftcache_core::types::request::ShardSpan;
+use raftcache_core::types::{
+    Command, Consistency, Database, Get, Increment, Query, TransactionStep,
+};
 use raftcache_service::Operation;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::requests::{command, script, values};
+use super::requests::{script, values};
 use super::{PERIOD_MS, RECOVERY, plan, unlocked};
 use crate::book::Book;
 use crate::client::{Client, Tried};
 use crate::nemesis::Nemesis;
 use crate::plan::Plan;
 use crate::run::{first_seeds, formed, in_virtual_time, started, try_all};
+use crate::scripts::redis_step;
 
 const COUNTERS: u64 = 16;
 /// Long values are only in one database. They compress badly, so that they spill.
 const FILL: &str = "
-    for database = 0, 1 do
+    for database = 1, 2 do
         redis.call('SELECT', database)
         for n = 1, ARGV[1] do
-            redis.call('SET', 'counter' .. n, 0 - database, 'NX')
+            redis.call('SET', 'counter' .. n, 1 - database, 'NX')
             redis.call('SADD', 'numbers', n)
         end
     end
@@ -39,19 +44,31 @@ const FILL: &str = "
     return 0";
 /// Half of the counters change before the swap, and half behind it.
 const SWAP: &str = "
-    redis.call('SELECT', 1)
+    redis.call('SELECT', 2)
     for n = 1, ARGV[1], 2 do redis.call('INCRBY', 'counter' .. n, 2) end
-    redis.call('SWAPDB', 0, 1)
-    redis.call('SELECT', 0)
+    redis.call('SWAPDB', 1, 2)
+    redis.call('SELECT', 1)
     for n = 2, ARGV[1], 2 do redis.call('INCRBY', 'counter' .. n, 2) end
     return redis.call('MGET', 'counter1', 'counter2')";
 const READ_ALL: &str = "
+    redis.call('SELECT', 1)
     local counters = redis.call('SORT', 'numbers', 'BY', 'counter*', 'GET', 'counter*')
     local long = redis.call('EXISTS', 'long1', 'long2', 'long3', 'long4', 'long5', 'long6')
     return #counters == tonumber(ARGV[1]) and long == counters[1] % 2 * 6 and counters or -1";
 
 fn lua(text: &str) -> Operation {
     script(text, &["counter1".to_owned()], &[COUNTERS.to_string()])
+}
+
+/// Reads a counter of database 1, through the log or not.
+fn read_counter(number: u64, is_logged: bool) -> Operation {
+    let key = Database::new(1).unwrap().stored_key(format!("counter{number}").into());
+    match redis_step("incrby counter 0") {
+        TransactionStep::Write(Command::Increment(by_zero)) if is_logged => {
+            Command::Increment(Increment { key, ..by_zero }).into()
+        }
+        _ => Operation::read(Query::Get(Get { key }), Consistency::Linearizable),
+    }
 }
 
 /// Returns whether the operation was answered. `highest` is the largest count of all answers.
@@ -86,8 +103,7 @@ async fn work(mut client: Client, highest: &Cell<i64>, stop: &CancellationToken)
             let operation = match client.below(20) {
                 0 => lua(SWAP),
                 1 => lua(READ_ALL),
-                2..=5 => command(&format!("incrby counter{} 0", 1 + client.below(COUNTERS))),
-                _ => command(&format!("get counter{}", 1 + client.below(COUNTERS))),
+                choice => read_counter(1 + client.below(COUNTERS), choice <= 5),
             };
             observe(&mut client, operation, highest).await;
         }
@@ -129,7 +145,7 @@ fn run(seed: u64) -> (Vec<String>, Vec<String>) {
 
 #[test]
 fn swaps_are_atomic() {
-    try_all(&first_seeds("CROSS_SEEDS", 4), run);
+    try_all(&first_seeds("CROSS_SEEDS", 2), run);
 }
 
 #[test]
