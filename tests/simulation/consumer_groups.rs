@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::types::{Outcome, Reason, RespValue};
 use raftcache_jepsen::check::Finding;
@@ -30,10 +30,10 @@ use crate::scripts::count_moves;
 const SEEDS: u64 = 2;
 const STREAMS: u64 = 4;
 const BROKEN: &str = "a consumer group broke its promise";
-/// Virtual time for the first and the last commands of a stream.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Virtual time for the first and the last commands of a run.
+const PATIENCE: Duration = Duration::from_secs(60);
 /// A refusal may take no virtual time.
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 fn key(stream: u64) -> String {
     format!("stream-{stream}")
@@ -61,14 +61,15 @@ struct GroupClient {
 }
 
 impl ConsumerLink for GroupClient {
+    /// `*` needs the wall time, which every other seed lacks.
+    const NEW_ID: &'static str = "1-*";
+
     fn below(&mut self, bound: u64) -> u64 {
         self.client.below(bound)
     }
 
     async fn send(&mut self, stream: &str, op: Op, line: &str) -> Option<Vec<String>> {
         let (via, patience) = match op {
-            // Without the wall time, a script would turn the refusal into an error reply.
-            Op::Add(_) => (Via::Alone, PATIENCE),
             Op::Pending => (Via::Multi, PATIENCE),
             _ if !line.contains(" block ") => {
                 ([Via::Alone, Via::Multi, Via::Script][self.below(3) as usize], PATIENCE)
@@ -123,8 +124,7 @@ impl GroupClient {
     }
 
     /// The checker reports a stream that is not drained in time.
-    async fn drain(&mut self, stream: &str) {
-        let until = now() + PATIENCE;
+    async fn drain(&mut self, stream: &str, until: Instant) {
         while consumers::drain(self, stream).await.is_none() && now() < until {
             sleep(RETRY_PAUSE).await;
         }
@@ -142,14 +142,16 @@ async fn under_faults(plan: Plan) -> (Vec<String>, [(&'static str, usize); 4]) {
     for stream in (0..STREAMS).map(key) {
         clients[0].create(&stream).await;
     }
+    // Virtual time, in which the groups reach even a disk that is never flushed.
+    sleep(2 * cluster.plan.flush).await;
     let (mut violations, moves) = beside_faults(&cluster, &book, async |stop| {
         let work = join_all(clients.iter_mut().map(|client| client.work(stop)));
         tokio::join!(work, count_moves(&cluster, (0..STREAMS).map(key), stop)).1
     })
     .await;
-    let (mut added, mut again) = (0, 0);
+    let (mut added, mut again, until) = (0, 0, now() + PATIENCE);
     for stream in (0..STREAMS).map(key) {
-        clients[0].drain(&stream).await;
+        clients[0].drain(&stream, until).await;
         let history = Vec::from_iter(
             clients.iter_mut().filter_map(|client| client.history.remove(&stream)).flatten(),
         );
@@ -168,6 +170,9 @@ async fn under_faults(plan: Plan) -> (Vec<String>, [(&'static str, usize); 4]) {
                 violations.push(format!("{BROKEN}: {stream}: {why}: {shown:?}"));
             }
         }
+    }
+    if added == 0 {
+        violations.push("no job was added".to_owned());
     }
     violations.extend(equal(&cluster, &book).await.err());
     if cluster.digest_mismatches() > 0 {

@@ -82,6 +82,9 @@ pub fn check(history: &History) -> Result<Verdict, Error> {
 
 /// Connects a consumer to a cluster and to a history.
 pub trait ConsumerLink {
+    /// The id that `XADD` gets.
+    const NEW_ID: &'static str = "*";
+
     /// A random number.
     fn below(&mut self, bound: u64) -> u64;
 
@@ -100,11 +103,11 @@ pub fn create_group(stream: &str) -> String {
 }
 
 /// Adds `job`, or takes some jobs. `None` if an operation failed.
-pub async fn work(link: &mut impl ConsumerLink, stream: &str, job: i64) -> Option<()> {
+pub async fn work<L: ConsumerLink>(link: &mut L, stream: &str, job: i64) -> Option<()> {
     let (name, count) = (link.below(8), 1 + link.below(3));
     let read = format!("xreadgroup group g c{name} count {count}");
     let (op, line) = match link.below(10) {
-        0..4 => (Op::Add(job), format!("xadd {stream} * {FIELD} {job}")),
+        0..4 => (Op::Add(job), format!("xadd {stream} {} {FIELD} {job}", L::NEW_ID)),
         4..6 => (Op::Read, format!("{read} block 300 streams {stream} >")),
         6 => (Op::Read, format!("{read} streams {stream} >")),
         7 => (Op::Reread, format!("{read} streams {stream} 0")),
