@@ -14,6 +14,7 @@ use super::call_rows::redis;
 use super::script_rules::{Commands, eval, script};
 use super::{apply, at, config};
 use crate::codec::log_record::{decode_batch, encode_batch};
+use crate::collection::{StreamId, StreamRef};
 use crate::redis::command_table;
 use crate::redis::lowering::{Lowered, PendingReply};
 use crate::redis::plan::{Context, Plan};
@@ -255,7 +256,8 @@ const SAMPLES: &str = "set T V; set T V px 25; append T V; incr T; pexpire K 35;
     sinterstore S S S; sunionstore K S S; sdiffstore S S S; zadd Z N V N V; zmpop 2 Z Z min count N; bzmpop 0 2 Z Z max; \
     bzpopmin Z Z 0; bzpopmax Z Z 0; zunion 2 Z S withscores; zinter 2 Z Z; zdiff 2 Z Z; zintercard 2 Z Z; \
     zunionstore Z 2 Z Z weights N N; zinterstore Z 2 Z S; zdiffstore K 2 Z Z; zrangestore Z Z 0 N; xadd X N f V; \
-    xread count 2 streams X X N 0; xread streams X X $ x; hset K V V";
+    xread count 2 streams X X N 0; xread streams X X $ x; hset K V V; xgroup create X g 0; \
+    xreadgroup group g c streams X X > >; xreadgroup group g d streams X X 0 >; xack X g N";
 const FAMILIES: [&str; 5] = ["L", "S", "Z", "X", "T"];
 const TAGS: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -285,10 +287,22 @@ fn request_of((lines, is_script): &(String, bool)) -> (Write, Vec<PendingReply>)
     if *is_script { (script(0, &lines).command.into(), Vec::new()) } else { multi(&lines, None) }
 }
 
-/// The value's hash and the time to live.
-fn state_of(machine: &Machine, key: &[u8], now_ms: u64) -> Option<(u64, Option<u64>)> {
+/// A stream without the times of its groups, which each shard takes from its own clock.
+fn untimed(stream: StreamRef<'_>) -> String {
+    let groups = stream.groups().map(|group| {
+        let pending =
+            group.pending(StreamId::ALL).map(|one| (one.id, one.consumer, one.deliveries));
+        (group.position, group.consumers().len(), Vec::from_iter(pending))
+    });
+    format!("{:?}", (stream.meta(), Vec::from_iter(stream.iter()), Vec::from_iter(groups)))
+}
+
+/// The value or its hash, and the time to live.
+fn state_of(machine: &Machine, key: &[u8], now_ms: u64) -> Option<(String, Option<u64>)> {
     let entry = machine.entry(key).filter(|entry| entry.is_alive(now_ms))?;
-    Some((entry.data_hash(), (entry.deadline_ms != u64::MAX).then(|| entry.deadline_ms - now_ms)))
+    let stream = entry.tree().and_then(|tree| tree.view().stream());
+    let value = stream.map_or_else(|| entry.data_hash().to_string(), untimed);
+    Some((value, (entry.deadline_ms != u64::MAX).then(|| entry.deadline_ms - now_ms)))
 }
 
 proptest! {
@@ -297,7 +311,8 @@ proptest! {
     #[test]
     fn three_shards_behave_as_one(batches in prop::collection::vec(prop::collection::vec(any_request(), 1..4), 1..30)) {
         let (mut three, mut one) = (ThreeShards::new(), machine_with(SlotSet::all()));
-        let filled = |tag| "set {?}T ?; rpush {?}L ? x y; sadd {?}S ? x; zadd {?}Z 1 ? 2 x; xadd {?}X 1 f ?".replace('?', tag);
+        let filled = |tag| "set {?}T ?; rpush {?}L ? x y; sadd {?}S ? x; zadd {?}Z 1 ? 2 x; xadd {?}X 1 f ?; \
+            xgroup create {?}X g 0".replace('?', tag);
         for requests in [TAGS.map(|tag| (filled(tag), false)).to_vec()].into_iter().chain(batches) {
             three.now_ms += 10;
             apply(&mut one, &at(three.now_ms, Vec::new()));
