@@ -67,11 +67,12 @@ EXPECTED = {
     ("SET", "forwarded"): Cost(90_300, 14.8),
     ("GET", "forwarded"): Cost(42_600, 10.5),
 }
-# Either way, so that a gain is recorded too.
 INSTRUCTIONS_TOLERANCE = 0.12
 ALLOCATIONS_TOLERANCE = 0.5
 # The slower follower gets fewer appends on a faster machine.
 ALLOCATIONS_SHARE = 0.06
+# A gain of this many tolerances fails too, so that it is recorded. A fast machine alone counts almost one less.
+GAIN_TOLERANCES = 2
 
 
 def encode(*words: bytes) -> bytes:
@@ -157,10 +158,8 @@ def measure(cluster: CountedCluster, node: Node, name: str, load: Load, idle: Co
 
 
 def is_near(cost: Cost, expected: Cost) -> bool:
-    return (
-        abs(cost.instructions - expected.instructions) <= INSTRUCTIONS_TOLERANCE * expected.instructions
-        and abs(cost.allocations - expected.allocations) <= ALLOCATIONS_TOLERANCE + ALLOCATIONS_SHARE * expected.allocations
-    )
+    tolerances = Cost(INSTRUCTIONS_TOLERANCE * expected.instructions, ALLOCATIONS_TOLERANCE + ALLOCATIONS_SHARE * expected.allocations)
+    return all(-GAIN_TOLERANCES <= (found - wanted) / unit <= 1 for found, wanted, unit in zip(cost, expected, tolerances, strict=True))
 
 
 def main() -> None:
