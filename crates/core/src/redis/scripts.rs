@@ -81,6 +81,13 @@ pub enum ScriptPlan {
     Function(Box<FunctionPlan>),
 }
 
+impl ScriptPlan {
+    pub fn changes_libraries(&self) -> bool {
+        use FunctionPlan::{Delete, Load, Restore};
+        matches!(self, Self::Function(plan) if matches!(**plan, Load { .. } | Restore { .. } | Delete { .. }))
+    }
+}
+
 /// A subcommand of `FUNCTION`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FunctionPlan {

@@ -20,7 +20,7 @@ use super::invalidations::Invalidations;
 use super::monitors::Monitors;
 use super::pause::Pause;
 use super::rate::Rate;
-use super::statistics::{InfoStatistics, InfoTotals};
+use super::statistics::{ErrorCounts, InfoStatistics, InfoTotals};
 use super::usage::Usage;
 use crate::front_end::NamedClient;
 
@@ -472,10 +472,11 @@ impl Registration {
         self.clients.rate.add(commands, millis(at - self.clients.started));
     }
 
-    /// Counts an error reply for `INFO errorstats`.
+    /// Moves these counts to `INFO errorstats`.
     #[cold]
-    pub(super) fn count_error(&self, text: &str) {
-        self.clients.statistics.lock().count_error(text);
+    pub(super) fn take_errors(&self, errors: &mut ErrorCounts) {
+        self.clients.statistics.lock().errors.add(errors);
+        *errors = ErrorCounts::default();
     }
 
     /// Counts dispatched commands, and shows the last one in `CLIENT LIST`.

@@ -232,6 +232,7 @@ impl RespConnection {
             let waited = began.saturating_duration_since(self.activity.read_at().max(*since));
             let (session, wire) = (&mut self.session, &mut self.wire);
             Pipeline::new(resp, session, wire, activity, waited).run(&mut requests).await;
+            self.session.publish_errors();
             self.wire.check()?;
             // In one write with the replies, so that a client finds them before it uses its cache again.
             self.wire.put_invalidations();

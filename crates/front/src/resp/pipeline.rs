@@ -202,6 +202,7 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             Action::PubSub(action) => return Box::pin(self.pubsub(action, requests)).await,
             Action::Info(args) => {
                 self.flush().await;
+                self.session.publish_errors();
                 PendingReply::Ready(server::info(self.resp, &args))
             }
             Action::Sleep(time) => {

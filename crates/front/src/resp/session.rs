@@ -19,6 +19,7 @@ use raftcache_core::types::{Database, RequestLimits, ShardId};
 use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
+use super::statistics::ErrorCounts;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
 use super::usage::Usage;
@@ -67,6 +68,8 @@ pub(super) struct Session {
     pub(super) command: &'static str,
     /// Command statistics not yet published to the client registry.
     pub(super) usage: Usage,
+    /// Error replies since `publish_errors`.
+    pub(super) errors: ErrorCounts,
     /// The last command as `CLIENT LIST` shows it: also one that was refused.
     pub(super) last_command: &'static str,
     pub(super) burst: Burst,
@@ -166,6 +169,7 @@ impl Session {
             yields: false,
             command: "",
             usage: Usage::default(),
+            errors: ErrorCounts::default(),
             last_command: "",
             burst: Burst::default(),
         }
@@ -262,6 +266,13 @@ impl Session {
     pub(super) fn publish_queued(&self) {
         let queued = self.queue.as_ref().map(|queue| queue.requests.len());
         self.registration.client.update(|state| state.queued = queued);
+    }
+
+    #[inline]
+    pub(super) fn publish_errors(&mut self) {
+        if self.errors.total > 0 {
+            self.registration.take_errors(&mut self.errors);
+        }
     }
 
     /// `MULTI`.

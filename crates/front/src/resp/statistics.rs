@@ -14,22 +14,38 @@ pub(super) type InfoTotals = [u64; 7];
 #[derive(Debug, Default)]
 pub(super) struct InfoStatistics {
     pub(super) totals_at_reset: InfoTotals,
-    pub(super) errors: u64,
-    pub(super) errors_by_code: BTreeMap<String, u64>,
+    pub(super) errors: ErrorCounts,
 }
 
-impl InfoStatistics {
-    pub(super) fn count_error(&mut self, text: &str) {
-        self.errors += 1;
+/// Error replies of one batch, or of all clients.
+#[derive(Debug, Default)]
+pub(super) struct ErrorCounts {
+    pub(super) total: u64,
+    pub(super) by_code: BTreeMap<String, u64>,
+}
+
+impl ErrorCounts {
+    #[cold]
+    pub(super) fn count(&mut self, text: &str) {
+        self.total += 1;
         let fits_info = |code: &&str| {
             (1..=CODE_BYTES_MAX).contains(&code.len())
                 && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
         };
         let code = text.split_once(' ').map(|(code, _)| code).filter(fits_info).unwrap_or("ERR");
-        if let Some(count) = self.errors_by_code.get_mut(code) {
-            *count += 1;
-        } else if self.errors_by_code.len() < CODES_MAX {
-            self.errors_by_code.insert(code.to_owned(), 1);
+        self.add_code(code, 1);
+    }
+
+    pub(super) fn add(&mut self, other: &ErrorCounts) {
+        self.total += other.total;
+        other.by_code.iter().for_each(|(code, count)| self.add_code(code, *count));
+    }
+
+    fn add_code(&mut self, code: &str, count: u64) {
+        if let Some(known) = self.by_code.get_mut(code) {
+            *known += count;
+        } else if self.by_code.len() < CODES_MAX {
+            self.by_code.insert(code.to_owned(), count);
         }
     }
 }
@@ -40,10 +56,11 @@ mod tests {
 
     #[test]
     fn made_up_codes_are_bounded_and_cannot_forge_fields() {
-        let mut statistics = InfoStatistics::default();
-        statistics.count_error("a\r\nrole:slave x");
-        (0..999).for_each(|code| statistics.count_error(&format!("E{code} x")));
-        assert_eq!((statistics.errors, statistics.errors_by_code.len()), (1_000, CODES_MAX));
-        assert_eq!(statistics.errors_by_code["ERR"], 1);
+        let (mut all, mut batch) = (ErrorCounts::default(), ErrorCounts::default());
+        all.count("a\r\nrole:slave x");
+        (0..999).for_each(|code| batch.count(&format!("E{code} x")));
+        all.add(&batch);
+        assert_eq!((all.total, all.by_code.len()), (1_000, CODES_MAX));
+        assert_eq!(all.by_code["ERR"], 1);
     }
 }

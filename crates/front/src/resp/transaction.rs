@@ -204,7 +204,7 @@ impl Exec {
                 tracking.on_reply(name, &value);
             }
             if let RespValue::Error(text) = &value {
-                session.registration.count_error(text);
+                session.errors.count(text);
                 session.usage.of(name).failed += 1;
                 front.oversized.on_error_text(name, text);
             }
@@ -248,10 +248,9 @@ async fn joinable(
                 tracking.on_script(&mut script, service.level());
             }
             let context = dispatch::context_under(&limits, resp, session, true);
-            let user = session.login.user();
+            let (user, changes_libraries) = (session.login.user(), script.changes_libraries());
             let plan = script_commands::resolve(service, script, user, &context, deadline).await;
-            session.has_changed_libraries |= row.writes
-                && row.group == "scripting"
+            session.has_changed_libraries |= changes_libraries
                 && matches!(&plan, Ok(Plan::Reply(reply)) if !matches!(reply, RespValue::Error(_)));
             plan.map_err(|error| error_reply(&error))
         }

@@ -62,6 +62,14 @@ pub enum CallEffect {
     Expires = 10,
 }
 
+const _: () = {
+    let mut tag = 0;
+    while tag < CallEffect::BY_TAG.len() {
+        assert!(CallEffect::BY_TAG[tag] as usize == tag, "the table is indexed by tag");
+        tag += 1;
+    }
+};
+
 impl CallEffect {
     const BY_TAG: [Self; 11] = [
         Self::Strings,
@@ -78,7 +86,7 @@ impl CallEffect {
     ];
 
     fn from_tag(tag: u64) -> Result<Self, wire::Error> {
-        let found = Self::BY_TAG.iter().find(|effect| **effect as u64 == tag);
+        let found = usize::try_from(tag).ok().and_then(|at| Self::BY_TAG.get(at));
         found.copied().ok_or(wire::Error::Tag { what: "call", tag })
     }
 

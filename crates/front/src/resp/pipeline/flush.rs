@@ -151,7 +151,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
             tracking.on_reply(command, &value);
         }
         if let RespValue::Error(text) = &value {
-            self.session.registration.count_error(text);
+            self.session.errors.count(text);
             self.resp.front.oversized.on_error_text(command, text);
             if !command.is_empty() {
                 self.session.usage.of(command).failed += 1;

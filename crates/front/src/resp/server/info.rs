@@ -190,6 +190,7 @@ pub(super) fn reset_statistics(resp: &Resp, name: &'static str) -> Action {
     let (clients, metrics) = (Arc::clone(&resp.clients), Arc::clone(&resp.metrics));
     Action::Switch(Box::new(move |session| {
         audit(session.login.user(), session.login.requester(false), "CONFIG RESETSTAT");
+        session.publish_errors();
         clients.reset_statistics(totals(&clients, &metrics));
         session.usage = Usage::default();
         session.usage.of(name).calls = 1;
@@ -218,7 +219,7 @@ fn stats(resp: &Resp) -> Fields {
         ("pubsubshard_channels", sharded.get().to_string()),
         ("tracking_total_keys", tracked_keys.to_string()),
         ("tracking_total_prefixes", tracked_prefixes.to_string()),
-        ("total_error_replies", statistics.errors.to_string()),
+        ("total_error_replies", statistics.errors.total.to_string()),
     ])
 }
 
@@ -237,7 +238,7 @@ fn command_stats(resp: &Resp) -> Fields {
 
 fn error_stats(resp: &Resp) -> Fields {
     let line = |(code, count)| (format!("errorstat_{code}"), format!("count={count}"));
-    resp.clients.statistics.lock().errors_by_code.clone().into_iter().map(line).collect()
+    resp.clients.statistics.lock().errors.by_code.clone().into_iter().map(line).collect()
 }
 
 fn latency_stats(resp: &Resp) -> Fields {
