@@ -15,6 +15,7 @@ mod dev;
 mod diagnose;
 mod directories;
 mod disk;
+mod durability;
 mod following;
 mod formation;
 mod full_cluster;
