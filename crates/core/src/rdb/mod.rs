@@ -29,7 +29,7 @@ pub use footer::{seal, unseal};
 pub use load::{EncodedValue, LoadedValue, ValueSize};
 pub use parts::RdbClock;
 pub use primitives::{RdbReader, put_string};
-pub use save::RdbWriter;
+pub use save::{RdbDialect, RdbWriter};
 pub use value_type::RdbType;
 
 /// Precedes the source of a function library.

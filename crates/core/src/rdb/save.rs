@@ -13,6 +13,17 @@ const NODE_ENTRIES: usize = 100;
 const NODE_BYTES: usize = 4096;
 const REDIS_7_2_VERSION: u16 = 11;
 
+/// How to write the deadlines of hash fields. Redis and Valkey do not read each other's layout.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RdbDialect {
+    /// Leaves them out.
+    Portable,
+    /// From Redis 7.4 on.
+    Redis,
+    /// From Valkey 9 on.
+    Valkey,
+}
+
 /// Writes one value.
 pub struct RdbWriter<'a, E> {
     /// The first byte is reserved for the type.
@@ -20,6 +31,7 @@ pub struct RdbWriter<'a, E> {
     charged_bytes: usize,
     /// The payload gets a version that Redis 7.0 refuses, because it would misread a listpack.
     has_ambiguous_size: bool,
+    dialect: RdbDialect,
     charge: &'a dyn Fn(usize) -> Result<(), E>,
 }
 
@@ -32,7 +44,17 @@ impl<E> std::fmt::Debug for RdbWriter<'_, E> {
 impl<'a, E> RdbWriter<'a, E> {
     /// `charge` gets the bytes of each element before they are written. Its error ends the write.
     pub fn new(charge: &'a dyn Fn(usize) -> Result<(), E>) -> Self {
-        RdbWriter { out: vec![0], charged_bytes: 0, has_ambiguous_size: false, charge }
+        let dialect = RdbDialect::Redis;
+        RdbWriter { out: vec![0], charged_bytes: 0, has_ambiguous_size: false, dialect, charge }
+    }
+
+    pub fn with_dialect(self, dialect: RdbDialect) -> Self {
+        RdbWriter { dialect, ..self }
+    }
+
+    /// Whether some versions of Redis and Valkey would misread the stream that was written.
+    pub fn has_ambiguous_size(&self) -> bool {
+        self.has_ambiguous_size
     }
 
     /// The payload of `DUMP` for the value, whose write returned `layout`.
@@ -72,6 +94,15 @@ impl<'a, E> RdbWriter<'a, E> {
         }
     }
 
+    /// Writes a stream that has the groups of this one, and never had an entry. Their `entries_read` is lost.
+    pub fn groups_only(&mut self, stream: StreamRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
+        // No nodes, and no entries.
+        self.count(0);
+        self.count(0);
+        self.id(StreamId::MIN);
+        self.groups(stream, clock, false)
+    }
+
     /// Charges these bytes, and the framing since the last charge.
     fn reserve(&mut self, bytes: usize) -> Result<(), E> {
         let total = self.out.len() + bytes;
@@ -108,7 +139,14 @@ impl<'a, E> RdbWriter<'a, E> {
         let after = |ttl_ms| clock.wall_ms.saturating_add(ttl_ms).min(FIELD_DEADLINE_MS_MAX);
         let first_ms =
             hash.collection().field_deadlines().and_then(|all| all.first_after(clock.log_time_ms));
-        let earliest_ms = first_ms.map(|ms| after(ms - clock.log_time_ms));
+        let layout = match (first_ms, self.dialect) {
+            (None, _) | (_, RdbDialect::Portable) => RdbType::Hash,
+            (_, RdbDialect::Redis) => RdbType::HashWithDeadlines,
+            (_, RdbDialect::Valkey) => RdbType::ValkeyHashWithDeadlines,
+        };
+        let earliest_ms = first_ms
+            .filter(|_| layout == RdbType::HashWithDeadlines)
+            .map(|ms| after(ms - clock.log_time_ms));
         self.out.extend(earliest_ms.into_iter().flat_map(u64::to_le_bytes));
         self.count(live.len());
         for (field, value) in live.iter() {
@@ -118,8 +156,12 @@ impl<'a, E> RdbWriter<'a, E> {
             }
             self.text(field)?;
             self.text(value)?;
+            if layout == RdbType::ValkeyHashWithDeadlines {
+                // -1 stands for no deadline.
+                self.out.extend(live.ttl_ms(field).map_or(u64::MAX, after).to_le_bytes());
+            }
         }
-        Ok(if earliest_ms.is_some() { RdbType::HashWithDeadlines } else { RdbType::Hash })
+        Ok(layout)
     }
 
     fn stream(&mut self, stream: StreamRef<'_>, clock: RdbClock) -> Result<RdbType, E> {
@@ -138,6 +180,15 @@ impl<'a, E> RdbWriter<'a, E> {
             self.id(meta.max_deleted_id);
             put_number(&mut self.out, meta.entries_added);
         }
+        self.groups(stream, clock, has_counters)
+    }
+
+    fn groups(
+        &mut self,
+        stream: StreamRef<'_>,
+        clock: RdbClock,
+        has_counters: bool,
+    ) -> Result<RdbType, E> {
         let now_ms = stream.collection().side().value_time_ms(clock.log_time_ms);
         self.count(stream.groups().len());
         for group in stream.groups() {

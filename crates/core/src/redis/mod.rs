@@ -59,6 +59,7 @@ pub mod syntax;
 mod time;
 mod unsupported;
 
+pub use hyperloglog::is_same_hyperloglog;
 pub(crate) use stream_group_read::delivery_growth;
 pub(crate) use strings::TOO_LONG;
 pub use strings::is_too_long_for_redis;

@@ -59,13 +59,28 @@ fn corrupted() -> RespValue {
     RespValue::error("INVALIDOBJ Corrupted HLL object detected")
 }
 
-/// A value with a valid header. A dense one also has the right length.
-fn stored(view: &dyn View, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
-    let is_valid = |value: &[u8]| match value.strip_prefix(b"HYLL") {
+/// Checks the header, and the length of a dense value.
+fn is_valid(value: &[u8]) -> bool {
+    match value.strip_prefix(b"HYLL") {
         Some([DENSE, ..]) => value.len() == DENSE_BYTES,
         Some([SPARSE, ..]) => value.len() >= HEADER_BYTES,
         _ => false,
+    }
+}
+
+/// Whether both strings are HyperLogLogs with equal registers, whatever their encodings and cached counts.
+pub fn is_same_hyperloglog(first: &[u8], second: &[u8]) -> bool {
+    let registers_of = |value: &[u8]| {
+        let mut registers = [0; REGISTERS];
+        merge_into(&mut registers, value).ok().map(|()| registers)
     };
+    is_valid(first)
+        && is_valid(second)
+        && registers_of(first).is_some_and(|first| registers_of(second) == Some(first))
+}
+
+/// A value that has passed `is_valid`.
+fn stored(view: &dyn View, key: &[u8]) -> Result<Option<Bytes>, RespValue> {
     let found = view.string(key)?;
     if let Some(StringValue::Flat(value)) = &found {
         // A longer string is rarely a HyperLogLog, but it may have been decompressed.
