@@ -20,6 +20,7 @@ use crate::breakers::Breakers;
 use crate::follow::{Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
+use crate::import_keys::{ImportBatch, ImportEffect};
 use crate::shard_recovery::RecoverShard;
 
 /// Administration: alarms, orders, recovery, backup and import. The gRPC and HTTP servers offer it; RESP does not.
@@ -69,6 +70,13 @@ pub trait Admin: Execute {
 
     /// Writes exported entries as they were, each only if its key is absent.
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error>;
+
+    /// Writes a batch of `raftcache import`, with one result for each key.
+    async fn import_keys(
+        &self,
+        batch: ImportBatch,
+        deadline: Instant,
+    ) -> Result<Vec<Result<ImportEffect, Error>>, Error>;
 
     /// The shards' usage, from all nodes that reply within a second.
     async fn usage(&self) -> ShardUsage;

@@ -314,6 +314,7 @@ async fn key_patterns_hold_on_every_path_and_replies_stay_with_their_user() {
         ("Replicate", json!({})),
         ("FollowStart", json!({})),
         ("Restore", json!({})),
+        ("ImportKeys", json!({})),
         ("RestorePieces", json!({})),
     ] {
         assert_eq!(

@@ -24,7 +24,7 @@ use tonic::{Request, Response, Status};
 
 use super::rpc_access::sender;
 use super::service::deadline;
-use super::{error_status, import};
+use super::{error_status, import, import_keys};
 use crate::access::Category;
 use crate::diagnosis::{check_page, doctor_page, log_level_page};
 use crate::follow_page::{FollowStartOrder, follow_page_by};
@@ -514,6 +514,17 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let import = import.map_err(|error| self.refused(&error))?;
         let imported = self.admin.import(import, deadline(&self.front, &extensions)).await;
         Ok(self.answer(import::pieces_response(imported.map_err(|error| self.refused(&error))?)))
+    }
+
+    async fn import_keys(
+        &self,
+        request: Request<pb::ImportKeysRequest>,
+    ) -> Result<Response<pb::ImportKeysResponse>, Status> {
+        let order = format!("ImportKeys of {} keys", request.get_ref().entries.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let run = import_keys::run(&self.front, &*self.admin, request.into_inner(), deadline);
+        Ok(self.answer(run.await.map_err(|error| self.refused(&error))?))
     }
 
     async fn status(

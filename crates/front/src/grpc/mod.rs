@@ -11,6 +11,7 @@ pub mod fields;
 pub mod grpc_server;
 pub mod health;
 mod import;
+mod import_keys;
 mod large_messages;
 pub mod pipeline;
 mod receipts;

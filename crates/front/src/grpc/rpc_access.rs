@@ -39,6 +39,7 @@ pub fn category(path: &str) -> Option<Category> {
             "FollowStop" | "FollowPromote" => Category::Admin(None),
             "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "HotKeys"
             | "Replicate" => Category::Admin(Some(Access::READ)),
+            "ImportKeys" => Category::Admin(Some(Access::WRITE)),
             "Restore" | "RestorePieces" | "RestoreCheck" | "RestoreLibrary" | "VersionsRaise"
             | "FollowStart" => Category::Admin(Some(Access::WRITE)),
             _ => return None,

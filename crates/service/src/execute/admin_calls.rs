@@ -21,6 +21,7 @@ use crate::breakers::Breakers;
 use crate::follow::{self, Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
+use crate::import_keys::{ImportBatch, ImportEffect};
 use crate::local_group::LocalGroup;
 use crate::shard_recovery::RecoverShard;
 use crate::shards::Shards;
@@ -83,6 +84,14 @@ impl<G: LocalGroup> Admin for Service<G> {
     async fn import(&self, import: Import, deadline: Instant) -> Result<Imported, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         Ok(self.inner.import(import, deadline).await)
+    }
+
+    async fn import_keys(
+        &self,
+        batch: ImportBatch,
+        deadline: Instant,
+    ) -> Result<Vec<Result<ImportEffect, Error>>, Error> {
+        self.inner.import_keys(batch, deadline).await
     }
 
     async fn usage(&self) -> ShardUsage {

@@ -30,6 +30,7 @@ use crate::breakers::Breakers;
 use crate::feed::{FeedWatch, WatchOptions};
 use crate::follow::{Replication, StartFollowing};
 use crate::hot_keys::HotView;
+use crate::import_keys::{ImportBatch, ImportEffect};
 use crate::{
     AccessControl, Admin, ClusterView, Configure, EvictionChanged, Execute, Import, ImportCheck,
     Imported, LibraryStore, Messaging, NodeStatus, Permit, RecoverShard, Request, Response,
@@ -270,6 +271,14 @@ impl<T: FakeService> Admin for T {
     }
 
     async fn raise_versions(&self, _: Version, _: Instant) -> Result<Version, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn import_keys(
+        &self,
+        _: ImportBatch,
+        _: Instant,
+    ) -> Result<Vec<Result<ImportEffect, Error>>, Error> {
         Err(Reason::NotReady.into())
     }
 
