@@ -5,8 +5,10 @@ use std::sync::Arc;
 
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
 use raftcache_base::metrics::denials::Requester;
+use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, EventLog};
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::acl::{Access, Denial, Rights};
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Database, Error, Reason};
 
 use crate::socket::activity::Activity;
 
@@ -124,6 +126,19 @@ impl Sender<'_> {
         self.authorize(auth, |rights| category.check(rights)).await.map(drop)
     }
 
+    /// A flush is no order, but it explains an empty cache.
+    #[cold]
+    pub(crate) fn record_flush(
+        self,
+        auth: &Authenticator,
+        user: Option<&User>,
+        database: Option<Database>,
+    ) {
+        let order =
+            database.map_or("FLUSHALL".to_owned(), |it| format!("FLUSHDB of database {it}"));
+        record_order(auth.events(), user, self.requester(), &order);
+    }
+
     /// Logs an order with its user and address. The right is checked again: the body may have come much later than the
     /// head.
     ///
@@ -136,13 +151,27 @@ impl Sender<'_> {
         order: String,
     ) -> Result<(), Error> {
         let user = self.authorize(auth, |rights| rights.check_order(all_keys)).await?;
-        audit(user.as_deref(), self.requester(), &order);
+        audit(auth.events(), user.as_deref(), self.requester(), &order);
         Ok(())
     }
 }
 
-/// Logs an order or a change of users.
-pub fn audit(user: Option<&User>, from: Requester, order: &str) {
+/// Adds an order to the cluster's events, before its outcome is known.
+fn record_order(events: &EventLog, user: Option<&User>, from: Requester, order: &str) {
+    // These RPCs come once for each shard or batch. Without their arguments, they count as repeats of one event.
+    let is_bulk =
+        |name: &&str| ["Backup", "Restore", "Import"].iter().any(|bulk| name.starts_with(bulk));
+    let order = order.split(' ').next().filter(is_bulk).unwrap_or(order);
+    events.record(ClusterEvent {
+        user: Some(user.map_or(DEFAULT_USER, User::name).to_owned()),
+        client: from.address.map(|address| address.ip()),
+        ..ClusterEvent::new(ClusterEventKind::Order, order, SystemClock.wall_ms())
+    });
+}
+
+/// Logs an order or a change of users, and adds it to the events.
+pub fn audit(events: &EventLog, user: Option<&User>, from: Requester, order: &str) {
+    record_order(events, user, from, order);
     let order: String = order.chars().take(AUDITED_CHARS_MAX).collect();
     let (user, from) =
         (user.map_or(DEFAULT_USER, User::name), from.address.map(tracing::field::display));

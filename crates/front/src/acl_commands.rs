@@ -45,7 +45,7 @@ pub async fn run(
             (UserChange::Remove { names }, order)
         }
         ("acl|log", [word]) if is(word, "reset") => {
-            audit(caller, from, "ACL LOG RESET");
+            audit(service.auth().events(), caller, from, "ACL LOG RESET");
             service.auth().denials().clear();
             return Ok(RespValue::OK);
         }
@@ -58,7 +58,7 @@ pub async fn run(
         return Ok(RespValue::error(format!("ERR {problem}")));
     }
     // Before the change: a caller that leaves meanwhile must not escape the log.
-    audit(caller, from, &order);
+    audit(service.auth().events(), caller, from, &order);
     match service.change_users(change, deadline).await {
         Ok(count) if removes => Ok(RespValue::Integer(count as i64)),
         Ok(_) => Ok(RespValue::OK),

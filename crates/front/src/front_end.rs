@@ -298,6 +298,18 @@ impl FrontEnd {
         result
     }
 
+    #[inline]
+    fn shed(
+        &self,
+        operation: &Operation,
+        user: Option<&User>,
+        call: &RequestContext<'_>,
+    ) -> Result<(), Error> {
+        let Some(shedder) = &self.shedder else { return Ok(()) };
+        let address = call.activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
+        shedder.admit(Demand { operation, user, address, continues: call.continues }, now())
+    }
+
     async fn execute(
         &self,
         kind: OperationKind,
@@ -323,9 +335,15 @@ impl FrontEnd {
         if let (Some(user), Some(request_id)) = (user, &mut request_id) {
             request_id.id = user.scope(request_id.id);
         }
-        // It may wait for a long time, and its user may lose the key meanwhile.
-        let waiting = matches!(operation, Operation::Shard(ShardOp::GetOrFill(_)))
-            .then(|| Box::new(operation.clone()));
+        let waiting = match &operation {
+            // It may wait for a long time, and its user may lose the key meanwhile.
+            Operation::Shard(ShardOp::GetOrFill(_)) => Some(Box::new(operation.clone())),
+            Operation::Flush { database, .. } => {
+                Sender { authorization: &[], activity }.record_flush(auth, user, *database);
+                None
+            }
+            _ => None,
+        };
         budget.admit()?;
         let extension_s = if call.is_default_deadline { self.limits.extension_s() } else { 0 };
         // An earlier part of the command may have waited for long work.
@@ -334,11 +352,7 @@ impl FrontEnd {
         if deadline <= started && !may_extend() {
             return Err(Reason::DeadlineBeforePropose.into());
         }
-        if let Some(shedder) = &self.shedder {
-            let address = activity.and_then(|activity| Some(activity.client.address.get()?.ip()));
-            let demand = Demand { operation: &operation, user, address, continues: call.continues };
-            shedder.admit(demand, now())?;
-        }
+        self.shed(&operation, user, call)?;
         let (log_span, trace) = span(kind, sampled, trace);
         // The reservation for reading the message has ended.
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
@@ -347,11 +361,10 @@ impl FrontEnd {
         let (charged, budget) = (budget, budget.clone());
         let request =
             Request { operation, request_id, arrived, deadline, extension_s, span, trace, budget };
-        let execute = self.service.execute(request);
         let mut response = if log_span.is_disabled() {
-            execute.await?
+            self.service.execute(request).await?
         } else {
-            let result = execute.instrument(log_span.clone()).await;
+            let result = self.service.execute(request).instrument(log_span.clone()).await;
             let error = result.as_ref().err().map(tracing::field::display);
             log_span.in_scope(|| tracing::debug!(error, "answered"));
             result?

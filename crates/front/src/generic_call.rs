@@ -1,4 +1,4 @@
-//! The generic `Call` of gRPC and HTTP: runs one Redis data command in database 0, `PUBLISH` or `ACL`.
+//! The generic `Call` of gRPC and HTTP: runs one Redis data command, `PUBLISH` or `ACL`.
 //! See docs/reference/call.md.
 //!
 //! The Redis protocol has one kind of error, and `Call` has two. The command's own error, such as a wrong type, is a
@@ -9,7 +9,7 @@ use raftcache_base::auth::User;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::reply_budget::delivery::Delivery;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
-use raftcache_core::acl::Rights;
+use raftcache_core::acl::{Denial, Rights};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
@@ -45,6 +45,25 @@ pub struct GenericCall {
     pub request_id: Option<CallerRequestId>,
     /// Ignored by a command that writes, and by a script.
     pub consistency: Consistency,
+    pub database: Database,
+}
+
+impl GenericCall {
+    fn check_rights(&self, row: &'static Row, rights: &Rights) -> Result<(), Denial> {
+        if self.database != Database::ZERO {
+            rights.check_as("select", None)?;
+        }
+        rights.check(row, &self.args)
+    }
+}
+
+/// A linearizable read that, from level 3 on, does not count as a use of its key.
+pub(crate) fn without_touch(front: &FrontEnd) -> Consistency {
+    if front.service.level() >= Level::THREE {
+        Consistency::NoTouch
+    } else {
+        Consistency::Linearizable
+    }
 }
 
 /// A command that was resolved and planned.
@@ -82,7 +101,8 @@ pub async fn run(
     };
     let (args, sender) = (&request.args, call.unchecked_sender().unwrap_or_default());
     let row = command_table::resolve(args).unwrap_or_else(|| Err(command_table::unknown(args)));
-    let check = |rights: &Rights| row.as_ref().map_or(Ok(()), |row| rights.check(row, args));
+    let check =
+        |rights: &Rights| row.as_ref().map_or(Ok(()), |row| request.check_rights(row, rights));
     let user = match sender.authorize(front.service.auth(), check).await {
         Ok(user) => user,
         Err(error) => return refuse(error).await,
@@ -143,7 +163,7 @@ async fn block(
         let step = waiter.next().await?;
         // Taken before the check of rights: a starting node refuses a request that is older than its users.
         let arrived = now();
-        let check = |rights: &Rights| rights.check(row, &request.args);
+        let check = |rights: &Rights| request.check_rights(row, rights);
         let user = sender.authorize(front.service.auth(), check).await?;
         let checked = match step {
             WaitStep::Blocked => continue,
@@ -246,7 +266,7 @@ fn planned<'a>(
         now_ms: SystemClock.wall_ms(),
         // As over the Redis protocol, a `GETEX` that only reads is never stale.
         consistency: if writes { Consistency::Linearizable } else { request.consistency },
-        database: Database::ZERO,
+        database: request.database,
     };
     let plan = match row {
         Ok(row) if matches!(row.run, Run::Server(_)) => {

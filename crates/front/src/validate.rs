@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_core::types::database::DATABASES;
 pub use raftcache_core::types::validate::{invalid, pattern};
-use raftcache_core::types::{Database, Error, RequestId, validate};
+use raftcache_core::types::{Database, Error, Level, RequestId, validate};
 
 use crate::FrontLimits;
 
@@ -17,6 +18,14 @@ pub const SESSION_BYTES: usize = 16;
 /// The stored key, in database 0, of a client's key of 1..=`limits.key_max` bytes. Call it once for a key.
 pub fn key(limits: &FrontLimits, key: Bytes) -> Result<Bytes, Error> {
     validate::key(&limits.commands, key).map(|key| Database::ZERO.stored_key(key))
+}
+
+/// A database that a cluster of this level has.
+pub fn database(number: u64, level: Level) -> Result<Database, Error> {
+    let unknown =
+        || invalid("database", format!("is {number}; 0 to {} are allowed", DATABASES - 1));
+    let database = Database::new(number).ok_or_else(unknown)?;
+    level.allows(database.level()).map(|()| database)
 }
 
 /// Data of a value: at most `limits.value_max` bytes, none is allowed.

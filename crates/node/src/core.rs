@@ -51,7 +51,7 @@ use crate::node_control::NodeControl;
 use crate::shard_tasks::{announce_long_work, balance_shards, connect_service};
 use crate::{
     above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, low_disk,
-    memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard,
+    memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard, timeline,
 };
 
 /// Heartbeats after which every leader has received the status of this node's replicas.
@@ -281,6 +281,13 @@ impl Node {
     pub(crate) fn sentinel_monitor(&self, address: String) -> SentinelMonitor {
         let sentinel = Arc::clone(&self.host.sentinel);
         SentinelMonitor { sentinel, transport: self.host.relay.clone(), address }
+    }
+
+    pub(crate) fn spawn_timeline(&self, cancel: CancellationToken) -> JoinHandle<Option<()>> {
+        task::spawn(
+            "timeline",
+            timeline::start(Arc::clone(&self.host), self.service.clone(), cancel),
+        )
     }
 
     /// The node's view of the cluster.

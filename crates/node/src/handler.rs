@@ -11,6 +11,7 @@ use raftcache_raft::shard_group::ShardGroup;
 use raftcache_service::{NodeStatus, Registry, SharedService};
 
 use crate::host::Host;
+use crate::timeline::exchange;
 
 /// Routes each frame to a replica, the service or the controller.
 pub struct PeerHandler {
@@ -84,19 +85,22 @@ impl Handler for PeerHandler {
                 let broker = self.service.broker().cloned().expect("a node's service has a broker");
                 broker.handle(from, kind, payload)
             }
-            FrameKind::Status => {
-                let counters = (payload == NodeStatus::WITH_COUNTERS)
-                    .then(|| status_counters::read(&self.host.metrics));
-                let status = serde_json::to_vec(&self.service.status().with_counters(counters));
-                Box::pin(async move {
-                    status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))
-                })
-            }
+            FrameKind::Status => Box::pin(std::future::ready(self.status(&payload))),
         }
     }
 }
 
 impl PeerHandler {
+    fn status(&self, payload: &[u8]) -> Result<Bytes, PeerRefusal> {
+        if let Some(payload) = payload.strip_prefix(exchange::TAG) {
+            return exchange::serve(&self.host, payload);
+        }
+        let counters = (payload == NodeStatus::WITH_COUNTERS)
+            .then(|| status_counters::read(&self.host.metrics));
+        let status = serde_json::to_vec(&self.service.status().with_counters(counters));
+        status.map(Bytes::from).map_err(|error| PeerRefusal(error.to_string()))
+    }
+
     fn raft(
         &self,
         from: NodeId,

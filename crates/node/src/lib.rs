@@ -48,6 +48,7 @@ pub mod store_list;
 mod survivor;
 pub mod telemetry;
 mod tier_checkup;
+mod timeline;
 
 pub use environment::Environment;
 

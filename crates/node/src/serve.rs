@@ -42,6 +42,7 @@ pub struct RunningNode {
     http: FrontHandle,
     resp: FrontHandle,
     /// The peer server, the reload of certificates, the CPU guard and the export of traces; `peers_cancel` ends them.
+    /// Also the timeline, which ends with the front ends.
     tasks: Vec<tokio::task::JoinHandle<Option<()>>>,
     fronts_cancel: CancellationToken,
     peers_cancel: CancellationToken,
@@ -114,7 +115,7 @@ async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
             return Err(error);
         }
     };
-    let mut tasks = vec![peers.serve(peer)];
+    let mut tasks = vec![peers.serve(peer), node.spawn_timeline(fronts_cancel.clone())];
     tasks.extend(security.certificates.clone().map(|certificates| {
         let watch = certificates.watch(Arc::clone(&metrics));
         spawn("certificate reload", peers_cancel.clone().run_until_cancelled_owned(watch).map(drop))

@@ -1,5 +1,6 @@
 //! TLS, users and rights.
 
+mod console_routes;
 mod secure_clients;
 mod tls_peers;
 mod tls_ports;

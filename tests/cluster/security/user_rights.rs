@@ -21,16 +21,16 @@ use tonic::Code;
 use crate::half_a_turn;
 
 /// Of every user.
-const PASSWORD: &str = "correct-horse";
+pub(super) const PASSWORD: &str = "correct-horse";
 const STRANGER: &str = "";
 
 static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
 
-struct Redis(BufReader<TcpStream>);
+pub(super) struct Redis(BufReader<TcpStream>);
 
 impl Redis {
-    async fn connect(node: &Member, user: &str) -> Redis {
+    pub(super) async fn connect(node: &Member, user: &str) -> Redis {
         let mut redis = Redis(BufReader::new(TcpStream::connect(&node.resp).await.unwrap()));
         if user != STRANGER {
             redis.wait_for(&format!("AUTH {user} {PASSWORD}"), "OK").await;
@@ -39,7 +39,7 @@ impl Redis {
     }
 
     /// The strings and numbers of the reply, separated by spaces.
-    async fn ask(&mut self, command: &str) -> String {
+    pub(super) async fn ask(&mut self, command: &str) -> String {
         self.0.write_all(format!("{command}\r\n").as_bytes()).await.unwrap();
         let (mut parts, mut missing) = (Vec::new(), 1);
         while missing > 0 {
@@ -61,7 +61,7 @@ impl Redis {
     }
 
     /// Each line is `command => reply`. With `...` in front, the reply is a part of the real one.
-    async fn expect(&mut self, lines: &str) {
+    pub(super) async fn expect(&mut self, lines: &str) {
         for line in lines.lines() {
             let (command, expected) = line.trim().split_once(" => ").unwrap();
             let reply = self.ask(command).await;
@@ -82,7 +82,7 @@ fn basic(user: &str) -> Option<String> {
         .then(|| format!("Basic {}", BASE64_STANDARD.encode(format!("{user}:{PASSWORD}"))))
 }
 
-async fn http(node: &Member, user: &str, request: &str, body: &str) -> (u16, String) {
+pub(super) async fn http(node: &Member, user: &str, request: &str, body: &str) -> (u16, String) {
     let authorization =
         basic(user).map(|value| format!("authorization: {value}\r\n")).unwrap_or_default();
     let request = format!(
@@ -98,7 +98,12 @@ async fn http(node: &Member, user: &str, request: &str, body: &str) -> (u16, Str
     (head[9..12].parse().unwrap(), body.to_owned())
 }
 
-async fn grpc(node: &Member, user: &str, method: &str, message: Value) -> Result<Value, Code> {
+pub(super) async fn grpc(
+    node: &Member,
+    user: &str,
+    method: &str,
+    message: Value,
+) -> Result<Value, Code> {
     let method = POOL
         .services()
         .find_map(|service| service.methods().find(|known| known.name() == method))
@@ -208,6 +213,7 @@ async fn walk_routes(node: &Member) {
             );
             let body = match request.as_str() {
                 "POST /call" => r#"{"args": ["del", "k"]}"#,
+                "POST /keys/inspect" => r#"{"key_base64": "aw==", "database": 1}"#,
                 "POST /cache/batch" => r#"{"operations": [{"op": "delete", "key": "k"}]}"#,
                 _ if method == "PUT" => r#"{"value": 7}"#,
                 _ => "",
@@ -227,7 +233,7 @@ async fn walk_routes(node: &Member) {
                 ("HEAD", "/watch") => (401, 200),
                 (_, "/" | "/console/") => (307, 307),
                 ("GET" | "HEAD", "/cache/batch") => (401, 404),
-                ("GET" | "HEAD", "/cache" | "/cache/k" | "/openapi.json") => (401, 200),
+                ("GET" | "HEAD", "/cache" | "/cache/k" | "/keys" | "/openapi.json") => (401, 200),
                 _ => (401, 403),
             };
             assert_eq!((stranger.0, reader.0), expected, "{request}: {reader:?}");

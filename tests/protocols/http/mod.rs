@@ -10,6 +10,7 @@ mod event_stream;
 mod generic_calls;
 mod hot_key_routes;
 mod idempotency;
+mod key_lists;
 mod keys;
 mod nginx;
 mod node;
@@ -33,6 +34,7 @@ async fn a_real_node_does_what_the_document_says() {
     idempotency::all(&node).await;
     keys::all(&node).await;
     generic_calls::an_absent_key_is_null(&node.http).await;
+    key_lists::all(&node.http).await;
     pages::all(&node).await;
     event_stream::lists_follows_and_resumes(&node.http).await;
     alarms::all(&node).await;

@@ -23,6 +23,9 @@ pub async fn all(node: &OneNode) {
         "/debug/pprof/threads",
         "/admin/placement",
         "/admin/slowlog",
+        "/admin/events",
+        "/admin/history",
+        "/keys",
         "/console",
         "/console/app.js",
     ] {

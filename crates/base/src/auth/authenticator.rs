@@ -19,6 +19,7 @@ use super::password::PasswordDigest;
 use super::user::{DEFAULT_USER, User};
 use crate::metrics::Metrics;
 use crate::metrics::denials::{DenialLog, Requester};
+use crate::metrics::event_log::EventLog;
 use crate::runtime::clock::now;
 use crate::runtime::task;
 use crate::runtime::watch;
@@ -52,6 +53,7 @@ pub struct Authenticator {
     hashing: Arc<Semaphore>,
     failures: Failures,
     denials: Arc<DenialLog>,
+    events: Arc<EventLog>,
 }
 
 impl Authenticator {
@@ -67,6 +69,7 @@ impl Authenticator {
             hashing: Arc::new(Semaphore::new(1)),
             failures: Failures::new(),
             denials: Arc::clone(&metrics.denials),
+            events: Arc::clone(&metrics.events),
         }
     }
 
@@ -127,6 +130,11 @@ impl Authenticator {
 
     pub fn denials(&self) -> &DenialLog {
         &self.denials
+    }
+
+    /// The log that gets the orders of users.
+    pub fn events(&self) -> &EventLog {
+        &self.events
     }
 
     /// In the order of their names.

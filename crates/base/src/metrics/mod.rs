@@ -2,7 +2,9 @@
 //! [`metric_set!`](crate::metric_set). Names follow the Prometheus conventions.
 
 pub mod budgets;
+pub mod counter_history;
 pub mod denials;
+pub mod event_log;
 pub mod legacy;
 pub mod node_counters;
 pub mod oversized;
@@ -18,7 +20,9 @@ use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, IntGauge, IntGaugeVec};
 
 use self::budgets::Budgets;
+use self::counter_history::CounterHistory;
 use self::denials::DenialLog;
+use self::event_log::EventLog;
 use self::oversized::OversizedRequests;
 use self::peer_metrics::PeerMetrics;
 use self::pubsub_metrics::PubSubMetrics;
@@ -52,6 +56,8 @@ metric_set! {
     pub struct Metrics(r) {
         registrar: Registrar = r.clone();
         sets: Arc<[SetSlot; SETS_MAX]> = Arc::default();
+        pub events: Arc<EventLog> = Arc::default();
+        pub history: Arc<CounterHistory> = Arc::default();
         /// The running version.
         #[metric(Section::Process, "1")]
         build: IntGaugeVec = r.gauges("build_info", "1; the version is a label", &["version"]);

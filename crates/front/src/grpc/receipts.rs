@@ -81,6 +81,7 @@ mod tests {
                 args: line.split(',').map(bytes::Bytes::from).collect(),
                 request_id: Some(RequestId { session: 1, sequence: 1 }.into()),
                 consistency: Consistency::Linearizable,
+                database: Default::default(),
             })
         };
         assert_eq!(slot("eval,return 1,2,,jobs"), Some(slot_of(b"jobs")));

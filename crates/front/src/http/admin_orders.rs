@@ -73,7 +73,7 @@ impl Http {
         Ok((order, head.call(&self.front).map_err(|error| self.problem(&error))?.deadline))
     }
 
-    /// The caller must audit the order.
+    /// Reads a small JSON body. If it is an order, the caller must audit it.
     pub(super) async fn parse_order<T: DeserializeOwned>(
         &self,
         request: Request,

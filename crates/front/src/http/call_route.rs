@@ -3,7 +3,7 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
-use raftcache_core::types::{Error, OperationKind, RequestLimits, RespValue};
+use raftcache_core::types::{Consistency, Error, OperationKind, RequestLimits, RespValue};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -16,8 +16,9 @@ use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::{RequestHead, consistency_of};
 use super::value::{Base64, Text, of_base64};
+use crate::front_end::FrontEnd;
 use crate::generic_call::{self, GenericCall};
-use crate::validate::invalid;
+use crate::validate::{self, invalid};
 
 /// `Limits::arguments_max` with the default settings. The limit in force is checked later.
 const ARGUMENTS_MAX: usize = 2 * RequestLimits::DEFAULT.steps + 16;
@@ -38,7 +39,7 @@ impl Http {
         }
         let body = self.read_data(&head, body, true).await?;
         let (request, call) = match head.call(&self.front) {
-            Ok(call) => (check(&head, &body), call),
+            Ok(call) => (check(&self.front, &head, &body), call),
             Err(error) => (Err(error), head.call_by_default(&self.front)),
         };
         drop(body);
@@ -61,9 +62,13 @@ struct CallBody<'a> {
     consistency: Option<Text<'a>>,
     #[serde(borrow, default)]
     max_staleness: Option<&'a RawValue>,
+    #[serde(default)]
+    database: u64,
+    #[serde(default)]
+    no_touch: bool,
 }
 
-fn check(head: &RequestHead, body: &[u8]) -> Result<GenericCall, Error> {
+fn check(front: &FrontEnd, head: &RequestHead, body: &[u8]) -> Result<GenericCall, Error> {
     let body: CallBody<'_> = parsed(body)?;
     let args: Result<Vec<Bytes>, Error> = match (&body.args, &body.args_base64) {
         (Some(args), None) => args.0.iter().copied().enumerate().map(argument).collect(),
@@ -74,8 +79,14 @@ fn check(head: &RequestHead, body: &[u8]) -> Result<GenericCall, Error> {
     let args = args?;
     let wanted = body.consistency.as_ref().map(|text| text.0.as_ref());
     let consistency = consistency_of(wanted, body.max_staleness.map(RawValue::get))?;
-    let request_id = request_id_of_call(head.headers(), &args)?;
-    Ok(GenericCall { args, request_id, consistency })
+    let consistency = match consistency {
+        _ if !body.no_touch => consistency,
+        Consistency::Linearizable => generic_call::without_touch(front),
+        _ => return Err(invalid("no_touch", "is only allowed with linearizable")),
+    };
+    let database = validate::database(body.database, front.service.level())?;
+    let request_id = request_id_of_call(head.headers(), database, &args)?;
+    Ok(GenericCall { args, request_id, consistency, database })
 }
 
 /// A string as its text, and a number as it is written.

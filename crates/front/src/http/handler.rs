@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
+use raftcache_base::metrics::counter_history::CounterHistory;
 use raftcache_core::types::{Error, OperationKind, ShardAnswer};
 use raftcache_service::{self as service, Admin};
 use serde::Serialize;
@@ -28,6 +29,7 @@ pub(super) struct Http {
     pub(super) front: FrontEnd,
     pub(super) admin: Arc<dyn Admin>,
     pub(super) scrape: Scrape,
+    pub(super) history: Arc<CounterHistory>,
     pub(super) bodies: Bodies,
     /// How many may ask the whole cluster at the same time.
     pub(super) gathers: Semaphore,
@@ -45,6 +47,7 @@ impl Http {
         Http {
             front: FrontEnd::new("http", service.clone(), limits, metrics),
             admin: service,
+            history: Arc::clone(&metrics.history),
             scrape: Scrape::new(Arc::clone(metrics), limits.metrics),
             bodies: Bodies::new(&limits.clients, metrics),
             gathers: Semaphore::new(GATHERS_MAX),
@@ -115,6 +118,15 @@ impl Http {
         let written = written.and_then(|()| serde_json::to_writer(&mut text, body));
         written.expect("strings, numbers and JSON are JSON");
         Ok(([(header::CONTENT_TYPE, "application/json")], text).into_response())
+    }
+
+    /// Renders a page that the reply budget may refuse, or its error.
+    pub(super) fn read_result(
+        &self,
+        head: &RequestHead,
+        page: Result<impl Serialize, Error>,
+    ) -> Result<Response, Problem> {
+        self.json(head, &page.map_err(|error| self.problem(&error))?, false)
     }
 
     /// `run` for an operation of one key.

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_writes;
 use raftcache_core::types::limits::IDEMPOTENCY_KEY_BYTES_MAX;
 use raftcache_core::types::{
-    CallerRequestId, Command, Error, Flush, RequestId, Sent, ShardOp, Transaction, Write,
+    CallerRequestId, Command, Database, Error, Flush, RequestId, Sent, ShardOp, Transaction, Write,
 };
 use raftcache_service::{Multi, Operation};
 use xxhash_rust::xxh3::Xxh3;
@@ -61,6 +61,7 @@ pub(super) fn request_id(
 /// As `request_id`.
 pub(super) fn request_id_of_call(
     headers: &HeaderMap,
+    database: Database,
     args: &[Bytes],
 ) -> Result<Option<CallerRequestId>, Error> {
     let Some((key, sent)) = key_and_age(headers)? else { return Ok(None) };
@@ -68,6 +69,10 @@ pub(super) fn request_id_of_call(
     for arg in args {
         hash.update(&(arg.len() as u64).to_le_bytes());
         hash.update(arg);
+    }
+    // Database 0 adds nothing, as in builds that know no other.
+    if database != Database::ZERO {
+        hash.update(&[database.number()]);
     }
     Ok(Some(CallerRequestId { id: id(&hash), sent }))
 }

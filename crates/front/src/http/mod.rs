@@ -13,6 +13,7 @@ mod admin_nodes;
 mod admin_orders;
 mod admin_placement;
 pub mod admin_slowlog;
+mod admin_timeline;
 mod batch;
 mod batch_operation;
 mod batch_results;
@@ -28,6 +29,7 @@ pub mod http_options;
 pub mod http_server;
 mod idempotency;
 mod json_version;
+mod key_browser;
 mod keys;
 mod pages;
 mod path;
@@ -67,6 +69,8 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
     Router::new()
         .route("/cache", get(keys::scan).delete(keys::flush))
         .route("/call", post(call_route::call))
+        .route("/keys", get(key_browser::list))
+        .route("/keys/inspect", post(key_browser::inspect))
         .route("/watch", get(watch_route::watch))
         .route("/admin/alarms", get(admin_alarms::list))
         .route("/admin/alarms/ack", post(admin_alarms::ack))
@@ -86,6 +90,8 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         .route("/admin/shards/recover", post(admin_orders::recover_shard))
         .route("/admin/slowlog", get(admin_slowlog::list).delete(admin_slowlog::reset))
         .route("/admin/slots", post(admin_orders::change_slots))
+        .route("/admin/events", get(admin_timeline::events))
+        .route("/admin/history", get(admin_timeline::history))
         .route("/admin/placement", get(admin_placement::page))
         .route("/admin/cluster/status", get(cluster_status::page))
         .route("/admin/upgrade", get(cluster_status::upgrade))

@@ -12,7 +12,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
     let reads = matches!(*method, Method::GET | Method::HEAD);
     Some(match path {
         _ if path.starts_with("/cache/") => Category::Data,
-        "/cache" | "/call" | "/watch" => Category::Data,
+        "/cache" | "/call" | "/keys" | "/keys/inspect" | "/watch" => Category::Data,
         "/health" | "/live" | "/ready" => Category::Probe,
         "/" | "/console" => Category::Probe,
         _ if path.starts_with("/console/") => Category::Probe,
@@ -25,6 +25,8 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/eviction"
         | "/admin/hot-key-config"
         | "/admin/follow"
+        | "/admin/events"
+        | "/admin/history"
         | "/admin/placement"
         | "/admin/upgrade"
             if reads =>

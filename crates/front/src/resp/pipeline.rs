@@ -269,7 +269,12 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             return refused;
         }
         let (login, deadline) = (&self.session.login, self.call().deadline);
-        access::audit(login.user(), login.requester(false), &format!("CONFIG SET {change:?}"));
+        access::audit(
+            &self.resp.metrics.events,
+            login.user(),
+            login.requester(false),
+            &format!("CONFIG SET {change:?}"),
+        );
         let run = self.resp.front.service.change_eviction(change, deadline);
         self.waited = Duration::ZERO;
         self.sink

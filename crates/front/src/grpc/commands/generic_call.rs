@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raftcache_client::pb;
 use raftcache_client::pb::call_reply::{Kind, List, Pair, Pairs, Verbatim};
-use raftcache_core::types::{Error, RespValue};
+use raftcache_core::types::{Database, Error, RespValue};
 
 use crate::generic_call::GenericCall;
 use crate::grpc::fields::{consistency, request_id};
@@ -19,6 +19,7 @@ pub fn check(request: pb::CallRequest) -> Result<GenericCall, Error> {
         args,
         request_id: request_id(request.request_id)?,
         consistency: consistency(request.consistency, request.max_staleness)?,
+        database: Database::ZERO,
     })
 }
 

@@ -52,7 +52,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let _admitted = self.admit_pubsub(&[]).await?;
         let (login, deadline) = (&self.session.login, self.call().deadline);
         let order = format!("CONFIG SET notify-keyspace-events {events}");
-        audit(login.user(), login.requester(false), &order);
+        audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
         let set = self.resp.front.service.set_keyspace_events(events, deadline);
         self.sink.write_during(set).await.map_err(|error| error_reply(&error))?;
         if events.is_on() && self.resp.relay.has_listeners() {

@@ -38,7 +38,7 @@ pub(super) fn run(resp: &Resp, session: &Session, command: &Row, args: &[Bytes])
         "config|get" => get(resp, args),
         "config|set" => match args {
             [name, level] if name.eq_ignore_ascii_case(b"loglevel") => {
-                set_log_level(session, level)
+                set_log_level(resp, session, level)
             }
             _ => set(resp, args),
         },
@@ -108,9 +108,9 @@ fn log_level() -> &'static str {
     }
 }
 
-fn set_log_level(session: &Session, level: &[u8]) -> RespValue {
+fn set_log_level(resp: &Resp, session: &Session, level: &[u8]) -> RespValue {
     let order = format!("CONFIG SET loglevel {}", printable(level));
-    audit(session.login.user(), session.login.requester(false), &order);
+    audit(&resp.metrics.events, session.login.user(), session.login.requester(false), &order);
     match live_filter::change(&String::from_utf8_lossy(level), None) {
         Ok(_) => RespValue::OK,
         Err(error) => error_reply(&error),

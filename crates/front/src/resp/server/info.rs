@@ -189,7 +189,12 @@ fn totals(clients: &Clients, metrics: &Metrics) -> InfoTotals {
 pub(super) fn reset_statistics(resp: &Resp, name: &'static str) -> Action {
     let (clients, metrics) = (Arc::clone(&resp.clients), Arc::clone(&resp.metrics));
     Action::Switch(Box::new(move |session| {
-        audit(session.login.user(), session.login.requester(false), "CONFIG RESETSTAT");
+        audit(
+            &metrics.events,
+            session.login.user(),
+            session.login.requester(false),
+            "CONFIG RESETSTAT",
+        );
         session.publish_errors();
         clients.reset_statistics(totals(&clients, &metrics));
         session.usage = Usage::default();

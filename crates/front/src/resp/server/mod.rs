@@ -82,8 +82,8 @@ pub(super) fn run(
         ServerCommand::Config => config::run(resp, session, command, &args),
         ServerCommand::Info => Action::Info(args),
         ServerCommand::Latency => Action::Reply(latency::run(resp, command, &args)),
-        ServerCommand::SlowLog => slowlog::run(&resp.front.tracer, command, args),
-        ServerCommand::CommandLog => slowlog::command_log(&resp.front.tracer, command, args),
+        ServerCommand::SlowLog => slowlog::run(resp, command, args),
+        ServerCommand::CommandLog => slowlog::command_log(resp, command, args),
         ServerCommand::ClusterScan => {
             cluster::scan(resp, session, &args).unwrap_or_else(Action::Reply)
         }

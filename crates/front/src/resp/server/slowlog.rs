@@ -3,25 +3,26 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftcache_base::trace::{SLOW_ENTRIES_MAX, SlowEntry, SlowLog, Tracer};
+use raftcache_base::trace::{SLOW_ENTRIES_MAX, SlowEntry, SlowLog};
 use raftcache_core::redis::parse::{is, parse_i64};
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
 use crate::access::audit;
 use crate::resp::action::Action;
+use crate::resp::shared::Resp;
 
 pub(super) const THRESHOLD: &str = "slowlog-log-slower-than";
 pub(super) const ENTRIES_MAX: &str = "slowlog-max-len";
 const COUNT_DEFAULT: usize = 10;
 
 /// Runs after the earlier commands of the pipeline, which may enter the log.
-pub(super) fn run(tracer: &Arc<Tracer>, command: &'static Row, args: Vec<Bytes>) -> Action {
-    let tracer = Arc::clone(tracer);
+pub(super) fn run(resp: &Resp, command: &'static Row, args: Vec<Bytes>) -> Action {
+    let (tracer, events) = (Arc::clone(&resp.front.tracer), Arc::clone(&resp.metrics.events));
     Action::Switch(Box::new(move |session| match command.name {
         "slowlog|len" | "commandlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
         "slowlog|reset" | "commandlog|reset" => {
-            audit(session.login.user(), session.login.requester(false), "SLOWLOG RESET");
+            audit(&events, session.login.user(), session.login.requester(false), "SLOWLOG RESET");
             tracer.slow_log.reset();
             RespValue::OK
         }
@@ -30,14 +31,10 @@ pub(super) fn run(tracer: &Arc<Tracer>, command: &'static Row, args: Vec<Bytes>)
 }
 
 /// The last argument names the log. Those of large requests and replies are off, and so always empty.
-pub(super) fn command_log(
-    tracer: &Arc<Tracer>,
-    command: &'static Row,
-    mut args: Vec<Bytes>,
-) -> Action {
+pub(super) fn command_log(resp: &Resp, command: &'static Row, mut args: Vec<Bytes>) -> Action {
     let log = args.pop().unwrap_or_default();
     if is(&log, "slow") {
-        return run(tracer, command, args);
+        return run(resp, command, args);
     }
     if !is(&log, "large-request") && !is(&log, "large-reply") {
         return Action::error(
