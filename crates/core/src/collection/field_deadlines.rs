@@ -104,6 +104,26 @@ impl<'a> FieldDeadlines<'a> {
     }
 }
 
+impl Large {
+    /// Lets the clock wait if a field that has expired in `old` would be alive again with the same deadline (INV-4).
+    /// Later deadlines stay as they are.
+    pub fn keeping_expired(self, old: &Large, log_time_ms: u64) -> Self {
+        let Some((old, own)) = old.view().field_deadlines().zip(self.view().field_deadlines())
+        else {
+            return self;
+        };
+        let now_ms = own.side().value_time_ms(log_time_ms);
+        let expired = old.side().range(0..old.expired_len(log_time_ms)).rev();
+        let revived_ms = expired
+            .take_while(|(key, _)| split_time(key).0 > now_ms)
+            .find_map(|(key, _)| own.side().get(key).map(|_| split_time(key).0));
+        match revived_ms {
+            Some(time_ms) => self.with_clock(|clock| clock.waiting_at(time_ms)),
+            None => self,
+        }
+    }
+}
+
 impl Collection {
     pub(super) fn set_field_deadline(&mut self, field: &[u8], log_time_ms: u64, ttl_ms: u64) {
         let (side, by_field) = (self.view().side(), key_by_field(field));

@@ -49,6 +49,15 @@ impl ValueClock {
         self.moved(from_ms, to_ms).delayed(self.since_ms.saturating_sub_unsigned(from_ms).max(0))
     }
 
+    /// The clock that shows `value_time_ms` until this one has reached it. That time is after the start.
+    pub(super) fn waiting_at(self, value_time_ms: u64) -> Self {
+        let ahead_ms = value_time_ms.saturating_sub(self.start_ms);
+        ValueClock {
+            start_ms: value_time_ms,
+            since_ms: self.since_ms.saturating_add_unsigned(ahead_ms),
+        }
+    }
+
     pub(super) fn to_bytes(self) -> [u8; Self::BYTES] {
         (u128::from(self.since_ms.cast_unsigned()) << 64 | u128::from(self.start_ms)).to_le_bytes()
     }

@@ -300,6 +300,10 @@ impl Machine {
                 if self.brings_clock(content) {
                     let lead_ms = self.lead_over_source_ms(effect)?;
                     tree = tree.with_clock(|clock| clock.delayed(lead_ms));
+                    // A slot move or a clock correction at the source delays the clock, and sends no effect.
+                    if let Some(old) = old.and_then(|old| old.tree()) {
+                        tree = tree.keeping_expired(old, self.log_time_ms);
+                    }
                 }
                 let entry = Entry::of_tree(self.keyspace.seed(), key, tree, deadline_ms, version);
                 self.put(found, &entry.view());

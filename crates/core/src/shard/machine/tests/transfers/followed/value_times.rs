@@ -46,3 +46,35 @@ fn a_follower_at_level_two_names_its_level() {
     });
     assert_eq!(error, Some(UpdateError::LevelTooLow));
 }
+
+/// INV-4.
+#[test]
+fn a_hidden_field_stays_hidden_when_the_source_delays_its_clock() {
+    for (count, is_listed) in [(0, false), (100, false), (100, true)] {
+        let (mut source, mut follower) = (SourceShard::of(timed_values(count)), follower());
+        source.must("hsetex {t}h px 2000 fields 1 later v");
+        source.send(&mut follower).unwrap();
+        tick(&mut follower, 6_300);
+        let ttls = |machine: &mut Machine| integers(redis(machine, "hpttl {t}h fields 2 f later"));
+        assert_eq!(ttls(&mut follower), [-2, 1_200]);
+        // As a slot move that takes 400 ms.
+        let id = source.machine.find_alive(b"{t}h").unwrap();
+        let version = source.machine.keyspace.get(id).version;
+        source.machine.change_unused_tree(id, |tree| {
+            (tree.with_clock(|clock| clock.carried(5_000, 5_400)), version)
+        });
+        for (line, expected) in [
+            ("hset {t}h a 1", [-2, 1_600]),
+            ("hset {t}h b 1", [-2, 1_600]),
+            ("hpexpire {t}h 900 fields 1 f", [100, 1_600]),
+        ] {
+            source.must(line);
+            if is_listed {
+                source.restart();
+            }
+            source.send(&mut follower).unwrap();
+            restart(&mut follower);
+            assert_eq!(ttls(&mut follower), expected, "{line}");
+        }
+    }
+}
