@@ -85,7 +85,8 @@ async fn libraries_come_back_from_a_backup_and_reach_a_follower() {
     std::fs::write(dir.join("functions.dump"), "other").unwrap();
     assert_refused(&west, &restore, "functions.dump does not match");
 
-    run(&west, &start_from(&east));
+    assert_refused(&west, &start_from(&east), "libraries of functions");
+    run(&west, &format!("{} --replace-keys", start_from(&east)));
     catch_up(&west).await;
     assert!(redis(&west, "FUNCTION FLUSH").starts_with("-READONLY"));
     load(&east, 0, "a", 5).await;

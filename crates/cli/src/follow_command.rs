@@ -49,7 +49,7 @@ pub struct FollowArgs {
     /// Most compressed bytes a second, for the whole cluster
     #[arg(long, value_name = "SIZE", default_value = RATE_DEFAULT)]
     rate: String,
-    /// Delete the keys of this cluster, unless they are a copy of this source
+    /// Delete the keys of this cluster and replace its libraries of functions, unless they are a copy of this source
     #[arg(long)]
     replace_keys: bool,
     /// Copy halted slots again. This deletes the keys that the source has lost

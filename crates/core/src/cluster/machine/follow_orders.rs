@@ -157,6 +157,12 @@ impl RoutingTable {
                     .to_owned(),
             );
         }
+        if !resumes && !start.may_replace && self.libraries.library_count() > 0 {
+            return Err(
+                "from: following this source replaces the libraries of functions of this cluster; pass --replace-keys"
+                    .to_owned(),
+            );
+        }
         // Slots between two shards would miss the change.
         if (!resumes || start.accept_data_loss) && !self.migrations.is_empty() {
             return Err(
