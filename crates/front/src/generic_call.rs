@@ -268,7 +268,7 @@ fn planned<'a>(
         consistency: if writes { Consistency::Linearizable } else { request.consistency },
         database: request.database,
     };
-    let plan = match row {
+    let mut plan = match row {
         Ok(row) if matches!(row.run, Run::Server(_)) => {
             let problem = format!("'{}' is no data command; use the Redis protocol", row.name);
             return Err(invalid("args", problem));
@@ -282,9 +282,8 @@ fn planned<'a>(
         },
         Err(reply) => Plan::Reply(reply),
     };
-    let needed = plan.level();
-    if needed > Level::ONE {
-        front.service.level().allows(needed)?;
+    if plan.level() > Level::ONE {
+        plan.fit_level(front.service.level())?;
     }
     Ok(Planned { plan, context, request_id: request.request_id, writes })
 }

@@ -107,9 +107,8 @@ pub(super) fn call(
     let mut planned = command.plan(args, &context);
     if let Ok(plan) = &mut planned {
         // Refused here, or the service would refuse every command that is joined with this one.
-        let needed = plan.level();
-        if needed > Level::ONE
-            && let Err(error) = resp.front.service.level().allows(needed)
+        if plan.level() > Level::ONE
+            && let Err(error) = plan.fit_level(resp.front.service.level())
         {
             return Action::Reply(error_reply(&error));
         }

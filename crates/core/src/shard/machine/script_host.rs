@@ -14,6 +14,7 @@ use super::request_steps::{stopped, unless_too_large, within_shard};
 use super::script_keys::{ScriptKeys, ShardRules};
 use super::step_runner::{AtLimit, run_steps};
 use crate::acl::{Denial, Rights};
+use crate::redis::call::drop_newer_options;
 use crate::redis::error_reply::error_reply;
 use crate::redis::lowering::Lowered;
 use crate::redis::plan::{Context, Plan, Procedure};
@@ -299,7 +300,10 @@ impl<'a> ScriptRun<'a> {
 
     fn prepare(&self, step: &mut TransactionStep) -> Result<(), Error> {
         let ScriptSettings { limits, cache } = &self.settings;
-        self.level.allows(step.level())?;
+        if self.level < Level::MAX {
+            drop_newer_options(step, self.level);
+            self.level.allows(step.level())?;
+        }
         match step {
             TransactionStep::Write(command) => {
                 command.stamp(limits, cache);
