@@ -27,6 +27,8 @@ const LAST_GROUP_ID: u8 = 1;
 const LAST_CONSUMER_ID: u8 = 2;
 /// Holds all records without names.
 const RECORD_CAPACITY: usize = 48;
+/// A scan passes about so many records in the time of one search.
+const SCANNED_PER_SEARCH: usize = 32;
 
 #[derive(Clone, Copy)]
 enum GroupTable {
@@ -260,6 +262,36 @@ fn next_id(side: &mut SideMut<'_>, counter: u8) -> u64 {
     id
 }
 
+/// The ranks of a consumer's entries in the table `Pending`, as ascending runs. `owned` are those in `PendingByConsumer`.
+fn pending_runs(
+    side: SideRef<'_>,
+    group: StreamGroupId,
+    consumer: ConsumerId,
+    owned: Range<usize>,
+) -> Vec<Range<usize>> {
+    let ids = side.range(owned).map(|(key, _)| read_entry_id(take_numbers::<2>(key).1));
+    let Some((first, last)) = ids.clone().next().zip(ids.clone().next_back()) else {
+        return Vec::new();
+    };
+    let (span, mut runs) =
+        (id_ranks(side, first..=last, |id| group.pending_key(id)), Vec::<Range<usize>>::new());
+    let mut add = |rank: usize| match runs.last_mut() {
+        Some(run) if run.end == rank => run.end += 1,
+        _ => runs.push(rank..rank + 1),
+    };
+    if span.len() == ids.len() {
+        runs.push(span);
+    } else if span.len() <= SCANNED_PER_SEARCH * ids.len() {
+        let entries = side.range(span.clone()).zip(span);
+        entries
+            .filter(|((_, value), _)| take_numbers::<1>(value).0 == [consumer.0])
+            .for_each(|(_, rank)| add(rank));
+    } else {
+        ids.for_each(|id| add(side.rank(&group.pending_key(id))));
+    }
+    runs
+}
+
 impl StreamMut<'_> {
     /// Creates or moves a group.
     pub fn put_group(&mut self, name: &[u8], position: GroupPosition) -> StreamGroupId {
@@ -308,11 +340,10 @@ impl StreamMut<'_> {
         let (side, key) = (&mut self.side_mut(), group.consumer_key(name));
         let Some(consumer) = stored_id(side, &key).map(ConsumerId) else { return false };
         let ranks = id_ranks(side.view(), StreamId::ALL, |id| group.owner_key(consumer, id));
-        let owned = side.view().range(ranks.clone());
-        let ids = Vec::from_iter(owned.map(|(key, _)| read_entry_id(take_numbers::<2>(key).1)));
-        side.remove_range(ranks);
-        for id in ids {
-            side.remove(&group.pending_key(id));
+        let runs = pending_runs(side.view(), group, consumer, ranks.clone());
+        // From the back, so that the other ranks stay valid. The tables of a group are in the order of their numbers.
+        for run in runs.into_iter().chain([ranks]).rev() {
+            side.remove_range(run);
         }
         side.remove(&group.name_key(consumer));
         side.remove(&key)
@@ -373,6 +404,41 @@ mod tests {
         ];
         assert_eq!(Vec::from_iter(stream.view().collection().side().range(0..9)), expected);
         assert!(stream.remove_group(b"g") && value.view().side().is_empty());
+    }
+
+    #[test]
+    fn a_consumer_takes_only_its_own_entries_with_it() {
+        let owners: [fn(u64) -> bool; 6] = [
+            |_| false,
+            |_| true,
+            |n| (9..700).contains(&n),
+            |n| n % 3 == 1,
+            |n| n % 200 < 90,
+            |n| n % 99 < 2,
+        ];
+        // The tables of group 32 and above have numbers of two bytes.
+        for (owns, groups) in owners.into_iter().flat_map(|owns| [(owns, 1_u8), (owns, 40)]) {
+            let [with, without] = [true, false].map(|has_entries| {
+                let mut value = Collection::new(CollectionType::Stream, 0);
+                let mut stream = value.stream_mut().unwrap();
+                let all = Vec::from_iter(
+                    (0..groups).map(|name| stream.put_group(&[name], GroupPosition::default())),
+                );
+                let group = all[all.len() - 1];
+                let both = [b"a", b"b"]
+                    .map(|name| stream.put_consumer(group, name, ConsumerTimes::default()));
+                for ms in (0..1_000).filter(|ms| has_entries || !owns(*ms)) {
+                    let (id, consumer) = (StreamId { ms, seq: 1 }, both[usize::from(owns(ms))]);
+                    stream.put_pending(
+                        group,
+                        PendingEntry { id, consumer, delivered_ms: 7, deliveries: 1 },
+                    );
+                }
+                assert!(stream.remove_consumer(group, b"b"));
+                value
+            });
+            assert!(with.view().side().has_same_elements(without.view().side()));
+        }
     }
 
     proptest! {
