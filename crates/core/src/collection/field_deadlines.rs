@@ -10,6 +10,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::element_batch::ElementBatch;
 use super::forms::{Collection, CollectionRef};
 use super::{Large, SideRef};
 use crate::types::CollectionType;
@@ -101,6 +102,15 @@ impl<'a> FieldDeadlines<'a> {
             Vec::from_iter(self.expired(log_time_ms).map(|field| self.0.0.find(field).0));
         ranks.sort_unstable();
         ranks
+    }
+}
+
+impl ElementBatch {
+    /// Adds the side records of a field that expires at this value time.
+    pub fn push_field_deadline(&mut self, field: &[u8], time_ms: u64) {
+        let time_ms = time_ms.min(TIME_MS_MAX);
+        self.push(&key_by_time(time_ms, field), &[]);
+        self.push(&key_by_field(field), &time_ms.to_be_bytes());
     }
 }
 

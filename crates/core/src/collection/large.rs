@@ -178,7 +178,7 @@ impl Trees {
         self.scores.as_ref().unwrap_or(&self.elements)
     }
 
-    fn order_of(&self, key: &[u8]) -> u64 {
+    pub fn order_of(&self, key: &[u8]) -> u64 {
         match self.collection_type {
             CollectionType::Stream => StreamId::from_key(key).ms,
             _ => xxh3_64_with_seed(key, self.seed) >> (u64::BITS - CURSOR_BITS),
@@ -190,7 +190,7 @@ impl Trees {
         self.elements.search(self.order_of(key), key)
     }
 
-    fn blob_for(&self, key: &[u8], value: &[u8]) -> Option<Blob> {
+    pub fn blob_for(&self, key: &[u8], value: &[u8]) -> Option<Blob> {
         let max = if self.scores.is_some() { SCORED_INLINE_BYTES_MAX } else { INLINE_BYTES_MAX };
         (key.len() + value.len() > max).then(|| Blob::new(key, value))
     }

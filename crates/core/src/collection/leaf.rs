@@ -46,6 +46,18 @@ pub struct Leaf {
 }
 
 impl Leaf {
+    /// Without spare capacity.
+    pub fn of(elements: &[Element<'_>]) -> Self {
+        let inline = elements.iter().filter(|element| element.blob.is_none());
+        let mut leaf = Leaf {
+            locators: Vec::with_capacity(elements.len()),
+            data: Vec::with_capacity(inline.map(Element::payload_bytes).sum()),
+            ..Leaf::default()
+        };
+        elements.iter().enumerate().for_each(|(index, element)| leaf.insert(index, element));
+        leaf
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.locators.len()

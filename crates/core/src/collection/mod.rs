@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! hash, list, set, sorted_set, stream   typed reads and writes
+//! element_batch                         a whole value, built at once
 //! paged_string, string_value            a long string as a list of chunks; a string in either form
 //! forms, patch, page_edit, fragments    a value in either form; a large value in bounded pages
 //! side_tree, value_clock                field deadlines and consumer groups as bytes; their time
@@ -14,6 +15,7 @@
 //! and ranges of ranks are clamped to the length.
 
 mod element;
+mod element_batch;
 mod field_deadlines;
 mod forms;
 mod fragments;
@@ -36,6 +38,7 @@ mod summary;
 mod tree;
 mod value_clock;
 
+pub use element_batch::ElementBatch;
 pub use field_deadlines::FieldDeadlines;
 pub use forms::{Collection, CollectionRef, ElementIter, Form};
 pub use hash::{HashMut, HashRef, LiveHash, deadlines_size};

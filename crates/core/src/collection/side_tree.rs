@@ -19,7 +19,7 @@ use crate::types::CollectionType;
 /// Logical size of a side tree without elements. A rule of level 3.
 pub const SIDE_TREE_BYTES: u64 = 320;
 /// Side elements are counted and hashed as the fields of a hash are.
-const COUNTED_AS: CollectionType = CollectionType::Hash;
+pub const COUNTED_AS: CollectionType = CollectionType::Hash;
 
 /// Stands for an absent side tree.
 static ABSENT: LazyLock<SideTree> = LazyLock::new(SideTree::default);

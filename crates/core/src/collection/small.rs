@@ -180,7 +180,7 @@ pub fn validate_small(bytes: &[u8]) -> Result<CollectionType, wire::Error> {
     is_valid.then_some(collection_type).ok_or(wire::Error::Malformed { what })
 }
 
-fn has_unique_keys(mut elements: Vec<Element<'_>>) -> bool {
+pub fn has_unique_keys(mut elements: Vec<Element<'_>>) -> bool {
     elements.sort_unstable_by_key(|element| element.key);
     elements.windows(2).all(|pair| pair[0].key != pair[1].key)
 }

@@ -5,6 +5,7 @@ use std::ops::{Bound, Range};
 use bytes::Bytes;
 
 use super::element::{Element, take_bytes, take_usize};
+use super::element_batch::ElementBatch;
 use super::forms::{Collection, CollectionRef, ElementIter, typed_access};
 use super::side_tree::SideMut;
 use super::stream_id::{StreamId, StreamMeta};
@@ -86,6 +87,22 @@ impl<'a> StreamRef<'a> {
     }
 }
 
+fn entry_value(fields: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(fields.iter().map(|field| field.as_ref().len() + 4).sum());
+    wire::put_varint(&mut value, fields.len() as u64);
+    for field in fields {
+        wire::put_bytes(&mut value, field.as_ref());
+    }
+    value
+}
+
+impl ElementBatch {
+    /// Adds an entry of a stream. `None` unless the fields are pairs.
+    pub fn push_entry(&mut self, id: StreamId, fields: &[&[u8]]) -> Option<()> {
+        is_pairs(fields.len()).then(|| self.push(&id.key(), &entry_value(fields)))
+    }
+}
+
 impl StreamMut<'_> {
     pub(super) fn side_mut(&mut self) -> SideMut<'_> {
         self.0.side_mut()
@@ -96,13 +113,8 @@ impl StreamMut<'_> {
         if id <= self.view().meta().last_id || !is_pairs(fields.len()) {
             return false;
         }
-        let mut value = Vec::with_capacity(fields.iter().map(|field| field.len() + 4).sum());
-        wire::put_varint(&mut value, fields.len() as u64);
-        for field in fields {
-            wire::put_bytes(&mut value, field);
-        }
         let trees = self.0.edit_large();
-        trees.put(&id.key(), &value);
+        trees.put(&id.key(), &entry_value(fields));
         trees.meta.last_id = id;
         trees.meta.entries_added = trees.meta.entries_added.saturating_add(1);
         true

@@ -16,6 +16,7 @@
 use std::ops::{Bound, Range, RangeInclusive};
 
 use super::element::take_varint;
+use super::element_batch::ElementBatch;
 use super::forms::ElementIter;
 use super::side_tree::{SideMut, SideRef};
 use super::stream::{StreamMut, StreamRef};
@@ -175,7 +176,19 @@ fn id_ranks(
     side.ranks_by_key(Bound::Included(&key_of(first)[..]), Bound::Included(&key_of(last)[..]))
 }
 
+impl ElementBatch {
+    /// Adds the side records of a pending entry.
+    pub fn push_pending(&mut self, group: StreamGroupId, entry: PendingEntry) {
+        self.push(&group.pending_key(entry.id), &entry.record());
+        self.push(&group.owner_key(entry.consumer, entry.id), &[]);
+    }
+}
+
 impl PendingEntry {
+    fn record(self) -> Vec<u8> {
+        numbers(&[self.consumer.0, self.delivered_ms, self.deliveries])
+    }
+
     fn read(id: StreamId, value: &[u8]) -> Self {
         let [consumer, delivered_ms, deliveries] = take_numbers(value).0;
         PendingEntry { id, consumer: ConsumerId(consumer), delivered_ms, deliveries }
@@ -359,7 +372,7 @@ impl StreamMut<'_> {
             }
             side.put(&group.owner_key(entry.consumer, entry.id), &[]);
         }
-        side.put(&key, &numbers(&[entry.consumer.0, entry.delivered_ms, entry.deliveries]))
+        side.put(&key, &entry.record())
     }
 
     /// Returns whether the entry was pending.

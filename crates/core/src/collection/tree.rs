@@ -123,6 +123,27 @@ impl Tree {
         Tree { summary: page.summarize(of), first_order: page.first_order(), page: Arc::new(page) }
     }
 
+    /// Builds full pages from the leaves up. The elements are in the order of their ranks.
+    pub fn from_sorted<'a>(
+        mut elements: impl Iterator<Item = Element<'a>>,
+        of: CollectionType,
+    ) -> Self {
+        let (mut level, mut page) = (Vec::<Tree>::new(), Vec::with_capacity(LEAF_ELEMENTS_MAX));
+        while let Some(first) = elements.next() {
+            page.push(first);
+            page.extend(elements.by_ref().take(LEAF_ELEMENTS_MAX - 1));
+            level.push(Tree::from_page(TreePage::Leaf(Leaf::of(&page)), of));
+            page.clear();
+        }
+        while level.len() > 1 {
+            let groups = level.chunks(TreePage::Branch(Vec::new()).width_max());
+            level = groups
+                .map(|children| Tree::from_page(TreePage::Branch(children.to_vec()), of))
+                .collect();
+        }
+        level.pop().unwrap_or_default()
+    }
+
     #[inline]
     pub fn len(&self) -> usize {
         self.summary.len

@@ -2,15 +2,14 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-
 use super::error::{Error, intact, within};
 use super::footer::unseal;
 use super::parts::{FIELD_DEADLINE_MS_MAX, PartReader, RdbClock, RdbDelivery, ValuePart};
 use super::primitives::RdbReader;
 use super::value_type::RdbType;
 use crate::collection::{
-    Collection, ConsumerId, ConsumerTimes, Large, PendingEntry, SIDE_TREE_BYTES, StreamGroupId,
+    Collection, ConsumerId, ConsumerTimes, ElementBatch, Large, PendingEntry, SIDE_TREE_BYTES,
+    StreamGroupId, StreamId,
 };
 use crate::types::{CollectionType, RequestLimits};
 
@@ -20,6 +19,9 @@ const EXPANSION_MAX: usize = 4;
 const IDS_BYTES: usize = 40;
 /// A stream entry's id and count.
 const ENTRY_HEADER_BYTES: usize = 21;
+/// `ParsedPayload` keeps the parts of a collection up to this size, before any limit of the shard is checked.
+const KEPT_ELEMENTS_MAX: usize = 4096;
+const KEPT_BYTES_MAX: usize = 256 * 1024;
 
 #[derive(Debug)]
 pub enum LoadedValue<'a> {
@@ -101,11 +103,14 @@ impl<'a> EncodedValue<'a> {
         value_bytes_max: usize,
         size: &mut ValueSize,
     ) -> Result<Self, Error> {
+        let value = Self::unmeasured(payload, value_bytes_max)?;
+        intact(value.measure(size)?.is_empty()).map(|()| value)
+    }
+
+    fn unmeasured(payload: &'a [u8], value_bytes_max: usize) -> Result<Self, Error> {
         let (body, version) = unseal(payload)?;
         let (layout, bytes) = body.split_first().ok_or(Error::Damaged)?;
-        let value =
-            EncodedValue { layout: RdbType::new(*layout, version)?, bytes, value_bytes_max };
-        intact(value.measure(size)?.is_empty()).map(|()| value)
+        Ok(EncodedValue { layout: RdbType::new(*layout, version)?, bytes, value_bytes_max })
     }
 
     /// A low limit on strings does not limit collections.
@@ -126,10 +131,21 @@ impl<'a> EncodedValue<'a> {
     /// # Errors
     /// `size` then counts the work so far.
     pub fn measure(self, size: &mut ValueSize) -> Result<&'a [u8], Error> {
+        self.measure_parts(size, |_, _| {})
+    }
+
+    /// As `measure`. `take` gets each part, with the size up to it.
+    fn measure_parts(
+        self,
+        size: &mut ValueSize,
+        mut take: impl FnMut(ValuePart<'_>, ValueSize),
+    ) -> Result<&'a [u8], Error> {
         let mut count = |part: ValuePart<'_>| {
             within(size.add(&part), self.value_bytes_max)?;
             within(size.bytes, self.scale_bytes() * EXPANSION_MAX)?;
-            within(size.elements, self.scale_bytes() / EXPANSION_MAX)
+            within(size.elements, self.scale_bytes() / EXPANSION_MAX)?;
+            take(part, *size);
+            Ok(())
         };
         let mut reader = self.reader(&mut count);
         let (result, input) = (reader.value(self.layout), reader.input);
@@ -149,21 +165,92 @@ impl<'a> EncodedValue<'a> {
                 .string()
                 .map(LoadedValue::String);
         };
-        let mut builder =
-            ValueBuilder { value: Collection::new(of, seed), clock, group: None, consumer: None };
+        let mut builder = ValueBuilder::new(of, seed, clock);
         self.reader(&mut |part| intact(builder.add(part) == Some(true))).value(self.layout)?;
-        Ok(LoadedValue::Collection(builder.value))
+        builder.finish().map(LoadedValue::Collection).ok_or(Error::Damaged)
+    }
+}
+
+/// A measured payload. A string, or a short collection without times, is kept from that pass and is not read again.
+pub struct ParsedPayload<'a> {
+    pub encoded: EncodedValue<'a>,
+    seed: u64,
+    string: Option<Cow<'a, [u8]>>,
+    builder: Option<ValueBuilder>,
+}
+
+impl<'a> ParsedPayload<'a> {
+    /// # Errors
+    /// As `EncodedValue::of_payload`.
+    pub fn new(
+        payload: &'a [u8],
+        value_bytes_max: usize,
+        seed: u64,
+        size: &mut ValueSize,
+    ) -> Result<Self, Error> {
+        let encoded = EncodedValue::unmeasured(payload, value_bytes_max)?;
+        let Some(of) = encoded.layout.collection_type() else {
+            let mut input = RdbReader::new(encoded.bytes, encoded.scale_bytes());
+            let string = input.string();
+            size.inflated_bytes = input.inflated_bytes;
+            let string = string?;
+            within(size.add(&ValuePart::Element(&string)), value_bytes_max)?;
+            intact(input.is_empty())?;
+            return Ok(ParsedPayload { encoded, seed, string: Some(string), builder: None });
+        };
+        let mut builder =
+            Some(ValueBuilder::new(of, seed, RdbClock { log_time_ms: 0, wall_ms: 0 }));
+        let rest = encoded.measure_parts(size, |part, size| {
+            let is_kept = !size.has_times
+                && size.elements <= KEPT_ELEMENTS_MAX
+                && size.bytes <= KEPT_BYTES_MAX;
+            // `load` reports a part that is refused.
+            builder.take_if(|builder| !is_kept || builder.add(part) != Some(true));
+        })?;
+        intact(rest.is_empty())?;
+        Ok(ParsedPayload { encoded, seed, string: None, builder })
+    }
+
+    /// # Errors
+    /// As `EncodedValue::load`.
+    pub fn load(self, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
+        match (self.string, self.builder) {
+            (Some(string), _) => Ok(LoadedValue::String(string)),
+            (_, Some(builder)) => {
+                builder.finish().map(LoadedValue::Collection).ok_or(Error::Damaged)
+            }
+            (None, None) => self.encoded.load(self.seed, clock),
+        }
     }
 }
 
 struct ValueBuilder {
     value: Collection,
+    /// `None` once `value` has them.
+    elements: Option<ElementBatch>,
+    side: ElementBatch,
     clock: RdbClock,
+    last_entry: StreamId,
     group: Option<StreamGroupId>,
     consumer: Option<ConsumerId>,
 }
 
 impl ValueBuilder {
+    fn new(of: CollectionType, seed: u64, clock: RdbClock) -> Self {
+        let (value, elements) = (Collection::new(of, seed), Some(ElementBatch::default()));
+        let (side, last_entry) = Default::default();
+        ValueBuilder { value, elements, side, clock, last_entry, group: None, consumer: None }
+    }
+
+    /// `None` for a duplicate.
+    fn finish(mut self) -> Option<Collection> {
+        self.value.extend_side(self.side)?;
+        if let Some(elements) = self.elements {
+            self.value.fill(elements)?;
+        }
+        Some(self.value)
+    }
+
     fn value_time_ms(&self, wall_ms: u64) -> u64 {
         let now_ms = self.value.view().side().value_time_ms(self.clock.log_time_ms);
         now_ms.saturating_add(wall_ms).saturating_sub(self.clock.wall_ms)
@@ -173,29 +260,27 @@ impl ValueBuilder {
     fn add(&mut self, part: ValuePart<'_>) -> Option<bool> {
         let value = &mut self.value;
         match part {
-            ValuePart::Element(element) => match value.set_mut() {
-                Some(mut set) => return Some(set.insert(element)),
-                None => value.list_mut()?.push_back(element),
-            },
+            ValuePart::Element(element) => self.elements.as_mut()?.push(element, &[]),
+            ValuePart::Scored(_, score) if score.is_nan() => return None,
             ValuePart::Scored(member, score) => {
-                return Some(value.sorted_set_mut()?.insert(member, score).is_none());
+                self.elements.as_mut()?.push(member, &score.to_le_bytes())
             }
             ValuePart::Field(_, _, Some(deadline_ms)) if deadline_ms <= self.clock.wall_ms => {}
             ValuePart::Field(field, text, deadline_ms) => {
-                let mut hash = value.hash_mut()?;
-                let is_new = hash.insert(field, text);
+                self.elements.as_mut()?.push(field, text);
                 if let Some(deadline_ms) = deadline_ms {
-                    let ttl_ms =
-                        deadline_ms.min(FIELD_DEADLINE_MS_MAX).saturating_sub(self.clock.wall_ms);
-                    hash.expire_after(field, self.clock.log_time_ms, ttl_ms);
+                    let time_ms = self.value_time_ms(deadline_ms.min(FIELD_DEADLINE_MS_MAX));
+                    self.side.push_field_deadline(field, time_ms);
                 }
-                return Some(is_new);
             }
             ValuePart::Entry(id, texts) => {
-                let pairs = Vec::from_iter(texts.iter().copied().map(Bytes::copy_from_slice));
-                return Some(value.stream_mut()?.append(id, &pairs));
+                self.elements.as_mut()?.push_entry(id, texts)?;
+                return Some(std::mem::replace(&mut self.last_entry, id) < id);
             }
-            ValuePart::Meta(meta) => return Some(value.stream_mut()?.set_meta(meta)),
+            ValuePart::Meta(meta) => {
+                value.fill(self.elements.take()?)?;
+                return Some(value.stream_mut()?.set_meta(meta));
+            }
             ValuePart::Group(name, position) => {
                 let mut stream = value.stream_mut()?;
                 let is_new = stream.view().group(name).is_none();
@@ -215,7 +300,7 @@ impl ValueBuilder {
             ValuePart::Pending(RdbDelivery { id, delivered_ms, deliveries }) => {
                 let delivered_ms = self.value_time_ms(delivered_ms);
                 let entry = PendingEntry { id, consumer: self.consumer?, delivered_ms, deliveries };
-                self.value.stream_mut()?.put_pending(self.group?, entry);
+                self.side.push_pending(self.group?, entry);
             }
         }
         Some(true)

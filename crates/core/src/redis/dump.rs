@@ -7,7 +7,9 @@ use super::cause::Cause;
 use super::parse::{is, parse_i64, syntax_error};
 use super::row::Row;
 use super::row::access::{OVERWRITE, READ};
-use crate::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, RdbWriter, ValueSize};
+use crate::rdb::{
+    self, EncodedValue, LoadedValue, ParsedPayload, RdbClock, RdbType, RdbWriter, ValueSize,
+};
 use crate::types::{CallEffect, Level, RespValue};
 
 #[rustfmt::skip]
@@ -113,14 +115,14 @@ fn restore(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
         ttl_ms => Ttl::AfterMs(ttl_ms),
     };
     let mut size = ValueSize::default();
-    let encoded = EncodedValue::of_payload(&args[1], db.value_bytes_max(), &mut size);
+    let parsed = ParsedPayload::new(&args[1], db.value_bytes_max(), db.seed(), &mut size);
     db.charge_scan(size.elements, size.inflated_bytes)?;
-    let encoded = encoded.map_err(payload_error)?;
+    let parsed = parsed.map_err(payload_error)?;
     db.charge_lookups(size.elements, size.bytes)?;
-    if encoded.layout != RdbType::String {
-        db.check_collection_bytes(key, size.logical_bytes(encoded.layout))?;
+    if parsed.encoded.layout != RdbType::String {
+        db.check_collection_bytes(key, size.logical_bytes(parsed.encoded.layout))?;
     }
-    let value = encoded.load(db.seed(), clock(db, size.has_times)?).map_err(payload_error)?;
+    let value = parsed.load(clock(db, size.has_times)?).map_err(payload_error)?;
     match (value, ttl) {
         (_, Ttl::AfterMs(0)) if exists => db.delete(key)?,
         (_, Ttl::AfterMs(0)) => {}

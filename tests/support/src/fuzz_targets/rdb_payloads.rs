@@ -1,7 +1,9 @@
 //! Payloads of `RESTORE`. An input lacks the checksum, which random changes would never get right.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbWriter, ValueSize};
+use raftcache_core::rdb::{
+    self, EncodedValue, LoadedValue, ParsedPayload, RdbClock, RdbWriter, ValueSize,
+};
 
 use super::Target;
 
@@ -11,8 +13,13 @@ const SAMPLES: &str = include_str!("../../../../crates/core/src/rdb/payloads.txt
 /// Our payload for the same value; `None` for a string or an expired hash.
 fn rewritten(payload: &[u8]) -> Result<Option<Vec<u8>>, rdb::Error> {
     let mut size = ValueSize::default();
-    let encoded = EncodedValue::of_payload(payload, 1 << 20, &mut size)?;
-    let LoadedValue::Collection(value) = encoded.load(7, CLOCK)? else { return Ok(None) };
+    let encoded = EncodedValue::of_payload(payload, 1 << 20, &mut size);
+    let mut at_apply = ValueSize::default();
+    let parsed = ParsedPayload::new(payload, 1 << 20, 7, &mut at_apply);
+    assert_eq!((encoded.as_ref().err(), size.bytes), (parsed.as_ref().err(), at_apply.bytes));
+    let (encoded, loaded) = (encoded?, parsed?.load(CLOCK));
+    assert_eq!(format!("{loaded:?}"), format!("{:?}", encoded.load(7, CLOCK)), "one pass and two");
+    let LoadedValue::Collection(value) = loaded? else { return Ok(None) };
     assert!(value.view().logical_bytes() <= size.logical_bytes(encoded.layout));
     let mut writer = RdbWriter::<rdb::Error>::new(&|_| Ok(()));
     let layout = writer.collection(value.view(), CLOCK)?;

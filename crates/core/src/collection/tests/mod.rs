@@ -1,5 +1,6 @@
 //! Helpers, and the checks that hold for every value.
 
+mod batches;
 mod chunked;
 mod costs;
 mod encodings;
