@@ -15,7 +15,7 @@ use super::parse::{c_string, is, key, parse_i64, syntax_error};
 use super::plan::{Context, Plan};
 use super::row::access::{OVERWRITE, READ};
 use super::row::{Row, StoreOption};
-use super::{command_table, scripts};
+use super::scripts;
 use crate::collection::{Collection, CollectionRef, ElementIter};
 use crate::types::double::parse_double;
 use crate::types::limits::REPLY_ELEMENT_BYTES;
@@ -57,16 +57,26 @@ const LOOKUPS_PER_ROUND: usize = 8 * 1024;
 
 /// What a sort with patterns needs from its request.
 pub(crate) trait SortHost {
-    /// Runs plans of one step each, and returns their replies.
+    /// Runs a plan of one step, and returns its reply.
     ///
     /// # Errors
     /// The request has ended. The sort must return this error.
-    fn run_plans(&mut self, plans: Vec<Plan>) -> Result<Vec<RespValue>, RespValue>;
+    fn run_plan(&mut self, plan: Plan) -> Result<RespValue, RespValue>;
+
+    /// The string of each stored key, or this field of its hash; `None` if that is absent or the key has another type.
+    ///
+    /// # Errors
+    /// As `run_plan`.
+    fn look_up(
+        &mut self,
+        keys: Vec<Bytes>,
+        field: Option<&[u8]>,
+    ) -> Result<Vec<Option<Bytes>>, RespValue>;
 
     /// Counts memory that the sort keeps until it ends.
     ///
     /// # Errors
-    /// As `run_plans`.
+    /// As `run_plan`.
     fn charge_memory(&mut self, bytes: usize) -> Result<(), RespValue>;
 }
 
@@ -110,33 +120,23 @@ impl<'a> SortPattern<'a> {
             Self::Nothing => return Ok(vec![None; elements.len()]),
             Self::Key { before, after, field } => (before, after, field),
         };
-        let name = if field.is_some() { "hget" } else { "get" };
-        let row = command_table::find(name.as_bytes()).expect("the table has both commands");
-        let mut args = vec![Bytes::from(name), Bytes::new()];
-        args.extend(field.map(Bytes::copy_from_slice));
-        // Each look-up carries the field.
+        let names_key = |element: &Bytes| {
+            (1..=context.limits.key_max).contains(&(before.len() + element.len() + after.len()))
+        };
+        // Each look-up hashes the field.
         host.charge_memory(elements.len().saturating_mul(field.map_or(0, <[u8]>::len)))?;
-        let (mut values, wrong_type) = (Vec::with_capacity(elements.len()), wrong_type());
+        let mut values = Vec::with_capacity(elements.len());
         for round in elements.chunks(LOOKUPS_PER_ROUND) {
-            let plan = |element: &Bytes| {
-                if !(1..=context.limits.key_max)
-                    .contains(&(before.len() + element.len() + after.len()))
-                {
-                    return Ok(Plan::Reply(RespValue::Null));
-                }
-                args[1] = [before, element, after].concat().into();
-                row.plan(&args, context)
-            };
-            for reply in host.run_plans(round.iter().map(plan).collect::<Result<_, _>>()?)? {
-                values.push(match reply {
-                    RespValue::Bulk(value) => {
-                        host.charge_memory(value.len()).map(|()| Some(value))?
-                    }
-                    RespValue::Null => None,
-                    other if other == wrong_type => None,
-                    error => return Err(error),
-                });
-            }
+            let names = round.iter().filter(|element| names_key(element));
+            let keys = names.map(|element| {
+                context.database.stored_key([before, &element[..], after].concat().into())
+            });
+            let found = host.look_up(keys.collect(), field)?;
+            host.charge_memory(found.iter().flatten().map(Bytes::len).sum())?;
+            let mut found = found.into_iter();
+            values.extend(
+                round.iter().map(|element| if names_key(element) { found.next()? } else { None }),
+            );
         }
         Ok(values)
     }
@@ -344,7 +344,7 @@ pub(crate) fn run(
     let options = SortOptions::parse(&args[2..], row.writes, caller.may_read_all_keys)?;
     options.destination.map(|name| key(name, context)).transpose()?;
     let source = plan_source(args, caller.is_lua || options.destination.is_some(), context)?;
-    let mut elements = strings_of(host.run_plans(vec![source])?.remove(0))?;
+    let mut elements = strings_of(host.run_plan(source)?)?;
     host.charge_memory(size_of_val(&elements[..]) + total_bytes(&elements))?;
     if let Some(by) = options.by {
         let weights = by.look_up(&elements, host, context)?;
@@ -362,7 +362,7 @@ pub(crate) fn run(
     if let Some(destination) = options.destination {
         let mut line = vec![args[0].clone(), destination.clone()];
         line.extend(values.map(|value| value.clone().unwrap_or_default()));
-        return Ok(host.run_plans(vec![STEPS[1].plan(&line, context)?])?.remove(0));
+        return host.run_plan(STEPS[1].plan(&line, context)?);
     }
     let mut reply = FlatBuilder::new(FlatShape::Array);
     for value in values {

@@ -8,13 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::prefetch::GROUP;
 use super::value_pins::ValuePins;
 use super::{Machine, MachineConfig};
 use crate::shard::keyspace::{Entry, EntryRef, logical_bytes};
 use crate::shard::tiered::{PinnedValue, TieredValue};
-use crate::types::commands::SwapDatabases;
+use crate::types::commands::{StopCause, SwapDatabases};
 use crate::types::database::client_key;
-use crate::types::limits::VERSION_IMPORTED_MAX;
+use crate::types::limits::{TOUCHES_PENDING_MAX, VERSION_IMPORTED_MAX};
+use crate::types::slot::slot_of;
 use crate::types::{
     Batch, Command, Database, Flush, FlushTarget, Keys, MigrationId, Refusal, RoutingEpoch, Scan,
     SetEviction, SlotSet,
@@ -147,6 +149,71 @@ impl Overlay {
         let pin = entry.view().tiered().map(TieredValue::pin);
         fill_pins(source, pin.as_slice())?;
         Ok(Some(entry.view().renamed(self.machine.keyspace.seed(), key, entry.version)))
+    }
+
+    /// The string of each key as the scripts see it, or this field of its hash; `None` if that is absent or the key has
+    /// another type. It loads none of the keys, so a million look-ups leave the overlay empty.
+    ///
+    /// # Errors
+    /// As `load` and `pin_values`, or the values exceed one reply.
+    pub(super) fn look_up(
+        &mut self,
+        source: &impl ShardSource,
+        keys: &[Bytes],
+        field: Option<&[u8]>,
+    ) -> Result<Vec<Option<Bytes>>, Refusal> {
+        let (mut values, mut found) =
+            (Vec::with_capacity(keys.len()), Vec::<Option<Entry>>::with_capacity(GROUP));
+        let (mut bytes, bytes_max) = (0, self.machine.budget_limits().reply_bytes);
+        for group in keys.chunks(GROUP) {
+            source.with_machine(|shard| {
+                shard.prefetch(group.iter());
+                group
+                    .iter()
+                    .try_for_each(|key| self.peek(shard, key).map(|entry| found.push(entry)))
+            })?;
+            // Outside the machine's lock: a value may be long, compressed or cold.
+            for entry in found.drain(..) {
+                let pin = entry
+                    .as_ref()
+                    .filter(|_| field.is_none())
+                    .and_then(|entry| entry.view().tiered().map(TieredValue::pin));
+                fill_pins(source, pin.as_slice())?;
+                let value = entry.and_then(|entry| self.value_of(&entry.view(), field));
+                bytes += value.as_ref().map_or(0, Bytes::len);
+                if bytes > bytes_max {
+                    return Err(Refusal::ScriptStopped {
+                        cause: StopCause::ReplySize,
+                        limit: bytes_max as u64,
+                    });
+                }
+                values.push(value);
+            }
+        }
+        Ok(values)
+    }
+
+    /// The live entry that `load` would give the key.
+    fn peek(&mut self, shard: &Machine, key: &Bytes) -> Result<Option<Entry>, Refusal> {
+        shard.check_script_slot(slot_of(key))?;
+        let entry = match self.origins.get(&Database::of(key)) {
+            _ if self.loaded.contains(key) => self.machine.entry(key),
+            Some(origin) => origin.and_then(|origin| shard.entry(&same_name_in(origin, key))),
+            None => {
+                // The leader keeps no more.
+                if self.touches.len() < TOUCHES_PENDING_MAX {
+                    self.touches.extend(shard.wants_touch(key));
+                }
+                shard.entry(key)
+            }
+        };
+        Ok(entry.filter(|entry| entry.is_alive(self.machine.log_time_ms)).map(EntryRef::to_entry))
+    }
+
+    fn value_of(&self, entry: &EntryRef<'_>, field: Option<&[u8]>) -> Option<Bytes> {
+        let Some(field) = field else { return entry.is_string().then(|| entry.value()) };
+        let hash = entry.collection()?.hash()?;
+        hash.live_at(self.machine.log_time_ms).get(field).map(Bytes::copy_from_slice)
     }
 
     fn origin(&self, database: Database) -> Option<Database> {

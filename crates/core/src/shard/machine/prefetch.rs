@@ -27,7 +27,7 @@ impl Machine {
     }
 
     /// Prefetches the index and the records of these keys.
-    fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
+    pub(super) fn prefetch<'a>(&self, mut keys: impl Iterator<Item = &'a Bytes>) {
         loop {
             let (mut hashes, mut count) = ([0; GROUP], 0);
             for key in keys.by_ref().take(GROUP) {

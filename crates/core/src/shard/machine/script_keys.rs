@@ -52,6 +52,13 @@ pub(super) trait ScriptKeys {
         take: &mut dyn FnMut(Reply) -> Result<(), Refusal>,
     ) -> Result<(), Refusal>;
 
+    /// See `Overlay::look_up`.
+    fn look_up(
+        &mut self,
+        keys: Vec<Bytes>,
+        field: Option<&[u8]>,
+    ) -> Result<Vec<Option<Bytes>>, Refusal>;
+
     /// Whether the last step may have taken long.
     fn was_slow(&self) -> bool;
 
@@ -99,6 +106,14 @@ impl<S: ShardSource> ScriptKeys for OwnKeys<'_, S> {
         take: &mut dyn FnMut(Reply) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         steps.into_iter().try_for_each(|step| take(self.step(step, &mut 0)?))
+    }
+
+    fn look_up(
+        &mut self,
+        keys: Vec<Bytes>,
+        field: Option<&[u8]>,
+    ) -> Result<Vec<Option<Bytes>>, Refusal> {
+        self.overlay.look_up(self.source, &keys, field)
     }
 
     fn was_slow(&self) -> bool {

@@ -145,6 +145,30 @@ impl ScriptKeys for HeldKeys<'_, '_> {
         self.run_all(steps, &mut 0)?.into_iter().try_for_each(take)
     }
 
+    fn look_up(
+        &mut self,
+        keys: Vec<Bytes>,
+        field: Option<&[u8]>,
+    ) -> Result<Vec<Option<Bytes>>, Refusal> {
+        let (mut order, mut parts) =
+            (Vec::with_capacity(keys.len()), BTreeMap::<ShardId, Vec<Bytes>>::new());
+        for key in keys {
+            let shard = self.links.use_slot(slot_of(&key))?;
+            parts.entry(shard).or_default().push(key);
+            order.push(shard);
+        }
+        let (field, mut by_shard) = (field.map(Bytes::copy_from_slice), BTreeMap::new());
+        let task = |(shard, keys)| (shard, OverlayTask::LookUp { keys, field: field.clone() });
+        for (shard, result) in self.links.ask(parts.into_iter().map(task).collect())? {
+            let TaskResult::Values(values) = result else { return Err(BROKEN) };
+            by_shard.insert(shard, values.into_iter());
+        }
+        order
+            .iter()
+            .map(|shard| by_shard.get_mut(shard).and_then(Iterator::next).ok_or(BROKEN))
+            .collect()
+    }
+
     fn was_slow(&self) -> bool {
         true
     }

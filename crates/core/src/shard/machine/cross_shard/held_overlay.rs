@@ -140,6 +140,9 @@ impl OverlayState {
             OverlayTask::Compute { step, operands, reply_bytes } => {
                 self.compute(source, &step, &operands, reply_bytes)
             }
+            OverlayTask::LookUp { keys, field } => {
+                self.overlay.look_up(source, &keys, field.as_deref()).map(TaskResult::Values)
+            }
             OverlayTask::OwnedSlots => source.with_machine(owned_slots).map(TaskResult::Owned),
             OverlayTask::Scan(scan) => {
                 // A shard keeps the keys of slots that have left for a while.

@@ -8,13 +8,13 @@ use super::overlay_message::{
 };
 use crate::shard::machine::script_keys::ShardRules;
 use crate::types::commands::fields::{
-    get_bool, get_count, get_key, get_option, put_key, put_option,
+    get_bool, get_bounded, get_count, get_key, get_option, put_key, put_option,
 };
 use crate::types::commands::{
     AnchoredReply, PrepareBody, ScriptSettings, SwapDatabases, WholeValue,
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply};
-use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_varint};
+use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_bytes, put_varint};
 use crate::types::{
     Database, Level, Query, Reply, RequestLimits, RoutingEpoch, SlotSet, Transaction,
     TransactionStep, Watch,
@@ -38,6 +38,14 @@ fn get_list<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Vec<T>, Error> {
 /// Reads a list of at most one item.
 fn get_optional<T>(input: &mut Bytes, get: Decoder<T>) -> Result<Option<T>, Error> {
     get_bool(input, WHAT)?.then(|| get(input)).transpose()
+}
+
+fn put_text(out: &mut BytesMut, text: &[Bytes]) {
+    put_list(out, text, |text, out| put_bytes(out, text));
+}
+
+fn get_optional_text(input: &mut Bytes) -> Result<Option<Bytes>, Error> {
+    get_optional(input, |input| get_bounded(input, WHAT, RequestLimits::CEILING.value_bytes))
 }
 
 fn get_size(input: &mut Bytes) -> Result<usize, Error> {
@@ -106,6 +114,11 @@ fn put_task(out: &mut BytesMut, task: &OverlayTask) {
             put_list(out, operands, put_operand);
             put_varint(out, *reply_bytes as u64);
         }
+        OverlayTask::LookUp { keys, field } => {
+            out.put_u8(11);
+            put_list(out, keys, |key, out| put_key(out, key));
+            put_text(out, field.as_slice());
+        }
         OverlayTask::OwnedSlots => out.put_u8(5),
         OverlayTask::Scan(scan) => {
             out.put_u8(6);
@@ -163,6 +176,10 @@ fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
         10 => OverlayTask::Swap(
             SwapDatabases::new(get_database(input)?, get_database(input)?).ok_or(MALFORMED)?,
         ),
+        11 => OverlayTask::LookUp {
+            keys: get_list(input, get_key)?,
+            field: get_optional_text(input)?,
+        },
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }
@@ -191,6 +208,10 @@ impl OverlayAnswer {
                 out.put_u8(4);
                 put_reply(out, reply);
                 put_list(out, changed, put_operand);
+            }
+            Ok(TaskResult::Values(values)) => {
+                out.put_u8(7);
+                put_list(out, values, |value, out| put_text(out, value.as_slice()));
             }
             Ok(TaskResult::Owned(slots)) => {
                 out.put_u8(5);
@@ -232,6 +253,7 @@ impl OverlayAnswer {
                     touches: get_list(input, |input| get_u32(input, WHAT))?,
                 }),
             },
+            7 => TaskResult::Values(get_list(input, get_optional_text)?),
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         })))
     }

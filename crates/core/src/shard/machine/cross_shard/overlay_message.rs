@@ -55,6 +55,11 @@ pub(super) enum OverlayTask {
         operands: Vec<KeyOperand>,
         reply_bytes: usize,
     },
+    /// Gives `Values`. See `Overlay::look_up`.
+    LookUp {
+        keys: Vec<Bytes>,
+        field: Option<Bytes>,
+    },
     /// Gives `Owned`.
     OwnedSlots,
     Scan(Box<Scan>),
@@ -92,6 +97,7 @@ pub(super) enum TaskResult {
         reply: Reply,
         changed: Vec<KeyOperand>,
     },
+    Values(Vec<Option<Bytes>>),
     Owned(SlotSet),
     /// The effects have no slots, only the current request, and the totals of all requests.
     Admitted {
@@ -162,6 +168,7 @@ impl OverlayRequest {
             }
             OverlayTask::Fetch { .. }
             | OverlayTask::Compute { .. }
+            | OverlayTask::LookUp { .. }
             | OverlayTask::Scan(_)
             | OverlayTask::Size(_)
             | OverlayTask::Swap(_)

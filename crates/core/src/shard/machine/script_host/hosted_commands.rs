@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
 use crate::redis::error_reply::error_reply;
-use crate::redis::lowering::Lowered;
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::Row;
 use crate::redis::sort::{self, SortCaller, SortHost};
@@ -52,16 +51,19 @@ impl HostedSort<'_, '_> {
 }
 
 impl SortHost for HostedSort<'_, '_> {
-    fn run_plans(&mut self, plans: Vec<Plan>) -> Result<Vec<RespValue>, RespValue> {
-        let mut steps = Vec::with_capacity(plans.len());
-        let lowered = Vec::from_iter(plans.into_iter().map(|plan| plan.lower(&mut steps)));
-        let results = self.run.check_time().and_then(|()| self.run.planned_steps(steps));
-        let mut results = results.map_err(|refusal| self.refuse(refusal))?.into_iter();
-        let render = |lowered| match lowered {
-            Lowered::Joined(reply) => reply.render(&mut results),
-            _ => unreachable!("a sort plans only steps"),
-        };
-        Ok(lowered.into_iter().map(render).collect())
+    fn run_plan(&mut self, plan: Plan) -> Result<RespValue, RespValue> {
+        let Plan::Step { step, render } = plan else { unreachable!("a sort plans only calls") };
+        let result = self.run.check_time().and_then(|()| self.run.planned_step(step));
+        result.map(render).map_err(|refusal| self.refuse(refusal))
+    }
+
+    fn look_up(
+        &mut self,
+        keys: Vec<Bytes>,
+        field: Option<&[u8]>,
+    ) -> Result<Vec<Option<Bytes>>, RespValue> {
+        let values = self.run.check_time().and_then(|()| self.run.keys.look_up(keys, field));
+        values.map_err(|refusal| self.refuse(refusal))
     }
 
     fn charge_memory(&mut self, bytes: usize) -> Result<(), RespValue> {
