@@ -37,6 +37,7 @@ pub mod sim_files;
 pub mod sim_wal;
 mod sled_files;
 pub mod sled_wal;
+pub mod snapshot_encoder;
 pub mod snapshot_files;
 mod snapshot_format;
 mod snapshot_writer;

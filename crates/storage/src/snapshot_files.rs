@@ -259,11 +259,8 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    pub(crate) fn open(
-        key: LogKey,
-        path: PathBuf,
-        mut file: Box<dyn FileReader>,
-    ) -> Result<Self, Error> {
+    /// Checks the header and the end of `file`. `path` is for messages.
+    pub fn open(key: LogKey, path: PathBuf, mut file: Box<dyn FileReader>) -> Result<Self, Error> {
         let damaged = |detail: String| Error::Damaged { path: path.clone(), detail };
         let wire = |error: wire::Error| match error {
             wire::Error::Newer(newer) => Error::Newer { path: path.clone(), newer },

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
-use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{Disk, FileWriter};
+use crate::snapshot_encoder::SnapshotEncoder;
 use crate::snapshot_files::{Error, SnapshotEpoch, SnapshotEpochs, SnapshotFile};
-use crate::snapshot_format::{self as format, End, Kind};
 
 /// Bytes after which a snapshot is synced. A flush of the write-ahead log queues at the device
 /// behind a sync, and one sync of a whole shard holds it up for hundreds of milliseconds.
@@ -34,13 +33,9 @@ pub struct SnapshotWriter {
     /// `None` once committed.
     file: Option<Box<dyn FileWriter>>,
     sealed: bool,
-    offset: u64,
-    /// Invariant: `synced_offset <= offset`.
+    encoder: SnapshotEncoder,
+    /// Invariant: `synced_offset <= encoder.offset()`.
     synced_offset: u64,
-    chain: u32,
-    chunks: u64,
-    bytes: u64,
-    hash: Xxh3,
 }
 
 impl SnapshotWriter {
@@ -64,37 +59,19 @@ impl SnapshotWriter {
             epochs,
             file: Some(file),
             sealed: false,
-            offset: 0,
+            encoder: SnapshotEncoder::new(key),
             synced_offset: 0,
-            chain: 0,
-            chunks: 0,
-            bytes: 0,
-            hash: Xxh3::new(),
         };
-        writer.chain = writer.put(Kind::Header, 0, &format::encode_header(key, name))?;
+        let file = writer.file.as_mut().expect("only commit takes the file");
+        writer.encoder.header(name, &mut |bytes| file.append(bytes))?;
         Ok(writer)
-    }
-
-    fn put(&mut self, kind: Kind, before: u32, payload: &[u8]) -> Result<u32, Error> {
-        let (bytes, bytes_max) = (payload.len(), format::PAYLOAD_BYTES_MAX);
-        if bytes > bytes_max {
-            return Err(Error::TooLarge { bytes, bytes_max });
-        }
-        let file = self.file.as_mut().expect("only commit takes the file, and the writer with it");
-        let (head, crc) = format::frame_head(kind, before, payload);
-        file.append(&head)?;
-        file.append(payload)?;
-        self.offset += (head.len() + payload.len()) as u64;
-        Ok(crc)
     }
 
     /// Adds a chunk. After an error the snapshot cannot be committed: drop it.
     pub fn append_chunk(&mut self, chunk: Bytes) -> Result<(), Error> {
-        self.chain = self.put(Kind::Chunk, self.chain, &chunk)?;
-        self.chunks += 1;
-        self.bytes += chunk.len() as u64;
-        self.hash.update(&chunk);
-        if self.offset - self.synced_offset >= SYNC_STEP_BYTES {
+        let file = self.file.as_mut().expect("only commit takes the file");
+        self.encoder.chunk(&chunk, &mut |bytes| file.append(bytes))?;
+        if self.encoder.offset() - self.synced_offset >= SYNC_STEP_BYTES {
             self.sync_written()?;
         }
         Ok(())
@@ -104,7 +81,7 @@ impl SnapshotWriter {
         if self.sync {
             let _device = DEVICE.lock();
             self.file.as_mut().expect("only commit takes the file").sync()?;
-            self.synced_offset = self.offset;
+            self.synced_offset = self.encoder.offset();
         }
         Ok(())
     }
@@ -120,17 +97,8 @@ impl SnapshotWriter {
     /// `publish` is left.
     pub fn seal(&mut self, meta: Bytes) -> Result<(), Error> {
         assert!(!self.sealed, "a snapshot ends once");
-        let end_offset = self.offset;
-        let end = End {
-            meta,
-            chunks: self.chunks,
-            bytes: self.bytes,
-            chain: self.chain,
-            hash: self.hash.digest(),
-        };
-        self.put(Kind::End, format::end_seed(self.key), &format::encode_end(&end))?;
         let file = self.file.as_mut().expect("only commit takes the file");
-        file.append(&format::encode_trailer(end_offset))?;
+        self.encoder.end(meta, &mut |bytes| file.append(bytes))?;
         self.sync_written()?;
         self.sealed = true;
         Ok(())
