@@ -12,6 +12,7 @@ use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
+use raftcache_core::types::Level;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use tonic::Status;
 use tonic::transport::Endpoint;
@@ -48,22 +49,29 @@ pub(super) struct Connections<'a> {
     advertised: BTreeMap<u64, String>,
     /// The newest routing epoch that a node has shown.
     epoch_seen: Cell<u64>,
+    level_seen: Cell<Level>,
 }
 
 impl<'a> Connections<'a> {
     /// Learns the cluster from the first node of `--addr` that answers.
     pub async fn discover(target: &'a Target) -> anyhow::Result<Self> {
-        let table = target.diagnose(target.page()).await?.table;
+        let page = target.diagnose(target.page()).await?;
+        let (table, level_seen) = (page.table, Cell::new(page.status.levels.level));
         if table.shards.is_empty() {
             return Err(Error::Unavailable("the cluster has not formed yet".to_owned()).into());
         }
         let advertised = table.nodes.into_iter().map(|node| (node.node.0, node.grpc_addr));
         let (advertised, epoch_seen) = (advertised.collect(), Cell::new(table.epoch.0));
-        Ok(Connections { target, cluster_id: table.cluster_id, advertised, epoch_seen })
+        Ok(Connections { target, cluster_id: table.cluster_id, advertised, epoch_seen, level_seen })
     }
 
     pub fn cluster_id(&self) -> &str {
         &self.cluster_id
+    }
+
+    /// The highest cluster level that a node has shown. Every node knows the calls of this level.
+    pub fn level(&self) -> Level {
+        self.level_seen.get()
     }
 
     /// The addresses of `--addr`, and the advertised ones of these nodes.
@@ -146,6 +154,7 @@ impl<'a> Connections<'a> {
             return Err(format!("it is not a member of cluster {}", self.cluster_id));
         }
         self.epoch_seen.set(self.epoch_seen.get().max(page.table.epoch.0));
+        self.level_seen.set(self.level().max(page.status.levels.level));
         Ok((node, page))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
-use std::path::Path;
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -10,18 +10,24 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_client::pb;
+use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
 use raftcache_core::text::units::size;
-use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
+use raftcache_core::types::{GroupId, Level, ShardId, SlotSet, Version};
 use raftcache_storage::snapshot_files::build_allowance;
+use serde::Serialize;
 use tokio::time::timeout;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::connections::{Connections, NodeConnection, describe};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
+use super::series::BackupSeries;
+use super::store::Location;
+use super::verify::read_back;
 use crate::exit::Error;
 use crate::poll::poll_until;
 use crate::progress::Progress;
@@ -94,43 +100,130 @@ enum InstantCopy {
     Unsupported,
 }
 
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct CreateOptions {
+    /// Copy each shard at its own time, and resume an unfinished backup. It may hold half a transaction
+    #[arg(long)]
+    per_shard: bool,
+    /// Create the backup under a new name below DIR, verify it, then prune this cluster's backups there to the newest N
+    #[arg(long, value_name = "N", value_parser = parse_keep)]
+    keep: Option<NonZeroUsize>,
+}
+
+fn parse_keep(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "it must be a whole number, at least 1")
+}
+
+/// The result of `raftcache backup create`, also as JSON.
+#[derive(Serialize)]
+struct CreatedBackup<'a> {
+    #[serde(flatten)]
+    manifest: &'a BackupManifest,
+    location: String,
+    /// The locations that `--keep` has removed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pruned: Option<Vec<String>>,
+}
+
+impl CreatedBackup<'_> {
+    fn text(&self) -> String {
+        let CreatedBackup { manifest, location, pruned } = self;
+        let shards = BTreeSet::from_iter(manifest.parts.iter().map(|part| part.shard)).len();
+        let size = size::print_rounded(manifest.bytes());
+        let mut text = format!("{} keys of {shards} shards, {size}\n", manifest.keys());
+        if let Some(pruned) = pruned {
+            text += &format!("created {location}\n");
+            pruned.iter().for_each(|location| text += &format!("pruned {location}\n"));
+        }
+        text
+    }
+}
+
 /// A backup that is being written.
 struct Backup<'a, 'p> {
     connections: Connections<'a>,
     directory: BackupDirectory,
-    progress: Progress<'p>,
+    progress: &'a mut Progress<'p>,
     /// The shards are copied at different times: on request, or below level 3.
     per_shard: bool,
     /// The obstacle that was reported last for each shard, so that it is not repeated.
     reported: BTreeMap<ShardId, Obstacle>,
+    /// How often a node has refused a snapshot as it does when another backup runs.
+    collisions: u32,
 }
 
-/// Backs up the cluster to `dir` and writes a summary.
+/// Backs up the cluster, reads the backup back, prunes older ones and writes a summary.
 ///
 /// # Errors
-/// If `dir` holds something else or cannot be written; if no node answers, or a shard has no leader for long.
-/// With `per_shard`, finished parts stay, and the next call resumes the backup.
+/// If the location holds something else or cannot be written; if no node answers, or a shard has no leader for long.
+/// With `per_shard` and without `keep`, finished parts stay, and the next call resumes the backup.
 pub async fn run_create(
     target: &Target,
-    dir: &Path,
-    per_shard: bool,
-    progress: Progress<'_>,
+    location: &Location,
+    CreateOptions { per_shard, keep }: CreateOptions,
+    mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
+    let series = keep.map(|keep| BackupSeries::open(location, keep)).transpose()?;
     let connections = Connections::discover(target).await?;
-    let directory = BackupDirectory::begin(dir, connections.cluster_id(), SystemClock.wall_ms())?;
-    let mut backup =
-        Backup { connections, directory, progress, per_shard, reported: BTreeMap::new() };
-    backup.copy_all().await?;
-    let Backup { mut directory, progress, .. } = backup;
+    let (cluster_id, unix_ms) = (connections.cluster_id(), SystemClock.wall_ms());
+    let directory = match &series {
+        Some(series) => series.begin(cluster_id, unix_ms)?,
+        None => BackupDirectory::begin(location, cluster_id, unix_ms)?,
+    };
+    let mut backup = Backup { per_shard, ..Backup::new(connections, directory, &mut progress) };
+    let copied = backup.copy_all().await;
+    let Backup { mut directory, .. } = backup;
+    let location = directory.location().to_string();
+    if let Err(error) = copied.and_then(|()| read_back(&directory, &mut progress)) {
+        // The next run has another name, so failed ones would fill the store.
+        if series.is_some() && directory.discard().is_err() {
+            return Err(error.context(format!("the unfinished backup {location} stays")));
+        }
+        return Err(error);
+    }
     drop(progress);
     directory.end(SystemClock.wall_ms())?;
-    target.show(directory.manifest(), summary, out)?;
+    let manifest = directory.manifest();
+    let pruned = series.map(|series| series.prune(manifest)).transpose();
+    let pruned = pruned.with_context(|| format!("{location} is complete, but pruning failed"))?;
+    target.show(&CreatedBackup { manifest, location, pruned }, CreatedBackup::text, out)?;
     Ok(ExitCode::SUCCESS)
 }
 
-impl Backup<'_, '_> {
+/// Copies the keys and libraries of one instant for a command that reads them. This does not count as a backup.
+///
+/// # Errors
+/// As `run_create`.
+pub async fn copy_cluster(
+    target: &Target,
+    location: &Location,
+    progress: &mut Progress<'_>,
+) -> anyhow::Result<BackupDirectory> {
+    let connections = Connections::discover(target).await?;
+    let directory =
+        BackupDirectory::begin(location, connections.cluster_id(), SystemClock.wall_ms())?;
+    let mut backup = Backup::new(connections, directory, progress);
+    backup.copy_all().await?;
+    backup.directory.end(SystemClock.wall_ms())?;
+    Ok(backup.directory)
+}
+
+impl<'a, 'p> Backup<'a, 'p> {
+    fn new(
+        connections: Connections<'a>,
+        directory: BackupDirectory,
+        progress: &'a mut Progress<'p>,
+    ) -> Self {
+        let reported = BTreeMap::new();
+        Backup { connections, directory, progress, per_shard: false, reported, collisions: 0 }
+    }
+
     async fn copy_all(&mut self) -> anyhow::Result<()> {
+        // A run that was interrupted while it verified has left all parts, of an earlier time.
+        if !self.per_shard && self.directory.missing().is_empty() {
+            self.directory.discard_parts()?;
+        }
         let mut stall = StallTimer::start();
         poll_until(RETRY_PAUSE, async |_| {
             while !self.directory.missing().is_empty() {
@@ -202,10 +295,13 @@ impl Backup<'_, '_> {
                 Err(obstacle) => return Ok(InstantCopy::Failed(obstacle.of(shard))),
             }
         }
+        if self.connections.level() < Level::THREE {
+            return Ok(InstantCopy::Unsupported);
+        }
+        let (began, collisions, shards) = (now(), self.collisions, leaders.len());
         let (_, (node, _)) = leaders.first().context("bad routing table")?;
         let backup_id = match node.admin().backup_begin(timed(pb::BackupBeginRequest {})).await {
             Ok(begun) => begun.into_inner().backup_id,
-            Err(status) if is_unknown_call(&status) => 0,
             Err(status) => return Ok(InstantCopy::Failed(problem_of(node, &status)?.into())),
         };
         if backup_id == 0 {
@@ -223,7 +319,15 @@ impl Backup<'_, '_> {
         if self.directory.missing().is_empty() {
             return Ok(InstantCopy::Complete);
         }
+        let copied = self.directory.manifest().parts.len();
         self.directory.discard_parts()?;
+        if self.collisions > collisions {
+            let copy_time = (now() - began).mul_f64(shards as f64 / copied.max(1) as f64);
+            let pause = collision_pause(copy_time, collisions);
+            let text = format!("waiting {} s: another backup may be running", pause.as_secs());
+            self.progress.show(self.directory.missing().len(), text)?;
+            tokio::time::sleep(pause).await;
+        }
         Ok(InstantCopy::Failed(failure))
     }
 
@@ -253,11 +357,9 @@ impl Backup<'_, '_> {
     ) -> anyhow::Result<Result<(), Obstacle>> {
         let (mut admin, shard_id) = (leader.admin(), u32::from(shard.0));
         // From a leader, because a change of libraries is acknowledged only after all leaders have it.
-        if self.directory.manifest().parts.is_empty() {
+        if self.directory.manifest().parts.is_empty() && self.connections.level() >= Level::THREE {
             match admin.backup_libraries(timed(pb::BackupLibrariesRequest {})).await {
                 Ok(answer) => self.directory.set_libraries(&answer.get_ref().payload)?,
-                // Its build has no functions.
-                Err(status) if is_unknown_call(&status) => {}
                 Err(status) => {
                     return Ok(Err(
                         format!("{}: {}", leader.addr, problem_of(&leader, &status)?).into()
@@ -275,7 +377,10 @@ impl Backup<'_, '_> {
             Ok(chunks) => {
                 write_part(chunks.into_inner(), shard, shard_bytes, &mut self.directory).await?
             }
-            Err(status) => Err(problem_of(&leader, &status)?),
+            Err(status) => {
+                self.collisions += u32::from(is_collision(&status));
+                Err(problem_of(&leader, &status)?)
+            }
         };
         Ok(copied.map_err(|problem| format!("{}: {problem}", leader.addr).into()))
     }
@@ -312,13 +417,16 @@ fn timed<T>(message: T) -> Request<T> {
     request
 }
 
-/// Whether the node's build lacks the call. It denies an unknown call to a user who may not write all keys, a right that
-/// no call of a backup needs.
-fn is_unknown_call(status: &Status) -> bool {
-    match status.code() {
-        Code::PermissionDenied => status.message().contains("access all keys (~*)"),
-        code => code == Code::Unimplemented,
-    }
+/// Whether the node serves another backup, or no longer has this one's snapshot.
+fn is_collision(status: &Status) -> bool {
+    detail_of(status)
+        .is_some_and(|detail| matches!(&*detail.reason, "resource_exhausted" | "read_failed"))
+}
+
+/// A new attempt replaces the snapshots of the other backup, so it waits until that one has probably ended.
+fn collision_pause(copy_time: Duration, earlier_collisions: u32) -> Duration {
+    let backoff = Duration::from_secs(1 << earlier_collisions.min(6));
+    copy_time.max(backoff).min(STALLED_MAX / 4).mul_f64(rand::random_range(1.0..2.0))
 }
 
 /// Fails if the user lacks the right: no retry helps then.
@@ -361,7 +469,8 @@ async fn write_part(
         let item =
             counts.add_records(chunk.records, &slots, header.log_time_ms).with_context(damaged)?;
         follower = follower.or(item);
-        writer.append_chunk(bytes)?;
+        // Elsewhere, so that the connection answers pings while the store is slow.
+        writer = spawn_blocking(move || writer.append_chunk(bytes).map(|()| writer)).await??;
         if chunk.last {
             break;
         }
@@ -404,27 +513,9 @@ async fn next_chunk(
     }
 }
 
-fn summary(manifest: &BackupManifest) -> String {
-    let keys: u64 = manifest.parts.iter().map(|part| part.keys).sum();
-    let bytes: u64 = manifest.parts.iter().map(|part| part.bytes).sum();
-    let shards: BTreeSet<ShardId> = manifest.parts.iter().map(|part| part.shard).collect();
-    format!("{keys} keys of {} shards, {}\n", shards.len(), size::print_rounded(bytes))
-}
-
 #[cfg(test)]
 mod tests {
-    use raftcache_core::acl::{Access, Denial};
-
     use super::*;
-
-    #[test]
-    fn an_older_node_denies_unknown_calls_to_a_reader() {
-        let denied = |denial: Denial| Status::permission_denied(denial.to_string());
-        assert!(is_unknown_call(&Status::unimplemented("")));
-        assert!(is_unknown_call(&denied(Denial::AllKeys(Access::BOTH))));
-        assert!(!is_unknown_call(&denied(Denial::AllKeys(Access::READ))));
-        assert!(!is_unknown_call(&denied(Denial::Admin)));
-    }
 
     #[tokio::test(start_paused = true)]
     async fn a_backup_without_progress_fails_after_five_minutes() {

@@ -1,12 +1,17 @@
-//! `raftcache backup create|verify|restore`: snapshots of all shards in a directory (docs/adr/0015-backups.md).
+//! `raftcache backup create|verify|restore|list`: snapshots of all shards in a directory or in S3 (docs/adr/0015-backups.md).
 
 mod connections;
 mod counts;
 mod create;
 pub mod directory;
 mod fit;
+mod list;
+mod manifest;
+mod part_file;
 mod part_values;
 mod restore;
+mod series;
+mod store;
 #[cfg(test)]
 mod tests;
 pub mod verify;
@@ -16,8 +21,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 pub use counts::KeyCounts;
-pub use create::run_create;
+pub use create::{CreateOptions, copy_cluster, run_create};
+pub use list::run_list;
 pub use restore::run_restore;
+pub use store::Location;
 pub use verify::run_verify;
 
 use crate::block_on;
@@ -26,17 +33,24 @@ use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Back up a running cluster to a directory, as one instant of all shards.
+    /// Back up a running cluster to a directory or to S3, as one instant of all shards.
     Create {
         #[command(flatten)]
         args: Args,
-        /// Copy each shard at its own time, and resume an unfinished backup. It may hold half a transaction
+        #[command(flatten)]
+        options: CreateOptions,
+    },
+    /// List the backups in a directory or in S3, the oldest first.
+    List {
+        /// Directory that holds the backups, or s3://BUCKET/PREFIX
+        dir: PathBuf,
+        /// Print the result as JSON
         #[arg(long)]
-        per_shard: bool,
+        json: bool,
     },
     /// Verify a backup without changing it. Exit code 1 if a part is damaged or missing.
     Verify {
-        /// Directory of the backup
+        /// Directory of the backup, or s3://BUCKET/PREFIX
         dir: PathBuf,
     },
     /// Restore a backup into a cluster with any number of shards. Existing keys are kept; deleted keys come back.
@@ -53,7 +67,7 @@ pub enum Command {
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory of the backup
+    /// Directory of the backup, or s3://BUCKET/PREFIX
     dir: PathBuf,
     #[command(flatten)]
     target: TargetArgs,
@@ -62,14 +76,23 @@ pub struct Args {
 pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     let (mut out, mut err) = (stdout(), stderr());
     match command {
-        Command::Create { args: Args { dir, target }, per_shard } => {
+        Command::Create { args: Args { dir, target }, options } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_create(&target, &dir, per_shard, progress, &mut out))
+            block_on(run_create(&target, &Location::from(&dir), options, progress, &mut out))
+        }
+        Command::List { dir, json } => {
+            block_on(async { run_list(&Location::from(&dir), json, &mut out) })
         }
         Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
         Command::Restore { args: Args { dir, target }, allow_eviction } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_restore(&target, &dir, allow_eviction, progress, &mut out))
+            block_on(run_restore(
+                &target,
+                &Location::from(&dir),
+                allow_eviction,
+                progress,
+                &mut out,
+            ))
         }
     }
 }

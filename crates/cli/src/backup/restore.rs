@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::Write;
-use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -25,6 +24,7 @@ use super::connections::{Connections, NodeConnection, describe};
 use super::directory::{BackupDirectory, BackupPart};
 use super::fit;
 use super::part_values::fill_from_part;
+use super::store::Location;
 use super::verify::Inventory;
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
@@ -163,7 +163,7 @@ impl Restored {
 /// then be repeated.
 pub async fn run_restore(
     target: &Target,
-    dir: &Path,
+    dir: &Location,
     allow_eviction: bool,
     mut progress: Progress<'_>,
     out: &mut impl Write,

@@ -14,7 +14,7 @@ use raftcache_core::types::*;
 
 use super::directory::{BackupDirectory, BackupPart};
 use super::restore::batches;
-use super::verify::Inventory;
+use super::verify::{Inventory, read_back};
 use super::{KeyCounts, run_verify};
 use crate::progress::Progress;
 
@@ -186,7 +186,7 @@ async fn a_newer_backup_is_refused_by_name_and_is_not_damaged() {
     assert_newer(inventory(dir).await.unwrap_err(), "g2-r1.snap");
     let (_, mut writer) = BackupDirectory::open(dir).unwrap().begin_part(ShardId(0)).unwrap();
     writer.append_chunk(shard_chunk(200)).unwrap();
-    writer.commit(bytes::Bytes::new()).unwrap();
+    writer.commit().unwrap();
     let text = fs::read_to_string(dir.join("backup.json")).unwrap();
     fs::write(dir.join("backup.json"), text.replacen("\"number\": 1", "\"number\": 2", 1)).unwrap();
     assert_newer(inventory(dir).await.unwrap_err(), "g1-r2.snap");
@@ -221,5 +221,26 @@ async fn long_values_stay_in_the_file_and_are_checked_when_they_are_restored() {
         fs::write(dir.path().join("g1-r1.snap"), vec![0; bytes]).unwrap();
         assert_eq!(batches(part, &loaded, &mut error).count(), 0);
         assert!(error.take().unwrap().contains(problem), "{problem}");
+    }
+}
+
+#[test]
+fn reading_back_finds_a_changed_byte_in_any_file() {
+    let (dir, mut lines) = (tempfile::tempdir().unwrap(), Vec::new());
+    let mut progress = Progress::Lines { out: &mut lines, last_line: String::new() };
+    let mut directory = BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
+    directory.attach("notes", b"text").unwrap();
+    for shard in [0, 1] {
+        assert!(read_back(&directory, &mut progress).is_err(), "slots are missing");
+        add_part(&mut directory, shard, machine(half(shard)));
+    }
+    for name in directory.manifest().file_names() {
+        for is_intact in [false, true] {
+            let mut bytes = fs::read(dir.path().join(&name)).unwrap();
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            fs::write(dir.path().join(&name), bytes).unwrap();
+            assert_eq!(read_back(&directory, &mut progress).is_ok(), is_intact, "{name}");
+        }
     }
 }

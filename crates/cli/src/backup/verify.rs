@@ -2,7 +2,6 @@
 //! slot is in exactly one part. Nothing here changes a file.
 
 use std::io::Write;
-use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{anyhow, ensure};
@@ -12,9 +11,11 @@ use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::size;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
+use raftcache_storage::snapshot_files;
 
 use super::counts::KeyCounts;
-use super::directory::{BackupDirectory, BackupManifest, BackupPart, is_newer};
+use super::directory::{BackupDirectory, BackupManifest, BackupPart};
+use super::store::Location;
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
 use crate::render::{aligned, utc};
@@ -69,14 +70,13 @@ impl Inventory {
         progress: &mut Progress<'_>,
     ) -> anyhow::Result<Self> {
         let damaged = |error| anyhow!("nothing was restored, the backup is damaged: {error:#}");
-        check_coverage(directory.manifest()).map_err(damaged)?;
         let (parts, mut inventory) = (&directory.manifest().parts, Inventory::empty());
-        inventory.libraries = directory.libraries().map_err(damaged)?;
+        inventory.libraries = only_damage(check_all_but_parts(directory))?.map_err(damaged)?;
         for (part, at) in parts.iter().zip(1..) {
             // The bar continues while `restore` writes the parts.
             let left = 2 * parts.len() + 1 - at;
             progress.show(left, format!("verifying part {at} of {}", parts.len()))?;
-            refuse_newer(inventory.add_part(directory, part).await)?.map_err(damaged)?;
+            only_damage(inventory.add_part(directory, part).await)?.map_err(damaged)?;
         }
         Ok(inventory)
     }
@@ -123,7 +123,7 @@ impl Inventory {
         directory: &BackupDirectory,
         part: &BackupPart,
     ) -> anyhow::Result<KeyCounts> {
-        let machine = directory.read(part).await?;
+        let machine = directory.inspect(part).await?;
         let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
         let mut counts = KeyCounts::default();
         for entry in machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms())) {
@@ -151,12 +151,39 @@ impl Inventory {
     }
 }
 
-/// Fails if a newer build wrote the part, which is not damage. Any other result passes through.
-fn refuse_newer<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
-    match read {
-        Err(error) if is_newer(&error) => Err(Error::Usage(error.to_string())),
-        read => Ok(read),
+/// Fails if the store is unavailable or a newer build wrote the file, which is not damage. Any other result passes through.
+fn only_damage<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
+    let Err(error) = read else { return Ok(read) };
+    if matches!(error.downcast_ref(), Some(snapshot_files::Error::Newer { .. })) {
+        return Err(Error::Usage(error.to_string()));
     }
+    match error.downcast::<Error>() {
+        Ok(failure) => Err(failure),
+        Err(damage) => Ok(Err(damage)),
+    }
+}
+
+/// Reads a new backup back from its store, with one chunk in memory.
+pub(super) fn read_back(
+    directory: &BackupDirectory,
+    progress: &mut Progress<'_>,
+) -> anyhow::Result<()> {
+    check_all_but_parts(directory)?;
+    let parts = &directory.manifest().parts;
+    for (part, at) in parts.iter().zip(1..) {
+        progress.show(0, format!("verifying part {at} of {}", parts.len()))?;
+        directory.part_file(part)?.check()?;
+    }
+    Ok(())
+}
+
+/// Returns the code of each library.
+fn check_all_but_parts(directory: &BackupDirectory) -> anyhow::Result<Vec<Bytes>> {
+    check_coverage(directory.manifest())?;
+    for name in directory.manifest().attachments.keys() {
+        directory.attachment(name)?;
+    }
+    directory.libraries()
 }
 
 /// Checks that every slot is in exactly one part.
@@ -175,16 +202,19 @@ fn check_coverage(manifest: &BackupManifest) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// If there is no finished backup, or a newer build wrote it.
-pub async fn run_verify(dir: &Path, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+pub async fn run_verify(
+    dir: impl Into<Location>,
+    out: &mut impl Write,
+) -> anyhow::Result<ExitCode> {
     let directory = BackupDirectory::open(dir)?;
     let (mut rows, mut intact, mut inventory) = (Vec::new(), true, Inventory::empty());
     for part in &directory.manifest().parts {
-        let counts = refuse_newer(inventory.add_part(&directory, part).await)?;
+        let counts = only_damage(inventory.add_part(&directory, part).await)?;
         intact &= counts.is_ok();
         rows.push(row(part, counts));
     }
     let mut text = aligned(&["SHARD", "SLOTS", "KEYS", "SIZE", "TAKEN", ""], rows);
-    match check_coverage(directory.manifest()).and_then(|()| directory.libraries()) {
+    match only_damage(check_all_but_parts(&directory))? {
         Ok(codes) if codes.is_empty() => {}
         Ok(codes) => text += &format!("{} libraries of functions: intact\n", codes.len()),
         Err(error) => {

@@ -1,0 +1,119 @@
+//! `raftcache backup list`: the backups at a location and directly below it. Reads only names and manifests.
+
+use std::io::Write;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use raftcache_core::text::units::size;
+use serde::Serialize;
+
+use super::directory::is_ignored;
+use super::manifest::{BackupManifest, MANIFEST};
+use super::store::{BackupStore, Location};
+use crate::render::{aligned, utc};
+
+/// What a directory holds.
+#[derive(Debug)]
+pub(super) enum BackupState {
+    Complete(BackupManifest),
+    /// It is being written, or was interrupted.
+    Unfinished(BackupManifest),
+    /// It was complete, and lacks this file.
+    Damaged(BackupManifest, String),
+    /// Why the manifest cannot be read.
+    Unreadable(String),
+}
+
+impl BackupState {
+    /// `None` if the directory has no manifest.
+    pub(super) fn of(store: &Arc<dyn BackupStore>) -> anyhow::Result<Option<Self>> {
+        let text = match BackupManifest::read_text(store) {
+            Ok(Some(text)) => text,
+            Ok(None) => return Ok(None),
+            Err(error) if store.is_remote() => return Err(error),
+            // Such as the directory of another user.
+            Err(error) => return Ok(Some(BackupState::Unreadable(error.to_string()))),
+        };
+        Ok(Some(match BackupManifest::parse(&text, MANIFEST) {
+            Err(error) => BackupState::Unreadable(error.to_string()),
+            Ok(manifest) if manifest.ended_unix_ms.is_none() => BackupState::Unfinished(manifest),
+            Ok(manifest) => match manifest.file_names().difference(&store.names()?.files).next() {
+                Some(name) => BackupState::Damaged(manifest, name.clone()),
+                None => BackupState::Complete(manifest),
+            },
+        }))
+    }
+}
+
+/// One row, also as JSON. An unreadable backup has only a location, a state and a problem.
+#[derive(Debug, Serialize)]
+struct ListedBackup {
+    location: String,
+    state: &'static str,
+    problem: Option<String>,
+    cluster_id: Option<String>,
+    begun_unix_ms: Option<u64>,
+    ended_unix_ms: Option<u64>,
+    keys: Option<u64>,
+    bytes: Option<u64>,
+}
+
+impl ListedBackup {
+    fn new(location: &Location, state: &BackupState) -> Self {
+        let (state, manifest, problem) = match state {
+            BackupState::Complete(manifest) => ("complete", Some(manifest), None),
+            BackupState::Unfinished(manifest) => ("unfinished", Some(manifest), None),
+            BackupState::Damaged(manifest, name) => {
+                ("damaged", Some(manifest), Some(format!("{name:?} is missing")))
+            }
+            BackupState::Unreadable(problem) => ("unreadable", None, Some(problem.clone())),
+        };
+        ListedBackup {
+            location: location.to_string(),
+            state,
+            problem,
+            cluster_id: manifest.map(|manifest| manifest.cluster_id.clone()),
+            begun_unix_ms: manifest.map(|manifest| manifest.begun_unix_ms),
+            ended_unix_ms: manifest.and_then(|manifest| manifest.ended_unix_ms),
+            keys: manifest.map(BackupManifest::keys),
+            bytes: manifest.map(BackupManifest::bytes),
+        }
+    }
+
+    fn row(self) -> Vec<String> {
+        let problem = self.problem.map(|problem| format!(": {problem}")).unwrap_or_default();
+        let cells = [
+            Some(self.location),
+            self.begun_unix_ms.map(utc),
+            self.cluster_id.map(|id| id.chars().take(8).collect()),
+            self.keys.map(|keys| keys.to_string()),
+            self.bytes.map(size::print_rounded),
+            Some(format!("{}{problem}", self.state)),
+        ];
+        cells.map(|cell| cell.as_deref().unwrap_or("-").replace(char::is_control, "?")).into()
+    }
+}
+
+/// Writes the backups, the oldest first.
+///
+/// # Errors
+/// If the location cannot be listed.
+pub fn run_list(location: &Location, json: bool, out: &mut impl Write) -> anyhow::Result<ExitCode> {
+    let (root, mut backups) = (location.store()?, Vec::new());
+    let names = root.names()?.directories.into_iter().filter(|name| !is_ignored(name));
+    for store in names.map(|name| root.child(&name)).chain([Arc::clone(&root)]) {
+        let state = BackupState::of(&store)?;
+        backups.extend(state.map(|state| ListedBackup::new(&store.location(), &state)));
+    }
+    backups.sort_by_key(|backup| backup.begun_unix_ms);
+    if json {
+        writeln!(out, "{}", serde_json::to_string_pretty(&backups)?)?;
+    } else if backups.is_empty() {
+        writeln!(out, "no backups in {location}")?;
+    } else {
+        let rows = backups.into_iter().map(ListedBackup::row).collect();
+        let head = ["LOCATION", "BEGUN", "CLUSTER", "KEYS", "SIZE", "STATE"];
+        out.write_all(aligned(&head, rows).as_bytes())?;
+    }
+    Ok(ExitCode::SUCCESS)
+}

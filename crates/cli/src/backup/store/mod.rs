@@ -1,0 +1,141 @@
+//! Where backups are stored: a directory, or a prefix in an S3 bucket (docs/adr/0048-backups-in-s3.md).
+
+mod local;
+mod s3;
+mod s3_client;
+mod s3_transfer;
+
+use std::collections::BTreeSet;
+use std::fmt::{self, Debug};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use raftcache_storage::disk::FileReader;
+
+use crate::exit::Error;
+
+/// The file of `BackupStore::lock`.
+pub(super) const LOCK: &str = "lock";
+
+/// A directory, or `s3://BUCKET/PREFIX`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Location(PathBuf);
+
+impl Location {
+    /// Sends no request yet.
+    pub(super) fn store(&self) -> Result<Arc<dyn BackupStore>, Error> {
+        let url = self.0.to_str().and_then(|text| text.split_once("://"));
+        match url.filter(|(scheme, _)| !scheme.contains('/')) {
+            None => Ok(Arc::new(local::LocalStore(self.0.clone()))),
+            Some(("s3" | "S3", rest)) => Ok(Arc::new(s3::S3Store::new(rest)?)),
+            Some((scheme, _)) => Err(Error::Usage(format!(
+                "{scheme}:// is not supported: use a directory, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL"
+            ))),
+        }
+    }
+
+    pub(super) fn join(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+}
+
+impl<P: AsRef<Path> + ?Sized> From<&P> for Location {
+    fn from(path: &P) -> Self {
+        Location(path.as_ref().to_owned())
+    }
+}
+
+impl From<&Location> for Location {
+    fn from(location: &Location) -> Self {
+        location.clone()
+    }
+}
+
+impl fmt::Display for Location {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0.display())
+    }
+}
+
+/// The names directly in a store. A symbolic link counts as a file.
+#[derive(Debug, Default)]
+pub(super) struct StoreListing {
+    pub files: BTreeSet<String>,
+    pub directories: BTreeSet<String>,
+}
+
+/// A file that appears whole at `commit`. Dropped before, it leaves nothing.
+pub(super) trait NewFile: Send + Debug {
+    fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
+    /// Replaces any file of this name, atomically and durably.
+    fn commit(self: Box<Self>) -> io::Result<()>;
+}
+
+/// Released on drop.
+pub(super) type StoreLock = Box<dyn Debug + Send + Sync>;
+
+/// One directory or prefix. All calls block.
+pub(super) trait BackupStore: Send + Sync + Debug {
+    fn location(&self) -> Location;
+    /// Whether a read at a random offset costs a request.
+    fn is_remote(&self) -> bool;
+    fn child(&self, name: &str) -> Arc<dyn BackupStore>;
+    /// Empty if the directory is absent.
+    fn list(&self) -> io::Result<StoreListing>;
+    fn open(&self, name: &str) -> io::Result<Box<dyn FileReader>>;
+    /// Creates the directory, and excludes other writers.
+    fn lock(&self) -> io::Result<StoreLock>;
+    fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>>;
+    /// Succeeds if the file is absent.
+    fn remove(&self, name: &str) -> io::Result<()>;
+    /// Removes the directory itself, unless it holds something.
+    fn remove_if_empty(&self) -> io::Result<()>;
+}
+
+impl dyn BackupStore {
+    /// A whole file, or `None` if it is absent.
+    pub(super) fn read(&self, name: &str, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
+        let read = self.open(name).and_then(|mut file| {
+            let len = file.len()?;
+            if len > bytes_max {
+                let text = format!("it has {len} bytes, and the limit is {bytes_max}");
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+            let mut content = vec![0; len as usize];
+            file.read_exact(&mut content).map(|()| content)
+        });
+        match read {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    pub(super) fn write(&self, name: &str, content: &[u8]) -> anyhow::Result<()> {
+        let written = self.create(name).and_then(|mut file| {
+            file.append(content)?;
+            file.commit()
+        });
+        written.map_err(|error| self.failure("write", name, &error))
+    }
+
+    pub(super) fn names(&self) -> anyhow::Result<StoreListing> {
+        self.list().map_err(|error| self.failure("list", "", &error))
+    }
+
+    /// Hides the `io::Error`, which the command line would take for a failure of standard output.
+    pub(super) fn failure(&self, action: &str, name: &str, error: &io::Error) -> anyhow::Error {
+        let text = format!("cannot {action} {}: {error}", self.location().join(name).display());
+        match error.kind() {
+            io::ErrorKind::PermissionDenied if self.is_remote() => Error::Denied(text).into(),
+            io::ErrorKind::InvalidInput if self.is_remote() => Error::Usage(text).into(),
+            _ => Error::Unavailable(text).into(),
+        }
+    }
+
+    /// For a file of a complete backup. A failing server says nothing about the backup, so only that is an `Error`.
+    pub(super) fn read_failure(&self, name: &str, error: &io::Error) -> anyhow::Error {
+        let failure = self.failure("read", name, error);
+        if self.is_remote() { failure } else { anyhow::anyhow!("{failure}") }
+    }
+}
