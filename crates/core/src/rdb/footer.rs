@@ -1,6 +1,6 @@
 //! The end of a payload: the RDB version, and a CRC-64 of everything before the checksum. Both are little-endian.
 
-use crc::{CRC_64_REDIS, Crc, Table};
+use crc::{CRC_64_REDIS, Crc, Digest, Table};
 
 use super::error::Error;
 
@@ -24,4 +24,24 @@ pub fn unseal(payload: &[u8]) -> Result<(&[u8], u16), Error> {
         return Err(Error::Footer);
     }
     Ok((body, u16::from_le_bytes(*version)))
+}
+
+/// The same checksum over the pieces of a file.
+#[derive(Clone)]
+pub struct FileChecksum(Digest<'static, u64, Table<16>>);
+
+impl Default for FileChecksum {
+    fn default() -> Self {
+        FileChecksum(CHECKSUM.digest())
+    }
+}
+
+impl FileChecksum {
+    pub fn update(&mut self, bytes: &[u8]) {
+        self.0.update(bytes);
+    }
+
+    pub fn value(&self) -> u64 {
+        self.0.clone().finalize()
+    }
 }

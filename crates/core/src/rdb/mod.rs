@@ -25,7 +25,7 @@ mod save;
 mod value_type;
 
 pub use error::Error;
-pub use footer::{seal, unseal};
+pub use footer::{FileChecksum, seal, unseal};
 pub use load::{EncodedValue, LoadedValue, ParsedPayload, ValueSize};
 pub use parts::RdbClock;
 pub use primitives::{RdbReader, put_string};
