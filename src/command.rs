@@ -8,7 +8,8 @@ use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use raftcache_cli::{
     alarm, backup, bench, breakers_command, call_command, cert, check, controller,
     eviction_command, exit, follow_command, hot_keys_command, keys, kubernetes, log_level, node,
-    rebalance, redis_import, scan, shard, slowlog, status, target, upgrade, users, watch_command,
+    rebalance, redis_import, replicas_command, scan, shard, slowlog, status, target, upgrade,
+    users, watch_command,
 };
 
 use crate::{config, dev, doctor, help, local_files, manual, serve, store};
@@ -54,6 +55,9 @@ enum Command {
     /// `recover` exits with 1 if keys were refused or evicted.
     #[command(subcommand)]
     Shard(shard::Command),
+    /// Show or change the number of replicas.
+    #[command(subcommand)]
+    Replicas(replicas_command::Command),
     /// Transfer the leadership of a shard.
     #[command(subcommand)]
     Leader(shard::LeaderCommand),
@@ -200,6 +204,7 @@ impl Command {
             Command::Node(command) => node::run(command),
             Command::Shard(command) => shard::run(command),
             Command::Leader(command) => shard::run_leader(command),
+            Command::Replicas(command) => replicas_command::run(command),
             Command::Rebalance(args) => rebalance::run(args),
             Command::Migrations(args) => shard::run_migrations(args),
             Command::Check(target) => check::run(target),

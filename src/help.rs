@@ -13,7 +13,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
     ("Diagnose and measure", &["doctor", "check", "log-level", "bench"]),
     (
         "Change a cluster",
-        &["node", "shard", "leader", "rebalance", "migrations", "eviction", "upgrade"],
+        &["node", "shard", "replicas", "leader", "rebalance", "migrations", "eviction", "upgrade"],
     ),
     ("Copy and recover data", &["backup", "import", "follow", "controller", "store"]),
     ("Control access", &["user", "cert"]),

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use raftcache_admin_model::{DoctorPage, NodeStatus, TableSummary};
+use raftcache_admin_model::{DoctorPage, FaultTolerance, NodeStatus, TableSummary};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_cli::every_node;
@@ -127,12 +127,17 @@ fn compare(table: &TableSummary, visits: &[Visit]) -> Vec<Finding> {
         "Run raftcache alarm list, and see \"Handle an alarm\" in the runbook.",
     );
     let statuses = visits.iter().filter_map(|visit| visit.status.as_ref());
+    let tolerance = FaultTolerance::new(table, statuses.clone());
+    let replicas = match tolerance.remedy() {
+        Some(remedy) => Finding::warning("replicas", tolerance.to_string(), remedy),
+        None => Finding::ok("replicas", tolerance.to_string()),
+    };
     let kinds =
         statuses.map(|it| format!("version {} with durability {}", it.version, it.durability));
     let kinds = Vec::from_iter(BTreeSet::from_iter(kinds));
     let kinds = Finding::ok("settings", kinds.join(", "))
         .warn_if(kinds.len() > 1, "Give all nodes the same version and durability.");
-    let mut findings = Vec::from_iter([alarms, kinds].into_iter().chain(clocks(visits)));
+    let mut findings = Vec::from_iter([alarms, replicas, kinds].into_iter().chain(clocks(visits)));
     let mut owners = BTreeMap::new();
     for Visit { node, addrs, .. } in visits {
         for (key, addr) in addrs {

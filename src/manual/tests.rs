@@ -39,7 +39,7 @@ const CLUSTER: &str = "
 
 The default addresses are those of `raftcache dev`. For a Redis or HTTP port, the error names the right port.
 
-`shard add`, `shard remove`, `shard split-hot`, `node drain`, `rebalance` and `leader transfer` wait for completion. If their
+`shard add`, `shard remove`, `shard split-hot`, `node drain`, `replicas set`, `rebalance` and `leader transfer` wait for completion. If their
 node stops, they switch to another address. If no node replies within `--timeout-ms`, they exit with code 3. The cluster
 still completes the change.
 ";

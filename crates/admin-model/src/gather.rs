@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use raftcache_core::types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::{NodeStatus, NodeSummary, StatusPage, TableSummary};
+use crate::{FaultTolerance, NodeStatus, NodeSummary, StatusPage, TableSummary};
 
 /// The status of a cluster; the JSON of `raftcache status --json`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -13,6 +13,9 @@ pub struct ClusterStatus {
     pub table: TableSummary,
     /// One for each node of the table, by id.
     pub nodes: Vec<NodeReport>,
+    /// See `FaultTolerance::failures`.
+    #[serde(default)]
+    pub failures_survived: Option<usize>,
 }
 
 /// A node's status, or why it is missing.
@@ -68,5 +71,7 @@ pub async fn gather_from<F: Future<Output = anyhow::Result<StatusPage>>>(
         });
     }
     nodes.sort_by_key(|report| report.node);
-    ClusterStatus { table, nodes }
+    let statuses = nodes.iter().filter_map(|report| report.status.as_ref());
+    let failures_survived = FaultTolerance::new(&table, statuses).failures;
+    ClusterStatus { table, nodes, failures_survived }
 }

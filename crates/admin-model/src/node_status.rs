@@ -1,5 +1,7 @@
 //! A node's status, as it reports it to operators and to its peers.
 
+use std::collections::BTreeSet;
+
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_core::shard::machine::DatabaseStats;
 use raftcache_core::types::{GroupId, Level, NodeId, ReplicaId};
@@ -121,6 +123,9 @@ pub struct ReplicaStatus {
     /// Time since the last contact with a quorum; `None` if there was none.
     #[serde(default)]
     pub quorum_age_ms: Option<u64>,
+    /// The voters by this replica's log: two sets while they change. Builds below level 3 report none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub voters: Vec<BTreeSet<ReplicaId>>,
     pub term: u64,
     pub last_index: u64,
     /// Committed index, if known.

@@ -32,6 +32,7 @@ pub mod progress;
 pub mod rebalance;
 pub mod redis_import;
 pub mod render;
+pub mod replicas_command;
 pub mod scan;
 mod security_args;
 pub mod shard;

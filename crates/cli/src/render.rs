@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use raftcache_admin_model::{
-    CheckPage, ClusterStatus, EvictionPage, MoveSummary, MovesPage, NodeReport, NodeState,
-    NodeSummary, ReplicaStatus, ShardRecovery, ShardSummary, SlotsPage,
+    CheckPage, ClusterStatus, EvictionPage, FaultTolerance, MoveSummary, MovesPage, NodeReport,
+    NodeState, NodeSummary, ReplicaStatus, ShardRecovery, ShardSummary, SlotsPage,
 };
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::NewLeader;
@@ -20,7 +20,11 @@ const STATUS_ALARMS_MAX: usize = 16;
 pub fn cluster(status: &ClusterStatus) -> String {
     let table = &status.table;
     let formed = if table.epoch.0 == 0 { " (not formed)" } else { "" };
-    let mut text = format!("cluster {} epoch {}{formed}\n\n", table.cluster_id, table.epoch.0);
+    let mut text = format!("cluster {} epoch {}{formed}\n", table.cluster_id, table.epoch.0);
+    if !table.shards.is_empty() {
+        text += &fault_tolerance(status);
+    }
+    text.push('\n');
     let nodes = table.nodes.iter().map(|node| node_row(node, report(status, node.node)));
     let head = ["NODE", "READY", "ZONE", "GRPC", "HTTP", "PEER", "VERSION", "NOTE"];
     text.push_str(&aligned(&head, nodes.collect()));
@@ -66,6 +70,15 @@ pub fn eviction(page: &EvictionPage) -> String {
         text += &format!("not yet applied by {}\n", names(&shards));
     }
     text
+}
+
+fn fault_tolerance(status: &ClusterStatus) -> String {
+    let statuses = status.nodes.iter().filter_map(|node| node.status.as_ref());
+    let tolerance = FaultTolerance::new(&status.table, statuses);
+    match tolerance.remedy() {
+        Some(remedy) => format!("{tolerance}. {remedy}\n"),
+        None => format!("{tolerance}\n"),
+    }
 }
 
 /// Renders shards as a table.

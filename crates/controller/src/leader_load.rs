@@ -197,6 +197,7 @@ impl LoadSpreader {
 /// False while slots or replicas move, or a preferred leader may be unable to lead.
 pub(crate) fn is_settled(table: &RoutingTable) -> bool {
     table.target.is_empty()
+        && table.groups_to_resize().next().is_none()
         && table.migrations.is_empty()
         && table.shards.values().all(|of| {
             of.replacing.is_none()

@@ -58,6 +58,10 @@ impl Controller {
             }
             table.level.allows(Level::TWO)?;
         }
+        if matches!(order, Order::SetReplicas(_)) {
+            // An older build could not read the entry.
+            table.level.allows(Level::THREE)?;
+        }
         if let Order::SetEviction(change) = order {
             return Box::pin(self.change_eviction(change, deadline)).await;
         }

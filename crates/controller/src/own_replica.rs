@@ -163,8 +163,7 @@ impl Controller {
 /// replacement is placed.
 fn placed(table: &RoutingTable, node: NodeId, current: Option<ReplicaId>) -> Option<ReplicaId> {
     let group = table.controller_group();
-    let joins = group.replacing.map(|replacing| replacing.joins);
-    let mut here = joins.iter().chain(group.placed).filter(|placed| placed.node == node);
+    let mut here = group.joining().iter().chain(group.placed).filter(|placed| placed.node == node);
     let may_run = |id: ReplicaId| !table.lost.contains(&id) || Some(id) == current;
     here.find(|placed| may_run(placed.replica)).map(|placed| placed.replica)
 }

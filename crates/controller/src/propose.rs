@@ -21,13 +21,14 @@ use crate::timing::{ATTEMPT_TIMEOUT, ELECTION_PAUSE, RETRY_PAUSE};
 pub(crate) const NO_OP: ClusterCommand = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
 
 /// The field names that an `Invalid` reply of the state machine can start with.
-const FIELDS: [&str; 10] = [
+const FIELDS: [&str; 11] = [
     "from",
     "cluster",
     "credentials",
     "entries_max",
     "ids",
     "node",
+    "replicas",
     "shard",
     "shard_memory",
     "shards",

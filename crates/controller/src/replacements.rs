@@ -88,15 +88,15 @@ impl Replacements {
         let leaves = group.placed.iter().find(|placed| placed.replica == replacing.leaves);
         let mut replacement = Replacement {
             confirmed: None,
-            joins: Some(replacing.joins),
-            leaves: Some(replacing.leaves),
+            joins: replacing.joining().to_vec(),
+            leaves: replacing.leaving().to_vec(),
             can_wait: replacing.moves
-                && leaves.is_some_and(|leaves| !table.silent.contains(&leaves.node)),
+                && leaves.is_none_or(|leaves| !table.silent.contains(&leaves.node)),
             take_back: replacing.take_back || table.lost.contains(&joins),
         };
         let deadline = now() + CHANGE_TIMEOUT;
         let step = loop {
-            match self.host.replace(key, replacement, deadline).await {
+            match self.host.replace(key, replacement.clone(), deadline).await {
                 // Continue at once: in joint consensus a group can lose its majority in two ways.
                 Ok(MembershipStep::Append(_)) if now() < deadline => {}
                 Ok(MembershipStep::Confirm { term })

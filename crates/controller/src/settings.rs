@@ -37,7 +37,8 @@ section! {
         /// With automatic shards, how long their size or load must call for a split. A full node waits a tenth of it.
         #[serde(with = "time")]
         split_after: Duration = time::secs(300), time::secs(1)..=time::secs(7 * 24 * 3600);
-        /// Replicas per shard: 1, 3 or 5. At most `cluster.expected_nodes`.
+        /// Replicas per shard of a new cluster: 1, 3 or 5. At most `cluster.expected_nodes`. Later, use
+        /// [`raftcache replicas set`](docs/operate/replicas.md).
         replicas: u16 = 3, 1..=5;
         /// The data that one node holds. `0B` takes it from [the memory](docs/operate/deploy.md#estimate-memory-and-disk).
         /// The smallest founder decides.

@@ -53,7 +53,7 @@ impl SilenceDetector {
         let mut due: BTreeMap<NodeId, ReportSilent> = BTreeMap::new();
         for ((key, id), since) in &self.since {
             let Some(group) = table.group(key.group) else { continue };
-            let joins = group.replacing.is_some_and(|r| r.joins.replica == *id);
+            let joins = group.joining().iter().any(|joins| joins.replica == *id);
             let after = if joins { after.min(JOINING_SILENCE_MAX) } else { after };
             if let Some(placed) = group.find(*id).filter(|_| now >= *since + after) {
                 let report = ReportSilent { group: key.group, replica: *id };

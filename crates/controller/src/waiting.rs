@@ -77,10 +77,11 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
         bytes => bytes,
     };
     let shards = if own.first_shards() == formed.shards { formed.shards } else { own.shards };
+    // A cluster that was resized has outgrown its founders.
+    let founders = if table.resizes_groups { formed.nodes_min.into() } else { own.expected() };
     let settings = [
-        ("cluster.expected_nodes", own.expected().to_string(), formed.nodes_min.to_string()),
+        ("cluster.expected_nodes", founders.to_string(), formed.nodes_min.to_string()),
         ("cluster.shards", shard_count::print(shards), formed.shards.to_string()),
-        ("cluster.replicas", own.replicas.to_string(), formed.replicas.to_string()),
         (
             "cluster.linearizable_reads",
             own.linearizable_reads.to_string(),
@@ -105,7 +106,23 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
     let text = |(key, own, formed)| {
         format!("{key} is {own} here and is ignored: the cluster was formed with {formed}")
     };
-    differ.map(text).collect()
+    differ.map(text).chain(outdated_by_count(own, table)).collect()
+}
+
+/// Settings that do not fit the cluster's number of replicas.
+fn outdated_by_count(own: &Cluster, table: &RoutingTable) -> impl Iterator<Item = String> {
+    let (here, count) = (own.replicas, table.formed.replicas);
+    let replicas = (here != count).then(|| {
+        format!(
+            "cluster.replicas is {here} here and is ignored: the cluster has {count}; correct the setting, or run \
+             raftcache replicas set {here}"
+        )
+    });
+    let seeds = (count > 1 && table.resizes_groups && own.seeds.is_empty()).then(|| {
+        "cluster.seeds is empty: without its data directory, this node would form a new cluster"
+            .to_owned()
+    });
+    replicas.into_iter().chain(seeds)
 }
 
 impl Controller {

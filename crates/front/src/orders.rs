@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use raftcache_admin_model::{
     Change, EvictionOrder, EvictionPage, LeaderOrder, MoveSummary, MovesPage, NodeOrder, NodesPage,
-    RebalanceOrder, RecoverOrder, ShardOrder, ShardRecovery, ShardsPage, SlotsOrder, SlotsPage,
-    capacity_error, staying_shards,
+    RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, ReplicasPlan, ShardOrder,
+    ShardRecovery, ShardsPage, SlotsOrder, SlotsPage, capacity_error, staying_shards,
 };
 use raftcache_base::runtime::clock::Instant;
-use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots};
+use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots, table_after};
 use raftcache_core::cluster::machine::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
 };
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
 use raftcache_core::types::limits::SHARDS_MAX;
-use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, ShardId};
+use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, ShardId};
 use raftcache_service::{Admin, RecoverShard};
 use serde::Serialize;
 
@@ -160,6 +160,28 @@ impl Perform for RebalanceOrder {
     }
 }
 
+impl Perform for ReplicasOrder {
+    type Answer = ReplicasPage;
+
+    /// Answers once the controller has recorded the count. The groups follow.
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
+        let count = u16::try_from(self.replicas)
+            .map_err(|_| invalid("replicas", format!("{} is not 1, 3 or 5", self.replicas)))?;
+        let usage = service.usage().await;
+        let (order, table) = (Order::SetReplicas(count), service.table());
+        if table.shards.is_empty() {
+            return Err(Reason::NotReady.into());
+        }
+        table.level.allows(Level::THREE)?;
+        let plan = {
+            let after = table_after(&table, order).map_err(|problem| refused_plan(&problem))?;
+            Some(ReplicasPlan::new([&table, &after], &usage, self.allow_eviction)?)
+        };
+        let table = if self.dry_run { table } else { service.order(order, deadline).await? };
+        Ok(ReplicasPage { plan, ..ReplicasPage::new(&table) })
+    }
+}
+
 impl Perform for SlotsOrder {
     type Answer = WithPlan<SlotsPage, SlotsPlan>;
 
@@ -284,6 +306,7 @@ fn refused_plan(problem: &str) -> Error {
     match problem.split_once(": ") {
         Some(("shard", problem)) => invalid("shard", problem),
         Some(("shards", problem)) => invalid("shards", problem),
+        Some(("replicas", problem)) => invalid("replicas", problem),
         Some(("node", problem)) => invalid("node", problem),
         _ => invalid("node", problem),
     }

@@ -81,6 +81,7 @@ fn replica_status<M: StateMachine>(replica: &Replica<M>) -> ReplicaStatus {
         leader: replica.leader().map(|leader| leader.node),
         has_quorum: quorum.state == QuorumState::Held,
         quorum_age_ms: quorum.age.map(millis),
+        voters: replica.voters(),
         term: progress.term,
         last_index: progress.last_index,
         committed_index: progress.committed_index,
@@ -174,8 +175,7 @@ impl Host {
                 && !placement.replicas.iter().any(|placed| placed.node == self.node)
         };
         let arriving = table.shards.iter().filter(|(_, placement)| moves_here(placement));
-        let controller = table.controller_replacing.as_ref().map(|replacing| replacing.joins);
-        let controller = controller.filter(|joins| joins.node == self.node);
+        let controller = table.controller_group().joining().iter().find(|it| it.node == self.node);
         let arriving = arriving.map(|(shard, _)| GroupId::of_shard(*shard));
         arriving.chain(controller.map(|_| GroupId::CONTROLLER)).collect()
     }

@@ -49,6 +49,7 @@ impl StatusSource for ShardStatus {
             log_bytes: 0,
             snapshot_index: 0,
             follower_lag: None,
+            voters: Vec::new(),
             unspillable_bytes: 0,
             locks: 0,
             saved_bytes: 0,

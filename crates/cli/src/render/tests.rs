@@ -29,6 +29,7 @@ fn replica(shard: u16, replica: u64, role: &str, term: u64, applied: u64) -> Rep
         log_bytes: 10,
         snapshot_index: 0,
         follower_lag: None,
+        voters: Vec::new(),
         unspillable_bytes: 0,
         locks: 0,
         saved_bytes: 0,
@@ -95,13 +96,14 @@ fn three_nodes() -> ClusterStatus {
         node(2, false, vec![replica(0, 2, "follower", 3, 118), replica(1, 5, "leader", 5, 120)]),
         NodeReport { node: NodeId(3), status: None, error },
     ];
-    ClusterStatus { table, nodes }
+    ClusterStatus { table, nodes, failures_survived: None }
 }
 
 #[test]
 fn a_cluster_is_rendered_in_aligned_columns() {
     let golden = "\
 cluster 0123456789abcdef0123456789abcdef epoch 4
+a shard or the controller has no quorum among the nodes that answered. Start the missing nodes, and wait for their replicas.
 
 NODE  READY  ZONE    GRPC            HTTP            PEER            VERSION  NOTE
 1     yes    zone-1  127.0.0.1:8080  127.0.0.1:8081  127.0.0.1:9001  0.1.0
@@ -113,6 +115,29 @@ SHARD  GEN  SLOTS  LEADER  TERM  APPLIED  KEYS  BYTES  LIMIT     LAG  REPLICAS
 1      1    8192   2       5     120      7     1024   67108864  ?    1:4 2:5* 3:6!
 ";
     assert_eq!(cluster(&three_nodes()), golden);
+}
+
+#[test]
+fn failures_are_counted_by_the_running_voters_of_the_weakest_set() {
+    let line = |running: u64, sets: &[u64]| {
+        let voters = Vec::from_iter(sets.iter().map(|size| (1..=*size).map(ReplicaId).collect()));
+        let report = |id| {
+            let of_group = |group| ReplicaStatus {
+                group,
+                voters: voters.clone(),
+                ..replica(0, id, "follower", 1, 1)
+            };
+            node(id, true, [0, 1, 2].map(GroupId).map(of_group).into())
+        };
+        fault_tolerance(&ClusterStatus {
+            nodes: (1..=running).map(report).collect(),
+            ..three_nodes()
+        })
+    };
+    assert_eq!(line(5, &[5]), "the cluster survives 2 node failures\n");
+    assert_eq!(line(5, &[5, 3]), "the cluster survives 1 node failure\n");
+    assert!(line(3, &[1, 3]).ends_with("no node failure. Run: raftcache replicas set 3\n"));
+    assert!(line(4, &[5]).contains("1 node failure. Start the missing nodes"));
 }
 
 #[test]

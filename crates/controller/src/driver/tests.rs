@@ -368,13 +368,13 @@ async fn a_replacement_goes_on_step_by_step_and_its_end_is_told() {
     let end = EndReplacement { group: GroupId(1), joins: ReplicaId(20), joined: true };
     assert_eq!(*told.lock(), [ClusterCommand::EndReplacement(end)], "once");
     let wanted = Replacement {
-        joins: Some(joins),
-        leaves: Some(ReplicaId(12)),
+        joins: vec![joins],
+        leaves: vec![ReplicaId(12)],
         can_wait: false,
         take_back: false,
         confirmed: None,
     };
-    assert!(rig.host.replaced.lock().iter().all(|asked| *asked == (key(1, 11), wanted)));
+    assert!(rig.host.replaced.lock().iter().all(|asked| *asked == (key(1, 11), wanted.clone())));
     rig.end().await;
 }
 

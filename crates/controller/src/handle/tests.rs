@@ -374,7 +374,7 @@ async fn settings_that_differ_from_those_of_the_cluster_are_named_with_both() {
         Formed { nodes_min: 5, shards: 16, replicas: 5, bytes_max: 1 << 21, ..Formed::default() };
     controller.inner.table.send_replace(Arc::new(RoutingTable { formed, ..table(5) }));
     let told = controller.ignored_settings();
-    let keys = ["expected_nodes is 3", "shards is 4", "replicas is 3", "shard_size_max is 1MiB"];
+    let keys = ["expected_nodes is 3", "shards is 4", "shard_size_max is 1MiB", "replicas is 3"];
     assert_eq!(told.len(), keys.len());
     for (text, key) in told.iter().zip(keys) {
         assert!(text.starts_with(&format!("cluster.{key} here and is ignored")), "{text}");

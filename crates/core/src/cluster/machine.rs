@@ -17,6 +17,7 @@ mod quotas;
 mod reconfigure;
 mod recovery;
 mod replacements;
+mod replica_count;
 mod set_users;
 mod stored_scripts;
 mod stores;
@@ -341,6 +342,7 @@ impl ClusterMachine {
         if refused.is_none() {
             self.place();
             self.settle_shards();
+            self.resize_groups();
             self.heal();
             self.move_replicas();
             self.move_controller();

@@ -27,12 +27,12 @@ pub struct Members {
     pub nodes: BTreeMap<ReplicaId, NodeId>,
 }
 
-/// A membership change: one replica joins, one leaves, or both.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// A membership change: replicas join, replicas leave, or one takes the place of another.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Replacement {
-    /// The joining replica, with an id that was never used.
-    pub joins: Option<ReplicaPlacement>,
-    pub leaves: Option<ReplicaId>,
+    /// The joining replicas, with ids that were never used.
+    pub joins: Vec<ReplicaPlacement>,
+    pub leaves: Vec<ReplicaId>,
     /// The leaving replica is healthy, so the change can wait until every other member answers.
     pub can_wait: bool,
     /// The joining replica is lost or no longer wanted: roll back to the old voters.
@@ -52,7 +52,7 @@ pub struct LeaderView<'a> {
     /// The leader's own replica.
     pub leader: ReplicaId,
     pub term: u64,
-    /// The joining replica has the log, and answered recently.
+    /// The joining replicas have the log, and answered recently. If none joins, this is true of the voters that stay.
     pub caught_up: bool,
     /// So did every other member that stays. In a joint configuration, a missing member counts against both majorities.
     pub all_answer: bool,
@@ -98,13 +98,16 @@ impl Replacement {
     /// Progress of this voter set: 0 before the replacement, `done` after it. A single voter is replaced by way of a
     /// set of two, because the group needs a leader throughout.
     fn progress(&self, voters: &BTreeSet<ReplicaId>) -> u8 {
-        let joined = self.joins.is_some_and(|joins| voters.contains(&joins.replica));
-        let left = self.leaves.is_some_and(|leaves| !voters.contains(&leaves));
-        u8::from(joined) + u8::from(left)
+        let left = !self.leaves.is_empty() && !self.leaves.iter().any(|id| voters.contains(id));
+        u8::from(self.has_joined(voters)) + u8::from(left)
+    }
+
+    fn has_joined(&self, voters: &BTreeSet<ReplicaId>) -> bool {
+        !self.joins.is_empty() && self.joins.iter().all(|joins| voters.contains(&joins.replica))
     }
 
     fn done(&self) -> u8 {
-        u8::from(self.joins.is_some()) + u8::from(self.leaves.is_some())
+        u8::from(!self.joins.is_empty()) + u8::from(!self.leaves.is_empty())
     }
 
     /// The next step towards the end of the replacement.
@@ -139,8 +142,7 @@ impl Replacement {
         let members = view.members;
         let progress = self.progress(voters);
         // The leaving replica may never have been a voter: a placeholder that was lost from the start.
-        let is_back = self.take_back
-            && self.joins.map_or(progress == 0, |joins| !voters.contains(&joins.replica));
+        let is_back = self.take_back && !self.has_joined(voters);
         if progress == self.done() || is_back {
             // The learner of a change that was rolled back must be removed.
             let stray = |id: &ReplicaId| !voters.contains(id) && self.concerns(*id);
@@ -150,29 +152,28 @@ impl Replacement {
             };
         }
         let mut after = voters.clone();
-        if let Some(joins) = self.joins {
-            if self.take_back {
-                after.remove(&joins.replica);
-            } else if !members.nodes.contains_key(&joins.replica)
-                && self.confirmed != Some(view.term)
-            {
+        let is_confirmed = self.confirmed == Some(view.term);
+        if self.take_back {
+            after.retain(|id| self.joins.iter().all(|joins| joins.replica != *id));
+        } else if self.joins.iter().any(|joins| !members.nodes.contains_key(&joins.replica)) {
+            if !is_confirmed {
                 return MembershipStep::Confirm { term: view.term };
-            } else if !members.nodes.contains_key(&joins.replica) {
-                let mut next = members.clone();
-                next.nodes.insert(joins.replica, joins.node);
-                return MembershipStep::Append(next);
-            } else if !view.caught_up {
-                return MembershipStep::Wait("the new replica to catch up");
-            } else if self.can_wait && !view.all_answer {
-                return MembershipStep::Wait("every member to answer");
-            } else {
-                after.insert(joins.replica);
             }
+            let mut next = members.clone();
+            next.nodes.extend(self.joins.iter().map(|joins| (joins.replica, joins.node)));
+            return MembershipStep::Append(next);
+        } else if !view.caught_up {
+            return MembershipStep::Wait("the new voters to catch up");
+        } else if self.can_wait && !view.all_answer {
+            return MembershipStep::Wait("every member to answer");
+        } else if self.joins.is_empty() && !is_confirmed {
+            // No learner in the log shows that the change still stands.
+            return MembershipStep::Confirm { term: view.term };
+        } else {
+            after.extend(self.joins.iter().map(|joins| joins.replica));
+            after.retain(|id| voters.len() == 1 || !self.leaves.contains(id));
         }
-        if let Some(leaves) = self.leaves.filter(|_| !self.take_back && voters.len() > 1) {
-            after.remove(&leaves);
-        }
-        if after == *voters {
+        if after == *voters || after.is_empty() {
             return MembershipStep::Wait("another replica: the last one never leaves");
         }
         // A learner cannot lead. So it becomes a voter first, and the leader transfers during the joint configuration.
@@ -187,7 +188,7 @@ impl Replacement {
     }
 
     fn concerns(&self, replica: ReplicaId) -> bool {
-        self.joins.is_some_and(|joins| joins.replica == replica) || self.leaves == Some(replica)
+        self.joins.iter().any(|joins| joins.replica == replica) || self.leaves.contains(&replica)
     }
 }
 
@@ -206,8 +207,8 @@ mod tests {
     fn replacement(joins: Option<u64>, leaves: Option<u64>) -> Replacement {
         let joins = joins.map(|id| ReplicaPlacement { replica: ReplicaId(id), node: NodeId(id) });
         Replacement {
-            joins,
-            leaves: leaves.map(ReplicaId),
+            joins: Vec::from_iter(joins),
+            leaves: Vec::from_iter(leaves.map(ReplicaId)),
             can_wait: false,
             take_back: false,
             confirmed: Some(1),
@@ -242,7 +243,7 @@ mod tests {
             let leaves = leaves.filter(|id| *id <= size && (size > 1 || joins) || *id == 6 && joins);
             let mut change = Replacement { can_wait: size % 2 == 0, ..replacement(joins.then_some(9), leaves) };
             let mut wanted = start.voters[0].clone();
-            wanted.extend(change.joins.map(|joins| joins.replica));
+            wanted.extend(change.joins.iter().map(|joins| joins.replica));
             change.leaves.iter().for_each(|leaves| assert!(wanted.remove(leaves) || leaves.0 == 6));
             let mut now = start.clone();
             let mut end = None;
@@ -251,7 +252,7 @@ mod tests {
                 change.take_back |= back_at == Some(at);
                 let voters: Vec<ReplicaId> = now.voters.iter().flatten().copied().collect();
                 // In the calm somebody leads who stays, if there is one.
-                let goes = if change.take_back { Some(ReplicaId(9)) } else { change.leaves };
+                let goes = if change.take_back { Some(ReplicaId(9)) } else { leaves.map(ReplicaId) };
                 let stays = voters.iter().copied().find(|id| Some(*id) != goes);
                 let leader = match (at < 40 && leader > 0, stays) {
                     (false, Some(stays)) => stays,
@@ -315,6 +316,41 @@ mod tests {
         let expected: Vec<Vec<Vec<u64>>> =
             vec![vec![vec![1, 2, 3]], vec![vec![1, 2, 3], vec![1, 2, 4]], vec![vec![1, 2, 4]]];
         assert_eq!(steps, expected);
+    }
+
+    #[test]
+    fn a_resize_is_one_joint_change_that_the_controller_has_confirmed() {
+        let sizes = |mut change: Replacement, mut now: Members| {
+            let mut sizes: Vec<Vec<usize>> = Vec::new();
+            loop {
+                let view = LeaderView {
+                    members: &now,
+                    committed: true,
+                    leader: ReplicaId(1),
+                    term: 2,
+                    caught_up: true,
+                    all_answer: true,
+                    only_joiner_would_lead: false,
+                };
+                match change.next(&view) {
+                    MembershipStep::Confirm { term } => change.confirmed = Some(term),
+                    MembershipStep::Append(next) => {
+                        assert_eq!(change.confirmed, Some(2));
+                        check_transition(&now, &next);
+                        sizes.push(next.voters.iter().map(BTreeSet::len).collect());
+                        now = next;
+                    }
+                    MembershipStep::Done { joined: true } => return sizes,
+                    step => panic!("{step:?} at {now:?}"),
+                }
+            }
+        };
+        let mut grow = replacement(Some(2), None);
+        grow.joins.extend(replacement(Some(3), None).joins);
+        assert_eq!(sizes(grow, members(&[1])), [vec![1], vec![1, 3], vec![3]]);
+        let mut shrink = replacement(None, Some(2));
+        shrink.leaves.push(ReplicaId(3));
+        assert_eq!(sizes(shrink, members(&[1, 2, 3])), [vec![3, 1], vec![1]]);
     }
 
     #[test]

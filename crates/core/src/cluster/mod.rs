@@ -11,6 +11,7 @@ pub mod membership;
 pub mod placement;
 pub mod quota_policy;
 pub mod reconcile;
+pub mod resize;
 pub mod ring;
 pub mod sizing;
 pub mod stored_users;

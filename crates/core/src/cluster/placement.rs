@@ -63,10 +63,8 @@ pub fn plan(sites: &Sites, shards: u16, factor: u16) -> Vec<Vec<NodeId>> {
     let mut held: BTreeMap<NodeId, usize> = sites.keys().map(|node| (*node, 0)).collect();
     let mut placed: Vec<Vec<NodeId>> = Vec::with_capacity(usize::from(shards));
     for _ in 0..shards {
-        let nodes = choose(sites, &held, usize::from(factor));
-        for node in &nodes {
-            *held.entry(*node).or_default() += 1;
-        }
+        let mut nodes = Vec::new();
+        add_nodes(sites, &mut held, &mut nodes, usize::from(factor));
         placed.push(nodes);
     }
     // So that nothing has to move as soon as it is placed.
@@ -140,23 +138,39 @@ pub fn best_node(
     })
 }
 
+/// Adds the best nodes to those of a group until it has `count`, and counts them in `held`. Stops if none is free.
+pub fn add_nodes(
+    sites: &Sites,
+    held: &mut BTreeMap<NodeId, usize>,
+    nodes: &mut Vec<NodeId>,
+    count: usize,
+) {
+    while nodes.len() < count
+        && let Some(node) = best_node(sites, held, nodes, None)
+    {
+        nodes.push(node);
+        *held.entry(node).or_default() += 1;
+    }
+}
+
+/// The node that a group on `nodes` should give up: one outside `sites`, or else the most loaded one in the zone with
+/// the most of them.
+pub fn worst_node(
+    sites: &Sites,
+    held: &BTreeMap<NodeId, usize>,
+    nodes: &[NodeId],
+) -> Option<NodeId> {
+    nodes.iter().copied().max_by_key(|node| {
+        let load = NodeLoad::of(sites, *node, held.get(node).copied().unwrap_or(0));
+        (!sites.contains_key(node), in_zone_of(sites, nodes, *node), load, *node)
+    })
+}
+
 /// How many of `others` are in the zone of a node.
 fn in_zone_of(sites: &Sites, others: &[NodeId], node: NodeId) -> usize {
     let zone = |node: &NodeId| sites.get(node).map(|site| &site.zone);
     let own = zone(&node);
     others.iter().filter(|other| own.is_some() && zone(other) == own).count()
-}
-
-/// Nodes for one shard: again and again the one in the least used zone with the fewest replicas.
-fn choose(sites: &Sites, held: &BTreeMap<NodeId, usize>, factor: usize) -> Vec<NodeId> {
-    let mut chosen: Vec<NodeId> = Vec::with_capacity(factor);
-    while chosen.len() < factor {
-        match best_node(sites, held, &chosen, None) {
-            Some(node) => chosen.push(node),
-            None => break,
-        }
-    }
-    chosen
 }
 
 /// Orders each shard's nodes so that every node comes first about equally often.

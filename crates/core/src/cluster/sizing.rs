@@ -58,14 +58,14 @@ pub(super) fn most_on_one_node(replicas: impl Iterator<Item = NodeId>) -> u64 {
     counts.into_values().max().unwrap_or(0)
 }
 
-fn most_replicas<'a>(shards: impl Iterator<Item = &'a ShardPlacement>) -> u64 {
-    most_on_one_node(shards.flat_map(|of| &of.replicas).map(|placed| placed.node))
-}
-
 impl RoutingTable {
-    /// The replicas on the node that has most.
+    /// The replicas on the node that has most. Those that a resize will add count already.
     pub fn most_replicas(&self) -> u64 {
-        most_replicas(self.shards.values())
+        self.most_replicas_of(self.shards.values())
+    }
+
+    fn most_replicas_of<'a>(&self, shards: impl Iterator<Item = &'a ShardPlacement>) -> u64 {
+        most_on_one_node(self.nodes_after_growth(shards).into_iter())
     }
 
     /// The average quota once only these shards are left. A removal never lowers it.
@@ -75,7 +75,9 @@ impl RoutingTable {
     ) -> u64 {
         match self.eviction.maxmemory {
             0 => self.formed.bytes_max,
-            bytes => shard_bytes_of(bytes, most_replicas(staying)).max(self.formed.bytes_max),
+            bytes => {
+                shard_bytes_of(bytes, self.most_replicas_of(staying)).max(self.formed.bytes_max)
+            }
         }
     }
 

@@ -12,6 +12,7 @@ use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
 use super::machine::alarms::Alarms;
 use super::placement::Site;
+use super::resize::Resize;
 use super::sizing::MemoryReports;
 use super::stored_users::StoredUsers;
 use crate::types::libraries::Libraries;
@@ -94,6 +95,9 @@ pub struct RoutingTable {
     /// Invariant: the default below level 3.
     #[serde(skip)]
     pub balancing: Balancing,
+    /// An operator has set `formed.replicas`, so all groups are resized to it. Invariant: false below level 3.
+    #[serde(skip)]
+    pub resizes_groups: bool,
     /// Invariant: empty below level 3.
     #[serde(skip)]
     pub libraries: Arc<Libraries>,
@@ -111,14 +115,14 @@ pub struct Balancing {
     pub keeps_leaders_spread: bool,
 }
 
-/// Settings that are fixed when the cluster forms, except for `bytes_max`.
+/// Settings that are fixed when the cluster forms, except for `replicas` and `bytes_max`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Formed {
     /// Nodes that had to register before shards were placed.
     pub nodes_min: u16,
     /// Number of shards.
     pub shards: u16,
-    /// Replicas of a shard wanted.
+    /// Replicas of a shard wanted. An operator can change it from level 3 on.
     pub replicas: u16,
     /// The average quota of a shard, logical bytes. An operator can change it from level 2 on.
     pub bytes_max: u64,
@@ -312,12 +316,23 @@ pub struct Replacing {
     pub take_back: bool,
     /// The voter sets that non-leaders reported from their logs, once the group's majority was in doubt.
     pub found: BTreeMap<ReplicaId, Vec<BTreeSet<ReplicaId>>>,
+    /// If set, `joins` and `leaves` only identify the change: use `joining` and `leaving`. Invariant: `None` below
+    /// level 3.
+    #[serde(skip)]
+    pub resize: Option<Resize>,
 }
 
 impl Replacing {
     /// A new replacement of a lost replica.
     pub fn new(joins: ReplicaPlacement, leaves: ReplicaId) -> Self {
-        Replacing { joins, leaves, moves: false, take_back: false, found: BTreeMap::new() }
+        Replacing {
+            joins,
+            leaves,
+            moves: false,
+            take_back: false,
+            found: BTreeMap::new(),
+            resize: None,
+        }
     }
 }
 
@@ -355,7 +370,7 @@ impl ShardPlacement {
         ShardPlacement { genesis, version_epoch, level, eviction_epoch, ..self }
     }
 
-    /// Replicas that may run: those placed, and the one that joins.
+    /// Replicas that may run: those placed, and those that join.
     pub fn all(&self) -> impl Iterator<Item = &ReplicaPlacement> {
         self.group().all()
     }
@@ -365,7 +380,7 @@ impl ShardPlacement {
         self.all().map(|placed| placed.node).collect()
     }
 
-    fn group(&self) -> GroupReplicas<'_> {
+    pub(super) fn group(&self) -> GroupReplicas<'_> {
         GroupReplicas { placed: &self.replicas, replacing: self.replacing.as_ref() }
     }
 }
@@ -380,9 +395,9 @@ pub struct GroupReplicas<'a> {
 }
 
 impl<'a> GroupReplicas<'a> {
-    /// Replicas that may run: those placed, and the one that joins.
+    /// Replicas that may run: those placed, and those that join.
     pub fn all(self) -> impl Iterator<Item = &'a ReplicaPlacement> {
-        self.placed.iter().chain(self.replacing.map(|replacing| &replacing.joins))
+        self.placed.iter().chain(self.replacing.map_or(&[][..], Replacing::joining))
     }
 
     /// Where a replica is placed, if it is one of them.

@@ -9,6 +9,7 @@
 //!             | (0 | 0 | 'K' | the keyspace events, postcard), if there are any
 //!             | (0 | 0 | 'M' | the memory reports, postcard), if there are any
 //!             | (0 | 0 | 'B' | the balancing, postcard), unless it is the default
+//!             | (0 | 0 | 'R' | the running resizes, postcard), if an operator has set the replicas
 //!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
@@ -21,12 +22,13 @@ use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
 use super::keyspace_events::KeyspaceEvents;
+use super::resize::Resize;
 use super::sizing::MemoryReports;
 use super::stored_users::StoredUsers;
 use super::table::{Balancing, RoutingTable};
 use crate::types::libraries::Libraries;
 use crate::types::wire::{Error, finish, get_u8, get_varint, put_varint};
-use crate::types::{Level, RoutingEpoch, ShardRole};
+use crate::types::{GroupId, Level, RoutingEpoch, ShardRole};
 
 /// Precedes the settings. The users begin with their epoch, which is not 0.
 const SETTINGS_TAG: u8 = 0;
@@ -36,6 +38,7 @@ const KEYSPACE_EVENTS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'K'];
 /// Likewise for the memory reports.
 const MEMORY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'M'];
 const BALANCING_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'B'];
+const RESIZES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'R'];
 const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
 
 /// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
@@ -152,6 +155,27 @@ fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
     (table.level >= Level::THREE && table.balancing != Balancing::default()).then_some(rest)
 }
 
+fn encode_resizes(table: &RoutingTable, out: &mut Vec<u8>) {
+    if table.resizes_groups {
+        let running =
+            table.groups().filter_map(|(id, of)| Some((id, of.replacing?.resize.as_ref()?)));
+        let running = Vec::from_iter(running);
+        out.extend(RESIZES_TAG);
+        out.extend(postcard::to_stdvec(&running).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// As `decode_settings`.
+fn decode_resizes<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let Some(rest) = input.strip_prefix(&RESIZES_TAG) else { return Some(input) };
+    let (running, rest) = postcard::take_from_bytes::<Vec<(GroupId, Resize)>>(rest).ok()?;
+    for (group, resize) in running {
+        table.group_mut(group)?.1.as_mut()?.resize = Some(resize);
+    }
+    table.resizes_groups = true;
+    (table.level >= Level::THREE).then_some(rest)
+}
+
 fn encode_libraries(table: &RoutingTable, out: &mut Vec<u8>) {
     if table.libraries.epoch > RoutingEpoch(0) {
         let record = (&*table.libraries, table.libraries_in_force);
@@ -183,6 +207,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_keyspace_events(table.keyspace_events, &mut out);
         encode_memory(&table.memory, &mut out);
         encode_balancing(table.balancing, &mut out);
+        encode_resizes(table, &mut out);
         encode_libraries(table, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
@@ -215,6 +240,7 @@ pub fn decode<T: DeserializeOwned>(
         let rest = decode_keyspace_events(table, &input).ok_or(Error::Malformed { what })?;
         input = input.slice_ref(decode_memory(table, rest).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_balancing(table, &input).ok_or(Error::Malformed { what })?);
+        input = input.slice_ref(decode_resizes(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_libraries(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {

@@ -8,8 +8,8 @@ use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use raftcache_admin_model::{
     Ack, Change, EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder,
-    LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, SHARD_MEMORY_METADATA,
-    ShardOrder, SlotsOrder, SlotsPage, StatusPage,
+    LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder,
+    ReplicasPage, SHARD_MEMORY_METADATA, ShardOrder, SlotsOrder, SlotsPage, StatusPage,
 };
 use raftcache_client::pb;
 use raftcache_core::acl::Access;
@@ -190,6 +190,28 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let order = RebalanceOrder { dry_run: message.dry_run };
         let json = self.json(order.perform(&*self.admin, deadline).await)?;
         Ok(self.answer(pb::RebalanceResponse { json }))
+    }
+
+    async fn replicas_status(
+        &self,
+        _: Request<pb::ReplicasStatusRequest>,
+    ) -> Result<Response<pb::ReplicasStatusResponse>, Status> {
+        // The epoch first: it must not be newer than the page.
+        let mut answer = self.answer(pb::ReplicasStatusResponse::default());
+        answer.get_mut().json = self.json(Ok(ReplicasPage::new(&self.front.table())))?;
+        Ok(answer)
+    }
+
+    async fn replicas_set(
+        &self,
+        request: Request<pb::ReplicasSetRequest>,
+    ) -> Result<Response<pb::ReplicasSetResponse>, Status> {
+        self.audit(&request, None).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let pb::ReplicasSetRequest { replicas, dry_run, allow_eviction } = request.into_inner();
+        let order = ReplicasOrder { replicas: replicas.into(), dry_run, allow_eviction };
+        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        Ok(self.answer(pb::ReplicasSetResponse { json }))
     }
 
     async fn check(

@@ -30,13 +30,15 @@ pub fn category(path: &str) -> Option<Category> {
             _ => return None,
         },
         "cache.AdminService" => match method {
-            "Status" | "AlarmList" | "UpgradeStatus" | "FollowStatus" => Category::Monitor,
+            "Status" | "AlarmList" | "UpgradeStatus" | "FollowStatus" | "ReplicasStatus" => {
+                Category::Monitor
+            }
             "AlarmAck" | "NodeChange" | "LeaderTransfer" | "Rebalance" | "Check"
             | "ControllerRecover" | "ShardRecover" | "SlotsChange" | "UpgradeFinish" => {
                 Category::Admin(None)
             }
             "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
-            "FollowStop" | "FollowPromote" => Category::Admin(None),
+            "FollowStop" | "FollowPromote" | "ReplicasSet" => Category::Admin(None),
             "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "HotKeys"
             | "Replicate" => Category::Admin(Some(Access::READ)),
             "ImportKeys" => Category::Admin(Some(Access::WRITE)),

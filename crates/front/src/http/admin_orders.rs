@@ -7,7 +7,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftcache_admin_model::{
     EvictionOrder, EvictionPage, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder, NodeOrder,
-    PromoteOrder, RebalanceOrder, RecoverOrder, ShardOrder, SlotsOrder,
+    PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, ShardOrder,
+    SlotsOrder,
 };
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::Error;
@@ -41,6 +42,7 @@ orders! {
     change_node: NodeOrder;
     transfer_leader: LeaderOrder;
     rebalance: RebalanceOrder;
+    set_replicas: ReplicasOrder;
     recover: RecoverOrder;
     recover_shard: ShardOrder;
     change_slots: SlotsOrder;
@@ -53,6 +55,10 @@ orders! {
 
 pub(super) async fn eviction(State(http): Shared) -> Response {
     axum::Json(EvictionPage::new(&http.front.table())).into_response()
+}
+
+pub(super) async fn replicas(State(http): Shared) -> Response {
+    axum::Json(ReplicasPage::new(&http.front.table())).into_response()
 }
 
 pub(super) async fn check(State(http): Shared, head: Parts) -> Response {

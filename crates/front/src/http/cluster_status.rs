@@ -26,6 +26,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 struct ClusterStatusPage {
     /// Every node answered and is ready, every shard has a leader, and no alarm is active.
     healthy: bool,
+    /// See `FaultTolerance::failures`.
+    failures_survived: Option<usize>,
     cluster_id: String,
     epoch: RoutingEpoch,
     /// The node that answers.
@@ -151,6 +153,7 @@ impl ClusterStatusPage {
         let led = shards.iter().all(|shard| shard.group.leader.is_some());
         ClusterStatusPage {
             healthy: status.healthy() && led && !shards.is_empty(),
+            failures_survived: status.failures_survived,
             cluster_id: table.cluster_id.clone(),
             epoch: table.epoch,
             answered_by,

@@ -85,6 +85,7 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         .route("/admin/circuit-breakers", get(admin_breakers::list))
         .route("/admin/leaders", post(admin_orders::transfer_leader))
         .route("/admin/rebalance", post(admin_orders::rebalance))
+        .route("/admin/replicas", get(admin_orders::replicas).post(admin_orders::set_replicas))
         .route("/admin/check", post(admin_orders::check))
         .route("/admin/controller/recover", post(admin_orders::recover))
         .route("/admin/shards/recover", post(admin_orders::recover_shard))

@@ -28,6 +28,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/events"
         | "/admin/history"
         | "/admin/placement"
+        | "/admin/replicas"
         | "/admin/upgrade"
             if reads =>
         {
@@ -39,6 +40,7 @@ pub fn category(method: &Method, path: &str) -> Option<Category> {
         | "/admin/hot-key-config"
         | "/admin/leaders"
         | "/admin/rebalance"
+        | "/admin/replicas"
         | "/admin/check"
         | "/admin/slots"
         | "/admin/slowlog"

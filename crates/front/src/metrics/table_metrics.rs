@@ -24,6 +24,10 @@ metric_set! {
         /// Slots that still have to migrate.
         #[metric(Section::Cluster, "slots")]
         slots_to_move: IntGauge = r.gauge("cluster_slots_to_move", "Slots that still have to migrate");
+        /// Shards, and the controller, that have yet to reach the count of `raftcache replicas set`.
+        #[metric(Section::Cluster, "groups")]
+        groups_to_resize: IntGauge =
+            r.gauge("cluster_groups_to_resize", "Groups that have yet to reach the replica count");
         /// 1 for the cluster's [eviction policy](../guide/eviction.md).
         #[metric(Section::Cluster, "-")]
         eviction: IntGaugeVec = r.gauges("cluster_eviction_info", "1 for the eviction policy", &["policy"]);
@@ -37,7 +41,7 @@ metric_set! {
         /// Slots that the shard owns. On every node.
         #[metric(Section::Shards, "slots")]
         slots: IntGaugeVec = r.gauges("shard_slots", "Slots that the shard owns", &["shard"]);
-        /// `cluster.replicas`. On every node.
+        /// `cluster.replicas`, or the count of `raftcache replicas set`. On every node.
         #[metric(Section::Shards, "replicas")]
         replicas_wanted: IntGaugeVec = r.gauges("shard_replicas_wanted", "Configured replicas", &["shard"]);
         /// A replica is being moved or replaced. On every node.
@@ -59,6 +63,8 @@ impl TableMetrics {
             self.nodes.with_label_values(&[state]).set(nodes.sum());
         }
         self.slots_to_move.set(i64::try_from(table.slots_to_move()).unwrap_or(i64::MAX));
+        self.groups_to_resize
+            .set(i64::try_from(table.groups_to_resize().count()).unwrap_or(i64::MAX));
         self.eviction.reset();
         self.eviction.with_label_values(&[table.eviction.policy.name()]).set(1);
         self.entries_max.set(i64::try_from(table.eviction.entries_max).unwrap_or(i64::MAX));

@@ -210,6 +210,7 @@ impl FakeService for Fake {
             log_bytes: 40,
             snapshot_index: 0,
             follower_lag: None,
+            voters: Vec::new(),
             unspillable_bytes: 0,
             locks: 0,
             saved_bytes: 0,

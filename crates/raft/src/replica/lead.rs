@@ -142,6 +142,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn successor(&self, wanted: Option<ReplicaId>) -> Option<ReplicaId> {
+        self.successor_among(|id| wanted.is_none_or(|wanted| wanted == id))
+    }
+
+    pub(super) fn successor_among(
+        &self,
+        may_lead: impl Fn(ReplicaId) -> bool,
+    ) -> Option<ReplicaId> {
         let metrics = self.inner.raft.metrics();
         let seen = metrics.borrow_watched();
         let voters: std::collections::BTreeSet<_> = seen.membership_config.voter_ids().collect();
@@ -149,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
         progress
             .iter()
             .filter(|(id, _)| **id != self.inner.key.replica && voters.contains(id))
-            .filter(|(id, _)| wanted.is_none_or(|wanted| wanted == **id))
+            .filter(|(id, _)| may_lead(**id))
             // A transfer that is refused leaves its leader unable to propose: openraft takes no
             // transfer back.
             .filter(|(id, matched)| matched.is_some() && !self.inner.context.is_reluctant(**id))

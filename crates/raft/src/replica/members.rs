@@ -205,19 +205,30 @@ impl<M: StateMachine> Replica<M> {
         deadline: Instant,
     ) -> Result<MembershipStep, Error> {
         let seen = self.configuration()?;
-        let joins = replacement.joins.map(|joins| joins.replica);
+        let joins = || replacement.joins.iter().map(|joins| joins.replica);
+        let stays = |id: &ReplicaId| seen.members.is_voter(*id) && !replacement.leaves.contains(id);
         let mut unheard = self.unheard();
-        unheard.retain(|id| seen.members.is_voter(*id) && Some(*id) != replacement.leaves);
-        let no_successor = self.successor(None).is_none();
+        unheard.retain(stays);
+        let others = seen.members.nodes.keys().copied().filter(|id| *id != self.inner.key.replica);
+        let caught_up = match replacement.joins.is_empty() {
+            true => others.filter(stays).all(|id| self.has_caught_up(id)),
+            false => joins().all(|id| self.has_caught_up(id)),
+        };
+        // Two replicas that both leave must not pass the leadership back and forth.
+        let successor = self.successor_among(|id| match replacement.take_back {
+            true => joins().all(|joins| joins != id),
+            false => stays(&id),
+        });
+        let no_successor = successor.is_none();
         let step = replacement.next(&LeaderView {
             members: &seen.members,
             committed: seen.settled,
             leader: self.inner.key.replica,
             term: seen.leader.term,
-            caught_up: joins.is_some_and(|joins| self.has_caught_up(joins)),
+            caught_up,
             all_answer: unheard.is_empty(),
             only_joiner_would_lead: no_successor
-                && joins.is_some_and(|joins| !self.inner.context.is_reluctant(joins)),
+                && joins().any(|joins| !self.inner.context.is_reluctant(joins)),
         });
         match &step {
             MembershipStep::Append(members) => {
@@ -232,7 +243,7 @@ impl<M: StateMachine> Replica<M> {
                 return Ok(MembershipStep::Wait("a voter that wants to lead"));
             }
             MembershipStep::HandOver => {
-                let handed = self.hand_over(deadline).await;
+                let handed = self.hand_over_to(successor, deadline).await;
                 handed.map_err(|error| Error::Refused(error.to_string()))?;
             }
             // The members that were seen are those of the group only if this replica led it then.

@@ -1,5 +1,6 @@
 //! Read access to a replica: its machine, its leader, its progress, its staleness.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use openraft::async_runtime::WatchReceiver;
@@ -239,6 +240,11 @@ impl<M: StateMachine> Replica<M> {
                 return std::future::pending().await;
             }
         }
+    }
+
+    /// The voters by this replica's log: two sets while they change.
+    pub fn voters(&self) -> Vec<BTreeSet<ReplicaId>> {
+        self.clock().with_voters(<[_]>::to_vec)
     }
 
     pub fn progress(&self) -> Progress {

@@ -47,9 +47,8 @@ pub trait FeedReplica: Send + Sync {
 
 impl FeedReplica for ShardGroup {
     fn belongs_to(&self, placement: &ShardPlacement) -> bool {
-        let joining = placement.replacing.iter().map(|replacing| &replacing.joins);
         let own = self.replica().key().replica;
-        placement.replicas.iter().chain(joining).any(|placed| placed.replica == own)
+        placement.all().any(|placed| placed.replica == own)
     }
 
     fn end(&self) -> Point {

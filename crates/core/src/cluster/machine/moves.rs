@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::placement::{Sites, balance_leaders, best_node, misplaced};
-use crate::cluster::table::{Replacing, ReplicaPlacement, RoutingTable, ShardPlacement};
+use crate::cluster::table::{
+    GroupReplicas, Replacing, ReplicaPlacement, RoutingTable, ShardPlacement,
+};
 use crate::types::ids::names;
 use crate::types::limits::{MOVED_MAX, MOVES_MAX};
 use crate::types::{GroupId, NodeId, ReplicaId, ShardId};
@@ -146,7 +148,12 @@ impl ClusterMachine {
         let table = &self.state.table;
         let moving = table.shards.values().filter(|shard| is_moving(table, shard)).count();
         for _ in moving..MOVES_MAX {
-            let Some((shard, leaves, to)) = self.state.table.next_move() else { break };
+            let takeover = self.state.table.next_takeover();
+            if takeover.is_none() && self.grow_next_shard() {
+                continue;
+            }
+            let next = takeover.or_else(|| self.state.table.next_move());
+            let Some((shard, leaves, to)) = next else { break };
             self.begin_move(shard, leaves, to);
         }
     }
@@ -170,6 +177,9 @@ impl RoutingTable {
 
     /// 0 before shards are placed.
     pub(super) fn replicas_per_shard(&self) -> usize {
+        if self.resizes_groups {
+            return self.formed.replicas.into();
+        }
         self.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0)
     }
 
@@ -246,9 +256,8 @@ impl RoutingTable {
         let mut held = BTreeMap::new();
         for placement in self.shards.values() {
             let going = placement.replacing.as_ref().filter(|replacing| !replacing.take_back);
-            let leaves = going.map(|replacing| replacing.leaves);
-            let stay = placement.replicas.iter().filter(|placed| Some(placed.replica) != leaves);
-            for placed in stay.chain(going.map(|replacing| &replacing.joins)) {
+            let group = GroupReplicas { placed: &placement.replicas, replacing: going };
+            for placed in group.afterwards() {
                 *held.entry(placed.node).or_default() += 1;
             }
         }
@@ -267,12 +276,12 @@ impl RoutingTable {
 
     /// Whether the shard's voters can change: both the old and the new voters have a reachable majority.
     fn can_change(&self, placement: &ShardPlacement) -> bool {
-        let there = || placement.replicas.iter().filter(|placed| !self.is_missing(placed));
-        let new = placement.replacing.as_ref().map_or(there().count(), |replacing| {
-            let stay = there().filter(|placed| placed.replica != replacing.leaves);
-            stay.count() + usize::from(!self.is_missing(&replacing.joins))
-        });
-        there().count().min(new) > placement.replicas.len() / 2
+        let new: Vec<ReplicaPlacement> = placement.group().afterwards().copied().collect();
+        self.has_quorum(&placement.replicas) && self.has_quorum(&new)
+    }
+
+    pub(super) fn has_quorum(&self, voters: &[ReplicaPlacement]) -> bool {
+        voters.iter().filter(|placed| !self.is_missing(placed)).count() > voters.len() / 2
     }
 
     /// Whether a majority of a shard is there without this replica, and none of its replicas is being replaced.
@@ -293,9 +302,8 @@ impl RoutingTable {
         best_node(&self.sites(), &self.held(), &others(&placement.replicas, replica), None)
     }
 
-    /// The most urgent move: shard, replica and target node. In a shard with a missing replica only that replica moves:
-    /// replacing another one needs majorities that the shard may not have.
-    fn next_move(&self) -> Option<(ShardId, ReplicaId, NodeId)> {
+    /// A replica of a gone node that can move: shard, replica and target node.
+    fn next_takeover(&self) -> Option<(ShardId, ReplicaId, NodeId)> {
         for (shard, placement) in self.shards.iter().filter(|_| !self.gone.is_empty()) {
             let gone = placement.replicas.iter().find(|placed| self.gone.contains(&placed.node));
             let Some(gone) = gone else { continue };
@@ -303,6 +311,12 @@ impl RoutingTable {
                 return Some((*shard, gone.replica, to));
             }
         }
+        None
+    }
+
+    /// The most urgent other move. A shard with a missing replica is left as it is: replacing another one needs
+    /// majorities that the shard may not have.
+    fn next_move(&self) -> Option<(ShardId, ReplicaId, NodeId)> {
         let (sites, held) = (self.sites(), self.held());
         let nodes = |placement: &ShardPlacement| {
             let may_move = |placed: &ReplicaPlacement| {

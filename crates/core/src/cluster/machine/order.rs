@@ -32,6 +32,8 @@ pub enum Order {
     SetHotKeys(HotKeyConfig),
     /// Change `notify-keyspace-events`.
     SetKeyspaceEvents(KeyspaceEvents),
+    /// Give every shard and the controller this many replicas.
+    SetReplicas(u16),
 }
 
 impl Order {
@@ -56,6 +58,7 @@ impl Order {
                 let after = table.eviction.epoch;
                 ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })
             }
+            Order::SetReplicas(count) => ClusterCommand::Reconfigure(Reconfigure::Replicas(count)),
             Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
             Order::SetKeyspaceEvents(events) => {
                 ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))

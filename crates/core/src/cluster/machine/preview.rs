@@ -49,6 +49,18 @@ pub struct Plan {
 /// # Errors
 /// Why the order is invalid, with the name of the field.
 pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> {
+    simulate(table, order).map(|(plan, _)| plan)
+}
+
+/// The table after `order` and all moves and resizes that follow, without its slots.
+///
+/// # Errors
+/// As `plan`.
+pub fn table_after(table: &RoutingTable, order: Order) -> Result<RoutingTable, String> {
+    simulate(table, Some(order)).map(|(_, after)| after)
+}
+
+fn simulate(table: &RoutingTable, order: Option<Order>) -> Result<(Plan, RoutingTable), String> {
     let (mut machine, mut index) = (ClusterMachine::on_copy(table), 0);
     let mut apply = |machine: &mut ClusterMachine, command| {
         index += 1;
@@ -82,13 +94,13 @@ pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> 
         && plan.moves.len() < MOVES_SHOWN_MAX
     {
         let (joins, joined) = (replacing.joins, !replacing.take_back);
-        if joined {
+        if joined && let Some(from) = from {
             plan.moves.push(Move { group, from, to: joins.node });
         }
         let end = EndReplacement { group, joins: joins.replica, joined };
         apply(&mut machine, ClusterCommand::EndReplacement(end))?;
     }
-    Ok(plan)
+    Ok((plan, machine.state.table))
 }
 
 /// The predicted effect of an order that changes the shards.
@@ -172,14 +184,14 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    /// A running replacement, with its group and the node of the leaving replica.
-    fn replaced_next(&self) -> Option<(GroupId, NodeId, Replacing)> {
+    /// A running replacement, with its group and the node of the leaving replica. A resize has no such node.
+    fn replaced_next(&self) -> Option<(GroupId, Option<NodeId>, Replacing)> {
         let shards = self.shards.keys().map(|shard| GroupId::of_shard(*shard));
         shards.chain([GroupId::CONTROLLER]).find_map(|id| {
             let group = self.group(id)?;
             let replacing = group.replacing?;
-            let leaves = group.placed.iter().find(|placed| placed.replica == replacing.leaves)?;
-            Some((id, leaves.node, replacing.clone()))
+            let leaves = group.placed.iter().find(|placed| placed.replica == replacing.leaves);
+            Some((id, leaves.map(|leaves| leaves.node), replacing.clone()))
         })
     }
 }

@@ -55,6 +55,8 @@ pub enum Reconfigure {
         from: NodeId,
         to: NodeId,
     },
+    /// Every group is to have this many replicas.
+    Replicas(u16),
 }
 
 impl Reconfigure {
@@ -64,6 +66,7 @@ impl Reconfigure {
             | Reconfigure::Claim { .. }
             | Reconfigure::Split { .. }
             | Reconfigure::KeepSlot(_)
+            | Reconfigure::Replicas(_)
             | Reconfigure::GatherLeader { .. } => Level::THREE,
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
             _ => Level::TWO,
@@ -99,6 +102,7 @@ impl ClusterMachine {
                 Ok(())
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
+            Reconfigure::Replicas(count) => table.set_replicas(count),
             Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
             Reconfigure::Split { from, to } => return self.split_automatically(from, to),
             Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),

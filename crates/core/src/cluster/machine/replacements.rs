@@ -75,16 +75,16 @@ impl ShardPlacement {
         let Some(replacing) = &self.replacing else {
             return if has_majority(&old, lost) { Majority::Held } else { Majority::Lost };
         };
-        let mut new = old.clone();
-        new.remove(&replacing.leaves);
-        new.insert(replacing.joins.replica);
+        let new: BTreeSet<ReplicaId> = self.group().afterwards().map(|r| r.replica).collect();
         match (has_majority(&old, lost), has_majority(&new, lost)) {
             (true, true) => return Majority::Held,
             (false, false) => return Majority::Lost,
             (true, false) | (false, true) => {}
         }
-        let never_learned =
-            replacing.found.get(&replacing.joins.replica).is_some_and(Vec::is_empty);
+        let never_learned = replacing
+            .joining()
+            .iter()
+            .any(|joins| replacing.found.get(&joins.replica).is_some_and(Vec::is_empty));
         if never_learned && !has_majority(&old, lost) {
             return Majority::Lost;
         }
@@ -92,9 +92,8 @@ impl ShardPlacement {
         // already lost, unless it moves; the surviving ones may report that they do not have it.
         let without = |replica: &ReplicaId| {
             let found = replacing.found.get(replica).filter(|_| !lost.contains(replica));
-            let joins = &replacing.joins.replica;
             found.is_some_and(|halves| {
-                !halves.is_empty() && !halves.iter().any(|half| half.contains(joins))
+                !halves.is_empty() && !halves.iter().any(|half| replacing.is_shown_by(half))
             })
         };
         let may_agree = |replica: &&ReplicaId| {
@@ -163,7 +162,9 @@ impl ClusterMachine {
             None => (&mut table.controller, &mut table.controller_replacing, None),
         };
         let replacing = replacing.take_if(|now| now.joins.replica == end.joins)?;
-        if end.joined {
+        if replacing.resize.is_some() {
+            self.end_resize(end, &replacing);
+        } else if end.joined {
             let place = placed.iter_mut().find(|placed| placed.replica == replacing.leaves)?;
             let moved = place.node != replacing.joins.node;
             *place = replacing.joins;

@@ -143,11 +143,7 @@ impl RoutingTable {
         let mut lost = self.lost.clone();
         lost.extend(self.all_on(node));
         let controller: BTreeSet<ReplicaId> = self.controller.iter().map(|r| r.replica).collect();
-        let mut next = controller.clone();
-        if let Some(replacing) = &self.controller_replacing {
-            next.remove(&replacing.leaves);
-            next.insert(replacing.joins.replica);
-        }
+        let next = self.controller_group().afterwards().map(|r| r.replica).collect();
         // A forced new controller lacks a majority until it has filled its other replicas.
         let counts = self.controller_group().all();
         let mut counts = counts.filter(|placed| !self.lost.contains(&placed.replica));

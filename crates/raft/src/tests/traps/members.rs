@@ -21,8 +21,8 @@ const FOUR: NodeId = NodeId(4);
 fn replacement(leaves: NodeId) -> Replacement {
     let joins = ReplicaPlacement { replica: ReplicaId(FOUR.0), node: FOUR };
     Replacement {
-        joins: Some(joins),
-        leaves: Some(ReplicaId(leaves.0)),
+        joins: vec![joins],
+        leaves: vec![ReplicaId(leaves.0)],
         can_wait: false,
         take_back: false,
         confirmed: None,
@@ -43,7 +43,7 @@ async fn four(seed: u64) -> Cluster {
 /// The next step at whichever node leads. The controller always says that the replacement stands.
 async fn step(cluster: &Cluster, change: &Replacement) -> Result<MembershipStep, Error> {
     let (_, leader) = cluster.leader(&[]).await;
-    confirmed(&leader, *change).await
+    confirmed(&leader, change.clone()).await
 }
 
 async fn confirmed(leader: &ShardGroup, mut change: Replacement) -> Result<MembershipStep, Error> {
@@ -153,7 +153,8 @@ async fn each_step_may_be_the_last_of_its_leader() {
             }
             let (old, leader) = cluster.leader(&[]).await;
             // In flight when the power goes.
-            let going = task::spawn("last step", async move { confirmed(&leader, change).await });
+            let last = change.clone();
+            let going = task::spawn("last step", async move { confirmed(&leader, last).await });
             tokio::time::sleep(Duration::from_micros(700 * seed)).await;
             cluster.crash(old).await;
             drop(going.await);
