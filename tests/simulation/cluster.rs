@@ -434,6 +434,10 @@ impl Cluster {
         store.files.set_failing(failing);
     }
 
+    pub fn shard_disks(&self) -> Vec<Arc<SimDisk>> {
+        self.stores.lock().values().map(|store| Arc::clone(&store.shard_disk)).collect()
+    }
+
     /// Room left on the node's disk; `None` is not known.
     pub fn set_free_bytes(&self, id: u64, bytes: Option<u64>) {
         self.stores.lock()[&id].files.set_free_bytes(bytes);

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::book::Book;
 use crate::client::Client;
+use crate::disks;
 use crate::job_queues::{NODE_CRASHED, Via, attempt};
 use crate::plan::{Bug, Plan};
 use crate::run::{
@@ -142,8 +143,15 @@ async fn under_faults(plan: Plan) -> (Vec<String>, [(&'static str, usize); 4]) {
     for stream in (0..STREAMS).map(key) {
         clients[0].create(&stream).await;
     }
-    // Virtual time, in which the groups reach even a disk that is never flushed.
-    sleep(2 * cluster.plan.flush).await;
+    // The groups must survive even if flushes are not awaited. A flush that has begun may lack them.
+    for (disk, flushes) in
+        Vec::from_iter(cluster.shard_disks().iter().map(|disk| (Arc::clone(disk), disk.flushes())))
+    {
+        disks::until("the groups are on disk", || {
+            !disk.has_unflushed() || disk.flushes() > flushes + 1
+        })
+        .await;
+    }
     let (mut violations, moves) = beside_faults(&cluster, &book, async |stop| {
         let work = join_all(clients.iter_mut().map(|client| client.work(stop)));
         tokio::join!(work, count_moves(&cluster, (0..STREAMS).map(key), stop)).1

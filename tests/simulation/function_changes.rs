@@ -13,10 +13,12 @@ use raftcache_core::types::{Error, Level, Outcome, Reply, RespValue, ShardAnswer
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
-use crate::disks::ask;
+use crate::disks::{ask, until};
 use crate::plan::{Bug, Plan};
 use crate::run;
 use crate::scripts::eval;
+
+const CALL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Makes `f` return `version`.
 async fn replace(cluster: &Cluster, id: u64, version: i64) -> Result<(), Error> {
@@ -61,27 +63,40 @@ fn no_call_runs_code_that_was_replaced() {
             cluster.network.set_filter(Box::new(move |from, _, kind| {
                 from.0 != stale || kind != FrameKind::Table
             }));
-            let until = now() + Duration::from_secs(3);
+            let (is_healed, stale_calls) = (Cell::new(false), Cell::new(0));
             let callers = cluster.others(crashed).into_iter().zip(KEYS).map(async |(id, keys)| {
-                while now() < until {
+                while !is_healed.get() {
                     let is_answered = call(&cluster, id, keys, &newest).await.is_ok();
                     replies.set(replies.get() + usize::from(is_answered));
-                    sleep(Duration::from_millis(50)).await;
+                    stale_calls.set(stale_calls.get() + usize::from(id == stale));
+                    sleep(CALL_INTERVAL).await;
                 }
             });
             let change = async {
                 let result = replace(&cluster, crashed % 3 + 1, version).await;
                 result.map(|()| newest.set(version)).map_err(|error| error.outcome())
             };
-            let faults = async {
+            let crash = async {
                 sleep(Duration::from_millis(random.bits() % 200)).await;
-                cluster.crash(crashed);
-                cluster.start(crashed).await;
-                sleep(Duration::from_secs(2)).await;
-                cluster.network.set_filter(Box::new(|_, _, _| true));
+                cluster.restart(&[crashed]).await;
             };
-            let (outcome, ..) = tokio::join!(change, faults, join_all(callers));
-            sleep(Duration::from_secs(3)).await;
+            let faults = async {
+                let (outcome, ()) = tokio::join!(change, crash);
+                let before = stale_calls.get();
+                until("a whole call at the stale node", || stale_calls.get() > before + 1).await;
+                cluster.network.set_filter(Box::new(|_, _, _| true));
+                run::formed(&cluster).await.unwrap();
+                until("the libraries are in force", || {
+                    cluster
+                        .table()
+                        .is_some_and(|table| table.libraries_in_force == table.libraries.epoch)
+                })
+                .await;
+                run::tables_arrive(&cluster).await.unwrap();
+                is_healed.set(true);
+                outcome
+            };
+            let (outcome, _) = tokio::join!(Box::pin(faults), join_all(callers));
             for keys in KEYS {
                 call(&cluster, stale, keys, &newest).await.unwrap();
             }

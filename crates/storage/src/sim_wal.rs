@@ -152,6 +152,11 @@ impl SimDisk {
         self.state.lock().failing = failing;
     }
 
+    /// Whether a crash could lose a change.
+    pub fn has_unflushed(&self) -> bool {
+        !self.state.lock().pending.is_empty()
+    }
+
     /// Flushes so far.
     pub fn flushes(&self) -> u64 {
         self.state.lock().flushes
