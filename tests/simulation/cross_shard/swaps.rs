@@ -15,7 +15,7 @@ use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::{
     Command, Consistency, Database, Get, Increment, Query, TransactionStep,
 };
-use raftcache_service::Operation;
+use raftcache_service::{Operation, RecoverShard};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -23,9 +23,11 @@ use super::requests::{script, values};
 use super::{PERIOD_MS, RECOVERY, plan, unlocked};
 use crate::book::Book;
 use crate::client::{Client, Tried};
+use crate::cluster::Cluster;
+use crate::disks::{ask, until};
 use crate::nemesis::Nemesis;
 use crate::plan::Plan;
-use crate::run::{first_seeds, formed, in_virtual_time, started, try_all};
+use crate::run::{first_seeds, formed, in_virtual_time, simulate, started, try_all};
 use crate::scripts::redis_step;
 
 const COUNTERS: u64 = 16;
@@ -152,4 +154,64 @@ fn swaps_are_atomic() {
 fn without_waiting_reads_a_client_sees_half_a_swap() {
     let _disabled = disable(Safeguard::LockedReadsWait);
     assert!((1..=10).any(|seed| run(seed).0.iter().any(|violation| violation.contains("INV-9"))));
+}
+
+const RECOVERED_KEYS: i64 = 200;
+
+/// The sum of the keys of a database, as node 3 reads them.
+async fn sum_in(cluster: &Cluster, database: u8, consistency: Consistency) -> i64 {
+    let mut sum = 0;
+    for number in 1..=RECOVERED_KEYS {
+        let key = Database::new(database).unwrap().stored_key(format!("k{number}").into());
+        let read = Operation::read(Query::Get(Get { key }), consistency);
+        sum += values(&ask(cluster, 3, read).await.unwrap())[0][0];
+    }
+    sum
+}
+
+#[test]
+fn shard_recover_finishes_the_swap_of_its_survivor() {
+    let (_tiny, delay) = (tiny::enable(), Duration::from_millis(1)..Duration::from_millis(2));
+    simulate(Plan { durable: false, delay, ..Plan::steady(2, 2) }, async |cluster| {
+        let mut client = Client::new(110, Arc::clone(&cluster), Book::new());
+        (client.shard_span, client.through) = (ShardSpan::Whole, vec![3]);
+        let fill = format!(
+            "redis.call('SELECT', 1) for n = 1, {RECOVERED_KEYS} do redis.call('SET', 'k' .. n, 1) end return 0"
+        );
+        until_answered(&mut client, &fill, &Cell::new(0)).await;
+        let swap = "redis.call('SWAPDB', 1, 2) redis.call('SELECT', 2) return redis.call('INCRBY', 'k1', 1000)";
+        // Neither shard has so many keys, so both have begun.
+        let mostly_moved = async {
+            while sum_in(&cluster, 2, Consistency::Stale).await < RECOVERED_KEYS * 2 / 3 {
+                sleep(Duration::from_millis(4)).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = Box::pin(client.execute(lua(swap), None)) => panic!("the swap ended before the crash"),
+            () = mostly_moved => {}
+        }
+        assert!(sum_in(&cluster, 1, Consistency::Stale).await > 20, "too little is left to move");
+        let before = cluster.generations();
+        Box::pin(cluster.restart(&[1, 2])).await;
+        until("new generations", || {
+            cluster.generations().iter().all(|(shard, new)| *new > before[shard])
+        })
+        .await;
+        formed(&cluster).await.unwrap();
+        assert_eq!(sum_in(&cluster, 2, Consistency::Linearizable).await, 0);
+        for shard in before.into_keys() {
+            let recover = RecoverShard { shard, replica: None, next: 0, allow_eviction: false };
+            let done = cluster
+                .life(3)
+                .unwrap()
+                .service
+                .recover_shard(recover, now() + RECOVERY)
+                .await
+                .unwrap();
+            assert_eq!((done.next, done.undecided, done.refused), (None, 0, 0));
+        }
+        assert_eq!(sum_in(&cluster, 1, Consistency::Linearizable).await, 0);
+        assert_eq!(sum_in(&cluster, 2, Consistency::Linearizable).await, RECOVERED_KEYS + 1000);
+    });
 }
