@@ -16,6 +16,7 @@ mod diagnose;
 mod directories;
 mod disk;
 mod durability;
+mod family_copies;
 mod following;
 mod formation;
 mod full_cluster;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache_client::{GetOptions, Locked};
+use raftcache_client::{CallReply, GetOptions, Locked};
 use raftcache_core::types::Level;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
@@ -14,10 +14,10 @@ use raftcache_test_support::process::until;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::backup::{YEAR_2100_MS, connect, verify};
-use crate::half_a_turn;
 use crate::moves::moving;
 use crate::orders::raftcache;
 use crate::pages::total;
+use crate::{following, half_a_turn};
 
 const RELEASED: [u8; 2] = [1, 2];
 /// Level 2 wrote its data before the snapshot, and again in the log's tail.
@@ -207,6 +207,27 @@ async fn directories_of_sled_open() {
     for level in RELEASED {
         check_directory(level, &start_on(level, "sled").await).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn level_2_answers_newer_options_as_its_release_did() {
+    let _turn = half_a_turn().await;
+    let cluster = start_on(2, "sled").await;
+    for (lines, replies) in [
+        ("BITCOUNT absent 0", ":0"),
+        ("BITCOUNT key1 0", "-ERR syntax error"),
+        ("HSCAN absent 0 NOVALUES", "*2 $1 0 *0"),
+        ("ZSCAN absent 0 NOSCORES", "*2 $1 0 *0"),
+        ("MULTI\nDEL absent\nBITCOUNT absent 0\nEXEC", "+OK +QUEUED +QUEUED *2 :0 :0"),
+        ("EVAL \"return redis.call('BITCOUNT', KEYS[1], 0)\" 1 absent", ":0"),
+    ] {
+        assert_eq!(following::redis(&cluster, lines), format!("{replies} +OK "));
+    }
+    assert_eq!(
+        connect(&cluster).await.call(["BITCOUNT", "absent", "0"]).await.unwrap(),
+        CallReply::Integer(0)
+    );
+    assert!(following::redis(&cluster, "PFCOUNT absent").contains("level 3"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

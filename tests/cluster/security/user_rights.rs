@@ -83,11 +83,21 @@ fn basic(user: &str) -> Option<String> {
 }
 
 pub(super) async fn http(node: &Member, user: &str, request: &str, body: &str) -> (u16, String) {
+    http_with("idempotency-key: same\r\n", node, user, request, body).await
+}
+
+async fn http_with(
+    headers: &str,
+    node: &Member,
+    user: &str,
+    request: &str,
+    body: &str,
+) -> (u16, String) {
     let authorization =
         basic(user).map(|value| format!("authorization: {value}\r\n")).unwrap_or_default();
     let request = format!(
         "{request} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\n\
-         idempotency-key: same\r\n{authorization}content-length: {}\r\n\r\n{body}",
+         {headers}{authorization}content-length: {}\r\n\r\n{body}",
         body.len()
     );
     let (mut socket, mut response) = (TcpStream::connect(&node.http).await.unwrap(), String::new());
@@ -437,4 +447,96 @@ async fn a_receipt_frees_only_the_reply_of_its_user(node: &Member) {
     };
     until("the reply is freed", FORMS, is_freed).await;
     assert!(cache.call(request("default", "LPOP mine9")).await.unwrap().into_inner() == theirs);
+}
+
+/// In the order of their runs: whether it writes, the command, and a part of its reply. `@` is a prefix of keys.
+const FAMILY_COMMANDS: [(bool, &str, &str); 15] = [
+    (true, "XGROUP CREATE @jobs team 0 MKSTREAM", "OK"),
+    (true, "XADD @jobs 7-1 task paint", "7-1"),
+    (true, "XREADGROUP GROUP team ann BLOCK 100 STREAMS @jobs >", "paint"),
+    (true, "XAUTOCLAIM @jobs team bob 0 0", "paint"),
+    (false, "XPENDING @jobs team", "bob"),
+    (false, "XINFO GROUPS @jobs", "team"),
+    (true, "XACK @jobs team 7-1", "1"),
+    (true, "GEOADD @map 13.361389 38.115556 Palermo 15.087269 37.502669 Catania", "2"),
+    (false, "GEODIST @map Palermo Catania km", "166.274"),
+    (true, "GEOSEARCHSTORE @near @map FROMLONLAT 15 37 BYRADIUS 100 km", "1"),
+    (true, "GEORADIUS @map 15 37 200 km STORE @far", "2"),
+    (false, "GEOSEARCH @near FROMLONLAT 15 37 BYRADIUS 200 km WITHCOORD", "Catania"),
+    (true, "PFADD @seen a b c", "1"),
+    (true, "PFMERGE @all @seen", "OK"),
+    (false, "PFCOUNT @all @seen", "3"),
+];
+
+/// The reply by the protocol of this number; `None` if the user is denied.
+async fn reply_by(protocol: usize, node: &Member, user: &str, line: &str) -> Option<String> {
+    let body = json!({ "args": Vec::from_iter(line.split(' ')) });
+    let (is_denied, reply) = match protocol {
+        0 => {
+            let reply = Redis::connect(node, user).await.ask(line).await;
+            (reply.starts_with("NOPERM"), reply)
+        }
+        1 => match grpc(node, user, "Call", body).await {
+            Err(Code::PermissionDenied) => return None,
+            reply => (false, decoded(&reply.unwrap())),
+        },
+        _ => {
+            let (status, reply) = http_with("", node, user, "POST /call", &body.to_string()).await;
+            assert!(matches!(status, 200 | 403), "{line}: {reply}");
+            (status == 403, reply)
+        }
+    };
+    assert!(is_denied || !reply.contains("ERR"), "{line}: {reply}");
+    (!is_denied).then_some(reply)
+}
+
+/// The leaves of a message, each as it is and decoded from Base64.
+fn decoded(message: &Value) -> String {
+    match message {
+        Value::Object(fields) => fields.values().map(decoded).collect(),
+        Value::Array(items) => items.iter().map(decoded).collect(),
+        Value::String(text) => {
+            format!("{text} {} ", BASE64_STANDARD.decode(text).unwrap_or_default().escape_ascii())
+        }
+        other => format!("{other} "),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn groups_geo_and_hyperloglog_keep_to_rights_on_every_protocol() {
+    let _turn = half_a_turn().await;
+    let flags = &["--set", "auth.password=correct-horse"];
+    let cluster = ProcessCluster::start(Shape { shards: 6, flags, ..Shape::new("memory") }).await;
+    let mut admin = Redis::connect(&cluster.members[0], "default").await;
+    for (user, rules) in [
+        ("app", "~mine* +@stream +@geo +@hyperloglog"),
+        ("reader", "%R~* +@all"),
+        ("other", "~* +@all -@stream -@geo -@hyperloglog"),
+    ] {
+        admin.expect(&format!("ACL SETUSER {user} on >{PASSWORD} {rules} => OK")).await;
+    }
+    for (protocol, node) in cluster.members.iter().enumerate() {
+        // Waits until the node has the last user.
+        Redis::connect(node, "other").await;
+        let own = |line: &str| line.replace('@', &format!("mine{protocol}"));
+        for (writes, line, part) in FAMILY_COMMANDS {
+            for (at, _) in line.match_indices('@') {
+                let foreign = own(&format!("{}theirs{}", &line[..at], &line[at..]));
+                assert_eq!(reply_by(protocol, node, "app", &foreign).await, None, "{foreign}");
+            }
+            let line = &own(line);
+            assert_eq!(reply_by(protocol, node, "other", line).await, None, "{line}");
+            // As in Redis, a consumer needs only the right to read its stream.
+            if !line.starts_with("XREADGROUP") {
+                assert_eq!(
+                    reply_by(protocol, node, "reader", line).await.is_none(),
+                    writes,
+                    "{line}"
+                );
+            }
+            let reply = reply_by(protocol, node, "app", line).await;
+            assert!(reply.as_ref().is_some_and(|reply| reply.contains(part)), "{line}: {reply:?}");
+        }
+    }
+    admin.expect("DBSIZE => 18").await;
 }

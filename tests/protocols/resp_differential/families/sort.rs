@@ -32,6 +32,7 @@ const SORT: Family = Family {
         "RPUSH l 2 1\nSORT l STORE a STORE b\nEXISTS a\nSORT l GET store STORE by\nLRANGE by 0 -1\nSORT l STORE\nSORT_RO l STORE a\n\
          SORT l LIMIT 1\nSORT l LIMIT a 1\nCOMMAND GETKEYS SORT l GET store STORE a STORE b",
         "SELECT 3\nRPUSH l 1 2\nMSET w1 2 w2 1 a1-> x\nSORT l BY w* GET a*-> GET # STORE d\nLRANGE d 0 -1\nSELECT 0\nEXISTS d",
+        "RPUSH l 1 2 3\nMSET w1 3 w2 2 w3 1\nMULTI\nSET w3 9\nDEL w1\nHSET h2 f x\nSORT l BY w* GET w* GET h*->f\nEXEC",
         "SADD s b c a\nEVAL return\\x20redis.call('sort','s','by','nosort','desc') 0",
     ],
     ..Family::DEFAULT

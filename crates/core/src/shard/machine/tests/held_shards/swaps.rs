@@ -105,3 +105,29 @@ fn a_lock_and_the_key_of_its_name_stay_in_their_databases() {
         three.machines[0].entry(b"b").is_some_and(|held| held.is_lock() && held.version == token)
     );
 }
+
+#[test]
+fn a_sort_sees_expiry_writes_swaps_and_flushes() {
+    let mut three = ThreeShards::new();
+    three.complete("rpush l 1 2 3; mset w1 a w2 b; set w3 c px 5; hset h1 f d; hset h2 f e g 1; hpexpire h2 5 fields 1 f");
+    three.now_ms += 10;
+    for (lines, expected) in [
+        ("ping", "a d b - - -"),
+        ("set w2 x; swapdb 0 1; select 1", "a d x - - -"),
+        ("select 1; flushdb; rpush l 1 2 3; set w3 y", "- - - - y -"),
+    ] {
+        let RespValue::Array(replies) =
+            three.complete(&format!("{lines}; sort l get w* get h*->f"))
+        else {
+            panic!("{lines}")
+        };
+        let values = expected
+            .split(' ')
+            .map(|text| if text == "-" { RespValue::Null } else { RespValue::text(text) });
+        assert_eq!(
+            replies.last().cloned().map(RespValue::expanded),
+            Some(RespValue::Array(values.collect())),
+            "{lines}"
+        );
+    }
+}
