@@ -15,13 +15,15 @@ from benches.local_cluster import PATIENCE_S, Node, unused_ports
 from tests.libraries.cluster import Cluster
 
 MARKUP = "<img src=x onerror=console.error(1)>"
-PAGES = ("Overview", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Keys")
+PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Browse", "Keys")
+DESKTOP = {"width": 1280, "height": 720}
 # The browser resolves no name, so it reaches only the nodes.
 BROWSER_FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
 
 
 class Console:
-    def __init__(self, page, cluster):
+    def __init__(self, page, cluster, screenshots):
+        self.screenshots = screenshots
         self.page, self.cluster, self.errors = page, cluster, []
         self.main, self.dialog = page.locator("main"), page.get_by_role("dialog")
         page.set_default_timeout(PATIENCE_S * 1000)
@@ -31,9 +33,22 @@ class Console:
     def get(self, path):
         return json.loads(self.cluster.entry.request(path))
 
-    def call(self, *args, **reply):
+    def call(self, *args, database=0, **reply):
         encoded = [base64.b64encode(arg if isinstance(arg, bytes) else arg.encode()).decode() for arg in args]
-        assert json.loads(self.cluster.entry.request("/call", {"args_base64": encoded})) == {"reply": reply or {"status": "OK"}}
+        answer = json.loads(self.cluster.entry.request("/call", {"args_base64": encoded, "database": database}))
+        assert answer == {"reply": reply or {"status": "OK"}}, answer
+
+    def screenshot(self, name):
+        if self.screenshots:
+            self.page.screenshot(path=self.screenshots / f"{name}.png", full_page=True)
+
+    def card(self, title):
+        return self.main.locator("section", has=self.page.get_by_role("heading", name=title))
+
+    def scan(self, pattern, database):
+        self.page.select_option("[name=database]", str(database))
+        self.page.fill("[name=pattern]", pattern)
+        self.page.keyboard.press("Enter")
 
     def open(self, title):
         self.page.locator("nav a", has_text=re.compile(title)).press("Enter")
@@ -114,6 +129,56 @@ def collections_show_their_first_elements_as_text(ui):
     ui.shows("The first 50 of 200 elements")
 
 
+def names_in_a_scan_stay_text_and_lead_to_their_keys(ui):
+    ui.call("MSET", MARKUP + ":1", "x" * 300, b"\xff[*\0:a", "binary" * 30, b"\xff[b\0:a", "x" * 90, "a\u202e\nb", "x", database=15)
+    ui.open("Browse")
+    ui.scan("", 15)
+    names = [MARKUP + ":1", r"\xff[*\x00:a", r"\xff[b\x00:a", r"a\u{202e}\x0ab"]
+    expect(ui.card("Largest keys").locator("code")).to_have_text(names)
+    expect(ui.main.locator("img")).to_have_count(0)
+    ui.screenshot("browse-odd-keys")
+    ui.button(r"\xff[*\x00:").click()
+    ui.shows("Complete 1 key,")
+    ui.card("Largest keys").get_by_role("button").click()
+    expect(ui.main.locator("pre")).to_have_text("binary" * 30)
+    expect(ui.main.locator("[name=database]")).to_have_value("15")
+    ui.screenshot("key")
+    ui.open("Browse")
+    ui.scan("absent*", 15)
+    ui.shows("No key matches")
+
+
+def a_scan_is_a_sample_until_it_is_complete(ui):
+    for prefix, thousands, value in [("session:eu", 14, "s"), ("session:us", 7, "s"), ("page", 2, "p" * 200), ("user", 1, "u")]:
+        for thousand in range(thousands):
+            ui.call("MSET", *(arg for n in range(1000) for arg in (f"{prefix}:{thousand}{n:03}", value)), database=3)
+    ui.call("RPUSH", "queue:mail", *["m" * 100] * 1000, database=3, integer=1000)
+    ui.scan("*", 3)
+    expect(ui.button("Scan the rest")).to_be_visible()
+    ui.shows("The rest may hold larger keys")
+    ui.screenshot("browse-sample")
+    ui.button("Scan the rest").click()
+    ui.shows("Complete 24,001 keys")
+    prefixes = ui.card("Largest prefixes")
+    expect(prefixes.locator("code")).to_have_text(["session:", "page:", "queue:", "user:"])
+    expect(prefixes.locator("[data-name=Keys]")).to_have_text(["21,000", "2,000", "1", "1,000"])
+    expect(ui.card("Largest keys").locator("tbody tr").first).to_contain_text("queue:maillist")
+    ui.button("Next").click()
+    ui.shows("26 to 50 of the first 1,000")
+    ui.screenshot("browse")
+    ui.button("session:").click()
+    expect(prefixes.locator("code")).to_have_text(["session:eu:", "session:us:"])
+    expect(ui.main.locator("[name=pattern]")).to_have_value("session:*")
+    kept = ui.page.evaluate("""async () => {
+        const { addKeys, newTally } = await import("./console/key_tally.js");
+        const tally = newTally(new Uint8Array());
+        addKeys(tally, Array.from({ length: 10007 }, (_, n) => ({ key: `${n}:`, bytes: n })));
+        return [tally.prefixes.size, tally.untracked.keys, tally.listed.length, tally.largest[0].bytes];
+    }""")
+    assert kept == [10000, 7, 1000, 10006], kept
+    ui.call("FLUSHDB", database=3)
+
+
 def rates_include_other_nodes_and_keep_the_focus(ui):
     ui.open("Nodes")
     ui.button("Drain node 2").focus()
@@ -159,6 +224,11 @@ def transfer_rebalance_and_add_a_shard(ui):
 
 
 def a_killed_node_is_shown_and_no_error_is_logged(ui):
+    ui.cluster.nodes[2].request("/admin/leaders", {"shard": 0, "node": 3})
+    ui.open("Events")
+    ui.shows("via node 3")
+    ui.cluster.wait("node 3 to lead", lambda: ui.get("/admin/cluster/status")["shards"][0]["leader"] == 3)
+    ui.cluster.wait("three samples", lambda: len(ui.get("/admin/history")["samples"]) >= 3)
     ui.cluster.nodes[2].kill()
     ui.page.set_viewport_size({"width": 360, "height": 700})
     ui.open("Overview")
@@ -167,12 +237,52 @@ def a_killed_node_is_shown_and_no_error_is_logged(ui):
     for title in PAGES:
         ui.open(title)
         assert ui.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{title} is too wide"
+        ui.screenshot(f"narrow-{title.lower().replace(' ', '-')}")
+    ui.page.set_viewport_size(DESKTOP)
     assert ui.errors == []
 
 
-def a_user_signs_in_and_learns_which_right_is_missing(ui):
+def a_fresh_page_shows_the_past_of_the_killed_node(ui):
+    ui.open("Metrics")
+    ui.page.reload()
+    for title in ("Process memory", "Operations per second, by node"):
+        expect(ui.card(title).locator("path.line").nth(2)).to_have_attribute("d", re.compile("L"))
+    ui.screenshot("metrics")
+    ui.open("Events")
+    for text in (
+        "Node 4 joined the cluster", "moved a replica from node 4", "Shard 3 was added", "The migration of slots ended",
+        "Node 1 lost its connection to node 3", ", after node 3", "FLUSHDB of database 3",
+    ):
+        ui.shows(text)
+    ui.screenshot("events")
+    ui.button("Orders").click()
+    expect(ui.main).not_to_contain_text("joined")
+    expect(ui.main.locator("tr", has_text="via node 3")).to_contain_text('POST /admin/leaders {"shard":0,"node":3}default')
     ui.cluster.wait("the controller", lambda: ui.get("/admin/cluster/status")["controller"]["leader"])
-    ui.call("ACL", "SETUSER", "viewer", "on", ">pässword", "+info", "+ttl", "+getrange", "%R~..")
+    ui.call("ACL", "DELUSER", MARKUP, integer=0)
+    ui.shows(f"ACL DELUSER {MARKUP}")
+    expect(ui.main.locator("img")).to_have_count(0)
+    ui.open("Overview")
+    expect(ui.card("Recent events").locator("tbody tr")).to_have_count(5)
+    ui.screenshot("overview")
+
+
+def charts_cover_an_hour_whatever_the_clock_of_the_node(ui):
+    history = ui.get("/admin/history")
+    samples = [{**history["samples"][0], "time_unix_ms": 10_000 * n, "cache_bytes": n << 20} for n in range(361)]
+    ui.page.route("**/admin/history", lambda route: route.fulfill(json={"time_unix_ms": 3_605_000, "samples": samples}), times=1)
+    ui.open("Metrics")
+    ui.page.reload()
+    line = ui.card("Cache size").locator("path.line")
+    expect(line).to_have_attribute("d", re.compile("^[^L]*(L[^L]*){350,}$"))
+    ui.button("5 minutes").click()
+    expect(line).to_have_attribute("d", re.compile("^[^L]*(L[^L]*){25,150}$"))
+
+
+def a_user_signs_in_and_learns_which_right_is_missing(ui):
+    ui.open("Keys")
+    ui.cluster.wait("the controller", lambda: ui.get("/admin/cluster/status")["controller"]["leader"])
+    ui.call("ACL", "SETUSER", "viewer", "on", ">pässword", "+info", "+ttl", "+getrange", "+scan", "+type", "%R~..")
     ui.call("ACL", "SETUSER", "default", "off")
     with ui.page.expect_response(lambda response: response.status == 401) as refused:
         ui.sign_in("viewer", "wrong")
@@ -181,6 +291,16 @@ def a_user_signs_in_and_learns_which_right_is_missing(ui):
     ui.sign_in("viewer", "pässword")
     ui.look_up("long")
     ui.shows("read access to the key")
+    ui.open("Browse")
+    ui.scan("*", 0)
+    ui.shows("Complete 1 key,")
+    expect(ui.card("Matching keys").locator("code")).to_have_text([".."])
+    ui.scan("*", 15)
+    ui.shows("+select outside database 0")
+    ui.screenshot("browse-denied")
+    ui.open("Events")
+    ui.shows("Orders are hidden")
+    expect(ui.main).not_to_contain_text("ACL")
     ui.open("Nodes")
     ui.plan("Rebalance", "This needs a user with +@admin. Nothing was changed.")
     expect(ui.dialog.locator(".primary")).to_be_disabled()
@@ -191,6 +311,9 @@ def a_lost_quorum_and_stale_figures_are_shown(ui):
     ui.cluster.nodes[1].kill()
     ui.open("Overview")
     ui.shows("Bring back nodes 2 and 3")
+    ui.open("Events")
+    ui.shows("Node 1 lost its connection to node 2")
+    ui.shows("Node 1 has replicas without a quorum")
     ui.open("Keys")
     ui.page.check("[name=stale]")
     ui.look_up("..")
@@ -205,10 +328,14 @@ def a_lost_quorum_and_stale_figures_are_shown(ui):
 STEPS = (
     keys_and_values_stay_as_they_are,
     collections_show_their_first_elements_as_text,
+    names_in_a_scan_stay_text_and_lead_to_their_keys,
+    a_scan_is_a_sample_until_it_is_complete,
     rates_include_other_nodes_and_keep_the_focus,
     a_drain_waits_for_its_confirmation,
     transfer_rebalance_and_add_a_shard,
     a_killed_node_is_shown_and_no_error_is_logged,
+    a_fresh_page_shows_the_past_of_the_killed_node,
+    charts_cover_an_hour_whatever_the_clock_of_the_node,
     a_user_signs_in_and_learns_which_right_is_missing,
     a_lost_quorum_and_stale_figures_are_shown,
 )
@@ -229,7 +356,9 @@ def drive(ui):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--binary", required=True, type=Path)
-    binary, ports = parser.parse_args().binary.resolve(), unused_ports()
+    parser.add_argument("--screenshots", type=Path, help="a directory for pictures of the pages")
+    options = parser.parse_args()
+    binary, ports = options.binary.resolve(), unused_ports()
     expect.set_options(timeout=2 * PATIENCE_S * 1000)
     with tempfile.TemporaryDirectory() as temporary, sync_playwright() as playwright:
         directory = Path(temporary, "cluster")
@@ -239,7 +368,7 @@ def main():
             cluster.start()
             cluster.add(Node(4, ports, directory))
             with playwright.chromium.launch(executable_path=shutil.which("chromium"), args=BROWSER_FLAGS) as browser:
-                drive(Console(browser.new_page(), cluster))
+                drive(Console(browser.new_page(viewport=DESKTOP), cluster, options.screenshots))
         finally:
             cluster.stop()
 

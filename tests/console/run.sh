@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Runs drive.py with the pinned Playwright, which it installs unless it is in the cache. It downloads no browser.
-# Usage: tests/console/run.sh --binary RAFTCACHE
+# Usage: tests/console/run.sh --binary RAFTCACHE [--screenshots DIRECTORY]
 set -euo pipefail
 here="$(dirname "$0")"
 

@@ -152,7 +152,7 @@ pub(super) const ROWS: &[Row] = &[
             cluster](../operate/follower.md#what-a-follower-serves). The offset is 0."),
     Row::server("select", 2, Select).flags(&["loading", "stale", "fast"])
         .about("connection", "Change the selected database for the current connection")
-        .note("Databases 0 to 15. All but 0 need cluster level 2. They share the memory limits. gRPC and HTTP see \
+        .note("Databases 0 to 15. All but 0 need cluster level 2. They share the memory limits. gRPC and `/cache` see \
             database 0."),
     Row::server("sentinel", -2, Sentinel)
         .about("connection", "A container for the commands of Sentinel clients")

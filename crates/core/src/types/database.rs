@@ -29,7 +29,7 @@ const PREFIX_BYTES: usize = MARK.len() + 4;
 pub struct Database(u8);
 
 impl Database {
-    /// The default, and the only one that gRPC and HTTP see.
+    /// The default, and the only one that gRPC and `/cache` see.
     pub const ZERO: Database = Database(0);
 
     /// `None` if there is no such database.

@@ -25,7 +25,8 @@ const FILES: &[(&str, &str, &str)] = files! {
         "alarms.js" "api.js" "app.js" "chart.js" "dom.js" "findings.js" "format.js" "history.js"
         "key_bytes.js" "keys.js" "metrics.js" "moves.js" "nodes.js" "order_dialog.js" "orders.js"
         "overview.js" "poll.js" "ring.js" "shards.js" "shell.js" "sign_in.js" "slow_log.js"
-        "collections.js" "hot_keys.js" "store.js" "widgets.js";
+        "collections.js" "hot_keys.js" "store.js" "widgets.js" "events.js" "key_browser.js"
+        "key_tally.js";
 };
 
 /// `/` and `/console/`. Like all addresses of the console, the target is relative, so a proxy may add a prefix.

@@ -2,8 +2,10 @@
 
 import { alarmsPage } from "./alarms.js";
 import { focus, patch } from "./dom.js";
+import { eventsPage, loadEvents, loadRecentEvents } from "./events.js";
 import { ofStalledMove } from "./findings.js";
 import { hotKeysPage, loadHotKeys } from "./hot_keys.js";
+import { browsePage } from "./key_browser.js";
 import { keysPage } from "./keys.js";
 import { metricsPage } from "./metrics.js";
 import { movesPage } from "./moves.js";
@@ -19,7 +21,8 @@ import { isStale, store, update } from "./store.js";
 
 /** @type {import("./shell.js").Page[]} */
 const PAGES = [
-  { id: "overview", title: "Overview", view: overviewPage },
+  { id: "overview", title: "Overview", view: overviewPage, load: loadRecentEvents },
+  { id: "events", title: "Events", view: eventsPage, load: loadEvents },
   { id: "nodes", title: "Nodes", view: nodesPage, problems: ({ nodes }) => nodes.filter((it) => !it.ready).length },
   { id: "shards", title: "Shards", view: shardsPage, problems: ({ shards }) => shards.filter((it) => it.leader === null).length },
   { id: "metrics", title: "Metrics", view: metricsPage },
@@ -27,6 +30,7 @@ const PAGES = [
   { id: "alarms", title: "Alarms", view: alarmsPage, problems: (status) => status.alarms.length + ofStalledMove(status).length },
   { id: "slowlog", title: "Slow log", view: slowLogPage, load: loadSlowLog },
   { id: "hotkeys", title: "Hot keys", view: hotKeysPage, load: loadHotKeys },
+  { id: "browse", title: "Browse", view: browsePage },
   { id: "keys", title: "Keys", view: keysPage },
 ];
 

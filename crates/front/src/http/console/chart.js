@@ -2,8 +2,8 @@
 
 import { h } from "./dom.js";
 import { bytes, clock, percent } from "./format.js";
-import { HISTORY_MS, samples } from "./history.js";
-import { redraw } from "./store.js";
+import { samplesOf } from "./history.js";
+import { redraw, store } from "./store.js";
 import { card, colour, swatch } from "./widgets.js";
 
 /**
@@ -49,8 +49,9 @@ const line = (series, xs, top, filled) => {
 
 /** @type {(title: string, format: import("./format.js").Format, series: Series[]) => import("./dom.js").View} */
 export const chart = (title, format, series) => {
+  const samples = samplesOf(store.spanMs);
   const last = samples.length - 1, endMs = samples[last].timeMs;
-  const spanMs = Math.min(HISTORY_MS, Math.max(30000, endMs - samples[0].timeMs));
+  const spanMs = Math.max(30000, endMs - samples[0].timeMs);
   const xs = samples.map((it) => 100 - (100 * (endMs - it.timeMs)) / spanMs);
   const values = series.flatMap((it) => it.values).filter(Number.isFinite);
   const top = axisTop(values.reduce((a, b) => Math.max(a, b), 2), format);

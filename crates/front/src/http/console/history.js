@@ -1,4 +1,4 @@
-// Turns successive readings of the nodes' counters into rates, and keeps the last ten minutes.
+// Turns successive readings of the nodes' counters into rates, and keeps the last hour.
 
 import { sum } from "./format.js";
 
@@ -8,13 +8,16 @@ import { sum } from "./format.js";
  * @typedef {{timeMs: number, readings: Reading[], cacheBytes: number}} Sample
  */
 
-export const HISTORY_MS = 600000;
+export const HISTORY_MS = 3600000;
 
 /**
  * Oldest first.
  * @type {Sample[]}
  */
-export const samples = [];
+let samples = [];
+
+/** @type {(spanMs: number) => Sample[]} */
+export const samplesOf = (spanMs) => samples.filter((it) => samples[samples.length - 1].timeMs - it.timeMs <= spanMs);
 
 /**
  * The newest readings, of one node or of all.
@@ -25,19 +28,42 @@ export const latest = (node) => {
   return sample ? sample.readings.filter((it) => node === undefined || it.node === node) : [];
 };
 
-/**
- * A null status leaves a gap.
- * @type {(status: ?import("./types.js").Status, timeMs: number) => void}
- */
-export const record = (status, timeMs) => {
-  const previous = new Map(latest().map((it) => [it.node, it.now]));
-  const readings = (status ? status.nodes : []).flatMap(({ node, counters: now }) => {
+/** @type {(earlier: Reading[], nodes: {node: number, counters: ?Counters}[]) => Reading[]} */
+const readingsAfter = (earlier, nodes) => {
+  const previous = new Map(earlier.map((it) => [it.node, it.now]));
+  return nodes.flatMap(({ node, counters: now }) => {
     if (!now) return [];
     const before = previous.get(node) || null;
     // A restart resets the totals.
     const comparable = before && before.started_unix_ms === now.started_unix_ms && before.time_unix_ms < now.time_unix_ms;
     return [{ node, now, before: comparable ? before : null }];
   });
+};
+
+/**
+ * Takes the node's samples for the time that they cover. `timeMs` is the browser's clock now, which may differ from the node's.
+ * @type {(history: import("./types.js").History, timeMs: number) => void}
+ */
+export const adopt = (history, timeMs) => {
+  /** @type {Reading[]} */
+  let readings = [];
+  const past = history.samples.map(({ time_unix_ms, cache_bytes, nodes }) => {
+    readings = readingsAfter(readings, nodes);
+    return { timeMs: timeMs - Math.max(0, history.time_unix_ms - time_unix_ms), readings, cacheBytes: cache_bytes === null ? NaN : cache_bytes };
+  });
+  if (past.length === 0) return;
+  const later = samples.filter((it) => it.timeMs > past[past.length - 1].timeMs);
+  // Gives the first poll its rates.
+  if (later.length > 0) later[0].readings = readingsAfter(readings, later[0].readings.map(({ node, now }) => ({ node, counters: now })));
+  samples = [...samples.filter((it) => it.timeMs < past[0].timeMs), ...past, ...later];
+};
+
+/**
+ * A null status leaves a gap.
+ * @type {(status: ?import("./types.js").Status, timeMs: number) => void}
+ */
+export const record = (status, timeMs) => {
+  const readings = readingsAfter(latest(), status ? status.nodes : []);
   const complete = status && status.shards.every((shard) => shard.leader !== null);
   samples.push({ timeMs, readings, cacheBytes: complete ? sum(status.shards.map((shard) => shard.bytes)) : NaN });
   while (Math.abs(timeMs - samples[0].timeMs) > HISTORY_MS) samples.shift();

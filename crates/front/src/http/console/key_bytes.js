@@ -1,5 +1,7 @@
 // Keys and values are bytes. This file converts them from and to text, and finds a key's slot.
 
+import { visible } from "./format.js";
+
 export const SLOTS = 16384;
 
 /** @type {(text: string) => Uint8Array} */
@@ -42,6 +44,36 @@ export const asText = (bytes, cut) => {
 
 /** @type {(bytes: Uint8Array) => string} */
 export const hex = (bytes) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+
+/** @type {(char: string) => string} */
+const escaped = (char) => `\\x${hex(Uint8Array.of(char.charCodeAt(0)))}`;
+
+/**
+ * A key on one line. Control characters, and the upper bytes of a key that is not UTF-8, are `\xff`.
+ * @type {(key: Uint8Array) => string}
+ */
+export const keyText = (key) => {
+  const text = asText(key, false);
+  if (text === null) return String.fromCharCode(...key).replace(/[^ -~]|\\/g, escaped);
+  return visible(text.replace(/[^ -~\x80-\uffff]|\\(?=[xu])/g, escaped));
+};
+
+/**
+ * A glob pattern, in which `\xff` stands for that very byte.
+ * @type {(text: string) => Uint8Array}
+ */
+export const parsePattern = (text) => Uint8Array.from(text.split(/(\\x[0-9a-fA-F]{2}|\\\\)/).flatMap((part, at) =>
+  (at % 2 === 1 && part[1] === "x" ? [0x5c, parseInt(part.slice(2), 16)] : [...utf8(part)])));
+
+/**
+ * The pattern of the keys that begin with `prefix`.
+ * @type {(prefix: Uint8Array) => string}
+ */
+export const prefixPattern = (prefix) => {
+  const text = asText(prefix, false);
+  if (text !== null && text === keyText(prefix)) return `${text.replace(/[*?[\\]/g, "\\$&")}*`;
+  return `${String.fromCharCode(...prefix).replace(/[^ -~]|[*?[\\]/g, escaped)}*`;
+};
 
 /** @type {(bytes: Uint8Array) => string} */
 export const hexDump = (bytes) => {

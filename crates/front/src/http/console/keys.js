@@ -1,10 +1,10 @@
 // The page Keys: looks up one key.
 
-import { ApiError, explain, request } from "./api.js";
+import { explain, request } from "./api.js";
 import { bytesOf, collectionView, readCollection } from "./collections.js";
 import { h, submitted } from "./dom.js";
 import { bytes, clock, dateTime, integer, visible } from "./format.js";
-import { asText, hex, hexDump, parseKey, slotOf, toBase64, utf8 } from "./key_bytes.js";
+import { asText, hex, hexDump, keyText, parseKey, slotOf, toBase64, utf8 } from "./key_bytes.js";
 import { redraw, store } from "./store.js";
 import { banner, card, empty, facts, field } from "./widgets.js";
 
@@ -14,8 +14,9 @@ import { banner, card, empty, facts, field } from "./widgets.js";
  */
 
 const PREVIEW_BYTES = 16384;
+const DATABASES = 16;
 
-/** @type {{key?: Uint8Array, entry?: ?Entry, readAt?: string, failure?: string, busy?: boolean}} */
+/** @type {{fields?: Record<string, string>, key?: Uint8Array, entry?: ?Entry, readAt?: string, failure?: string, busy?: boolean}} */
 let lookup = {};
 
 export const forgetKey = () => {
@@ -25,22 +26,17 @@ export const forgetKey = () => {
 /**
  * The key travels in a body: browsers resolve `..` in a path even if it is escaped, and nginx refuses `%00`.
  * GETRANGE bounds the value and returns it as a string, so a number in it is not rounded.
- * @type {(key: Uint8Array, consistency: string) => Promise<?Entry>}
+ * @type {(key: Uint8Array, database: number, stale: boolean) => Promise<?Entry>}
  */
-const read = async (key, consistency) => {
+const read = async (key, database, stale) => {
   /** @type {() => Promise<?Meta>} */
-  const inspect = async () => {
-    const { results: [result] } = await request("cache/batch", { operations: [{ op: "exists", key_base64: toBase64(key) }], consistency });
-    if (result.status === 404) return null;
-    if (result.status !== 200) throw new ApiError(result);
-    return result;
-  };
+  const inspect = async () => (await request("keys/inspect", { key_base64: toBase64(key), database, stale })).found;
   const meta = await inspect();
   if (!meta) return null;
   /** @type {import("./collections.js").Call} */
   const call = async (command, ...rest) => {
     const args = [utf8(command), key, ...rest.map((it) => utf8(String(it)))];
-    return (await request("call", { args_base64: args.map(toBase64), consistency })).reply;
+    return (await request("call", { args_base64: args.map(toBase64), database, ...(stale ? { consistency: "stale" } : { no_touch: true }) })).reply;
   };
   const reply = await call("GETRANGE", 0, PREVIEW_BYTES - 1);
   const collection = /^WRONGTYPE/.test(reply.error) ? await readCollection(call) : null;
@@ -52,19 +48,31 @@ const read = async (key, consistency) => {
 };
 
 /** @param {Record<string, string>} fields */
-const lookUp = async ({ key: text, encoding, stale }) => {
+const lookUp = async (fields) => {
+  const { key: text, encoding, database, stale } = fields;
   // A later lookup replaces this object, so a slow answer cannot overwrite a newer one.
-  const own = (lookup = { busy: true });
+  const own = (lookup = { fields, busy: true });
   redraw();
   try {
     const key = parseKey(text, encoding);
-    const entry = await read(key, stale ? "stale" : "linearizable");
-    Object.assign(own, { busy: false, key, entry, readAt: `${stale ? "Stale read" : "Read"} at ${clock(Date.now())}` });
+    const entry = await read(key, Number(database), Boolean(stale));
+    Object.assign(own, { busy: false, key, entry, readAt: `${stale ? "Stale read" : "Read"} in database ${database} at ${clock(Date.now())}` });
   } catch (error) {
-    Object.assign(own, { busy: false, failure: explain(error, "+ttl, +getrange and read access to the key, and +@read for a collection") });
+    Object.assign(own, { busy: false, failure: explain(error, "+ttl, +getrange and read access to the key, +@read for a collection, and +select outside database 0") });
   }
   redraw();
 };
+
+/** @type {(key: Uint8Array, database: number) => Promise<void>} */
+export const openKey = (key, database) => {
+  const isText = asText(key, false) === keyText(key);
+  location.hash = "#keys";
+  return lookUp({ key: isText ? keyText(key) : hex(key), encoding: isText ? "Text" : "Hex", database: String(database) });
+};
+
+/** @param {number} selected */
+export const databaseField = (selected) => field("Database",
+  h("select", { name: "database" }, Array.from({ length: DATABASES }, (_, it) => h("option", { selected: it === selected }, it))));
 
 /** @type {(entry: Entry) => [string, string][]} */
 const typeFacts = ({ value, collection }) => {
@@ -87,7 +95,7 @@ const result = (key) => {
   const { entry, readAt } = lookup, slot = slotOf(key);
   const range = store.placement && store.placement.ranges.find((it) => it.last >= slot);
   const place = range ? `${slot}, in shard ${range.shard}` : String(slot);
-  return card(h("code", {}, visible(asText(key, false) || hex(key))), readAt, !entry
+  return card(h("code", {}, keyText(key)), readAt, !entry
     ? empty("No such key", `Its slot is ${place}.`)
     : h("div.body.stack", {}, facts([
       ...typeFacts(entry),
@@ -101,13 +109,18 @@ const result = (key) => {
     entry.collection && collectionView(entry.collection)));
 };
 
-export const keysPage = () => [
-  card("Look up a key", "Database 0", h("form.body.stack", { onsubmit: submitted(lookUp) },
+/** @param {Record<string, string>} fields */
+const form = ({ key, encoding, database }) =>
+  card("Look up a key", h("a", { href: "#browse" }, "Browse by pattern"), h("form.body.stack", { onsubmit: submitted(lookUp) },
     h("div.row.lookup", {},
-      field("Key", h("input", { name: "key", required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false", placeholder: "user:42" })),
-      field("Written as", h("select", { name: "encoding" }, ["Text", "Hex", "Base64"].map((it) => h("option", {}, it)))),
+      field("Key", h("input", { name: "key", value: key, required: true, autocomplete: "off", autocapitalize: "off", spellcheck: "false", placeholder: "user:42" })),
+      field("Written as", h("select", { name: "encoding" }, ["Text", "Hex", "Base64"].map((it) => h("option", { selected: it === encoding }, it)))),
+      databaseField(Number(database)),
       h("button.primary", {}, "Look up")),
-    h("label.muted", {}, h("input", { type: "checkbox", name: "stale" }), "Allow a stale value. This needs no quorum if the node has a replica."))),
+    h("label.muted", {}, h("input", { type: "checkbox", name: "stale" }), "Allow a stale value. This needs no quorum if the node has a replica.")));
+
+export const keysPage = () => [
+  form(lookup.fields || {}),
   h("div", { "aria-live": "polite" },
     lookup.busy && empty("Reading…"),
     lookup.failure && banner("bad", lookup.failure),

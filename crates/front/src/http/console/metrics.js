@@ -3,15 +3,19 @@
 import { chart } from "./chart.js";
 import { h } from "./dom.js";
 import { bytes, compact, micros, named, percent, sum } from "./format.js";
-import { hitRatio, latency, rate, samples } from "./history.js";
+import { HISTORY_MS, hitRatio, latency, rate, samplesOf } from "./history.js";
+import { store, update } from "./store.js";
+import { toggle } from "./widgets.js";
 
 /**
  * @typedef {import("./types.js").Status} Status
  * @typedef {(readings: import("./history.js").Reading[]) => number} Measure
  */
 
+const SPANS_MS = { "5 minutes": 300000, "1 hour": HISTORY_MS };
+
 /** @type {(name: string, colour: number, measure: Measure) => import("./chart.js").Series} */
-const series = (name, colour, measure) => ({ name, colour, values: samples.map((it) => measure(it.readings)) });
+const series = (name, colour, measure) => ({ name, colour, values: samplesOf(store.spanMs).map((it) => measure(it.readings)) });
 
 /** @type {(status: Status, measure: Measure) => import("./chart.js").Series[]} */
 const byNode = (status, measure) =>
@@ -31,17 +35,19 @@ export const mainCharts = (status) => [
 /** @param {Status} status */
 export const coverage = (status) => {
   const absent = status.nodes.filter((it) => !it.counters).map((it) => it.node);
-  return h("p.muted", {}, "The charts begin when you open the console, and keep ten minutes.",
-    absent.length > 0 && ` They lack ${named("node", absent)}: no answer, or an older build.`);
+  return h("div.row.apart", {},
+    h("p.muted", {}, store.historyFailure ? `The last hour could not be read. ${store.historyFailure}` : "The nodes keep the last hour in memory.",
+      absent.length > 0 && ` The newest figures lack ${named("node", absent)}: no answer, or an older build.`),
+    h("div.row", {}, Object.entries(SPANS_MS).map(([title, spanMs]) => toggle(title, spanMs === store.spanMs, () => update({ spanMs })))));
 };
 
 /** @param {Status} status */
 export const metricsPage = (status) => [
+  coverage(status),
   h("div.columns", {},
     mainCharts(status),
     chart("Operations per second, by node", compact, byNode(status, (it) => rate(it, "operations"))),
     chart("p99 latency, by node", micros, byNode(status, (it) => latency(it, 0.99))),
-    chart("Cache size", bytes, [{ name: "All shards, one copy", colour: 0, values: samples.map((it) => it.cacheBytes) }]),
+    chart("Cache size", bytes, [{ name: "All shards, one copy", colour: 0, values: samplesOf(store.spanMs).map((it) => it.cacheBytes) }]),
     chart("Evictions per second", compact, [series("Keys", 2, (it) => rate(it, "evictions"))])),
-  coverage(status),
 ];

@@ -1,6 +1,7 @@
 // The first page: health, then the main figures.
 
 import { h } from "./dom.js";
+import { recentEvents } from "./events.js";
 import { findings, verdict } from "./findings.js";
 import { bytes, compact, count, integer, micros, percent, sum } from "./format.js";
 import { hitRatio, latency, latest, rate } from "./history.js";
@@ -42,5 +43,6 @@ export const overviewPage = (status) => {
       tile("metrics", "Hit ratio", percent(hitRatio(now)), `misses/s: ${compact(rate(now, "misses"))}`)),
     h("div.columns", {}, mainCharts(status)),
     coverage(status),
+    recentEvents(),
   ];
 };

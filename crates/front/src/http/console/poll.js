@@ -1,10 +1,26 @@
 // Keeps the store up to date.
 
 import { ApiError, explain, messageOf, request } from "./api.js";
-import { record } from "./history.js";
+import { adopt, record } from "./history.js";
 import { redraw, store, update } from "./store.js";
 
 const PAUSE_MS = 2000;
+/** The node's samples are fewer than the polls, so taking them again keeps the charts cheap. */
+const HISTORY_RELOAD_MS = 600000;
+/** After this time without a status, the node's samples fill the gap. */
+const GAP_MS = 20000;
+
+let historyDueMs = 0;
+
+const refreshHistory = async () => {
+  if (document.hidden || Date.now() < historyDueMs) return;
+  historyDueMs = Date.now() + GAP_MS;
+  await request("admin/history").then((history) => {
+    adopt(history, Date.now());
+    historyDueMs = Date.now() + HISTORY_RELOAD_MS;
+    update({ historyFailure: "" });
+  }, (error) => update({ historyFailure: messageOf(error) }));
+};
 
 /** @type {(status: import("./types.js").Status) => Promise<void>} */
 const refreshPlacement = async (status) => {
@@ -27,8 +43,9 @@ export const refresh = async () => {
     const status = await request("admin/cluster/status");
     if (turn !== newest) return false;
     record(status, Date.now());
+    if (Date.now() - store.updatedMs > GAP_MS) historyDueMs = 0;
     update({ status, updatedMs: Date.now(), failure: "" });
-    await refreshPlacement(status);
+    await Promise.all([refreshPlacement(status), refreshHistory()]);
     return true;
   } catch (error) {
     if (turn !== newest) return false;

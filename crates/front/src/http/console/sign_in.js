@@ -2,7 +2,9 @@
 
 import { useCredentials } from "./api.js";
 import { h, submitted } from "./dom.js";
+import { forgetEvents } from "./events.js";
 import { forgetHotKeys } from "./hot_keys.js";
+import { forgetScan } from "./key_browser.js";
 import { forgetKey } from "./keys.js";
 import { refresh } from "./poll.js";
 import { forgetSlowLog } from "./slow_log.js";
@@ -15,8 +17,10 @@ const signIn = async (fields) => {
   if (user.includes(":")) return update({ failure: "HTTP cannot carry a user name with a colon." });
   useCredentials(user, fields.password);
   // The previous user may have had other rights.
+  forgetEvents();
   forgetHotKeys();
   forgetKey();
+  forgetScan();
   forgetSlowLog();
   update({ user, failure: "" });
   if (await refresh()) update({ signingIn: false });

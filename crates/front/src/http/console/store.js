@@ -1,5 +1,7 @@
 // The state that several pages share.
 
+import { HISTORY_MS } from "./history.js";
+
 /** Above the pause between polls plus the time that a node waits for a hung peer. */
 const STALE_AFTER_MS = 7000;
 
@@ -13,6 +15,9 @@ export const store = {
   placementFailure: "",
   /** Replica moves that were pending at once, since none was. */
   movesPeak: 0,
+  historyFailure: "",
+  /** The time that the charts cover. */
+  spanMs: HISTORY_MS,
   paused: false,
   /** The name given at sign-in. */
   user: "",

@@ -35,6 +35,8 @@
  * @typedef {"operations" | "requests" | "requests_failed" | "hits" | "misses" | "evictions"} Total
  * @typedef {Record<Total, number> & {started_unix_ms: number, time_unix_ms: number, connections: number,
  *   resident_bytes: ?number, stored_bytes: number, plain_bytes: number, latency_buckets: [number, number][]}} Counters
+ * @typedef {{time_unix_ms: number, cache_bytes: ?number, nodes: {node: number, counters: Counters}[]}} ClusterSample
+ * @typedef {{time_unix_ms: number, samples: ClusterSample[]}} History
  * @typedef {{replica: number, node: number, role: string, lag: ?number}} Replica
  * @typedef {{leader: ?number, term: ?number, keys: ?number, bytes: ?number, bytes_max: ?number, replicas: Replica[]}} Group
  * @typedef {Group & {shard: number, generation: number, slots: number}} Shard

@@ -22,6 +22,8 @@ const ICONS = {
   alarms: "M4 17h16l-2-3v-4a6 6 0 0 0-12 0v4zM10 21h4",
   slowlog: `${CIRCLE}M12 7v5l3 2`,
   hotkeys: "M12 3c1 5 6 7 6 12a6 6 0 0 1-12 0c0-2 1-4 2-5l2 2c1-3 2-5 2-9z",
+  events: "M4 6h.1M4 12h.1M4 18h.1M9 6h11M9 12h11M9 18h7",
+  browse: "M3 5h7l2 3h9v11H3z",
   keys: "M10 4a6 6 0 1 0 0 12a6 6 0 1 0 0-12M14.5 14.5L20 20",
 };
 /** @typedef {keyof typeof ICONS} IconName */
@@ -57,6 +59,9 @@ export const empty = (title, hint) => h("p.empty", {}, h("strong", {}, title), h
  * @type {(text: string, onclick: () => unknown, label?: string) => View}
  */
 export const button = (text, onclick, label) => h("button", { type: "button", onclick, "aria-label": label }, text);
+
+/** @type {(text: string, pressed: boolean, onclick: () => unknown) => View} */
+export const toggle = (text, pressed, onclick) => h("button", { type: "button", onclick, "aria-pressed": String(pressed) }, text);
 
 /** @type {(label: string, control: View) => View} */
 export const field = (label, control) => h("label.field", {}, h("span", {}, label), control);
