@@ -251,17 +251,6 @@ async fn a_hash_arrives_while_its_fields_expire() {
 }
 
 #[tokio::test]
-async fn the_script_leaves_no_key_whose_ttl_was_refused() {
-    let Some(server) = SourceProcess::start("no").await else { return };
-    let mut server = connect(&server.url).unwrap();
-    ask::<()>(&mut server, "ACL SETUSER default -pexpire");
-    let script = include_str!("../../crates/cli/src/redis_import/copy_key.lua");
-    let args = Vec::from_iter("2 staging key 0 false 60000 LLEN 1 false 1 RPUSH a".split(' '));
-    redis::cmd("EVAL").arg(script).arg(args).exec(&mut server).unwrap_err();
-    assert_eq!(ask::<u64>(&mut server, "DBSIZE"), 0);
-}
-
-#[tokio::test]
 async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start("no").await else { return };

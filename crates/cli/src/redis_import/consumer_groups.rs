@@ -1,37 +1,35 @@
-//! Reads a stream's consumer groups with ordinary commands, and encodes them for `RESTORE`. No other command can set a
-//! consumer's idle time, or make a deleted entry pending.
+//! Reads a stream's consumer groups with ordinary commands.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
-use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::collection::{
     Collection, ConsumerId, ConsumerTimes, GroupPosition, PendingEntry, StreamGroupId, StreamId,
     StreamMut,
 };
-use raftcache_core::rdb::{RdbClock, RdbWriter};
 use raftcache_core::types::CollectionType;
-use redis_protocol::resp2::types::BytesFrame;
+use redis::Value;
 
-use super::source_server::{SourceConnection, UNEXPECTED, array, bulk, command, field, integer};
+use super::imported_key::ANY_SEED;
+use super::key_reader::KeyReader;
+use super::server_connection::{RedisConnection, UNEXPECTED, array, bulk, command, field, integer};
 
 const PAGE_ENTRIES: usize = 2048;
 
 /// A stream with groups, but no entries.
-pub(super) struct SourceGroups {
+pub(super) struct SourceGroups<'a> {
     value: Collection,
-    /// Log time 0 of `value`.
-    started: Instant,
+    reader: &'a KeyReader,
 }
 
-impl SourceGroups {
+impl SourceGroups<'_> {
     /// Consumers may go on meanwhile. A group's position is read before its pending entries, so an entry can be
     /// delivered again, but is never skipped.
-    pub async fn read(source: &mut SourceConnection, key: &Bytes) -> anyhow::Result<Self> {
+    pub async fn read(reader: &KeyReader, key: &Bytes) -> anyhow::Result<Collection> {
+        let source = &mut reader.connection();
         let mut groups =
-            SourceGroups { value: Collection::new(CollectionType::Stream, 0), started: now() };
+            SourceGroups { value: Collection::new(CollectionType::Stream, ANY_SEED), reader };
         for group in array(&source.ask(command!["XINFO", "GROUPS", key]).await?)? {
             let name = bulk(required(group, "name")?)?;
             let position = GroupPosition {
@@ -42,12 +40,12 @@ impl SourceGroups {
             let id = groups.stream().put_group(&name, position);
             groups.read_consumers(source, key, &name, id).await?;
         }
-        Ok(groups)
+        Ok(groups.value)
     }
 
     async fn read_consumers(
         &mut self,
-        source: &mut SourceConnection,
+        source: &mut RedisConnection,
         key: &Bytes,
         group_name: &Bytes,
         group: StreamGroupId,
@@ -92,34 +90,22 @@ impl SourceGroups {
         self.stream().put_consumer(group, name, ConsumerTimes { seen_ms, active_ms: None })
     }
 
-    fn log_time_ms(&self) -> u64 {
-        (now() - self.started).as_millis() as u64
-    }
-
     /// The time `idle_ms` ago. After `XNACK` an entry shows -1, and any consumer may claim it at once.
     fn time_ms(&self, idle_ms: i64) -> u64 {
-        let now_ms = self.value.view().side().value_time_ms(self.log_time_ms());
+        let now_ms = self.value.view().side().value_time_ms(self.reader.source_now_ms());
         u64::try_from(idle_ms).map_or(0, |idle_ms| now_ms.saturating_sub(idle_ms))
-    }
-
-    /// `wall_ms` is the cluster's time, so idle times hold even if the source's clock differs.
-    pub fn into_payload(self, wall_ms: u64) -> Bytes {
-        let clock = RdbClock { log_time_ms: self.log_time_ms(), wall_ms };
-        let mut writer = RdbWriter::<Infallible>::new(&|_| Ok(()));
-        let Ok(layout) = writer.collection(self.value.view(), clock);
-        writer.into_payload(layout).into()
     }
 }
 
-fn required<'a>(map: &'a BytesFrame, name: &str) -> anyhow::Result<&'a BytesFrame> {
+fn required<'a>(map: &'a Value, name: &str) -> anyhow::Result<&'a Value> {
     field(array(map)?, name).context(UNEXPECTED)
 }
 
-fn count(reply: &BytesFrame) -> anyhow::Result<u64> {
+pub(super) fn count(reply: &Value) -> anyhow::Result<u64> {
     integer(reply)?.try_into().context(UNEXPECTED)
 }
 
-fn stream_id(reply: &BytesFrame) -> anyhow::Result<StreamId> {
+pub(super) fn stream_id(reply: &Value) -> anyhow::Result<StreamId> {
     let text = bulk(reply)?;
     let (ms, seq) = std::str::from_utf8(&text)?.split_once('-').context(UNEXPECTED)?;
     Ok(StreamId { ms: ms.parse()?, seq: seq.parse()? })

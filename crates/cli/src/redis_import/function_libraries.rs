@@ -5,14 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_client::CallReply;
+use raftcache_core::types::Level;
 
-use super::copy_key::{KeyCopier, KeyResult, NEEDS_UPGRADE};
-use super::source_server::{SourceConnection, UNEXPECTED, array, bulk, command, field};
+use super::batch_writer::BatchWriter;
+use super::imported_key::NEEDS_UPGRADE;
+use super::server_connection::{RedisConnection, UNEXPECTED, array, bulk, command, field};
+use super::totals::name_failure;
 
 /// The code of each library, by name. The masters of a cluster can disagree.
-pub(super) type SourceLibraries = BTreeMap<Bytes, BTreeSet<Bytes>>;
+pub(crate) type SourceLibraries = BTreeMap<Bytes, BTreeSet<Bytes>>;
 
-impl SourceConnection {
+impl RedisConnection {
     pub async fn add_libraries(&mut self, libraries: &mut SourceLibraries) -> anyhow::Result<()> {
         // A source without libraries need not allow `FUNCTION`.
         let info = self.info("memory").await?;
@@ -31,27 +34,44 @@ impl SourceConnection {
     }
 }
 
-impl KeyCopier {
-    pub async fn copy_library(&self, codes: BTreeSet<Bytes>) -> KeyResult {
-        if !self.has_level_three {
-            return KeyResult::Failed(format!("functions {NEEDS_UPGRADE}"));
+impl BatchWriter {
+    pub async fn copy_libraries(&mut self, libraries: SourceLibraries) -> anyhow::Result<()> {
+        for (name, mut codes) in libraries {
+            match codes.pop_first().filter(|_| codes.is_empty()) {
+                Some(code) => self.copy_library(&name, code).await?,
+                None => {
+                    self.fail_library(&name, "its code differs between the source's masters")?
+                }
+            }
         }
-        if codes.len() > 1 {
-            return KeyResult::Failed("its code differs between the source's masters".to_owned());
+        Ok(())
+    }
+
+    /// A library that does not load is named and counted.
+    pub async fn copy_library(&mut self, name: &[u8], code: Bytes) -> anyhow::Result<()> {
+        if self.level < Level::THREE {
+            return self.fail_library(name, &format!("functions {NEEDS_UPGRADE}"));
         }
         let mut load = command!["FUNCTION", "LOAD"];
-        load.extend(self.replace.then(|| Bytes::from("REPLACE")).into_iter().chain(codes));
-        match Box::pin(self.client.call(load)).await {
+        load.extend(self.replace.then(|| Bytes::from("REPLACE")).into_iter().chain([code]));
+        let reply = Box::pin(self.client.call(load)).await;
+        match reply {
             Ok(CallReply::Error(error))
                 if error.starts_with("ERR Library '") && error.ends_with("already exists") =>
             {
-                KeyResult::Present
+                self.totals.libraries_present += 1;
             }
             Ok(CallReply::Error(error)) => {
-                KeyResult::Failed(format!("the cluster answers {error}"))
+                self.fail_library(name, &format!("the cluster answers {error}"))?
             }
-            Ok(_) => KeyResult::Copied,
-            Err(error) => KeyResult::Failed(error.to_string()),
+            Ok(_) => self.totals.libraries_copied += 1,
+            Err(error) => self.fail_library(name, &error.to_string())?,
         }
+        Ok(())
+    }
+
+    fn fail_library(&mut self, name: &[u8], why: &str) -> anyhow::Result<()> {
+        self.totals.libraries_failed += 1;
+        Ok(name_failure("function library", name, why)?)
     }
 }

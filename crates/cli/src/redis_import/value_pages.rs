@@ -1,20 +1,25 @@
-//! Reads a value of the source in pages, and turns each page into the writes that rebuild it.
+//! Reads a value of the source in pages, with ordinary commands.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_core::types::limits::{FEED_PATCH_BYTES_MAX, VALUE_BYTES_MAX};
-use redis_protocol::resp2::types::BytesFrame;
+use raftcache_core::collection::{Collection, StreamMeta};
+use raftcache_core::types::double::parse_double;
+use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::{CollectionType, RequestLimits};
+use redis::Value;
 
-use super::source_server::{
-    SourceConnection, UNEXPECTED, array, bulk, bulks, command, field, integer, scan_step,
+use super::consumer_groups::{SourceGroups, count, stream_id};
+use super::imported_key::{ANY_SEED, ImportedValue, check_size};
+use super::key_reader::{KeyRead, KeyReader};
+use super::server_connection::{
+    UNEXPECTED, array, bulk, bulks, command, field, integer, scan_step,
 };
 
 const PAGE_ELEMENTS: usize = 512;
-/// Bytes of the writes in one request to the cluster, unless a single element has more.
-pub(super) const REQUEST_BYTES: usize = 64 * 1024;
+const PRODUCERS_LOST: &str = "everything but the ids of its idempotent producers can be copied";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum SourceType {
+enum SourceType {
     String,
     Hash,
     List,
@@ -25,7 +30,7 @@ pub(super) enum SourceType {
 
 impl SourceType {
     /// Parses the reply of `TYPE`; `None` if the key is absent.
-    pub fn of(reply: &BytesFrame) -> anyhow::Result<Option<Self>> {
+    fn of(reply: &Value) -> anyhow::Result<Option<Self>> {
         Ok(Some(match bulk(reply)?.as_ref() {
             b"none" => return Ok(None),
             b"string" => SourceType::String,
@@ -38,12 +43,23 @@ impl SourceType {
         }))
     }
 
+    fn collection_type(self) -> Option<CollectionType> {
+        Some(match self {
+            SourceType::String => return None,
+            SourceType::Hash => CollectionType::Hash,
+            SourceType::List => CollectionType::List,
+            SourceType::Set => CollectionType::Set,
+            SourceType::SortedSet => CollectionType::SortedSet,
+            SourceType::Stream => CollectionType::Stream,
+        })
+    }
+
     /// Bytes of a string, or elements of a collection.
     fn page_length(self) -> usize {
         if self == SourceType::String { VALUE_BYTES_MAX } else { PAGE_ELEMENTS }
     }
 
-    pub fn length_command(self) -> &'static str {
+    fn length_command(self) -> &'static str {
         match self {
             SourceType::String => "STRLEN",
             SourceType::Hash => "HLEN",
@@ -57,114 +73,175 @@ impl SourceType {
 
 /// Where a page starts.
 #[derive(Clone, Debug, Default)]
-pub(super) struct PageStart {
+struct PageStart {
     rank: usize,
     /// A scan's cursor, or a stream id.
     cursor: Option<Bytes>,
 }
 
 /// Some elements of a value, and facts of the whole value at the same moment.
-#[derive(Debug, Default)]
-pub(super) struct SourcePage {
-    /// Commands without their key.
-    pub writes: Vec<Vec<Bytes>>,
+#[derive(Debug)]
+struct SourcePage {
+    elements: Value,
     /// `None` for the last page.
-    pub next: Option<PageStart>,
-    /// -1 if the key does not expire.
-    pub ttl_ms: i64,
-    pub length: i64,
-    pub has_consumer_groups: bool,
-    /// The stream remembers ids of `XADD IDMP`.
-    pub has_producers: bool,
-    /// Some of this page's fields expire.
-    pub has_field_ttls: bool,
-    pub is_hyperloglog: bool,
+    next: Option<PageStart>,
+    deadline_ms: Option<u64>,
+    length: i64,
+    /// The reply of `XINFO STREAM`; empty for other types.
+    info: Vec<Value>,
 }
 
-impl SourceConnection {
-    /// Reads a page in one transaction. `None` if the key no longer has this type, or has lost a field since.
-    pub async fn page(
-        &mut self,
-        key: &Bytes,
-        kind: SourceType,
-        start: &PageStart,
-    ) -> anyhow::Result<Option<SourcePage>> {
-        let commands = [vec![command!["MULTI"]], reads(key, kind, start), vec![command!["EXEC"]]];
-        let replies = self.ask_all(&commands.concat()).await?;
-        self.parse_page(key, kind, start, array(&replies)?).await
+impl SourcePage {
+    fn has_groups(&self) -> bool {
+        matches!(field(&self.info, "groups"), Some(Value::Int(1..)))
     }
 
-    /// As `page`, but outside a transaction, which would end the caller's `WATCH`.
-    pub async fn watched_page(
-        &mut self,
-        key: &Bytes,
-        kind: SourceType,
-        start: &PageStart,
-    ) -> anyhow::Result<Option<SourcePage>> {
-        let replies = self.pipeline(&reads(key, kind, start)).await?;
-        self.parse_page(key, kind, start, &replies).await
+    /// The result of a read that ends with this page. `None` if elements are missing.
+    fn finish(&self, value: Option<Collection>, string: Vec<u8>) -> Option<KeyRead> {
+        let length = value.as_ref().map_or(string.len(), |value| value.view().len());
+        // `HLEN` counts expired fields until they are reclaimed.
+        let is_hash = value.as_ref().is_some_and(|value| value.view().hash().is_some());
+        let has_producers = matches!(field(&self.info, "iids-tracked"), Some(Value::Int(1..)));
+        let value = match value {
+            Some(value) => {
+                ImportedValue::Collection(value, has_producers.then(|| PRODUCERS_LOST.to_owned()))
+            }
+            None => ImportedValue::String(string.into()),
+        };
+        (is_hash || length as i64 == self.length).then_some(KeyRead::Found(value, self.deadline_ms))
+    }
+}
+
+impl KeyReader {
+    /// `None` if the key changed while it was read. A value of one page is read atomically, however often it changes. A
+    /// longer one needs `WATCH`, and so gives `None` unless the read `is_alone` on the connection.
+    pub async fn read_pages(&self, key: &Bytes, is_alone: bool) -> anyhow::Result<Option<KeyRead>> {
+        let (mut connection, first) = (self.connection(), PageStart::default());
+        let found = connection.ask(command!["TYPE", key]).await?;
+        let Some(kind) = SourceType::of(&found)? else { return Ok(Some(KeyRead::Gone)) };
+        let Some(page) = self.page(key, kind, &first, false).await? else { return Ok(None) };
+        let (is_watched, has_groups) = (page.next.is_some(), page.has_groups());
+        if is_watched && !is_alone {
+            return Ok(None);
+        }
+        // The entries are read after the groups, so that no group is ahead of them.
+        let mut value = match has_groups {
+            true => Some(SourceGroups::read(self, key).await?),
+            false => kind.collection_type().map(|of| Collection::new(of, ANY_SEED)),
+        };
+        if is_watched {
+            connection.ask(command!["WATCH", key]).await?;
+        }
+        let mut read = match is_watched || has_groups {
+            true => self.page(key, kind, &first, is_watched).await?,
+            false => Some(page),
+        };
+        let mut string = Vec::new();
+        // `WATCH` does not see a new group.
+        while let Some(page) = read.filter(|page| page.has_groups() == has_groups) {
+            if let Some(value) = &mut value {
+                if !self.add_page(key, value, &page).await? {
+                    break;
+                }
+                check_size(value.view().logical_bytes(), self.collection_bytes_max)?;
+            } else {
+                string.extend_from_slice(&bulk(&page.elements)?);
+                check_size(string.len() as u64, RequestLimits::CEILING.value_bytes as u64)?;
+            }
+            read = match &page.next {
+                Some(next) if is_watched => self.page(key, kind, next, true).await?,
+                Some(_) => None,
+                None => {
+                    let check = [command!["MULTI"], command!["TYPE", key], command!["EXEC"]];
+                    let has_changed = is_watched && connection.ask_all(&check).await? == Value::Nil;
+                    return Ok(page.finish(value, string).filter(|_| !has_changed));
+                }
+            };
+        }
+        Ok(None)
     }
 
-    async fn parse_page(
-        &mut self,
+    /// Reads a page, in a transaction unless that would end a `WATCH`. `None` if the key no longer has this type.
+    async fn page(
+        &self,
         key: &Bytes,
         kind: SourceType,
         start: &PageStart,
-        replies: &[BytesFrame],
+        is_watched: bool,
     ) -> anyhow::Result<Option<SourcePage>> {
-        let [ttl, length, elements, info @ .., found] = replies else { bail!(UNEXPECTED) };
+        let (mut connection, reads) = (self.connection(), reads(key, kind, start));
+        let mut replies = if is_watched {
+            connection.pipeline(&reads).await?
+        } else {
+            let commands = [vec![command!["MULTI"]], reads, vec![command!["EXEC"]]].concat();
+            let Value::Array(replies) = connection.ask_all(&commands).await? else {
+                bail!(UNEXPECTED)
+            };
+            replies
+        };
+        let [ttl, length, elements, info @ .., found] = &mut replies[..] else { bail!(UNEXPECTED) };
         let ttl_ms = integer(ttl)?;
         if SourceType::of(found)? != Some(kind) || ttl_ms < -1 {
             return Ok(None);
         }
-        let mut page = SourcePage { ttl_ms, length: integer(length)?, ..SourcePage::default() };
-        let rank = start.rank + kind.page_length();
-        let by_rank = ((rank as i64) < page.length).then_some(PageStart { rank, cursor: None });
+        let (length, rank) = (integer(length)?, start.rank + kind.page_length());
+        let has_more = (rank as i64) < length;
+        let first_of = |reply: &Value| bulk(array(reply)?.first().context(UNEXPECTED)?);
         let by_cursor = |cursor| PageStart { rank, cursor: Some(cursor) };
-        (page.writes, page.next) = match kind {
-            SourceType::String => {
-                let value = bulk(elements)?;
-                page.is_hyperloglog = start.rank == 0
-                    && matches!(*value, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
-                (write_string(value, start.rank), by_rank)
-            }
-            SourceType::List => (add_all("RPUSH", &bulks(elements)?, 1), by_rank),
-            SourceType::SortedSet => {
-                let mut pairs = bulks(elements)?;
-                pairs.chunks_mut(2).for_each(<[Bytes]>::reverse);
-                (add_all("ZADD", &pairs, 2), by_rank)
-            }
-            SourceType::Set => {
-                let (cursor, members) = scan_step(elements)?;
-                if !self.members_persist(key, &members).await? {
-                    return Ok(None);
-                }
-                (add_all("SADD", &members, 1), cursor.map(by_cursor))
-            }
-            SourceType::Hash => {
-                let (cursor, pairs) = scan_step(elements)?;
-                let fields = Vec::from_iter(pairs.iter().step_by(2).cloned());
-                let Some(expiries) = self.field_expiries(key, &fields).await? else {
-                    return Ok(None);
-                };
-                page.has_field_ttls = !expiries.is_empty();
-                ([add_all("HSET", &pairs, 2), expiries].concat(), cursor.map(by_cursor))
+        let next = match kind {
+            SourceType::Hash | SourceType::Set => {
+                Some(first_of(elements)?).filter(|cursor| cursor != "0").map(by_cursor)
             }
             SourceType::Stream => {
-                let info = array(info.first().context(UNEXPECTED)?)?;
-                page.has_consumer_groups = field(info, "groups") != Some(&BytesFrame::Integer(0));
-                page.has_producers =
-                    matches!(field(info, "iids-tracked"), Some(BytesFrame::Integer(1..)));
-                let mut writes = add_entries(array(elements)?)?;
-                let last = writes.last().filter(|_| by_rank.is_some());
-                let next = last.map(|add| by_cursor([b"(", &add[1][..]].concat().into()));
-                if next.is_none() {
-                    writes.extend(finish_stream(info, page.length)?);
-                }
-                (writes, next)
+                let last =
+                    array(elements)?.last().filter(|_| has_more).map(first_of).transpose()?;
+                last.map(|id| by_cursor([b"(", &id[..]].concat().into()))
             }
+            _ => has_more.then_some(PageStart { rank, cursor: None }),
         };
-        Ok(Some(page))
+        let info = info.first().map(array).transpose()?.unwrap_or_default().to_vec();
+        let (elements, deadline_ms) = (std::mem::take(elements), self.deadline_ms(ttl_ms));
+        Ok(Some(SourcePage { elements, next, deadline_ms, length, info }))
+    }
+
+    /// False if the value has changed since the page was read.
+    async fn add_page(
+        &self,
+        key: &Bytes,
+        value: &mut Collection,
+        page: &SourcePage,
+    ) -> anyhow::Result<bool> {
+        if let Some(mut list) = value.list_mut() {
+            bulks(&page.elements)?.iter().for_each(|element| list.push_back(element));
+        } else if let Some(mut sorted_set) = value.sorted_set_mut() {
+            for pair in bulks(&page.elements)?.chunks_exact(2) {
+                sorted_set.insert(&pair[0], parse_double(&pair[1]).context(UNEXPECTED)?);
+            }
+        } else if let Some(mut set) = value.set_mut() {
+            let (_, members) = scan_step(&page.elements)?;
+            for member in &members {
+                set.insert(member);
+            }
+            return self.members_persist(key, &members).await;
+        } else if let Some(mut hash) = value.hash_mut() {
+            let (_, pairs) = scan_step(&page.elements)?;
+            let fields = Vec::from_iter(pairs.iter().step_by(2).cloned());
+            let Some(ttls) = self.field_ttls(key, &fields).await? else { return Ok(false) };
+            let now_ms = self.source_now_ms();
+            for (pair, ttl_ms) in pairs.chunks_exact(2).zip(ttls) {
+                hash.insert(&pair[0], &pair[1]);
+                if let Some(ttl_ms) = ttl_ms {
+                    hash.expire_after(&pair[0], now_ms, ttl_ms);
+                }
+            }
+        } else if let Some(mut stream) = value.stream_mut() {
+            for entry in array(&page.elements)? {
+                let [id, fields] = array(entry)? else { bail!(UNEXPECTED) };
+                ensure!(stream.append(stream_id(id)?, &bulks(fields)?), UNEXPECTED);
+            }
+            return Ok(page.next.is_some() || stream.set_meta(stream_meta(page)?));
+        }
+        Ok(true)
     }
 }
 
@@ -185,56 +262,12 @@ fn reads(key: &Bytes, kind: SourceType, start: &PageStart) -> Vec<Vec<Bytes>> {
     reads
 }
 
-/// The writes for the bytes of a string from `offset` on.
-fn write_string(value: Bytes, offset: usize) -> Vec<Vec<Bytes>> {
-    if offset > 0 {
-        // After a longer edit, a follower cluster would get the whole string again.
-        let parts = value.chunks(FEED_PATCH_BYTES_MAX / 2);
-        return parts.map(|part| command!["APPEND", part]).collect();
-    }
-    vec![vec!["SET".into(), value]]
-}
-
-/// Bytes that some arguments take in a request, with their framing.
-pub(super) fn request_bytes(args: &[Bytes]) -> usize {
-    args.iter().map(|arg| arg.len() + 16).sum()
-}
-
-/// Commands that add elements of `width` arguments each.
-fn add_all(name: &str, args: &[Bytes], width: usize) -> Vec<Vec<Bytes>> {
-    let (mut writes, mut bytes) = (Vec::new(), 0);
-    for element in args.chunks(width) {
-        bytes += request_bytes(element);
-        match writes.last_mut() {
-            Some(write) if bytes <= REQUEST_BYTES => Vec::extend_from_slice(write, element),
-            _ => {
-                writes.push([&command![name][..], element].concat());
-                bytes = request_bytes(element);
-            }
-        }
-    }
-    writes
-}
-
-fn add_entries(entries: &[BytesFrame]) -> anyhow::Result<Vec<Vec<Bytes>>> {
-    let add = |entry| {
-        let [id, fields] = array(entry)? else { bail!(UNEXPECTED) };
-        Ok([command!["XADD", bulk(id)?], bulks(fields)?].concat())
-    };
-    entries.iter().map(add).collect()
-}
-
-/// Commands that create a stream if it is empty, and keep it from issuing an id again.
-fn finish_stream(info: &[BytesFrame], length: i64) -> anyhow::Result<Vec<Vec<Bytes>>> {
-    let last_id = bulk(field(info, "last-generated-id").context(UNEXPECTED)?)?;
-    let mut set_id = command!["XSETID", last_id];
-    // Redis 6 has neither.
-    if let Some((added, deleted)) =
-        field(info, "entries-added").zip(field(info, "max-deleted-entry-id"))
-    {
-        let added = integer(added)?.to_string();
-        set_id.extend(command!["ENTRIESADDED", added, "MAXDELETEDID", bulk(deleted)?]);
-    }
-    let create = (length == 0).then(|| command!["XADD", "MAXLEN", "0", "0-1", "", ""]);
-    Ok(create.into_iter().chain([set_id]).collect())
+fn stream_meta(page: &SourcePage) -> anyhow::Result<StreamMeta> {
+    let of = |name| field(&page.info, name);
+    Ok(StreamMeta {
+        last_id: stream_id(of("last-generated-id").context(UNEXPECTED)?)?,
+        // Redis 6 has neither.
+        entries_added: of("entries-added").map_or(Ok(page.length.unsigned_abs()), count)?,
+        max_deleted_id: of("max-deleted-entry-id").map(stream_id).transpose()?.unwrap_or_default(),
+    })
 }

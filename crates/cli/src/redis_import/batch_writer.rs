@@ -1,0 +1,239 @@
+//! Gathers keys into batches, keeps several in flight, and counts their results.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use raftcache_admin_model::ImportCheck;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task::spawn;
+use raftcache_client::{CallReply, Client, pb};
+use raftcache_core::types::Level;
+use raftcache_core::types::limits::{BATCH_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, UPLOADS_MAX};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::batch_upload::{BatchUpload, UploadReport};
+use super::import_session::{ImportNode, ImportSession};
+use super::imported_key::ImportRules;
+pub(crate) use super::imported_key::{ImportedKey, ImportedValue};
+use super::server_connection::command;
+use super::totals::{ImportTotals, name_failure};
+use super::{RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::exit::{self, Error};
+use crate::keys::connect;
+use crate::target::{Target, json, refused};
+
+const BATCHES_IN_FLIGHT: usize = 6;
+const _: () = assert!(BATCHES_IN_FLIGHT <= UPLOADS_MAX);
+/// A larger batch is finished before the next key is read, so the command holds one huge value at a time.
+const HUGE_BYTES: usize = 8 << 20;
+const EVICTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Clocks that differ by less count as equal, and deadlines are copied unchanged.
+const CLOCK_TOLERANCE_MS: u64 = 1_000;
+/// A plain call has only database 0.
+const LACKS_GROUPS_SCRIPT: &str = "redis.call('SELECT', ARGV[1]) \
+    return redis.call('TYPE', KEYS[1]).ok == 'stream' and #redis.call('XINFO', 'GROUPS', KEYS[1]) == 0";
+
+type UploadTask = AbortOnDropHandle<Option<(BatchUpload, anyhow::Result<()>)>>;
+
+/// Keys are written in any order until `flush`.
+pub(crate) struct BatchWriter {
+    pub client: Client,
+    pub level: Level,
+    pub totals: ImportTotals,
+    pub(super) replace: bool,
+    pub(super) rules: ImportRules,
+    allow_eviction: bool,
+    /// Has the addresses of all nodes.
+    target: Target,
+    /// The eviction counters at the start.
+    before: ImportCheck,
+    checked_at: Instant,
+    batch: Vec<ImportedKey>,
+    batch_bytes: usize,
+    idle: Vec<ImportSession>,
+    /// Awaited in order. So while one is retried, few others push its reply out of the shard's memory.
+    in_flight: VecDeque<UploadTask>,
+}
+
+impl BatchWriter {
+    pub async fn connect(
+        target: &Target,
+        replace: bool,
+        allow_eviction: bool,
+    ) -> anyhow::Result<Self> {
+        let page = Box::pin(target.diagnose(target.page())).await?;
+        let level = page.status.levels.level;
+        level.allows(Level::TWO).map_err(|error| Error::Usage(error.to_string()))?;
+        let mut nodes = ImportNode::find_all(target, &page).await?;
+        let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
+        let target = Target { addrs, ..target.clone() };
+        let before = usage(&target).await?;
+        // The median, because a majority decides the cluster's time.
+        nodes.sort_by_key(|node| node.clock_offset_ms);
+        let ImportNode { clock_offset_ms, value_bytes_max, .. } = nodes[nodes.len() / 2];
+        let collection_bytes_max = before.collection_bytes_max.unwrap_or(u32::MAX.into());
+        let session = |_| {
+            nodes.rotate_left(1);
+            ImportSession::new(nodes.clone(), target.timeout)
+        };
+        Ok(BatchWriter {
+            idle: (0..BATCHES_IN_FLIGHT).map(session).collect(),
+            client: Box::pin(connect(&target)).await?,
+            level,
+            totals: ImportTotals::default(),
+            replace,
+            rules: ImportRules {
+                level,
+                value_bytes_max,
+                collection_bytes_max,
+                clock_offset_ms,
+                shift_ms: 0,
+            },
+            allow_eviction,
+            target,
+            before,
+            checked_at: now(),
+            batch: Vec::new(),
+            batch_bytes: 0,
+            in_flight: VecDeque::new(),
+        })
+    }
+
+    /// Later keys keep their remaining times, although the source's clock is `offset_ms` ahead of this machine's.
+    pub(super) async fn set_source_clock(&mut self, offset_ms: i64) -> anyhow::Result<()> {
+        self.send_batch().await?;
+        let shift_ms = self.rules.clock_offset_ms.saturating_sub(offset_ms);
+        self.rules.shift_ms =
+            if shift_ms.unsigned_abs() < CLOCK_TOLERANCE_MS { 0 } else { shift_ms };
+        Ok(())
+    }
+
+    /// Waits while too many keys are in flight.
+    ///
+    /// # Errors
+    /// If the import cannot go on. A key that the cluster cannot hold is named and counted instead.
+    pub async fn push(&mut self, key: ImportedKey) -> anyhow::Result<()> {
+        self.batch_bytes += key.bytes();
+        self.batch.push(key);
+        if self.batch_bytes > HUGE_BYTES {
+            Box::pin(self.flush()).await?;
+        } else if self.batch_bytes >= BATCH_BYTES_MAX
+            || self.batch.len() == TRANSACTION_OPERATIONS_MAX
+        {
+            Box::pin(self.send_batch()).await?;
+            if now() - self.checked_at >= EVICTION_CHECK_INTERVAL {
+                self.check_eviction().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until all keys are written and counted, and checks for evictions.
+    pub async fn flush(&mut self) -> anyhow::Result<()> {
+        self.send_batch().await?;
+        while !self.in_flight.is_empty() {
+            self.finish_oldest().await?;
+        }
+        self.check_eviction().await
+    }
+
+    /// Names a key that is not copied whole, and counts it.
+    pub fn fail(&mut self, database: u32, key: &[u8], why: &str) -> anyhow::Result<()> {
+        self.totals.failed += 1;
+        Ok(name_failure(&format!("database {database}, key"), key, why)?)
+    }
+
+    /// Fails if the cluster has evicted a key since the start, unless that is allowed.
+    pub async fn check_eviction(&mut self) -> anyhow::Result<()> {
+        let evicted = Box::pin(usage(&self.target)).await?.usage.evicted_since(&self.before.usage);
+        self.totals.evicted = self.totals.evicted.max(evicted.into_values().sum());
+        self.checked_at = now();
+        ensure!(
+            self.allow_eviction || self.totals.evicted == 0,
+            "the cluster is full; enlarge it with raftcache eviction set, or pass --allow-eviction"
+        );
+        Ok(())
+    }
+
+    async fn send_batch(&mut self) -> anyhow::Result<()> {
+        if self.batch.is_empty() {
+            return Ok(());
+        }
+        if self.idle.is_empty() {
+            self.finish_oldest().await?;
+        }
+        let mut upload = BatchUpload {
+            session: self.idle.pop().context("an earlier batch has failed")?,
+            rules: self.rules,
+            replace: self.replace,
+            is_relative: false,
+            report: UploadReport::default(),
+        };
+        let keys = std::mem::take(&mut self.batch);
+        self.batch_bytes = 0;
+        self.in_flight.push_back(AbortOnDropHandle::new(spawn("import batch", async move {
+            let result = upload.run(keys).await;
+            (upload, result)
+        })));
+        Ok(())
+    }
+
+    async fn finish_oldest(&mut self) -> anyhow::Result<()> {
+        let Some(task) = self.in_flight.front_mut() else { return Ok(()) };
+        let ended = task.await;
+        self.in_flight.pop_front();
+        let (BatchUpload { session, report, .. }, result) =
+            ended?.context("a batch has panicked")?;
+        self.idle.push(session);
+        self.totals.copied += report.copied;
+        self.totals.present += report.present;
+        self.totals.gone += report.gone;
+        for (database, key, why) in report.failed {
+            self.fail(database, &key, &why)?;
+        }
+        result?;
+        for (database, key) in report.present_streams {
+            Box::pin(self.check_groups(database, &key)).await?;
+        }
+        Ok(())
+    }
+
+    /// A run at level 2 may have copied the stream without its groups.
+    async fn check_groups(&mut self, database: u32, key: &Bytes) -> anyhow::Result<()> {
+        match self
+            .client
+            .call(command!["EVAL", LACKS_GROUPS_SCRIPT, "1", key, database.to_string()])
+            .await?
+        {
+            CallReply::Integer(1) => self.fail(
+                database,
+                key,
+                "the stream exists without its consumer groups; --replace copies them",
+            )?,
+            CallReply::Error(error) => bail!("cannot read a stream's groups: {error}"),
+            _ => self.totals.present += 1,
+        }
+        Ok(())
+    }
+}
+
+async fn usage(target: &Target) -> anyhow::Result<ImportCheck> {
+    let began = now();
+    loop {
+        let attempt = async {
+            let request = target.request(pb::RestoreCheckRequest::default());
+            let answer = target.admin().await?.restore_check(request).await;
+            json(&answer.map_err(|status| refused(&status, "checked"))?.into_inner().json)
+        };
+        match attempt.await {
+            Err(error)
+                if exit::code(&error) == exit::UNAVAILABLE && now() - began < RETRY_TIME_MAX =>
+            {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Turns a key of the source into the form that a shard stores. The command builds each collection, and the shard
+//! receives it in pages, so no value stalls a shard.
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_client::pb;
+use raftcache_core::collection::{
+    Collection, CollectionRef, Form, Large, PagedString, STRING_CHUNK_BYTES,
+};
+use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, ValueSize};
+use raftcache_core::shard::pieces::{CollectionPiece, PieceSource};
+use raftcache_core::types::database::DATABASES;
+use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::{Database, Level, RequestLimits, ValueKind};
+
+pub(super) const NEEDS_UPGRADE: &str = "need level 3 (raftcache upgrade finish)";
+/// A shard orders the elements anew, by its own seed.
+pub(super) const ANY_SEED: u64 = 0;
+/// `ValueSize` overstates the size of a collection by less than this factor.
+const ESTIMATE_FACTOR_MAX: u64 = 4;
+
+/// Its times are milliseconds since the Unix epoch, by the source's clock.
+#[derive(Debug)]
+pub(crate) struct ImportedKey {
+    pub database: u32,
+    pub key: Bytes,
+    pub value: ImportedValue,
+    pub expire_at_ms: Option<u64>,
+}
+
+#[derive(Debug)]
+pub(crate) enum ImportedValue {
+    /// A reply of `DUMP`.
+    Payload(Bytes),
+    /// As in an RDB file: without type and footer.
+    Encoded(RdbType, Bytes),
+    String(Bytes),
+    /// Its log time is the wall time. With the reason if it lacks a part of the source's value.
+    Collection(Collection, Option<String>),
+}
+
+impl ImportedKey {
+    pub(super) fn bytes(&self) -> usize {
+        use ImportedValue::{Collection, Encoded, Payload, String};
+        let value_bytes = match &self.value {
+            Payload(bytes) | Encoded(_, bytes) | String(bytes) => bytes.len(),
+            Collection(value, _) => value.view().logical_bytes() as usize,
+        };
+        self.key.len() + value_bytes
+    }
+}
+
+/// A key that is ready for `ImportKeys`.
+#[derive(Debug, Default)]
+pub(super) struct PreparedKey {
+    pub entry: pb::ImportKeyEntry,
+    /// For a value of several pieces. `entry` has the next one.
+    pub pieces: Option<Box<PieceSource>>,
+    pub has_groups: bool,
+    /// Why the value is not whole.
+    pub loss: Option<String>,
+}
+
+impl PreparedKey {
+    fn of_tree(tree: Large) -> anyhow::Result<Self> {
+        let mut pieces = PieceSource::new(tree);
+        let first = Self::of_value(pieces.piece(0)?, true);
+        Ok(PreparedKey { pieces: (!pieces.is_done()).then(|| Box::new(pieces)), ..first })
+    }
+
+    fn of_value(value: Bytes, piece: bool) -> Self {
+        let entry = pb::ImportKeyEntry { value, piece, ..Default::default() };
+        PreparedKey { entry, ..PreparedKey::default() }
+    }
+}
+
+/// The level, limits and clock of the cluster.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ImportRules {
+    pub level: Level,
+    pub value_bytes_max: usize,
+    pub collection_bytes_max: u64,
+    /// The cluster's clock minus this machine's.
+    pub clock_offset_ms: i64,
+    /// Added to the source's times.
+    pub shift_ms: i64,
+}
+
+impl ImportRules {
+    pub fn cluster_now_ms(&self) -> u64 {
+        SystemClock.wall_ms().saturating_add_signed(self.clock_offset_ms)
+    }
+
+    /// `None` if the key has expired at the cluster's time `now_ms`.
+    ///
+    /// # Errors
+    /// If the cluster cannot hold the key.
+    pub fn prepare(
+        &self,
+        imported: ImportedKey,
+        now_ms: u64,
+    ) -> anyhow::Result<Option<PreparedKey>> {
+        let ImportedKey { database, key, value, expire_at_ms } = imported;
+        let expire_at_ms =
+            expire_at_ms.map(|ms| ms.saturating_add_signed(self.shift_ms).min(TTL_MS_MAX));
+        if expire_at_ms.is_some_and(|ms| ms <= now_ms) {
+            return Ok(None);
+        }
+        ensure!(Database::new(database).is_some(), "the last database is {}", DATABASES - 1);
+        ensure!(!key.is_empty(), "an empty key is not supported");
+        ensure!(
+            key.len() <= KEY_BYTES_MAX,
+            "the key has {} bytes, at most {KEY_BYTES_MAX}",
+            key.len()
+        );
+        let source_ms = now_ms.saturating_sub_signed(self.shift_ms);
+        let mut prepared = match value {
+            ImportedValue::Payload(payload) => {
+                let (body, version) = rdb::unseal(&payload)?;
+                let (layout, bytes) = body.split_first().context(rdb::Error::Damaged)?;
+                self.decode(RdbType::new(*layout, version)?, bytes, source_ms)?
+            }
+            ImportedValue::Encoded(layout, bytes) => self.decode(layout, &bytes, source_ms)?,
+            ImportedValue::String(string) => Some(self.string(string)?),
+            ImportedValue::Collection(value, loss) => self.collection(value, loss)?,
+        };
+        if let Some(PreparedKey { entry, .. }) = &mut prepared {
+            (entry.database, entry.key, entry.expire_at_ms) =
+                (database, key, expire_at_ms.unwrap_or(0));
+        }
+        Ok(prepared)
+    }
+
+    fn decode(
+        &self,
+        layout: RdbType,
+        bytes: &[u8],
+        wall_ms: u64,
+    ) -> anyhow::Result<Option<PreparedKey>> {
+        let bytes_max = self.collection_bytes_max;
+        let value_bytes_max = RequestLimits::CEILING.value_bytes.max(bytes_max as usize);
+        let (encoded, mut size) =
+            (EncodedValue { layout, bytes, value_bytes_max }, ValueSize::default());
+        if layout != RdbType::String {
+            ensure!(encoded.measure(&mut size)?.is_empty(), rdb::Error::Damaged);
+            check_size(size.logical_bytes(layout) / ESTIMATE_FACTOR_MAX, bytes_max)?;
+        }
+        match encoded.load(ANY_SEED, RdbClock { log_time_ms: wall_ms, wall_ms })? {
+            LoadedValue::String(string) => self.string(string.into_owned().into()).map(Some),
+            LoadedValue::Collection(value) => self.collection(value, None),
+        }
+    }
+
+    fn string(&self, string: Bytes) -> anyhow::Result<PreparedKey> {
+        let is_hyperloglog = matches!(*string, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
+        ensure!(!is_hyperloglog || self.level >= Level::THREE, "HyperLogLogs {NEEDS_UPGRADE}");
+        self.check_length("the value", string.len())?;
+        if string.len() <= VALUE_BYTES_MAX {
+            return Ok(PreparedKey::of_value(string, false));
+        }
+        PreparedKey::of_tree(
+            PagedString::new(&string, STRING_CHUNK_BYTES, ANY_SEED).into_tree(ValueKind::Bytes),
+        )
+    }
+
+    fn collection(
+        &self,
+        mut value: Collection,
+        mut loss: Option<String>,
+    ) -> anyhow::Result<Option<PreparedKey>> {
+        if !value.view().is_storable() {
+            return Ok(None);
+        }
+        if value.view().logical_bytes() > self.value_bytes_max as u64 {
+            self.check_length("an element", longest_element(value.view()))?;
+        }
+        let is_stream = value.view().stream().is_some();
+        if self.level < Level::THREE && !value.view().side().is_empty() {
+            ensure!(is_stream, "the TTLs of hash fields {NEEDS_UPGRADE}");
+            value.side_mut().remove_range(0..usize::MAX);
+            loss = Some(format!("only its entries can be copied: consumer groups {NEEDS_UPGRADE}"));
+        }
+        let has_groups = is_stream && !value.view().side().is_empty();
+        let prepared = match value.into_form() {
+            Form::Small(packed) => {
+                PreparedKey::of_value(CollectionPiece::Small(packed.into()).encode(), true)
+            }
+            Form::Large(tree) => {
+                PreparedKey::of_tree(tree.with_clock(|clock| clock.delayed(self.shift_ms)))?
+            }
+        };
+        Ok(Some(PreparedKey { has_groups, loss, ..prepared }))
+    }
+
+    fn check_length(&self, what: &str, bytes: usize) -> anyhow::Result<()> {
+        let bytes_max = self.value_bytes_max;
+        ensure!(
+            bytes <= VALUE_BYTES_MAX || self.level >= Level::THREE,
+            "{what} has {bytes} bytes: more than {VALUE_BYTES_MAX} {NEEDS_UPGRADE}"
+        );
+        ensure!(
+            bytes <= bytes_max,
+            "{what} has {bytes} bytes, at most {bytes_max} (limits.value_max)"
+        );
+        Ok(())
+    }
+}
+
+/// Bounds the command's memory (INV-8).
+pub(super) fn check_size(bytes: u64, bytes_max: u64) -> anyhow::Result<()> {
+    ensure!(
+        bytes <= bytes_max,
+        "the value has more than {bytes_max} bytes, the limit of a shard for one key"
+    );
+    Ok(())
+}
+
+fn longest_element(value: CollectionRef<'_>) -> usize {
+    let fields = value.hash().unwrap_or_default().iter().flat_map(|(field, text)| [field, text]);
+    let texts = fields
+        .chain(value.list().unwrap_or_default().iter())
+        .chain(value.set().unwrap_or_default().iter())
+        .chain(value.sorted_set().unwrap_or_default().iter().map(|(member, _)| member))
+        .chain(value.stream().unwrap_or_default().iter().flat_map(|(_, texts)| texts));
+    texts.map(<[u8]>::len).max().unwrap_or(0)
+}

@@ -1,0 +1,217 @@
+//! The plain import: scans each database of each master, and goes on after a lost connection.
+
+use std::io::{stderr, stdout};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use raftcache_base::runtime::clock::{Instant, now};
+
+use super::batch_writer::{BatchWriter, ImportedKey};
+use super::function_libraries::SourceLibraries;
+use super::key_reader::{KeyRead, KeyReader};
+use super::server_connection::{SlotsMoved, bulk, command};
+use super::server_url::RedisServer;
+use super::totals::ImportTotals;
+use super::{ImportOptions, RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::exit::{Error, after_output};
+use crate::progress::Progress;
+use crate::target::Target;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the scan of one database begins again.
+const RESCANS_MAX: usize = 8;
+
+pub(super) async fn run(
+    source: &RedisServer,
+    target: &Target,
+    options: &ImportOptions,
+) -> anyhow::Result<ExitCode> {
+    let writer = BatchWriter::connect(target, options.replace, options.allow_eviction).await?;
+    let mut errors = stderr();
+    let progress = Progress::new(&mut errors);
+    let mut import = ScanImport { source, options, writer, keys: 0, progress, reported: now() };
+    let result = Box::pin(import.copy_all()).await;
+    let ScanImport { writer, progress, .. } = import;
+    drop(progress);
+    let written = target.show(&writer.totals, ImportTotals::text, &mut stdout());
+    result.context("the import is incomplete")?;
+    after_output(written, writer.totals.is_complete())
+}
+
+struct ScanImport<'a> {
+    source: &'a RedisServer,
+    options: &'a ImportOptions,
+    writer: BatchWriter,
+    /// Keys of the source at the start.
+    keys: u64,
+    progress: Progress<'a>,
+    reported: Instant,
+}
+
+/// The scan of one database of one master.
+#[derive(Default)]
+struct DatabaseScan {
+    address: String,
+    database: u32,
+    /// `None` while there is no connection.
+    reader: Option<KeyReader>,
+    /// Names the process, if the source tells it.
+    run_id: Option<String>,
+    /// Counts the processes that the connections have reached. A cursor is valid in only one.
+    processes: usize,
+}
+
+impl DatabaseScan {
+    async fn connect(&mut self, source: &RedisServer, bytes_max: u64) -> anyhow::Result<KeyReader> {
+        let mut connection = source.connect(&self.address, self.database).await?;
+        let info =
+            bulk(&connection.pipeline(&[command!["INFO", "server"]]).await?[0]).unwrap_or_default();
+        let info = String::from_utf8_lossy(&info);
+        let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned);
+        let reader = KeyReader::new(connection, bytes_max).await?;
+        self.processes += usize::from(run_id.is_none() || run_id != self.run_id);
+        self.run_id = run_id;
+        Ok(reader)
+    }
+}
+
+impl ScanImport<'_> {
+    async fn copy_all(&mut self) -> anyhow::Result<()> {
+        let source = self.source;
+        // Without retries, so that a wrong address fails at once.
+        let masters = source.masters().await?;
+        let mut scans = Vec::new();
+        for address in masters.keys() {
+            let list = async || source.connect(address, 0).await?.databases(source.database).await;
+            for (database, keys) in self.retry(list).await? {
+                scans.push(DatabaseScan {
+                    address: address.clone(),
+                    database,
+                    ..Default::default()
+                });
+                self.keys += keys;
+            }
+        }
+        for scan in scans {
+            Box::pin(self.copy_database(scan)).await?;
+        }
+        self.writer.flush().await?;
+        self.report("")?;
+        // A key that moved to a node that was already scanned would be missed in silence.
+        ensure!(self.retry(async || source.masters().await).await? == masters, SlotsMoved);
+        if !self.options.copies_functions {
+            return Ok(());
+        }
+        let mut libraries = SourceLibraries::new();
+        for address in masters.keys() {
+            let list =
+                async || source.connect(address, 0).await?.add_libraries(&mut libraries).await;
+            self.retry(list)
+                .await
+                .context("cannot read the function libraries; --skip-functions leaves them out")?;
+        }
+        self.writer.copy_libraries(libraries).await
+    }
+
+    async fn copy_database(&mut self, mut scan: DatabaseScan) -> anyhow::Result<()> {
+        let options = self.options;
+        'scan: for _ in 0..=RESCANS_MAX {
+            let offset_ms = self.ask(&mut scan, async |reader| Ok(reader.clock_offset_ms)).await?;
+            self.writer.set_source_clock(offset_ms).await?;
+            let (mut cursor, processes) = (Some(Bytes::from("0")), scan.processes);
+            while let Some(at) = cursor {
+                let keys;
+                let step = async |reader: &KeyReader| {
+                    reader.connection().scan(&at, &options.pattern).await
+                };
+                (cursor, keys) = self.ask(&mut scan, step).await?;
+                self.copy_keys(&mut scan, &keys).await?;
+                if scan.processes != processes {
+                    // With `--replace`, an older value of a key must not overtake the next one.
+                    self.writer.flush().await?;
+                    self.report("; the source may have restarted, so its scan begins again")?;
+                    continue 'scan;
+                }
+            }
+            return Ok(());
+        }
+        Err(Error::Unavailable(format!(
+            "the scan of {} began again {RESCANS_MAX} times",
+            scan.address
+        ))
+        .into())
+    }
+
+    async fn copy_keys(&mut self, scan: &mut DatabaseScan, keys: &[Bytes]) -> anyhow::Result<()> {
+        let database = scan.database;
+        let mut reads = self.ask(scan, async |reader| reader.plan(keys).await).await?;
+        while let Some((way, keys)) = reads.pop() {
+            let found = self.ask(scan, async |reader| reader.read(way, &keys).await).await?;
+            let mut left = Vec::new();
+            for (key, read) in keys.into_iter().zip(found) {
+                match read {
+                    Some(KeyRead::Found(value, expire_at_ms)) => {
+                        self.writer.push(ImportedKey { database, key, value, expire_at_ms }).await?
+                    }
+                    Some(KeyRead::Gone) => self.writer.totals.gone += 1,
+                    Some(KeyRead::Failed(why)) => self.writer.fail(database, &key, &why)?,
+                    None => left.push(key),
+                }
+            }
+            reads.extend(way.next(&left));
+            if now() - self.reported >= PROGRESS_INTERVAL {
+                self.report("")?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a read, on a new connection after each failure.
+    async fn ask<T>(
+        &mut self,
+        scan: &mut DatabaseScan,
+        read: impl AsyncFn(&KeyReader) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let (source, bytes_max) = (self.source, self.writer.rules.collection_bytes_max);
+        self.retry(async || {
+            let reader = match scan.reader.take() {
+                Some(reader) => reader,
+                None => scan.connect(source, bytes_max).await?,
+            };
+            let found = read(&reader).await?;
+            scan.reader = Some(reader);
+            Ok(found)
+        })
+        .await
+    }
+
+    /// Repeats `attempt` while the source is unavailable.
+    async fn retry<T>(
+        &mut self,
+        mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let mut failed_at = None;
+        loop {
+            let error = match Box::pin(attempt()).await {
+                Err(error) if matches!(error.downcast_ref(), Some(Error::Unavailable(_))) => error,
+                result => return result,
+            };
+            let since = *failed_at.get_or_insert_with(now);
+            if now() - since >= RETRY_TIME_MAX {
+                return Err(error);
+            }
+            self.report(&format!("; reconnecting: {error:#}"))?;
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn report(&mut self, remark: &str) -> anyhow::Result<()> {
+        let (done, keys) = (self.writer.totals.done(), self.keys);
+        self.reported = now();
+        Ok(self
+            .progress
+            .show(keys.saturating_sub(done) as usize, format!("{done} of {keys} keys{remark}"))?)
+    }
+}
