@@ -39,6 +39,7 @@ mod quotas;
 mod redis_import;
 mod refusals;
 mod released_levels;
+mod replica_count;
 mod resp_cluster;
 mod restored;
 mod rounds;

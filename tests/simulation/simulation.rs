@@ -46,6 +46,7 @@ mod pipelines;
 mod plan;
 mod promise_model;
 mod record;
+mod resizes;
 mod run;
 mod scans;
 mod scenarios;

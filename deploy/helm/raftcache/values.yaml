@@ -22,9 +22,9 @@ maxmemoryPolicy: ""
 cluster:
   # The fewest pods that you will run. The shards are sized to fit on them. 0: cluster.replicas.
   minPods: 0
-  # The next three are fixed at the install.
-  # Replicas of each shard: 1, 3 or 5.
+  # Replicas of each shard: 1, 3 or 5. To change it, run `raftcache replicas set` first.
   replicas: 3
+  # The next two are fixed at the install.
   # A number, or auto. Empty: as installed, or else auto. With shardSize, a tier or more minPods, auto means 6.
   shards: ""
   # Empty: derived from maxmemory, or else from tier.size.

@@ -103,6 +103,19 @@ pub async fn all(node: &OneNode) {
     }
 }
 
+async fn replica_count(node: &OneNode) {
+    let (http, path) = (&node.http, "/admin/replicas");
+    let mut page = json!({ "replicas": 1, "controller_replicas": 1, "groups": 5, "left": 0, "blocked_by": null });
+    assert_eq!(http.get(path).await.json(), page);
+    assert_eq!(http.call("HEAD", path, &[], "").await.status, 200);
+    page["plan"] = json!({ "changes": [], "bytes": 0, "warnings": [] });
+    assert_eq!(http.post(path, &json!({ "replicas": 1 })).await.json(), page);
+    for refused in [0, 2, 3, 65_537] {
+        http.post(path, &json!({ "replicas": refused })).await.names("replicas");
+    }
+    http.post(path, &json!({ "count": 1 })).await.names("body");
+}
+
 /// Who leads, what moves, whether memory is intact, and the controller, which is well.
 pub async fn orders(node: &OneNode) {
     let http = &node.http;
@@ -122,6 +135,7 @@ pub async fn orders(node: &OneNode) {
     }
     http.post("/admin/rebalance", &json!({ "dry": true })).await.names("body");
 
+    replica_count(node).await;
     let upgrade = http.get("/admin/upgrade").await.json();
     let level = json!(raftcache_core::types::Level::MAX);
     assert_eq!((&upgrade["level"], &upgrade["finished"]), (&level, &json!(true)), "{upgrade:#}");

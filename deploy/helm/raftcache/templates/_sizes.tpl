@@ -30,16 +30,18 @@
 {{- if lt $memory 256 -}}
   {{- fail (printf "resources.limits.memory is %dMi, but must be at least 256Mi" $memory) -}}
 {{- end -}}
-{{- $minPods := max $cluster.minPods $cluster.replicas -}}
+{{- /* The sizes stay those of the install after `raftcache replicas set`. */ -}}
+{{- $replicas := get $old "cluster.replicas" | default $cluster.replicas -}}
+{{- $minPods := max $cluster.minPods $replicas -}}
 {{- $tier := include "raftcache.tierMib" . | int -}}
 {{- $shards := coalesce $cluster.shards (get $old "cluster.shards") "auto" -}}
 {{- $wasAuto := eq (toString (get $old "cluster.shards")) "auto" -}}
 {{- /* Shards that each have a size cannot split without taking more memory. */ -}}
-{{- if and (kindIs "string" $shards) (not $wasAuto) (or $cluster.shardSize $tier (gt $minPods (int $cluster.replicas))) -}}
+{{- if and (kindIs "string" $shards) (not $wasAuto) (or $cluster.shardSize $tier (gt $minPods (int $replicas))) -}}
   {{- $shards = 6 -}}
 {{- end -}}
 {{- $first := ternary 1 $shards (kindIs "string" $shards) | int -}}
-{{- $held := divf (mul $first $cluster.replicas) $minPods | ceil | int -}}
+{{- $held := divf (mul $first $replicas) $minPods | ceil | int -}}
 {{- $fits := include "raftcache.dataMib" $memory | int -}}
 {{- /* The default volume has six times the data. */ -}}
 {{- $derived := printf "%dMi" (div $tier 2 | default (min $fits (div (add (mul 2 $memory) 1024) 6))) -}}
@@ -47,7 +49,7 @@
 {{- $kept := ternary "" (get $old "cluster.shardSize") (and (not (empty .Values.maxmemory)) (not (hasKey $old "maxmemory"))) -}}
 {{- $shard := include "raftcache.mib" (coalesce $cluster.shardSize $kept (printf "%dMi" (div $data $held))) | int -}}
 {{- $volume := coalesce .Values.persistence.size (get $old "persistence.size") (printf "%dGi" (div (add (mul 4 $tier | default (mul 2 $memory)) 2047) 1024)) -}}
-{{- $fixed := dict "cluster.replicas" $cluster.replicas "cluster.shards" $shards "cluster.shardSize" (printf "%dMi" $shard)
+{{- $fixed := dict "cluster.replicas" $replicas "cluster.shards" $shards "cluster.shardSize" (printf "%dMi" $shard)
   "durability" (trimSuffix "-async" .Values.durability) "persistence.enabled" .Values.persistence.enabled "persistence.size" $volume -}}
 {{- /* The first pods would divide maxmemory among all shards. So with minPods, as in older releases, a shard has a size. */ -}}
 {{- if or (hasKey $old "maxmemory") (not (or $old $cluster.shardSize $tier (lt $held $first))) -}}
