@@ -8,8 +8,8 @@ use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
 use raftcache_cli::{
     alarm, backup, bench, breakers_command, call_command, cert, check, controller,
     eviction_command, exit, follow_command, hot_keys_command, keys, kubernetes, log_level, node,
-    rebalance, redis_import, replicas_command, scan, shard, slowlog, status, target, upgrade,
-    users, watch_command,
+    rebalance, redis_export, redis_import, replicas_command, scan, shard, slowlog, status, target,
+    upgrade, users, watch_command,
 };
 
 use crate::{config, dev, doctor, help, local_files, manual, serve, store};
@@ -86,6 +86,8 @@ enum Command {
     Backup(backup::Command),
     /// Copy the keys of a running Redis, Valkey or Dragonfly. Exit code 1 if a key is not copied, or is evicted.
     Import(Box<redis_import::Args>),
+    /// Write all keys to an RDB file, or into a running Redis or Valkey. Exit code 1 if something is not exported.
+    Export(Box<redis_export::Args>),
     /// Keep this cluster as a read-only copy of another one, or promote it.
     ///
     /// `promote` exits with 1 if the cluster is promoted, but its copy was incomplete, or a shard did not report it.
@@ -215,6 +217,7 @@ impl Command {
             Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),
             Command::Import(args) => redis_import::run(*args),
+            Command::Export(args) => redis_export::run(*args),
             Command::Follow(command) => follow_command::run(command),
             Command::Controller(command) => controller::run(command),
             Command::Eviction(command) => eviction_command::run(command),

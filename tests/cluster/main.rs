@@ -36,6 +36,7 @@ mod overload;
 mod pages;
 mod pubsub;
 mod quotas;
+mod redis_export;
 mod redis_import;
 mod refusals;
 mod released_levels;

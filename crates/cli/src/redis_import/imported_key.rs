@@ -1,7 +1,7 @@
 //! Turns a key of the source into the form that a shard stores. The command builds each collection, and the shard
 //! receives it in pages, so no value stalls a shard.
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
@@ -31,8 +31,6 @@ pub(crate) struct ImportedKey {
 
 #[derive(Debug)]
 pub(crate) enum ImportedValue {
-    /// A reply of `DUMP`.
-    Payload(Bytes),
     /// As in an RDB file: without type and footer.
     Encoded(RdbType, Bytes),
     String(Bytes),
@@ -42,9 +40,9 @@ pub(crate) enum ImportedValue {
 
 impl ImportedKey {
     pub(super) fn bytes(&self) -> usize {
-        use ImportedValue::{Collection, Encoded, Payload, String};
+        use ImportedValue::{Collection, Encoded, String};
         let value_bytes = match &self.value {
-            Payload(bytes) | Encoded(_, bytes) | String(bytes) => bytes.len(),
+            Encoded(_, bytes) | String(bytes) => bytes.len(),
             Collection(value, _) => value.view().logical_bytes() as usize,
         };
         self.key.len() + value_bytes
@@ -116,11 +114,6 @@ impl ImportRules {
         );
         let source_ms = now_ms.saturating_sub_signed(self.shift_ms);
         let mut prepared = match value {
-            ImportedValue::Payload(payload) => {
-                let (body, version) = rdb::unseal(&payload)?;
-                let (layout, bytes) = body.split_first().context(rdb::Error::Damaged)?;
-                self.decode(RdbType::new(*layout, version)?, bytes, source_ms)?
-            }
             ImportedValue::Encoded(layout, bytes) => self.decode(layout, &bytes, source_ms)?,
             ImportedValue::String(string) => Some(self.string(string)?),
             ImportedValue::Collection(value, loss) => self.collection(value, loss)?,

@@ -14,6 +14,7 @@ mod server_tls;
 pub(crate) mod server_url;
 pub(crate) mod totals;
 mod value_pages;
+mod verify;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -59,6 +60,8 @@ pub struct Args {
     #[arg(long)]
     allow_eviction: bool,
     #[command(flatten)]
+    verify: verify::VerifyArgs,
+    #[command(flatten)]
     target: TargetArgs,
 }
 
@@ -88,5 +91,8 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         key: args.from_key,
     };
     let source = flags.load(target.timeout)?;
+    if args.verify.verify {
+        return block_on(verify::run(&source, &target, &options, &args.verify));
+    }
     block_on(scan_import::run(&source, &target, &options))
 }

@@ -1,0 +1,160 @@
+//! Encodes a value as a payload of `RESTORE`, or as the commands that build it.
+
+use std::convert::Infallible;
+use std::iter::{from_fn, once};
+
+use bytes::Bytes;
+use raftcache_core::collection::{StreamRef, StringValue};
+use raftcache_core::rdb::{RdbClock, RdbDialect, RdbWriter};
+use raftcache_core::types::CollectionType;
+use raftcache_core::types::double::DoubleText;
+
+use crate::cluster_snapshot::SnapshotKey;
+use crate::redis_import::server_connection::command;
+
+/// A command or a pipeline ends at either limit. The bytes are the least that `proto-max-bulk-len` can be.
+const PAGE_WORDS: usize = 8_192;
+const PAGE_BYTES: usize = 1 << 20;
+
+type RedisCommands<'a> = Box<dyn Iterator<Item = Vec<Bytes>> + 'a>;
+
+/// `None` for a stream that has no form that all versions read.
+pub(super) fn payload(key: &SnapshotKey, dialect: RdbDialect) -> Option<Vec<u8>> {
+    let entry = key.entry.view();
+    let mut writer = RdbWriter::<Infallible>::new(&|_| Ok(())).with_dialect(dialect);
+    let Ok(layout) = match entry.collection() {
+        Some(collection) => writer.collection(collection, key.clock),
+        None => writer.string(&entry.string_value()),
+    };
+    (!writer.has_ambiguous_size()).then(|| writer.into_payload(layout))
+}
+
+/// Whether this dialect leaves out TTLs of the key's fields.
+pub(super) fn loses_field_ttls(key: &SnapshotKey, dialect: RdbDialect) -> bool {
+    let deadlines = key.entry.view().field_deadlines().filter(|_| dialect == RdbDialect::Portable);
+    deadlines.and_then(|all| all.first_after(key.clock.log_time_ms)).is_some()
+}
+
+/// Gathers commands into pipelines, or the words of elements into commands.
+pub(super) fn pages(
+    mut items: impl Iterator<Item = Vec<Bytes>>,
+) -> impl Iterator<Item = Vec<Vec<Bytes>>> {
+    from_fn(move || {
+        let (mut page, mut words, mut bytes) = (Vec::new(), 0, 0);
+        while words < PAGE_WORDS
+            && bytes < PAGE_BYTES
+            && let Some(item) = items.next()
+        {
+            words += item.len();
+            bytes += item.iter().map(Bytes::len).sum::<usize>();
+            page.push(item);
+        }
+        (!page.is_empty()).then_some(page)
+    })
+}
+
+/// The commands that build a value, without its TTLs.
+pub(super) struct ValueCommands<'a> {
+    pub commands: RedisCommands<'a>,
+    /// Answers `length` if the value is whole.
+    pub length_command: &'static str,
+    pub length: usize,
+}
+
+impl<'a> ValueCommands<'a> {
+    /// The key `name` must be absent.
+    pub fn new(key: &'a SnapshotKey, name: &'a [u8]) -> Self {
+        let entry = key.entry.view();
+        let Some(value) = entry.collection() else {
+            let commands = appends(entry.string_value(), name);
+            return ValueCommands { commands, length_command: "STRLEN", length: entry.value_len() };
+        };
+        let mut length = value.len();
+        let (length_command, commands) = match value.collection_type() {
+            CollectionType::List => {
+                let elements = value.list().unwrap_or_default().iter();
+                ("LLEN", additions("RPUSH", name, elements.map(|element| command![element])))
+            }
+            CollectionType::Set => {
+                let members = value.set().unwrap_or_default().iter();
+                ("SCARD", additions("SADD", name, members.map(|member| command![member])))
+            }
+            CollectionType::SortedSet => {
+                let members = value.sorted_set().unwrap_or_default().iter();
+                let pairs = members
+                    .map(|(member, score)| command![DoubleText::new(score).as_bytes(), member]);
+                ("ZCARD", additions("ZADD", name, pairs))
+            }
+            CollectionType::Hash => {
+                let live = value.hash().unwrap_or_default().live_at(key.clock.log_time_ms);
+                length = live.len();
+                (
+                    "HLEN",
+                    additions("HSET", name, live.iter().map(|(field, text)| command![field, text])),
+                )
+            }
+            CollectionType::Stream => {
+                ("XLEN", stream(value.stream().unwrap_or_default(), key.clock, name))
+            }
+        };
+        ValueCommands { commands, length_command, length }
+    }
+}
+
+fn appends(string: StringValue, name: &[u8]) -> RedisCommands<'_> {
+    Box::new((0..string.len().max(1)).step_by(PAGE_BYTES).map(move |start| {
+        command!["APPEND", name, Vec::from_iter(string.slices(start..start + PAGE_BYTES)).concat()]
+    }))
+}
+
+fn additions<'a>(
+    verb: &'a str,
+    name: &'a [u8],
+    elements: impl Iterator<Item = Vec<Bytes>> + 'a,
+) -> RedisCommands<'a> {
+    Box::new(pages(elements).map(move |page| {
+        let mut add = command![verb, name];
+        add.extend(page.into_iter().flatten());
+        add
+    }))
+}
+
+fn stream<'a>(stream: StreamRef<'a>, clock: RdbClock, name: &'a [u8]) -> RedisCommands<'a> {
+    // No other command sets a consumer's idle time, or makes a deleted entry pending.
+    let mut writer = RdbWriter::<Infallible>::new(&|_| Ok(()));
+    let Ok(layout) = writer.groups_only(stream, clock);
+    let groups = command!["RESTORE", name, "0", writer.into_payload(layout), "REPLACE"];
+    let entries = stream.iter().map(move |(id, pairs)| {
+        let mut add = command!["XADD", name, id.to_string()];
+        add.extend(pairs.map(Bytes::copy_from_slice));
+        add
+    });
+    let meta = stream.meta();
+    let mut counters = command!["XSETID", name, meta.last_id.to_string()];
+    counters.extend(command!["ENTRIESADDED", meta.entries_added.to_string()]);
+    counters.extend(command!["MAXDELETEDID", meta.max_deleted_id.to_string()]);
+    let positions = stream.groups().map(move |group| {
+        let last_id = group.position.last_id.to_string();
+        let read = group.position.entries_read.map_or(-1, i128::from).to_string();
+        command!["XGROUP", "SETID", name, group.name, last_id, "ENTRIESREAD", read]
+    });
+    Box::new(once(groups).chain(entries).chain([counters]).chain(positions))
+}
+
+/// The commands that set the TTLs of a hash's fields. Any other value has none.
+pub(super) fn field_ttl_commands<'a>(key: &'a SnapshotKey, name: &'a [u8]) -> RedisCommands<'a> {
+    let hash = key.entry.view().collection().and_then(|value| value.hash()).unwrap_or_default();
+    let live = hash.live_at(key.clock.log_time_ms);
+    Box::new(live.iter().filter_map(move |(field, _)| {
+        let at_ms = key.clock.wall_ms.saturating_add(live.ttl_ms(field)?);
+        Some(command!["HPEXPIREAT", name, at_ms.to_string(), "FIELDS", "1", field])
+    }))
+}
+
+/// The command that gives the key `name` the TTL of `key`.
+pub(super) fn ttl_command(key: &SnapshotKey, name: &[u8]) -> Vec<Bytes> {
+    match key.expire_at_ms() {
+        Some(at_ms) => command!["PEXPIREAT", name, at_ms.to_string()],
+        None => command!["PERSIST", name],
+    }
+}

@@ -1,0 +1,303 @@
+//! Copies into a running server or cluster. Small values go in pipelines of `RESTORE`. A large one is built under
+//! another name and then renamed, so it appears whole, and no single command stalls the server.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context as _, bail, ensure};
+use bytes::Bytes;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_core::rdb::RdbDialect;
+use raftcache_core::types::database::key_in_slot;
+use raftcache_core::types::slot::slot_of;
+use redis::Value;
+
+use super::ExportOutput;
+use super::encoding::{
+    ValueCommands, field_ttl_commands, loses_field_ttls, pages, payload, ttl_command,
+};
+use super::totals::{ExportResult, ExportTotals};
+use crate::cluster_snapshot::SnapshotKey;
+use crate::exit::Error;
+use crate::redis_import::function_libraries::SourceLibraries;
+use crate::redis_import::server_connection::{RedisConnection, command, error_text};
+use crate::redis_import::server_url::RedisServer;
+use crate::redis_masters::RedisMasters;
+
+/// The largest value that goes in one command.
+const RESTORE_BYTES_MAX: u64 = 4 << 20;
+/// The TTL of an unfinished value. Each pipeline renews it.
+const STAGING_TTL_S: &str = "600";
+
+/// The properties of one master at the start.
+struct MasterProfile {
+    dialect: RdbDialect,
+    /// Another one at the end shows a restart.
+    run_id: Option<String>,
+    evicted: u64,
+}
+
+impl MasterProfile {
+    async fn read(master: &mut RedisConnection) -> anyhow::Result<Self> {
+        let info = master.info("default").await?;
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
+        let is_replica = field("role:") == Some("slave");
+        ensure!(
+            !is_replica,
+            Error::Usage("--to: the server is a replica; name its master".to_owned())
+        );
+        let dialect = match (master.knows(command!["HPEXPIREAT"]).await?, field("valkey_version:"))
+        {
+            (false, _) => RdbDialect::Portable,
+            (true, Some(_)) => RdbDialect::Valkey,
+            (true, None) => RdbDialect::Redis,
+        };
+        let evicted = field("evicted_keys:").and_then(|count| count.parse().ok()).unwrap_or(0);
+        Ok(MasterProfile { dialect, run_id: field("run_id:").map(str::to_owned), evicted })
+    }
+}
+
+pub(super) struct ServerOutput<'a> {
+    masters: RedisMasters<'a>,
+    profiles: Vec<MasterProfile>,
+    /// By master and database: the answer to `SELECT`, if that is an error.
+    refusals: BTreeMap<(usize, u32), Option<String>>,
+    replaces: bool,
+}
+
+impl<'a> ServerOutput<'a> {
+    pub async fn connect(server: &'a RedisServer, replaces: bool) -> anyhow::Result<Self> {
+        let (masters, mut profiles) = (RedisMasters::discover(server).await?, Vec::new());
+        for master in masters.all() {
+            profiles.push(MasterProfile::read(&mut masters.connect(master).await?).await?);
+        }
+        Ok(ServerOutput { masters, profiles, refusals: BTreeMap::new(), replaces })
+    }
+
+    /// Why the master cannot hold keys of this database.
+    async fn refusal(&mut self, master: usize, database: u32) -> anyhow::Result<Option<String>> {
+        if database != 0 && !self.refusals.contains_key(&(master, database)) {
+            let select = [command!["SELECT", database.to_string()]];
+            let replies = self.masters.connect(master).await?.pipeline(&select).await?;
+            self.refusals.insert((master, database), first_error(&replies)?);
+        }
+        Ok(self.refusals.get(&(master, database)).cloned().flatten())
+    }
+}
+
+impl ExportOutput for ServerOutput<'_> {
+    async fn write_libraries(
+        &mut self,
+        libraries: BTreeMap<Bytes, Bytes>,
+        totals: &mut ExportTotals,
+    ) -> anyhow::Result<()> {
+        let mut failures = BTreeMap::new();
+        for master in self.masters.all().filter(|_| !libraries.is_empty()) {
+            let connection = self.masters.connection(master, 0).await?;
+            let loaded = load_libraries(connection, &libraries, self.replaces).await;
+            failures.extend(
+                loaded.context(
+                    "cannot copy the function libraries; --skip-functions leaves them out",
+                )?,
+            );
+        }
+        for name in libraries.keys() {
+            totals.record_library(name, failures.remove(name).unwrap_or(ExportResult::Exported))?;
+        }
+        Ok(())
+    }
+
+    async fn write_keys(
+        &mut self,
+        keys: Vec<SnapshotKey>,
+        totals: &mut ExportTotals,
+    ) -> anyhow::Result<()> {
+        for ((master, database), keys) in self.masters.route(keys) {
+            if let Some(error) = self.refusal(master, database).await? {
+                keys.iter().try_for_each(|key| totals.record(key, refused(&error)))?;
+                continue;
+            }
+            let (dialect, replaces) = (self.profiles[master].dialect, self.replaces);
+            let connection = self.masters.connection(master, database).await?;
+            MasterWriter { connection, dialect, replaces }.write(&keys, totals).await?;
+        }
+        Ok(())
+    }
+
+    async fn finish(self, totals: &mut ExportTotals) -> anyhow::Result<()> {
+        for (master, before) in self.profiles.iter().enumerate() {
+            let after = MasterProfile::read(&mut self.masters.connect(master).await?).await?;
+            ensure!(
+                after.run_id == before.run_id,
+                "the server restarted meanwhile; run the export again with --replace"
+            );
+            totals.evicted += after.evicted.saturating_sub(before.evicted);
+        }
+        self.masters.check_unchanged().await
+    }
+}
+
+/// Returns the libraries that the master did not take.
+async fn load_libraries(
+    master: &mut RedisConnection,
+    libraries: &BTreeMap<Bytes, Bytes>,
+    replaces: bool,
+) -> anyhow::Result<Vec<(Bytes, ExportResult)>> {
+    let (mut existing, mut failures) = (SourceLibraries::new(), Vec::new());
+    master.add_libraries(&mut existing).await?;
+    for (name, code) in libraries {
+        if !replaces && existing.get(name).is_some_and(|codes| !codes.contains(code)) {
+            failures.push((name.clone(), ExportResult::Present));
+            continue;
+        }
+        let replies = master.pipeline(&[command!["FUNCTION", "LOAD", "REPLACE", code]]).await?;
+        failures.extend(first_error(&replies)?.map(|error| (name.clone(), refused(&error))));
+    }
+    Ok(failures)
+}
+
+/// The first error among the replies. Fails if the following keys would get it too.
+fn first_error(replies: &[Value]) -> anyhow::Result<Option<String>> {
+    let Some(error) = replies.iter().find_map(error_text) else { return Ok(None) };
+    // The reply to an unknown command quotes the value.
+    let problem =
+        format!("the server answers {}", error.split(", with args").next().unwrap_or_default());
+    match error.split(' ').next().unwrap_or_default() {
+        "NOPERM" if error.contains(" to run the ") => bail!(Error::Denied(problem)),
+        "ERR" if error.contains("unknown command") => bail!(problem),
+        "OOM" => bail!(problem),
+        "ASK" | "MISCONF" | "MOVED" | "NOREPLICAS" | "READONLY" => {
+            bail!(Error::Unavailable(problem))
+        }
+        _ => Ok(Some(error)),
+    }
+}
+
+fn refused(error: &str) -> ExportResult {
+    match error.starts_with("BUSYKEY") {
+        true => ExportResult::Present,
+        false => ExportResult::Failed(format!("the server answers {error}")),
+    }
+}
+
+/// Writes to one database of one master.
+struct MasterWriter<'a> {
+    connection: &'a mut RedisConnection,
+    dialect: RdbDialect,
+    replaces: bool,
+}
+
+impl MasterWriter<'_> {
+    async fn write(
+        &mut self,
+        keys: &[SnapshotKey],
+        totals: &mut ExportTotals,
+    ) -> anyhow::Result<()> {
+        let (mut restores, mut restored) = (Vec::new(), Vec::new());
+        for key in keys {
+            match self.restore_command(key) {
+                Some(restore) => {
+                    restores.push(restore);
+                    restored.push(key);
+                }
+                None => totals.record(key, self.write_staged(key).await?)?,
+            }
+        }
+        for (key, reply) in restored.into_iter().zip(self.connection.pipeline(&restores).await?) {
+            let error = first_error(&[reply])?;
+            totals.record(key, error.map_or_else(|| self.written(key), |error| refused(&error)))?;
+        }
+        Ok(())
+    }
+
+    fn restore_command(&self, key: &SnapshotKey) -> Option<Vec<Bytes>> {
+        if key.plain_bytes() > RESTORE_BYTES_MAX {
+            return None;
+        }
+        let mut restore =
+            command!["RESTORE", key.name(), key.expire_at_ms().unwrap_or(0).to_string()];
+        restore.extend([Bytes::from(payload(key, self.dialect)?), "ABSTTL".into()]);
+        restore.extend(self.replaces.then(|| Bytes::from("REPLACE")));
+        Some(restore)
+    }
+
+    fn written(&self, key: &SnapshotKey) -> ExportResult {
+        if !loses_field_ttls(key, self.dialect) {
+            return ExportResult::Exported;
+        }
+        let why = "it is copied without the TTLs of its fields, which need Redis 7.4 or Valkey 9";
+        ExportResult::Failed(why.to_owned())
+    }
+
+    async fn write_staged(&mut self, key: &SnapshotKey) -> anyhow::Result<ExportResult> {
+        let prefix = format!("raftcache-export:{:016x}:{{", rand::random::<u64>());
+        let staging = [prefix.as_bytes(), &key_in_slot(slot_of(key.name())), b"}"].concat();
+        let result = match self.stage(key, &staging).await {
+            Ok(None) => self.publish(key, &staging).await,
+            Ok(Some(failure)) => Ok(failure),
+            Err(error) => Err(error),
+        };
+        let removed = self.connection.pipeline(&[command!["UNLINK", staging]]).await;
+        let result = result?;
+        first_error(&removed?)?;
+        Ok(result)
+    }
+
+    /// Builds the value under the name `staging`. Returns the key's result if that fails.
+    async fn stage(
+        &mut self,
+        key: &SnapshotKey,
+        staging: &[u8],
+    ) -> anyhow::Result<Option<ExportResult>> {
+        let ValueCommands { commands, length_command, length } = ValueCommands::new(key, staging);
+        if let Some(failure) = self.send(commands, staging).await? {
+            return Ok(Some(failure));
+        }
+        // After an eviction the later pages would have made a new, shorter value.
+        if self.connection.ask(command![length_command, staging]).await?
+            != Value::Int(length as i64)
+        {
+            return Ok(Some(ExportResult::Failed(
+                "the server removed the unfinished value".to_owned(),
+            )));
+        }
+        match self.dialect {
+            RdbDialect::Portable => Ok(None),
+            _ => self.send(field_ttl_commands(key, staging), staging).await,
+        }
+    }
+
+    async fn send(
+        &mut self,
+        commands: impl Iterator<Item = Vec<Bytes>>,
+        staging: &[u8],
+    ) -> anyhow::Result<Option<ExportResult>> {
+        for mut page in pages(commands) {
+            // Right after the command that may create the key.
+            page.insert(1, command!["EXPIRE", staging, STAGING_TTL_S]);
+            if let Some(error) = first_error(&self.connection.pipeline(&page).await?)? {
+                return Ok(Some(refused(&error)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn publish(&mut self, key: &SnapshotKey, staging: &[u8]) -> anyhow::Result<ExportResult> {
+        // Not in one pipeline: after a refusal the key would appear with the TTL of the staging.
+        self.connection.ask(ttl_command(key, staging)).await?;
+        let rename = if self.replaces { "RENAME" } else { "RENAMENX" };
+        let replies = self.connection.pipeline(&[command![rename, staging, key.name()]]).await?;
+        Ok(match first_error(&replies)? {
+            None if replies == [Value::Int(0)] => ExportResult::Present,
+            None => self.written(key),
+            // As `RESTORE` does with a deadline in the past.
+            Some(_) if key.is_expired_at(SystemClock.wall_ms()) => {
+                let verb = if self.replaces { "UNLINK" } else { "EXISTS" };
+                match self.connection.ask(command![verb, key.name()]).await? {
+                    Value::Int(1) if !self.replaces => ExportResult::Present,
+                    _ => ExportResult::Exported,
+                }
+            }
+            Some(error) => refused(&error),
+        })
+    }
+}

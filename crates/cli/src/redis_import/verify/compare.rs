@@ -1,0 +1,226 @@
+//! Compares two values as clients see them, whatever their encodings.
+
+use raftcache_core::collection::{CollectionRef, GroupRef, HashRef, LiveHash, StreamId, StreamRef};
+use raftcache_core::rdb::RdbClock;
+use raftcache_core::redis::is_same_hyperloglog;
+use raftcache_core::types::CollectionType;
+
+pub(super) const ONLY_IN_SOURCE: &str = "is missing in the cluster";
+pub(super) const ONLY_IN_CLUSTER: &str = "is only in the cluster";
+/// Bytes of a field's or a member's name in a message.
+const NAME_BYTES_MAX: usize = 100;
+
+#[derive(Clone, Copy)]
+pub(super) enum ComparedValue<'a> {
+    String(&'a [u8]),
+    Collection(CollectionRef<'a>, RdbClock),
+}
+
+impl ComparedValue<'_> {
+    fn type_name(self) -> &'static str {
+        match self {
+            ComparedValue::String(_) => "string",
+            ComparedValue::Collection(value, _) => value.collection_type().name(),
+        }
+    }
+}
+
+/// A hash with its deadlines as Unix times.
+#[derive(Clone, Copy)]
+struct TimedHash<'a> {
+    live: LiveHash<'a>,
+    wall_ms: u64,
+}
+
+impl<'a> TimedHash<'a> {
+    fn new(hash: HashRef<'a>, clock: RdbClock) -> Self {
+        TimedHash { live: hash.live_at(clock.log_time_ms), wall_ms: clock.wall_ms }
+    }
+
+    fn expire_at_ms(self, field: &[u8]) -> Option<u64> {
+        self.live.ttl_ms(field).map(|ttl_ms| self.wall_ms.saturating_add(ttl_ms))
+    }
+}
+
+/// Each comparison takes the source's side first, and returns the first difference.
+#[derive(Clone, Copy)]
+pub(super) struct ValueComparer {
+    pub tolerance_ms: u64,
+    /// A Unix time after both sides were read.
+    pub now_ms: u64,
+}
+
+impl ValueComparer {
+    /// A key or field that expires until this time may be absent on the other side.
+    pub fn horizon_ms(self) -> u64 {
+        self.now_ms.saturating_add(self.tolerance_ms)
+    }
+
+    pub fn is_due(self, expire_at_ms: Option<u64>) -> bool {
+        expire_at_ms.is_some_and(|at_ms| at_ms <= self.horizon_ms())
+    }
+
+    /// Whether it is a hash whose fields are all due.
+    pub fn is_emptied(self, value: ComparedValue<'_>) -> bool {
+        let ComparedValue::Collection(value, clock) = value else { return false };
+        let Some(hash) = value.hash().map(|hash| TimedHash::new(hash, clock)) else { return false };
+        hash.live.iter().all(|(field, _)| self.is_due(hash.expire_at_ms(field)))
+    }
+
+    pub fn deadlines(self, source: Option<u64>, cluster: Option<u64>) -> Option<String> {
+        match (source, cluster) {
+            (None, None) => None,
+            (Some(_), None) => Some("has a TTL only in the source".to_owned()),
+            (None, Some(_)) => Some("has a TTL only in the cluster".to_owned()),
+            (Some(source), Some(cluster)) => {
+                let (ms, when) =
+                    (source.abs_diff(cluster), if cluster < source { "earlier" } else { "later" });
+                (ms > self.tolerance_ms).then(|| format!("expires {ms} ms {when} in the cluster"))
+            }
+        }
+    }
+
+    pub fn values(self, source: ComparedValue<'_>, cluster: ComparedValue<'_>) -> Option<String> {
+        use ComparedValue as Value;
+        match (source, cluster) {
+            (Value::String(source), Value::String(cluster)) => {
+                let is_same = source == cluster || is_same_hyperloglog(source, cluster);
+                (!is_same).then(|| "the value differs".to_owned())
+            }
+            (
+                Value::Collection(source, source_clock),
+                Value::Collection(cluster, cluster_clock),
+            ) if source.collection_type() == cluster.collection_type() => {
+                match source.collection_type() {
+                    CollectionType::Hash => self.hashes(
+                        TimedHash::new(source.hash()?, source_clock),
+                        TimedHash::new(cluster.hash()?, cluster_clock),
+                    ),
+                    CollectionType::List => lists(source, cluster),
+                    CollectionType::Set => sets(source, cluster),
+                    CollectionType::SortedSet => sorted_sets(source, cluster),
+                    CollectionType::Stream => streams(source.stream()?, cluster.stream()?),
+                }
+            }
+            _ => unequal("the type", source.type_name(), cluster.type_name()),
+        }
+    }
+
+    fn hashes(self, source: TimedHash<'_>, cluster: TimedHash<'_>) -> Option<String> {
+        let absent = one_sided(source, cluster, |one, other| {
+            let mut fields = one.live.iter().map(|(field, _)| field);
+            let field = fields.find(|field| {
+                other.live.get(field).is_none() && !self.is_due(one.expire_at_ms(field))
+            });
+            Some(named("field", field?))
+        });
+        absent.or_else(|| {
+            source.live.iter().find_map(|(field, value)| {
+                let difference = match cluster.live.get(field)? == value {
+                    true => {
+                        self.deadlines(source.expire_at_ms(field), cluster.expire_at_ms(field))?
+                    }
+                    false => "has another value".to_owned(),
+                };
+                Some(format!("{} {difference}", named("field", field)))
+            })
+        })
+    }
+}
+
+fn named(what: &str, name: &[u8]) -> String {
+    let (shown, rest) = name.split_at(name.len().min(NAME_BYTES_MAX));
+    format!("{what} \"{}\"{}", shown.escape_ascii(), if rest.is_empty() { "" } else { "..." })
+}
+
+fn unequal<T: PartialEq + std::fmt::Display>(what: &str, source: T, cluster: T) -> Option<String> {
+    (source != cluster)
+        .then(|| format!("{what} is {source} in the source and {cluster} in the cluster"))
+}
+
+/// `surplus` names an element that its first argument has, and its second lacks.
+fn one_sided<T: Copy>(
+    source: T,
+    cluster: T,
+    surplus: impl Fn(T, T) -> Option<String>,
+) -> Option<String> {
+    let missing = surplus(source, cluster).map(|name| format!("{name} {ONLY_IN_SOURCE}"));
+    missing.or_else(|| surplus(cluster, source).map(|name| format!("{name} {ONLY_IN_CLUSTER}")))
+}
+
+fn lists(source: CollectionRef<'_>, cluster: CollectionRef<'_>) -> Option<String> {
+    unequal("the length", source.len(), cluster.len()).or_else(|| {
+        let mut pairs = source.list()?.iter().zip(cluster.list()?.iter());
+        Some(format!("element {} differs", pairs.position(|(source, cluster)| source != cluster)?))
+    })
+}
+
+fn sets(source: CollectionRef<'_>, cluster: CollectionRef<'_>) -> Option<String> {
+    one_sided(source.set()?, cluster.set()?, |one, other| {
+        Some(named("member", one.iter().find(|member| !other.contains(member))?))
+    })
+}
+
+fn sorted_sets(source: CollectionRef<'_>, cluster: CollectionRef<'_>) -> Option<String> {
+    let (source, cluster) = (source.sorted_set()?, cluster.sorted_set()?);
+    if source.iter().eq(cluster.iter()) {
+        return None;
+    }
+    let absent = one_sided(source, cluster, |one, other| {
+        Some(named("member", one.iter().find(|(member, _)| other.score(member).is_none())?.0))
+    });
+    absent.or_else(|| {
+        let (member, score) =
+            source.iter().find(|(member, score)| cluster.score(member) != Some(*score))?;
+        unequal(&named("the score of", member), score, cluster.score(member)?)
+    })
+}
+
+/// Leaves out idle times and the counters behind a group's lag, in which the replicas of one Redis differ too.
+fn streams(source: StreamRef<'_>, cluster: StreamRef<'_>) -> Option<String> {
+    let absent = one_sided(source, cluster, |one, other| {
+        let entry = one.iter().find(|(id, _)| other.get(*id).is_none());
+        entry.map(|(id, _)| format!("entry {id}")).or_else(|| {
+            Some(named("group", one.groups().find(|group| other.group(group.name).is_none())?.name))
+        })
+    });
+    absent
+        .or_else(|| {
+            let mut pairs = source.iter().zip(cluster.iter());
+            pairs.find_map(|((id, one), (_, other))| {
+                one.ne(other).then(|| format!("entry {id} differs"))
+            })
+        })
+        .or_else(|| unequal("the last id", source.meta().last_id, cluster.meta().last_id))
+        .or_else(|| {
+            source.groups().find_map(|group| {
+                let difference = groups(group, cluster.group(group.name)?)?;
+                Some(format!("{}: {difference}", named("group", group.name)))
+            })
+        })
+}
+
+fn groups(source: GroupRef<'_>, cluster: GroupRef<'_>) -> Option<String> {
+    let surplus = |one: GroupRef<'_>, other: GroupRef<'_>| {
+        let entry =
+            one.pending(StreamId::ALL).find(|entry| other.pending_entry(entry.id).is_none());
+        entry.map(|entry| format!("pending entry {}", entry.id)).or_else(|| {
+            let consumer = one.consumers().find(|consumer| other.consumer(consumer.name).is_none());
+            Some(named("consumer", consumer?.name))
+        })
+    };
+    unequal("the last delivered id", source.position.last_id, cluster.position.last_id)
+        .or_else(|| one_sided(source, cluster, surplus))
+        .or_else(|| {
+            let mut pairs = source.pending(StreamId::ALL).zip(cluster.pending(StreamId::ALL));
+            pairs.find_map(|(one, other)| {
+                let difference = match source.consumer_name(one.consumer)
+                    == cluster.consumer_name(other.consumer)
+                {
+                    true => unequal("the delivery count", one.deliveries, other.deliveries)?,
+                    false => "the owner differs".to_owned(),
+                };
+                Some(format!("pending entry {}: {difference}", one.id))
+            })
+        })
+}
