@@ -24,6 +24,7 @@ mod function_store;
 mod health;
 mod kill;
 mod large_transfers;
+mod live_import;
 mod load;
 mod locks;
 mod logs;

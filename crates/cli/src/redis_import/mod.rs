@@ -8,6 +8,8 @@ pub(crate) mod function_libraries;
 mod import_session;
 mod imported_key;
 mod key_reader;
+mod rdb_file;
+mod replication;
 mod scan_import;
 pub(crate) mod server_connection;
 mod server_tls;
@@ -20,6 +22,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use raftcache_base::runtime::secret::Secret;
 
 use self::server_url::ServerFlags;
@@ -29,12 +32,22 @@ use crate::target::{Target, TargetArgs};
 /// The import gives up when the source or the cluster has been unavailable for this long.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The server, or any node of a cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]; rediss:// for TLS
-    #[arg(long, value_name = "URL")]
-    from: Secret,
+    #[arg(long, value_name = "URL", required_unless_present = "from_file")]
+    from: Option<Secret>,
+    /// Read an RDB file of Redis 6 to 8 or Valkey instead of a server
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "follow", "verify", "delete_existing"])]
+    from_file: Option<PathBuf>,
+    /// Stay a replica of the source. Ctrl-C or SIGTERM ends it once it has caught up
+    #[arg(long, conflicts_with_all = ["verify", "replace"])]
+    follow: bool,
+    /// Let --follow delete the cluster's keys that --match and the URL select, and its libraries if it copies them
+    #[arg(long, requires = "follow", conflicts_with_all = ["verify", "replace"])]
+    delete_existing: bool,
     /// Read the source's password from a file. Other processes can see a URL
     #[arg(long, value_name = "FILE")]
     from_password_file: Option<PathBuf>,
@@ -74,6 +87,10 @@ struct ImportOptions {
     allow_eviction: bool,
 }
 
+fn parse_number<N: std::str::FromStr>(digits: &[u8]) -> Option<N> {
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
 pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let target = Target::try_from(args.target)?;
     let options = ImportOptions {
@@ -82,9 +99,12 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         replace: args.replace,
         allow_eviction: args.allow_eviction,
     };
+    if let Some(path) = &args.from_file {
+        return block_on(rdb_file::file_import::run(path, &target, &options));
+    }
     let flags = ServerFlags {
         flag: "--from",
-        url: args.from,
+        url: args.from.context("--from is missing")?,
         password_file: args.from_password_file,
         cacert: args.from_cacert,
         cert: args.from_cert,
@@ -93,6 +113,9 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     let source = flags.load(target.timeout)?;
     if args.verify.verify {
         return block_on(verify::run(&source, &target, &options, &args.verify));
+    }
+    if args.follow {
+        return block_on(replication::run(&source, &target, &options, args.delete_existing));
     }
     block_on(scan_import::run(&source, &target, &options))
 }

@@ -2,7 +2,6 @@
 
 use std::io::{stderr, stdout};
 use std::process::ExitCode;
-use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -14,12 +13,11 @@ use super::key_reader::{KeyRead, KeyReader};
 use super::server_connection::{SlotsMoved, bulk, command};
 use super::server_url::RedisServer;
 use super::totals::ImportTotals;
-use super::{ImportOptions, RETRY_PAUSE, RETRY_TIME_MAX};
+use super::{ImportOptions, PROGRESS_INTERVAL, RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
 use crate::target::Target;
 
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the scan of one database begins again.
 const RESCANS_MAX: usize = 8;
 

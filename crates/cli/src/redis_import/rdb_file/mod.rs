@@ -1,0 +1,228 @@
+//! Reads an RDB file of Redis 6 to 8 or Valkey, one key at a time. `raftcache_core::rdb` decodes the values.
+
+mod cursor;
+pub(super) mod file_import;
+mod value_extent;
+
+use std::fs::File;
+use std::io::{Read, Seek as _};
+
+use anyhow::{Context as _, anyhow, bail, ensure};
+use bytes::Bytes;
+use raftcache_core::rdb::{self, OPCODE_FUNCTION, RdbType};
+
+use self::cursor::FileCursor;
+use super::batch_writer::{BatchWriter, ImportedKey, ImportedValue};
+
+/// A value with more bytes in the file is passed over, and named.
+const RECORD_BYTES_MAX: usize = 2 << 30;
+
+/// In Redis, a module's data about the next key. In Valkey, a slot migration.
+const OPCODE_DIALECT: u8 = 243;
+const OPCODE_SLOT_SIZES: u8 = 244;
+const OPCODE_MODULE_DATA: u8 = 247;
+const OPCODE_IDLE_TIME: u8 = 248;
+const OPCODE_FREQUENCY: u8 = 249;
+const OPCODE_PROPERTY: u8 = 250;
+const OPCODE_DATABASE_SIZES: u8 = 251;
+const OPCODE_DEADLINE_MS: u8 = 252;
+const OPCODE_DEADLINE_SECONDS: u8 = 253;
+const OPCODE_DATABASE: u8 = 254;
+const OPCODE_END: u8 = 255;
+
+#[derive(Debug)]
+pub(super) struct RdbKey {
+    pub database: u32,
+    pub key: Bytes,
+    /// Since the Unix epoch.
+    pub expire_at_ms: Option<u64>,
+    /// The encoded value, or why raftcache cannot hold it.
+    pub value: Result<(RdbType, Bytes), String>,
+}
+
+impl RdbKey {
+    pub async fn write(self, writer: &mut BatchWriter) -> anyhow::Result<()> {
+        let RdbKey { database, key, expire_at_ms, value } = self;
+        match value.map(|(layout, bytes)| ImportedValue::Encoded(layout, bytes)) {
+            Ok(value) => writer.push(ImportedKey { database, key, value, expire_at_ms }).await,
+            Err(why) => writer.fail(database, &key, &why),
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) enum RdbItem {
+    Key(RdbKey),
+    /// The code of a function library.
+    Library(Bytes),
+    /// Data of this module type that belongs to no key, such as the definition of an index.
+    ModuleData(String),
+    /// A name and a value that describe the file.
+    Property(Bytes, Bytes),
+}
+
+pub(super) struct RdbFile<R> {
+    cursor: FileCursor<R>,
+    version: u16,
+    is_valkey: bool,
+    database: u32,
+}
+
+impl RdbFile<File> {
+    /// Reads the whole file once before it returns a key: damage may show only in the checksum at the end.
+    pub fn open_checked(mut file: File) -> anyhow::Result<Self> {
+        let rewind = |file: &mut File| file.rewind().map_err(|error| anyhow!("{error}"));
+        rewind(&mut file)?;
+        if !ends_with_its_checksum(&file).map_err(|error| anyhow!("{error}"))? {
+            // Finds what is wrong, or checks the structure of a file without a checksum.
+            rewind(&mut file)?;
+            let mut trial = RdbFile::open(&file)?;
+            while trial.next_item()?.is_some() {}
+        }
+        rewind(&mut file)?;
+        RdbFile::open(file)
+    }
+}
+
+fn ends_with_its_checksum(file: &File) -> anyhow::Result<bool> {
+    let Some(covered) = file.metadata()?.len().checked_sub(8) else { return Ok(false) };
+    let mut cursor = FileCursor::new(file, 0);
+    cursor.skip(covered)?;
+    Ok(cursor.checksum() == u64::from_le_bytes(cursor.array()?))
+}
+
+impl<R: Read> RdbFile<R> {
+    /// Any version passes, because a changed layout gets a new type.
+    fn open(input: R) -> anyhow::Result<Self> {
+        const NO_HEADER: &str = "it does not begin as an RDB file does";
+        let mut cursor = FileCursor::new(input, RECORD_BYTES_MAX);
+        let header: [u8; 9] = cursor.array().context(NO_HEADER)?;
+        let digits = header.strip_prefix(b"REDIS").or(header.strip_prefix(b"VALKEY"));
+        let version = digits.and_then(super::parse_number).context(NO_HEADER)?;
+        Ok(RdbFile { cursor, version, is_valkey: header[0] == b'V', database: 0 })
+    }
+
+    /// Bytes read so far.
+    pub fn position(&self) -> u64 {
+        self.cursor.position()
+    }
+
+    /// `None` at the end of an intact file.
+    pub fn next_item(&mut self) -> anyhow::Result<Option<RdbItem>> {
+        self.read_item().with_context(|| format!("at byte {}", self.position()))
+    }
+
+    fn read_item(&mut self) -> anyhow::Result<Option<RdbItem>> {
+        let (cursor, mut expire_at_ms) = (&mut self.cursor, None);
+        Ok(Some(loop {
+            match cursor.byte()? {
+                OPCODE_END => return self.check_end().map(|()| None),
+                OPCODE_DATABASE => {
+                    self.database = cursor.number()?.try_into().context("a database's number")?;
+                }
+                OPCODE_DEADLINE_MS => {
+                    expire_at_ms = Some(i64::from_le_bytes(cursor.array()?).max(0).cast_unsigned());
+                }
+                OPCODE_DEADLINE_SECONDS => {
+                    expire_at_ms = Some(u64::from(u32::from_le_bytes(cursor.array()?)) * 1_000);
+                }
+                OPCODE_FREQUENCY => cursor.skip(1)?,
+                OPCODE_IDLE_TIME => cursor.skip_numbers(1)?,
+                OPCODE_DATABASE_SIZES => cursor.skip_numbers(2)?,
+                OPCODE_SLOT_SIZES => cursor.skip_numbers(3)?,
+                OPCODE_PROPERTY => break RdbItem::Property(cursor.string()?, cursor.string()?),
+                OPCODE_FUNCTION => break RdbItem::Library(cursor.string()?),
+                OPCODE_MODULE_DATA => break RdbItem::ModuleData(cursor.skip_module_data()?),
+                OPCODE_DIALECT if self.is_valkey => bail!("it was saved during a slot migration"),
+                OPCODE_DIALECT => bail!("keys with the metadata of a module are not supported"),
+                type_byte => break RdbItem::Key(self.read_key(type_byte, expire_at_ms)?),
+            }
+        }))
+    }
+
+    fn read_key(&mut self, type_byte: u8, expire_at_ms: Option<u64>) -> anyhow::Result<RdbKey> {
+        let (cursor, version) = (&mut self.cursor, self.version);
+        let layout = RdbType::new(type_byte, version);
+        ensure!(
+            layout != Err(rdb::Error::Damaged),
+            "type {type_byte} of RDB version {version} is unknown"
+        );
+        let key = cursor.string()?;
+        let value = match layout {
+            Ok(layout) => {
+                cursor.skip_value(layout)?;
+                let value = cursor.cut().map(|bytes| (layout, bytes));
+                value.ok_or_else(|| {
+                    format!("its value has more than {} bytes", cursor.record_bytes_max)
+                })
+            }
+            Err(_) => Err(format!("{} is not supported", cursor.skip_foreign_value(type_byte)?)),
+        };
+        Ok(RdbKey { database: self.database, key, expire_at_ms, value })
+    }
+
+    fn check_end(&mut self) -> anyhow::Result<()> {
+        let (computed, stored) = (self.cursor.checksum(), u64::from_le_bytes(self.cursor.array()?));
+        // A server with `rdbchecksum no` stores 0.
+        ensure!(stored == computed || stored == 0, "the checksum is wrong");
+        ensure!(
+            !self.cursor.has_more()?,
+            "data follows the end; append-only files are not supported"
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::rdb::{FileChecksum, put_string};
+
+    use super::*;
+
+    fn file_with(value: &[u8]) -> Vec<u8> {
+        let mut file = b"REDIS0009\xfe\x03\xfd\x02\0\0\0\xf9\x05\x00\x01a".to_vec();
+        put_string(&mut file, value);
+        file.extend(b"\x02\xc0\x07\x02\x01x\xc1\x00\x01\xff");
+        let mut checksum = FileChecksum::default();
+        checksum.update(&file);
+        file.extend(checksum.value().to_le_bytes());
+        file
+    }
+
+    fn keys_of(bytes: &[u8]) -> anyhow::Result<Vec<RdbKey>> {
+        let (mut file, mut keys) = (RdbFile::open(bytes)?, Vec::new());
+        file.cursor.record_bytes_max = 100_000;
+        while let Some(item) = file.next_item()? {
+            if let RdbItem::Key(key) = item {
+                keys.push(key);
+            }
+        }
+        Ok(keys)
+    }
+
+    #[test]
+    fn an_oversized_value_fails_alone() {
+        for (length, fits) in [(99_000, true), (100_001, false), (900_000, false)] {
+            let keys = keys_of(&file_with(&vec![1; length])).unwrap();
+            let found = keys
+                .iter()
+                .map(|key| (key.database, &key.key[..], key.expire_at_ms, key.value.is_ok()));
+            assert_eq!(
+                Vec::from_iter(found),
+                [(3, &b"a"[..], Some(2_000), fits), (3, &b"7"[..], None, true)]
+            );
+        }
+    }
+
+    #[test]
+    fn every_cut_and_every_flipped_bit_is_found() {
+        let file = file_with(b"value");
+        for bit in 0..file.len() * 8 {
+            let mut damaged = file.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert!(keys_of(&damaged).is_err() && keys_of(&file[..bit / 8]).is_err(), "{bit}");
+        }
+        assert!(keys_of(&[&file[..], b"*1\r\n"].concat()).is_err());
+        assert!(keys_of(&[&file[..file.len() - 8], &[0; 8]].concat()).is_ok());
+    }
+}

@@ -1,0 +1,131 @@
+//! Finds the end of a value, because a file has no lengths of values. Unlike `raftcache_core::rdb`, it decompresses nothing,
+//! and also passes values that raftcache cannot hold, so that the keys behind them arrive.
+
+use std::io::Read;
+
+use anyhow::bail;
+use raftcache_core::rdb::RdbType;
+
+use super::cursor::FileCursor;
+
+const TIME_BYTES: u64 = 8;
+const STREAM_ID_BYTES: u64 = 16;
+const TYPE_MODULE: u8 = 7;
+const TYPE_ARRAY: u8 = 28;
+
+impl<R: Read> FileCursor<R> {
+    pub fn skip_value(&mut self, layout: RdbType) -> anyhow::Result<()> {
+        match layout {
+            RdbType::String
+            | RdbType::ListZiplist
+            | RdbType::SetIntset
+            | RdbType::SetListpack
+            | RdbType::SortedSetZiplist
+            | RdbType::SortedSetListpack
+            | RdbType::HashZiplist
+            | RdbType::HashListpack => self.skip_string(),
+            RdbType::List | RdbType::Set | RdbType::ListOfZiplists => {
+                self.repeat(Self::skip_string)
+            }
+            RdbType::ListOfListpacks => {
+                self.repeat(|this| this.number().and_then(|_| this.skip_string()))
+            }
+            RdbType::SortedSet => {
+                self.repeat(|this| this.skip_string().and_then(|()| this.skip(8)))
+            }
+            RdbType::Hash => self.repeat(Self::skip_pair),
+            RdbType::ValkeyHashWithDeadlines => {
+                self.repeat(|this| this.skip_pair().and_then(|()| this.skip(TIME_BYTES)))
+            }
+            RdbType::HashWithDeadlines => {
+                self.skip(TIME_BYTES)?;
+                self.repeat(|this| this.number().and_then(|_| this.skip_pair()))
+            }
+            RdbType::HashListpackWithDeadlines => {
+                self.skip(TIME_BYTES).and_then(|()| self.skip_string())
+            }
+            RdbType::Stream
+            | RdbType::StreamWithCounters
+            | RdbType::StreamWithActiveTimes
+            | RdbType::StreamWithProducers
+            | RdbType::StreamWithReleased => self.skip_stream(layout),
+        }
+    }
+
+    fn skip_pair(&mut self) -> anyhow::Result<()> {
+        self.skip_string()?;
+        self.skip_string()
+    }
+
+    fn skip_stream(&mut self, layout: RdbType) -> anyhow::Result<()> {
+        let has_counters = layout >= RdbType::StreamWithCounters;
+        let consumer_times = 1 + u64::from(layout >= RdbType::StreamWithActiveTimes);
+        let skip_ids = |this: &mut Self| this.repeat(|this| this.skip(STREAM_ID_BYTES));
+        self.repeat(Self::skip_pair)?;
+        // The length and the last id; then the first id, the last deleted id, and the count of added entries.
+        self.skip_numbers(if has_counters { 8 } else { 3 })?;
+        self.repeat(|group| {
+            group.skip_string()?;
+            group.skip_numbers(2 + usize::from(has_counters))?;
+            group.repeat(|pending| {
+                pending.skip(STREAM_ID_BYTES + TIME_BYTES)?;
+                pending.skip_numbers(1)
+            })?;
+            group.repeat(|consumer| {
+                consumer.skip_string()?;
+                consumer.skip(consumer_times * TIME_BYTES)?;
+                skip_ids(consumer)
+            })?;
+            if layout >= RdbType::StreamWithReleased { skip_ids(group) } else { Ok(()) }
+        })?;
+        if layout >= RdbType::StreamWithProducers {
+            self.skip_numbers(2)?;
+            self.repeat(|producer| {
+                producer.skip_string()?;
+                producer.repeat(|entry| entry.skip_string().and_then(|()| entry.skip_numbers(2)))
+            })?;
+            self.skip_numbers(2)?;
+        }
+        Ok(())
+    }
+
+    /// Passes a value of a type that raftcache lacks, and says what it was.
+    pub fn skip_foreign_value(&mut self, type_byte: u8) -> anyhow::Result<String> {
+        match type_byte {
+            TYPE_MODULE => Ok(format!("the module type {}", self.skip_module_data()?)),
+            TYPE_ARRAY => self.skip_array().map(|()| "an array".to_owned()),
+            _ => bail!(
+                "type {type_byte} is from before Redis 4; load and save the file with a later one"
+            ),
+        }
+    }
+
+    fn skip_array(&mut self) -> anyhow::Result<()> {
+        let (elements, has_insert_index) = (self.number()?, self.number()? != 0);
+        self.skip_numbers(has_insert_index.into())?;
+        (0..elements).try_for_each(|_| match (self.number()?, self.number()?) {
+            (_index, 0 | 3) => self.skip_string(),
+            (_index, 1 | 2) => self.skip(8),
+            _ => bail!("an array is damaged"),
+        })
+    }
+
+    /// Returns the name of the module's type: nine letters of 6 bits, above a version of 10 bits.
+    pub fn skip_module_data(&mut self) -> anyhow::Result<String> {
+        const LETTERS: &[u8; 64] =
+            b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+        let id = self.number()?;
+        loop {
+            // Each item follows a tag: the end, two kinds of integer, a float, a double, a string.
+            match self.number()? {
+                0 => break,
+                1 | 2 => self.skip_numbers(1)?,
+                3 => self.skip(4)?,
+                4 => self.skip(8)?,
+                5 => self.skip_string()?,
+                _ => bail!("the data of a module is damaged"),
+            }
+        }
+        Ok((0..9).map(|at| char::from(LETTERS[(id >> (58 - 6 * at)) as usize % 64])).collect())
+    }
+}

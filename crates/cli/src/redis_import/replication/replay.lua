@@ -1,0 +1,24 @@
+-- Replays writes in order, and returns the places of those that failed, from 0 on.
+-- ARGV[1] has four numbers for each write: its database, and how many required keys, required fields and words follow in ARGV.
+local at, place, selected, failed = 2, 0, '0', {}
+for database, keys, fields, words in string.gmatch(ARGV[1], '(%d+) (%d+) (%d+) (%d+),') do
+  if database ~= selected then
+    redis.call('SELECT', database)
+    selected = database
+  end
+  local first, holds = at + keys + fields, true
+  for key = at, at + keys - 1 do
+    holds = holds and redis.pcall('EXISTS', ARGV[key]) == 1
+  end
+  for field = at + keys, first - 1 do
+    holds = holds and redis.pcall('HEXISTS', ARGV[first + 1], ARGV[field]) == 1
+  end
+  at = first + words
+  if holds then
+    local reply = redis.pcall(unpack(ARGV, first, at - 1))
+    holds = not (type(reply) == 'table' and reply.err)
+  end
+  if not holds then failed[#failed + 1] = place end
+  place = place + 1
+end
+return failed

@@ -1,0 +1,174 @@
+//! Runs the source's writes in the cluster. A batch is one script under one request id, so it is atomic, in order, and
+//! applied once through leader changes (INV-6).
+
+use std::collections::BTreeSet;
+use std::fmt::Write as _;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
+use raftcache_core::types::limits::KEY_BYTES_MAX;
+
+use super::OUTAGE_MAX;
+use super::followed_keys::{FollowedKeys, SourceKey};
+use super::replay_plan::GuardedWrite;
+use super::source_command::SourceWrite;
+use crate::redis_import::server_connection::command;
+use crate::target::Target;
+
+const REPLAY_SCRIPT: &str = include_str!("replay.lua");
+/// A plain call has only database 0.
+const IN_DATABASE_SCRIPT: &str = "redis.call('SELECT', ARGV[1]) return redis.call(unpack(ARGV, 2))";
+const DEFAULT_TTL_SCRIPT: &str = "redis.call('SET', KEYS[1], '') \
+    local ttl = redis.call('PTTL', KEYS[1]) redis.call('DEL', KEYS[1]) return ttl";
+/// Enough to name a batch's shards in most cases. The script runs again for each that it misses.
+const DECLARED_KEYS_MAX: usize = 64;
+pub(super) const UNEXPECTED_REPLY: &str = "the cluster's reply has an unexpected form";
+
+pub(super) struct ReplayTarget {
+    client: Client,
+}
+
+/// Whether the request had no effect, and a smaller one may succeed.
+fn met_a_limit(error: &client::Error) -> bool {
+    error.outcome == Outcome::Rejected
+        && ["script_stopped", "too_large", "invalid_argument"].contains(&error.reason.as_str())
+}
+
+impl ReplayTarget {
+    /// Only the client can repeat a request under its id, so it gets all our patience.
+    pub async fn connect(target: &Target) -> anyhow::Result<Self> {
+        let options = Options {
+            attempts_max: u32::MAX,
+            connections: 1,
+            deadline: target.timeout,
+            ..Options::new(target.addrs.clone())
+        };
+        let client = Client::connect_with(options, target.security.clone()).await?;
+        Ok(ReplayTarget { client: client.within(OUTAGE_MAX) })
+    }
+
+    pub async fn call(&self, args: Vec<Bytes>) -> anyhow::Result<CallReply> {
+        match Box::pin(self.client.call(args)).await? {
+            CallReply::Error(error) => bail!("the cluster answers {error}"),
+            reply => Ok(reply),
+        }
+    }
+
+    /// `None` if the script exceeds a limit. It then had no effect.
+    async fn run_within_limits(&self, args: Vec<Bytes>) -> anyhow::Result<Option<CallReply>> {
+        const OF_LIMITS: [&str; 6] =
+            ["key", "value", "command", "reply", "work", "the script had no effect"];
+        match Box::pin(self.client.call(args)).await {
+            Err(error) if met_a_limit(&error) => Ok(None),
+            Ok(CallReply::Error(error)) => {
+                let is_of_limit =
+                    OF_LIMITS.iter().any(|what| error.starts_with(&format!("ERR {what}:")));
+                ensure!(is_of_limit, "the cluster answers {error}");
+                Ok(None)
+            }
+            reply => Ok(Some(reply?)),
+        }
+    }
+
+    pub async fn has_default_ttl(&self) -> anyhow::Result<bool> {
+        let key = format!("raftcache-import:{:016x}", rand::random::<u64>());
+        Ok(self.call(command!["EVAL", DEFAULT_TTL_SCRIPT, "1", key]).await?
+            != CallReply::Integer(-1))
+    }
+
+    /// Returns the places of the writes that failed. A batch over a limit is split, between transactions if possible.
+    pub async fn replay(&self, batch: &[GuardedWrite]) -> anyhow::Result<BTreeSet<usize>> {
+        let (mut failed, mut parts) = (BTreeSet::new(), vec![(0, batch)]);
+        while let Some((first, part)) = parts.pop().filter(|(_, part)| !part.is_empty()) {
+            match self.run_within_limits(replay_call(part)?).await? {
+                Some(CallReply::Array(places)) => {
+                    for place in places {
+                        let CallReply::Integer(place) = place else { bail!(UNEXPECTED_REPLY) };
+                        failed.insert(first + usize::try_from(place)?);
+                    }
+                }
+                Some(_) => bail!(UNEXPECTED_REPLY),
+                None if part.len() == 1 => failed.extend([first]),
+                None => {
+                    let cost = |at: &usize| (part[*at].continues, at.abs_diff(part.len() / 2));
+                    let middle = (1..part.len()).min_by_key(cost).unwrap_or(1);
+                    parts.extend([(first + middle, &part[middle..]), (first, &part[..middle])]);
+                }
+            }
+        }
+        Ok(failed)
+    }
+
+    /// Returns the keys that the cluster refuses to delete.
+    pub async fn delete<'k>(&self, keys: &'k [SourceKey]) -> anyhow::Result<Vec<&'k SourceKey>> {
+        let writes = keys.iter().cloned().map(SourceWrite::delete);
+        let batch = Vec::from_iter(writes.map(|write| GuardedWrite {
+            write,
+            required: Vec::new(),
+            continues: false,
+        }));
+        Ok(self.replay(&batch).await?.into_iter().filter_map(|at| keys.get(at)).collect())
+    }
+
+    /// False if the swap exceeds a limit.
+    pub async fn swap(&self, a: u32, b: u32) -> anyhow::Result<bool> {
+        let swap =
+            command!["EVAL", IN_DATABASE_SCRIPT, "0", "0", "SWAPDB", a.to_string(), b.to_string()];
+        Ok(self.run_within_limits(swap).await?.is_some())
+    }
+
+    /// Calls `visit` with pages of the cluster's keys that are `followed`.
+    pub async fn scan(
+        &self,
+        followed: &FollowedKeys,
+        database: u32,
+        visit: impl AsyncFn(&[SourceKey]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let in_database = command!["EVAL", IN_DATABASE_SCRIPT, "0", database.to_string()];
+        let run = |words: Vec<Bytes>| self.call([in_database.clone(), words].concat());
+        let has_keys = run(command!["DBSIZE"]).await? != CallReply::Integer(0);
+        let mut cursor = has_keys.then(|| Bytes::from("0"));
+        while let Some(at) = cursor {
+            let step =
+                run(command!["SCAN", at, "MATCH", followed.pattern, "COUNT", "2000"]).await?;
+            let CallReply::Array(step) = step else { bail!(UNEXPECTED_REPLY) };
+            let [CallReply::Value(next), CallReply::Array(names)] = &step[..] else {
+                bail!(UNEXPECTED_REPLY)
+            };
+            let mut keys = Vec::new();
+            for name in names {
+                let CallReply::Value(name) = name else { bail!(UNEXPECTED_REPLY) };
+                keys.extend(followed.has_slot_of(name).then(|| SourceKey::new(database, name)));
+            }
+            visit(&keys).await?;
+            cursor = (next != "0").then(|| next.clone());
+        }
+        Ok(())
+    }
+
+    /// Deletes the followed keys of a database. `FLUSHDB` would also hit those of other masters and patterns.
+    pub async fn clear(&self, followed: &FollowedKeys, database: u32) -> anyhow::Result<()> {
+        self.scan(followed, database, async |keys| match self.delete(keys).await?.first() {
+            Some(key) => {
+                bail!("cannot delete \"{}\" in database {database}", key.name.escape_ascii())
+            }
+            None => Ok(()),
+        })
+        .await
+    }
+}
+
+fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
+    let (mut counts, mut declared, mut words) = (String::new(), BTreeSet::new(), Vec::new());
+    for GuardedWrite { write, required, .. } in batch {
+        let SourceWrite { database, fields, args, .. } = write;
+        write!(counts, "{database} {} {} {},", required.len(), fields.len(), args.len())?;
+        words.extend(required.iter().chain(fields).chain(args).cloned());
+        let names = write.keys().map(|key| &key.name).filter(|name| name.len() <= KEY_BYTES_MAX);
+        declared.extend(names.take(DECLARED_KEYS_MAX - declared.len()));
+    }
+    let mut call = command!["EVAL", REPLAY_SCRIPT, declared.len().to_string()];
+    call.extend(declared.into_iter().cloned().chain([counts.into()]).chain(words));
+    Ok(call)
+}

@@ -1,0 +1,287 @@
+//! Says what a command of the replication stream does, and to which keys.
+//!
+//! A master has resolved blocking, chance and scripts, and from Redis 7.0 on relative times. It leaves out a write whose
+//! condition failed, but often keeps the condition of one that succeeded.
+
+use std::collections::HashMap;
+use std::ops::Range;
+
+use anyhow::{Context as _, bail};
+use bytes::Bytes;
+use raftcache_core::redis::command_table;
+use raftcache_core::redis::parse::is;
+
+use super::SLOTS_MOVE;
+use super::followed_keys::SourceKey;
+use super::volatile_keys::Volatility;
+use crate::redis_import::parse_number;
+
+/// Lua's `unpack` takes fewer than 8,000 values.
+const REPLAYED_ARGS_MAX: usize = 7_000;
+const REPLAYED_BYTES_MAX: usize = 16 << 20;
+
+/// For each command in lower case: the first key, the last key and the step, as the source's `COMMAND` names them.
+pub(super) type SourceKeyRanges = HashMap<Vec<u8>, [i64; 3]>;
+
+#[derive(Debug)]
+pub(super) enum SourceCommand {
+    /// It changes no data.
+    Ignored,
+    Select(u32),
+    Multi,
+    Exec,
+    Function,
+    Databases(DatabaseChange),
+    Writes(Vec<SourceWrite>),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DatabaseChange {
+    /// `None` for all.
+    Flush(Option<u32>),
+    Swap(u32, u32),
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub(super) enum WriteKind {
+    /// The result depends on the old values.
+    #[default]
+    Changes,
+    /// It sets or deletes one key, whatever that held.
+    Replaces,
+    /// It also carries deadlines from one key to another.
+    Transfers,
+    /// raftcache cannot run it, or could get another result.
+    Foreign,
+}
+
+#[derive(Default, Debug)]
+pub(super) struct SourceWrite {
+    pub database: u32,
+    pub args: Vec<Bytes>,
+    pub kind: WriteKind,
+    pub written: Vec<SourceKey>,
+    pub read: Vec<SourceKey>,
+    /// The fields of a hash whose old state matters.
+    pub fields: Vec<Bytes>,
+    /// What it gives a deadline.
+    pub volatility: Volatility,
+}
+
+fn is_any(arg: &[u8], words: &[&str]) -> bool {
+    words.iter().any(|word| is(arg, word))
+}
+
+fn number_at(args: &[Bytes], at: usize) -> anyhow::Result<u32> {
+    let number = args.get(at).and_then(|arg| parse_number(arg));
+    number.with_context(|| format!("the source sent a malformed {}", args[0].escape_ascii()))
+}
+
+/// The arguments that the count at `at` announces.
+fn counted(args: &[Bytes], at: usize, step: usize) -> anyhow::Result<Range<usize>> {
+    Ok(at + 1..(at + 1 + number_at(args, at)? as usize * step).min(args.len()))
+}
+
+impl SourceCommand {
+    /// # Errors
+    /// If the command may have changed any key.
+    pub fn parse(
+        args: Vec<Bytes>,
+        database: u32,
+        ranges: &SourceKeyRanges,
+    ) -> anyhow::Result<Self> {
+        let sets = |pairs: &[Bytes], options: &[Bytes]| {
+            Self::Writes(
+                pairs
+                    .chunks_exact(2)
+                    .map(|pair| SourceWrite::set(database, pair, options))
+                    .collect(),
+            )
+        };
+        let name = args[0].to_ascii_lowercase();
+        Ok(match &name[..] {
+            // `PFCOUNT` only caches its result.
+            b"ping" | b"replconf" | b"publish" | b"spublish" | b"script" | b"pfcount" => {
+                Self::Ignored
+            }
+            b"select" => Self::Select(number_at(&args, 1)?),
+            b"multi" => Self::Multi,
+            b"exec" => Self::Exec,
+            b"function" => Self::Function,
+            b"flushall" => Self::Databases(DatabaseChange::Flush(None)),
+            b"flushdb" => Self::Databases(DatabaseChange::Flush(Some(database))),
+            b"swapdb" => {
+                Self::Databases(DatabaseChange::Swap(number_at(&args, 1)?, number_at(&args, 2)?))
+            }
+            b"restore-asking" | b"trimslots" => bail!(SLOTS_MOVE),
+            b"cluster" if args.get(1).is_some_and(|arg| is(arg, "syncslots")) => bail!(SLOTS_MOVE),
+            b"eval" | b"evalsha" => {
+                bail!("the source replicates whole scripts; set its lua-replicate-commands to yes")
+            }
+            b"del" | b"unlink" => {
+                let delete = |key| SourceWrite::delete(SourceKey::new(database, key));
+                Self::Writes(args[1..].iter().map(delete).collect())
+            }
+            b"set" | b"setnx" if args.len() >= 3 => sets(&args[1..3], &args[3..]),
+            b"mset" | b"msetnx" => sets(&args[1..], &[]),
+            b"msetex" => {
+                let pairs = counted(&args, 1, 2)?;
+                sets(&args[pairs.clone()], &args[pairs.end..])
+            }
+            _ => Self::Writes(vec![SourceWrite::other(&name, args, database, ranges)?]),
+        })
+    }
+}
+
+impl SourceWrite {
+    pub fn keys(&self) -> impl Iterator<Item = &SourceKey> {
+        self.written.iter().chain(&self.read)
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.args.iter().map(|arg| arg.len() + size_of::<Bytes>()).sum()
+    }
+
+    pub fn can_be_replayed(&self) -> bool {
+        self.kind != WriteKind::Foreign
+            && self.args.len() <= REPLAYED_ARGS_MAX
+            && self.bytes() <= REPLAYED_BYTES_MAX
+    }
+
+    pub fn delete(key: SourceKey) -> Self {
+        let (database, args) = (key.database, vec!["DEL".into(), key.name.clone()]);
+        SourceWrite {
+            database,
+            args,
+            kind: WriteKind::Replaces,
+            written: vec![key],
+            ..Self::default()
+        }
+    }
+
+    /// Drops the conditions, which held at the source.
+    fn set(database: u32, pair: &[Bytes], mut options: &[Bytes]) -> Self {
+        let mut args = vec!["SET".into(), pair[0].clone(), pair[1].clone()];
+        let (mut kind, mut volatility) = (WriteKind::Replaces, Volatility::None);
+        while let Some(option) = options.split_off_first() {
+            if is_any(option, &["pxat", "exat", "px", "ex"]) {
+                args.extend([option].into_iter().chain(options.split_off_first()).cloned());
+                volatility = Volatility::Key;
+            } else if is(option, "keepttl") {
+                args.push(option.clone());
+                kind = WriteKind::Changes;
+            } else if is_any(option, &["ifeq", "ifne", "ifdeq", "ifdne"]) {
+                options.split_off_first();
+            } else if !is_any(option, &["nx", "xx", "get"]) {
+                kind = WriteKind::Foreign;
+                break;
+            }
+        }
+        let written = vec![SourceKey::new(database, &pair[0])];
+        SourceWrite { database, args, kind, written, volatility, ..Self::default() }
+    }
+
+    fn other(
+        name: &[u8],
+        args: Vec<Bytes>,
+        database: u32,
+        ranges: &SourceKeyRanges,
+    ) -> anyhow::Result<Self> {
+        let mut write = SourceWrite { database, args, ..Self::default() };
+        if let Some(Ok(row)) = command_table::resolve(&write.args) {
+            for (at, key) in row.keys_of(&write.args).enumerate() {
+                let only_reads = row.key_access(at).contains(&"RO");
+                let keys = if only_reads { &mut write.read } else { &mut write.written };
+                keys.push(SourceKey::new(database, key));
+            }
+            write.adapt(name)?;
+        } else if let Some(&[first @ 1.., last, step @ 1..]) = ranges.get(name) {
+            let last = if last < 0 { write.args.len() as i64 + last } else { last };
+            let keys =
+                (first..=last).step_by(step as usize).map_while(|at| write.args.get(at as usize));
+            write.written = keys.map(|key| SourceKey::new(database, key)).collect();
+            write.kind = WriteKind::Foreign;
+        }
+        if write.written.is_empty() {
+            bail!(
+                "the source ran {}, which raftcache lacks, and whose keys are unknown",
+                write.args[0].escape_ascii()
+            );
+        }
+        Ok(write)
+    }
+
+    /// Adds what the command table does not say. The arity is right.
+    fn adapt(&mut self, name: &[u8]) -> anyhow::Result<()> {
+        let args = &mut self.args;
+        match name {
+            b"pexpireat" | b"expireat" | b"pexpire" | b"expire" => {
+                args.truncate(3);
+                self.volatility = Volatility::Key;
+            }
+            b"setex" | b"psetex" => {
+                (self.kind, self.volatility) = (WriteKind::Replaces, Volatility::Key)
+            }
+            b"getex" => self.volatility = Volatility::Key,
+            b"restore" => {
+                args.push("REPLACE".into());
+                (self.kind, self.volatility) = (WriteKind::Replaces, Volatility::Fields);
+            }
+            b"hincrby" | b"hincrbyfloat" => self.fields.push(args[2].clone()),
+            b"hpexpireat" | b"hexpireat" | b"hpexpire" | b"hexpire" | b"hpersist" | b"hgetex"
+            | b"hsetex" => {
+                let step = 1 + usize::from(name == b"hsetex");
+                let keyword = (2..args.len()).find(|at| is(&args[*at], "fields"));
+                let fields = counted(args, keyword.unwrap_or(args.len()) + 1, step)?;
+                let has_option = |words: &[&str]| {
+                    args[2..fields.start]
+                        .iter()
+                        .chain(&args[fields.end..])
+                        .any(|arg| is_any(arg, words))
+                };
+                if !has_option(&["keepttl"]) {
+                    self.volatility = Volatility::Fields;
+                }
+                if step == 1 || has_option(&["keepttl", "fxx"]) {
+                    self.fields.extend(args[fields].iter().step_by(step).cloned());
+                }
+            }
+            b"rename" | b"renamenx" => self.kind = WriteKind::Transfers,
+            b"move" => {
+                self.written.push(SourceKey::new(number_at(args, 2)?, &args[1]));
+                self.kind = WriteKind::Transfers;
+            }
+            b"copy" => {
+                if let Some(at) = (3..args.len()).rfind(|at| is(&args[*at], "db")) {
+                    self.written = vec![SourceKey::new(number_at(args, at + 1)?, &args[2])];
+                }
+                self.kind = WriteKind::Transfers;
+            }
+            b"xadd" | b"xtrim" => drop_spent_trim_options(args),
+            // They depend on undeclared keys and the locale, or on the last digits of trigonometry.
+            b"sort" | b"georadius" | b"georadiusbymember" | b"geosearchstore" => {
+                self.kind = WriteKind::Foreign
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// A master makes an approximate trim exact but keeps its `LIMIT`, which no client may send. `KEEPREF` is the default.
+fn drop_spent_trim_options(args: &mut Vec<Bytes>) {
+    let mut at = 2;
+    while let Some(option) = args.get(at) {
+        if is_any(option, &["maxlen", "minid"]) {
+            at += 2 + usize::from(args.get(at + 1).is_some_and(|sign| sign == "="));
+        } else if is(option, "nomkstream") {
+            at += 1;
+        } else if is(option, "keepref") {
+            args.remove(at);
+        } else if is(option, "limit") && at + 1 < args.len() {
+            args.drain(at..at + 2);
+        } else {
+            break;
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Watches the source's masters, shows the lag, and ends the import on request.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use raftcache_base::runtime::clock::{Instant, now};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::master_link::{ReplicationPoint, info_field};
+use super::{LiveImport, Outage, RETRY_PAUSE, SLOTS_MOVE, is_unavailable};
+use crate::exit::Error;
+use crate::progress::Progress;
+use crate::redis_import::PROGRESS_INTERVAL;
+use crate::redis_import::server_connection::RedisConnection;
+
+const SLOTS_INTERVAL: Duration = Duration::from_secs(5);
+const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The lag in time counts from the oldest sample that was not reached.
+const SAMPLES_MAX: usize = 3_600;
+
+/// The master's address, if this is the `INFO replication` of a replica.
+pub(super) fn master_of(info: &str) -> Option<String> {
+    let (host, port) = (info_field(info, "master_host")?, info_field(info, "master_port")?);
+    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+}
+
+#[derive(Default)]
+struct SampledMaster {
+    connection: Option<RedisConnection>,
+    /// Where the master stood, and when.
+    samples: VecDeque<(Instant, ReplicationPoint)>,
+}
+
+pub(super) struct ImportSupervisor<'a> {
+    import: &'a LiveImport<'a>,
+    masters: Vec<SampledMaster>,
+    slots_checked: Instant,
+}
+
+impl<'a> ImportSupervisor<'a> {
+    pub fn new(import: &'a LiveImport<'a>) -> Self {
+        let masters = import.links.iter().map(|_| SampledMaster::default()).collect();
+        ImportSupervisor { import, masters, slots_checked: now() }
+    }
+
+    /// Returns once the cluster has every write from before `end`.
+    pub async fn run(
+        &mut self,
+        end: &CancellationToken,
+        progress: &mut Progress<'_>,
+    ) -> anyhow::Result<()> {
+        let mut outage = Outage::default();
+        loop {
+            // Read before the survey, whose checks must come after the last write.
+            let (is_ending, was_at_goal) = (end.is_cancelled(), self.is_at_goal());
+            match Box::pin(self.survey(is_ending)).await {
+                Ok(())
+                    if was_at_goal && self.is_at_goal() && !self.import.libraries_changed.get() =>
+                {
+                    return Ok(());
+                }
+                Ok(()) => outage.end(),
+                Err(error) if is_unavailable(&error) => {
+                    progress.show(0, format!("retrying: {}", outage.tolerate(error)?))?;
+                    sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                Err(error) => return Err(error),
+            }
+            let (lag_bytes, text) = self.status();
+            progress.show(lag_bytes as usize, text)?;
+            let news = async {
+                end.cancelled().await;
+                while is_ending && !self.is_at_goal() {
+                    sleep(GOAL_POLL_INTERVAL).await;
+                }
+            };
+            let _has_news = timeout(PROGRESS_INTERVAL, news).await.is_ok();
+        }
+    }
+
+    fn is_at_goal(&self) -> bool {
+        let mut states = self.import.links.iter().map(|link| link.state.lock());
+        states.all(|state| state.goal.is_some() && state.reached == state.goal)
+    }
+
+    async fn survey(&mut self, is_ending: bool) -> anyhow::Result<()> {
+        let import = self.import;
+        let is_cluster = !import.followed[0].slots.is_empty();
+        if is_cluster && (is_ending || now() - self.slots_checked >= SLOTS_INTERVAL) {
+            self.find_masters().await?;
+            self.slots_checked = now();
+        }
+        for (at, link) in import.links.iter().enumerate() {
+            let point = self.sample(at).await?;
+            link.update(|state| {
+                if is_ending && state.goal.as_ref().is_none_or(|goal| goal.history != point.history)
+                {
+                    state.goal = Some(point.clone());
+                }
+            });
+            let samples = &mut self.masters[at].samples;
+            samples.retain(|(_, earlier)| earlier.history == point.history);
+            samples.truncate(SAMPLES_MAX);
+            samples.push_back((now(), point));
+        }
+        if import.libraries_changed.take() && import.options.copies_functions {
+            import.mirror_libraries().await.inspect_err(|_| import.libraries_changed.set(true))?;
+        }
+        import.writer.lock().await.check_eviction().await
+    }
+
+    async fn sample(&mut self, at: usize) -> anyhow::Result<ReplicationPoint> {
+        let address = self.import.links[at].address();
+        let mut connection = match self.masters[at].connection.take() {
+            Some(connection) => connection,
+            None => self.import.source.connect(&address, 0).await?,
+        };
+        let info = connection.info("replication").await?;
+        if let Some(master) = master_of(&info) {
+            self.redirect(at, &master)?;
+            bail!(Error::Unavailable(format!("{address} has become a replica")));
+        }
+        self.masters[at].connection = Some(connection);
+        ReplicationPoint::of_info(&info)
+    }
+
+    fn redirect(&mut self, at: usize, address: &str) -> anyhow::Result<()> {
+        let old =
+            std::mem::replace(&mut self.import.links[at].state.lock().address, address.to_owned());
+        if old == address {
+            return Ok(());
+        }
+        self.masters[at].connection = None;
+        self.import.note(&format!("{address} has replaced the master {old}"))
+    }
+
+    /// Asks the first master that can answer. A set of slots may get another master, but must stay the same set.
+    async fn find_masters(&mut self) -> anyhow::Result<()> {
+        let (import, mut problem) = (self.import, String::new());
+        let mut seed = import.source.clone();
+        for address in import.links.iter().map(|link| link.address()) {
+            seed.address = address;
+            match seed.masters().await {
+                Ok(masters) => {
+                    ensure!(masters.len() == import.followed.len(), SLOTS_MOVE);
+                    return masters.iter().try_for_each(|(address, slots)| {
+                        let at =
+                            import.followed.iter().position(|followed| followed.slots == *slots);
+                        self.redirect(at.context(SLOTS_MOVE)?, address)
+                    });
+                }
+                Err(error) => problem = format!("{error:#}"),
+            }
+        }
+        bail!(Error::Unavailable(problem))
+    }
+
+    /// The lag in bytes, and a line about it.
+    fn status(&mut self) -> (u64, String) {
+        let (mut bytes, mut seconds, mut stale, mut others) = (0, 0, 0, Vec::new());
+        for (link, SampledMaster { samples, .. }) in self.import.links.iter().zip(&mut self.masters)
+        {
+            let state = link.state.lock();
+            match (&state.problem, &state.applied) {
+                (Some(problem), _) => {
+                    others.push(format!("{}: reconnecting: {problem}", state.address))
+                }
+                (None, None) => {
+                    let step = state.copy_step.as_deref().unwrap_or("waiting for a snapshot");
+                    others.push(format!("{}: {step}", state.address));
+                }
+                (None, Some(applied)) => {
+                    samples.retain(|(_, point)| !applied.has_reached(point));
+                    bytes += samples
+                        .back()
+                        .map_or(0, |(_, point)| point.offset.saturating_sub(applied.offset));
+                    seconds =
+                        seconds.max(samples.front().map_or(0, |(at, _)| (now() - *at).as_secs()));
+                    stale += state.stale_keys;
+                }
+            }
+        }
+        if !others.is_empty() {
+            return (bytes, others.join("; "));
+        }
+        let writes = self.import.counts.borrow().writes_replayed;
+        (
+            bytes,
+            format!(
+                "following: lag {seconds} s, {bytes} bytes, {stale} keys to read again; {writes} writes replayed"
+            ),
+        )
+    }
+}

@@ -1,0 +1,121 @@
+//! Writes arrive in whichever form a server replicates them.
+
+use super::rig::{ReplicatingServer, RunningCommand, assert_same, six_shards};
+
+pub const OF_ALL_SERVERS: &str = "SET a 1 EX 900, SET a 2 XX GET KEEPTTL, SETEX b 900 1, GETEX b PERSIST, SETNX c 1,
+    GETSET c 2, INCRBYFLOAT f 1.1, MSETNX m1 1 m2 2 m3 3, EXPIRE m1 900 NX, EXPIRE m1 990 GT, PEXPIRE m2 -1, GETDEL m3,
+    APPEND c x, SETRANGE c 9 y, SETBIT bits 9 1, BITFIELD bits INCRBY u8 0 3, BITOP OR both bits c, RENAME m1 m4,
+    HSET h a 1 b 2, HINCRBYFLOAT h a 1.5, HINCRBY h c 4, HDEL h b, SADD s 1 2 3 4 5 6, SMOVE s s2 6, SPOP s, SPOP s 2,
+    SUNIONSTORE s3 s s2, RPUSH l 1 2 3 4 5 6 7 8, BLPOP l 1, LMPOP 1 l LEFT COUNT 2, BLMOVE l l2 LEFT RIGHT 1,
+    LSET l 0 9, ZADD z 1 a 2 b 3 c 4 d, ZINCRBY z 0.1 d, BZPOPMIN z 1, ZUNIONSTORE z2 2 z s, ZRANGESTORE z3 z 0 1,
+    GEOADD geo 13 38 p 13.1 38 q, PFADD hll a b, PFCOUNT hll, PFMERGE hll2 hll, XADD x MAXLEN ~ 10 * a 1,
+    XADD x NOMKSTREAM MINID ~ 0 LIMIT 10 * a 2, XADD x * a 3, XGROUP CREATE x g 0, XREADGROUP GROUP g c COUNT 2 STREAMS x >,
+    XREADGROUP GROUP g d NOACK STREAMS x >, XAUTOCLAIM x g e 0 0 COUNT 1, XTRIM x MAXLEN 2, PUBLISH channel 1,
+    EVAL redis.call(unpack(ARGV)) 0 INCR scripted, MULTI, INCR t, SELECT 2, INCR t, EXEC, SET flushed 1, FLUSHDB, SET kept 1,
+    SELECT 0, COPY a a2 DB 3, MOVE b 1, SWAPDB 1 3";
+pub const OF_NEWER_SERVERS: &str = "SET n 1, SET n 2 IFEQ 1, MSETEX 2 n1 1 n2 2 NX EX 900, HSET ttls a 1 b 2 c 3 d 4,
+    HEXPIRE ttls 900 NX FIELDS 2 a b, HINCRBYFLOAT ttls a 1.5, HGETEX ttls PERSIST FIELDS 1 b, HGETDEL ttls FIELDS 1 d,
+    HSETEX ttls FXX EX 990 FIELDS 1 c 5";
+
+#[tokio::test]
+async fn every_form_is_replayed_from_each_server() {
+    let _turn = crate::half_a_turn().await;
+    let (cluster, mut ours) = six_shards().await;
+    for (program, is_diskless) in
+        [("redis-server", "yes"), ("redis-server-8", "yes"), ("valkey-server", "no")]
+    {
+        let flags = format!("--repl-diskless-sync {is_diskless}");
+        let Some(source) = ReplicatingServer::start(program, &flags).await else { continue };
+        let mut theirs = source.session();
+        theirs.load_library("old");
+        theirs.run("SET before 1");
+        let import = RunningCommand::follow(&cluster, &source.address, "--delete-existing").await;
+        theirs.run("FLUSHALL, FUNCTION DELETE old");
+        theirs.load_library("new");
+        theirs.run(OF_ALL_SERVERS);
+        if program != "redis-server" {
+            theirs.run(OF_NEWER_SERVERS);
+        }
+        theirs.run("SET last yes");
+        ours.until_says("GET last", "yes").await;
+        assert_eq!(theirs.ask::<u32>("WAIT 1 300"), 0, "the import cannot be promoted");
+        import.finish("read 0 keys again\n1 snapshots").await;
+        assert_same(&ours.contents(4), &theirs.contents(4));
+        assert_eq!(
+            (ours.ask("FCALL new 0"), ours.ask::<Vec<redis::Value>>("FUNCTION LIST").len()),
+            (7, 1)
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_key_survives_if_its_deadline_passes_while_its_renewal_lags() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
+    let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
+    theirs.run("MSET kept 1 counter 5 renamed 1 ends 1, RPUSH list a, HSET ttls a 1 b 2");
+    let import = RunningCommand::follow(&cluster, &source.address, "").await;
+    import.process.signal("STOP");
+    theirs.run(
+        "MULTI, PEXPIRE kept 200, PEXPIRE counter 200, PEXPIRE renamed 200, PEXPIRE list 200, HPEXPIRE ttls 200 FIELDS 1 a,
+        PEXPIRE ends 200, PERSIST kept, INCR counter, EXPIRE counter 900, RENAME renamed other, PERSIST other,
+        LMOVE list taken LEFT LEFT, HPERSIST ttls FIELDS 1 a, INCR ends, EXEC, SET clock 1 PX 800",
+    );
+    theirs.until_says("TYPE clock", "none").await;
+    import.process.signal("CONT");
+    let said = import.finish("caught up").await;
+    assert!(!said.contains("read 0 keys"), "{said}");
+    assert_same(&ours.contents(1), &theirs.contents(1));
+}
+
+#[tokio::test]
+async fn a_selection_takes_values_from_outside_and_leaves_other_keys_alone() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = ReplicatingServer::start("redis-server", "").await else { return };
+    let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
+    ours.run("SET mine 1");
+    let from = format!("{}/0", source.address);
+    RunningCommand::start(&cluster, &format!("import --follow --from {from}"))
+        .expect(2, "--delete-existing")
+        .await;
+    let import = RunningCommand::follow(&cluster, &from, "--match in*").await;
+    theirs.run("SET in:old 1, SELECT 1, SET in:swapped yes, SWAPDB 0 1, SELECT 0");
+    ours.until_says("GET in:swapped", "yes").await;
+    theirs.run(
+        "FLUSHALL, MSET in:a 1 out 2 in:b 3 mine 4, RENAME out in:c, INCR in:c, RENAME in:a out, SADD set 2 1, DEL mine in:b,
+        SUNIONSTORE in:set set, SORT in:set STORE in:sorted, SELECT 1, SET in:moved 1, MOVE in:moved 0, SET in:far 1, SELECT 0",
+    );
+    theirs.run(&format!("RPUSH in:long {}", "x ".repeat(9_000)));
+    import.finish("2 snapshots").await;
+    theirs.run("DEL out set, SET mine 1");
+    assert_same(&ours.contents(2), &theirs.contents(1));
+}
+
+#[tokio::test]
+async fn what_raftcache_lacks_is_read_again_or_named() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = ReplicatingServer::start("redis-server-8", "--databases 17").await else {
+        return;
+    };
+    let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
+    let import = RunningCommand::follow(&cluster, &source.address, "").await;
+    let long = "k".repeat(5_000);
+    theirs.run(&format!(
+        "XADD x 1 a 1, XADD x 2 a 2, XGROUP CREATE x g 0, XREADGROUP GROUP g c STREAMS x >, XTRIM x MAXLEN 1 DELREF,
+        XCFGSET x IDMP-DURATION 9, SET bits a, BITOP ONE one bits bits, VADD vectors VALUES 1 1 e, ARSET array 1 a,
+        SET {long} 1, SELECT 16, SET far 1, SELECT 0, SET last 1"
+    ));
+    import.process.signal("TERM");
+    let said = import.expect(1, "4 keys were NOT COPIED").await;
+    assert!(
+        ["\"vectors\"", "\"array\"", "\"far\"", "\"kkk"].iter().all(|key| said.contains(key)),
+        "{said}"
+    );
+    theirs.run(&format!("DEL vectors array {long}"));
+    assert_same(&ours.contents(1), &theirs.contents(1));
+
+    theirs.run("ACL SETUSER default -psync");
+    let line = format!("import --follow --delete-existing --from {}", source.address);
+    RunningCommand::start(&cluster, &line).expect(2, "run the plain import").await;
+    assert_same(&ours.contents(1), &theirs.contents(1));
+}

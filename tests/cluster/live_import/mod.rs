@@ -1,0 +1,7 @@
+//! `raftcache import --follow` and `--from-file`, with real servers.
+
+mod commands;
+mod files;
+mod rig;
+mod round_trip;
+mod source_faults;
