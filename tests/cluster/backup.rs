@@ -371,7 +371,7 @@ async fn an_unreachable_address_is_named_and_a_paused_node_is_not_waited_for() {
 }
 
 /// Sends inline commands to the first node, and returns all their replies.
-async fn redis(cluster: &ProcessCluster, lines: &str) -> String {
+pub async fn redis(cluster: &ProcessCluster, lines: &str) -> String {
     let mut socket = tokio::net::TcpStream::connect(&cluster.members[0].resp).await.unwrap();
     socket.write_all(format!("{lines}\nQUIT\n").as_bytes()).await.unwrap();
     let mut replies = String::new();

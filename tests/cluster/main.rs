@@ -45,6 +45,7 @@ mod replica_count;
 mod resp_cluster;
 mod restored;
 mod rounds;
+mod s3_backups;
 mod script_limits;
 mod script_store;
 mod security;

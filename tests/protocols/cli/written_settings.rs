@@ -117,11 +117,19 @@ fn backups_and_logs_are_local_and_private() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
     let node = serve(dir.path(), &ports, &[]);
     let addrs = format!("127.0.0.1:{},", ports[0]);
-    let run = |line| run_in(dir.path(), line, &[("RAFTCACHE_ADDR", &addrs)]);
+    // If a path were taken for a bucket, its requests would end at the node's own port.
+    let endpoint = format!("http://127.0.0.1:{}", ports[1]);
+    let env = [
+        ("RAFTCACHE_ADDR", addrs.as_str()),
+        ("AWS_ENDPOINT_URL", endpoint.as_str()),
+        ("AWS_ACCESS_KEY_ID", "id"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    let run = |line| run_in(dir.path(), line, &env);
     for line in [
-        "backup create s3://key:hush@bucket/monday",
-        "backup verify s3://bucket/monday",
-        "backup restore s3://bucket/monday",
+        "backup create gs://key:hush@bucket/monday",
+        "backup verify s3:/bucket/monday",
+        "backup restore host:/bucket/monday",
         "store export --data-dir data --to s3://bucket",
         "cert create --dir s3://bucket",
         "man s3://bucket",

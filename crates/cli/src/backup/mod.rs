@@ -17,7 +17,6 @@ mod tests;
 pub mod verify;
 
 use std::io::{stderr, stdout};
-use std::path::PathBuf;
 use std::process::ExitCode;
 
 pub use counts::KeyCounts;
@@ -43,7 +42,8 @@ pub enum Command {
     /// List the backups in a directory or in S3, the oldest first.
     List {
         /// Directory that holds the backups, or s3://BUCKET/PREFIX
-        dir: PathBuf,
+        #[arg(value_hint = clap::ValueHint::DirPath)]
+        dir: Location,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
@@ -51,7 +51,8 @@ pub enum Command {
     /// Verify a backup without changing it. Exit code 1 if a part is damaged or missing.
     Verify {
         /// Directory of the backup, or s3://BUCKET/PREFIX
-        dir: PathBuf,
+        #[arg(value_hint = clap::ValueHint::DirPath)]
+        dir: Location,
     },
     /// Restore a backup into a cluster with any number of shards. Existing keys are kept; deleted keys come back.
     ///
@@ -68,7 +69,8 @@ pub enum Command {
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Directory of the backup, or s3://BUCKET/PREFIX
-    dir: PathBuf,
+    #[arg(value_hint = clap::ValueHint::DirPath)]
+    dir: Location,
     #[command(flatten)]
     target: TargetArgs,
 }
@@ -78,21 +80,13 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     match command {
         Command::Create { args: Args { dir, target }, options } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_create(&target, &Location::from(&dir), options, progress, &mut out))
+            block_on(run_create(&target, &dir, options, progress, &mut out))
         }
-        Command::List { dir, json } => {
-            block_on(async { run_list(&Location::from(&dir), json, &mut out) })
-        }
+        Command::List { dir, json } => block_on(async { run_list(&dir, json, &mut out) }),
         Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
         Command::Restore { args: Args { dir, target }, allow_eviction } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_restore(
-                &target,
-                &Location::from(&dir),
-                allow_eviction,
-                progress,
-                &mut out,
-            ))
+            block_on(run_restore(&target, &dir, allow_eviction, progress, &mut out))
         }
     }
 }

@@ -23,15 +23,23 @@ pub(super) const LOCK: &str = "lock";
 pub struct Location(PathBuf);
 
 impl Location {
+    /// `None` in S3.
+    pub fn directory(&self) -> Option<&Path> {
+        self.bucket_and_prefix().is_none().then_some(&self.0)
+    }
+
+    fn bucket_and_prefix(&self) -> Option<&str> {
+        self.0.to_str()?.strip_prefix("s3://")
+    }
+
     /// Sends no request yet.
     pub(super) fn store(&self) -> Result<Arc<dyn BackupStore>, Error> {
-        let url = self.0.to_str().and_then(|text| text.split_once("://"));
-        match url.filter(|(scheme, _)| !scheme.contains('/')) {
+        match self.bucket_and_prefix() {
+            Some(url) => Ok(Arc::new(s3::S3Store::new(url)?)),
+            None if self.0.as_os_str().is_empty() => Err(Error::Usage(
+                "the location is empty: give a directory or s3://BUCKET/PREFIX".to_owned(),
+            )),
             None => Ok(Arc::new(local::LocalStore(self.0.clone()))),
-            Some(("s3" | "S3", rest)) => Ok(Arc::new(s3::S3Store::new(rest)?)),
-            Some((scheme, _)) => Err(Error::Usage(format!(
-                "{scheme}:// is not supported: use a directory, or s3://BUCKET/PREFIX with AWS_ENDPOINT_URL"
-            ))),
         }
     }
 

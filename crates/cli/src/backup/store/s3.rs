@@ -42,7 +42,6 @@ impl S3Store {
         }
     }
 
-    /// Empty in a directory that was copied into the bucket.
     fn lock_holder(&self) -> io::Result<Option<Vec<u8>>> {
         (self as &dyn BackupStore).read(LOCK, LOCK_BYTES_MAX)
     }
