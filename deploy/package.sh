@@ -30,7 +30,7 @@ stage_common() {
   "$binary" completions bash > "$share/bash-completion/completions/raftcache"
   "$binary" completions fish > "$share/fish/vendor_completions.d/raftcache.fish"
   "$binary" completions zsh > "$share/zsh/site-functions/_raftcache"
-  install -D -m 644 -t "$prefix/lib/systemd/system" "$static/raftcache.service"
+  install -D -m 644 -t "$prefix/lib/systemd/system" "$static"/*.{service,timer}
   install -D -m 644 -t "$share/doc/raftcache" "$repository/README.md"
   "$repository/deploy/licences.sh" "$share/doc/raftcache"
 }
@@ -39,8 +39,8 @@ stage_common() {
 build_tarball() {
   local root="$work/$1"
   cp -a "$work/common" "$root"
-  sed -i 's|/usr/bin/raftcache|/usr/local/bin/raftcache|' "$root/lib/systemd/system/raftcache.service"
-  install -m 644 -t "$root/share/doc/raftcache" "$repository"/{CHANGELOG.md,LICENSE-APACHE,LICENSE-MIT} "$static/node.toml"
+  sed -i 's|/usr/bin/raftcache|/usr/local/bin/raftcache|' "$root/lib/systemd/system"/*.service
+  install -m 644 -t "$root/share/doc/raftcache" "$repository"/{CHANGELOG.md,LICENSE-APACHE,LICENSE-MIT} "$static"/{node.toml,backup.env}
   tar --create --directory "$work" --sort=name --owner=root:0 --group=root:0 --mtime="@$SOURCE_DATE_EPOCH" "$1" |
     gzip --no-name > "$work/$1.tar.gz"
 }
@@ -70,6 +70,7 @@ build_deb() {
   cp -a "$work/common" "$root/usr"
   mv "$root/usr/share/zsh/site-functions" "$root/usr/share/zsh/vendor-completions"
   install -D -m 644 -t "$root/etc/raftcache" "$static/node.toml"
+  install -m 600 -t "$root/etc/raftcache" "$static/backup.env"
   install -D -m 644 "$static/lintian-overrides" "$root/usr/share/lintian/overrides/raftcache"
   stage_debian_docs "$root/usr/share/doc/raftcache"
   libraries="$(library_dependencies "$root/usr/bin/raftcache")"

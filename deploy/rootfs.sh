@@ -42,7 +42,7 @@ done
 echo "hosts: files dns" > "$root/etc/nsswitch.conf"
 "$(dirname "$0")/image-licences.sh" "$root" $libraries
 
-# For TLS to a collector of traces, or to the source of an import. The paths are those of Debian, Fedora and SUSE.
+# For TLS to S3, to a collector of traces, or to the source of an import. The paths are those of Debian, Fedora and SUSE.
 for roots in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem; do
   if [ -s "$roots" ]; then
     install -D -m 644 "$roots" "$root/etc/ssl/certs/ca-certificates.crt"

@@ -13,7 +13,11 @@ ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "deploy/helm/raftcache"
 SECURED = ("tls.existingSecret=t,auth.existingSecret=a,auth.clusterSecretKey=password,serviceMonitor.enabled=true,"
            "serviceMonitor.basicAuthSecret=m,prometheusRule.enabled=true")
+BACKUP = "backup.url=s3://bucket/shop,backup.existingSecret=s3"
 REFUSALS = {
+    "backup.url=s3://bucket": "needs credentials",
+    f"{BACKUP},backup.url=/tmp": "url",
+    f"{BACKUP},backup.keep=0": "keep",
     "replicas=5": "replicas",
     "durability=disk": "durability",
     "cluster.replicas=2": "replicas",
@@ -87,7 +91,7 @@ def scale_down_limits(before, after):
 
 class Chart(unittest.TestCase):
     def test_lint(self):
-        output("helm", "lint", "--strict", CHART, "--set", SECURED)
+        output("helm", "lint", "--strict", CHART, "--set", f"{SECURED},{BACKUP}")
 
     def test_the_manifests_are_the_rendered_chart(self):
         manifests = (ROOT / "deploy/kubernetes/raftcache.yaml").read_text()
@@ -122,6 +126,22 @@ class Chart(unittest.TestCase):
         rendered = output(*template(SECURED))
         self.assertIn("replacement: raftcache/test/shop-raftcache}", rendered)
         self.assertEqual(set(re.findall(r'job=~?"([^"]*)"', rendered)), {"raftcache/test/shop-raftcache"})
+
+    def test_the_backup_job_gets_its_command_and_only_its_own_password(self) -> None:
+        def job(values: str) -> str:
+            return str(output(*template(f"{SECURED},{BACKUP},{values}"), "--show-only", "templates/backup.yaml"))
+
+        self.assertNotIn("CronJob", output(*template("backup=null")))
+        rendered = job("backup.keep=3,backup.env.AWS_REGION=eu-west-1")
+        for text in ('["backup","create","--keep=3","s3://bucket/shop"]', 'secretRef: {name: "s3"}', "suspend: false",
+                     '"AWS_REGION", value: "eu-west-1"', "RAFTCACHE_CACERT", "RAFTCACHE_PASSWORD_FILE"):
+            self.assertIn(text, rendered)
+        rendered = job("backup.userSecret=u")
+        self.assertIn('{name: "u", key: password}', rendered)
+        self.assertNotIn("auth", rendered)
+        self.assertIn('secretName: "a"', output(*template(f"{SECURED},{BACKUP},backup.userSecret=u")))
+        self.assertIn("suspend: true", job("replicaCount=0"))
+        self.assertRegex(job(f"fullnameOverride={'a' * 52}"), r"name: \w{45}-backup\n")
 
     def test_a_node_takes_the_settings(self):
         with tempfile.TemporaryDirectory() as mounted:

@@ -92,6 +92,21 @@ ipv6: false
 podDisruptionBudget:
   enabled: true
 
+# A CronJob: see docs/operate/backup.md.
+backup:
+  # s3://BUCKET/PREFIX. Empty: no backups.
+  url: ""
+  schedule: "0 3 * * *"
+  keep: 7
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # Instead of the Secret: a ServiceAccount that has an IAM role.
+  serviceAccountName: ""
+  # Further variables, such as AWS_REGION and AWS_ENDPOINT_URL.
+  env: {}
+  # A Secret with `username` and `password` of a user with the preset backup. Empty: the user `default`.
+  userSecret: ""
+
 # These two need the Prometheus Operator.
 serviceMonitor:
   enabled: false

@@ -10,6 +10,11 @@
 {{- if and (or .auth.aclKey .auth.clusterSecretKey) (not .auth.existingSecret) -}}
   {{- fail "auth.aclKey and auth.clusterSecretKey need auth.existingSecret" -}}
 {{- end -}}
+{{- with .backup -}}
+{{- if and .url (not .existingSecret) (not .serviceAccountName) -}}
+  {{- fail "backup.url needs credentials: backup.existingSecret or backup.serviceAccountName" -}}
+{{- end -}}
+{{- end -}}
 {{- if and .serviceMonitor.enabled .auth.existingSecret (not .auth.openMetrics) (not .serviceMonitor.basicAuthSecret) -}}
   {{- fail "with auth.existingSecret, the ServiceMonitor needs serviceMonitor.basicAuthSecret or auth.openMetrics=true" -}}
 {{- end -}}
