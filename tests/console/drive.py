@@ -6,6 +6,7 @@ import binascii
 import json
 import re
 import shutil
+import subprocess
 import tempfile
 from pathlib import Path
 
@@ -77,6 +78,16 @@ class Console:
         self.page.fill("[name=user]", user)
         self.page.fill("[name=password]", password)
         self.page.keyboard.press("Enter")
+
+
+def the_overview_names_the_failures_survived_and_the_last_backup(ui):
+    expect(ui.main.locator(".verdict dd")).to_have_text(["1 node failure", "None recorded"])
+    ui.cluster.wait("node 4 to get its replicas", lambda: not ui.get("/admin/placement")["moves"])
+    with tempfile.TemporaryDirectory() as directory:
+        command = [ui.cluster.binary, "backup", "create", f"{directory}/backup", "--addr", ui.cluster.entry.address["grpc"]]
+        subprocess.run(command, env={}, check=True, stdout=subprocess.DEVNULL)
+    expect(ui.main.locator(".verdict dd").last).to_have_text(re.compile(r"\d+ s ago"))
+    ui.screenshot("overview-healthy")
 
 
 def keys_and_values_stay_as_they_are(ui):
@@ -234,6 +245,7 @@ def a_killed_node_is_shown_and_no_error_is_logged(ui):
     ui.open("Overview")
     ui.shows("Node 3 does not answer")
     ui.shows("Degraded")
+    ui.shows("No node failure")
     for title in PAGES:
         ui.open(title)
         assert ui.page.evaluate("document.documentElement.scrollWidth") <= 360, f"{title} is too wide"
@@ -326,6 +338,7 @@ def a_lost_quorum_and_stale_figures_are_shown(ui):
 
 
 STEPS = (
+    the_overview_names_the_failures_survived_and_the_last_backup,
     keys_and_values_stay_as_they_are,
     collections_show_their_first_elements_as_text,
     names_in_a_scan_stay_text_and_lead_to_their_keys,

@@ -159,6 +159,10 @@ export const findings = (status, readings) => {
       tone: "warn", title: "Requests fail", detail: `${percent(share)} of the requests end in an error, ${compact(failed)} per second.`,
       advice: "Read the clients' errors. Under overload, `raftcache_requests_refused_total` names the limit.", runbook: "Requests fail",
     },
+    status.failures_survived === 0 && [status.controller, ...status.shards].some((it) => it.replicas.length === 1) && status.nodes.every((it) => it.error === null) && {
+      tone: "info", title: "The cluster survives no node failure", detail: "A shard or the controller has only one replica.",
+      advice: "With three nodes or more, run `raftcache replicas set 3`.", runbook: "",
+    },
     status.follows !== undefined && {
       tone: "info", title: "The cluster is a follower", detail: `It refuses writes. Its source is ${status.follows.join(", ")}.`,
       advice: "Run `raftcache follow status` for the state and the lag of each shard.", runbook: "",

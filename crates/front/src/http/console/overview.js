@@ -3,13 +3,19 @@
 import { h } from "./dom.js";
 import { recentEvents } from "./events.js";
 import { findings, verdict } from "./findings.js";
-import { bytes, compact, count, integer, micros, percent, sum } from "./format.js";
+import { bytes, compact, count, duration, integer, micros, percent, sum } from "./format.js";
 import { hitRatio, latency, latest, rate } from "./history.js";
 import { coverage, mainCharts } from "./metrics.js";
 import { isStale } from "./store.js";
-import { findingItem, icon } from "./widgets.js";
+import { facts, findingItem, icon } from "./widgets.js";
 
 const FINDINGS_OPEN = 6;
+
+/** @param {import("./types.js").Status} status */
+const safety = ({ failures_survived, last_backup_unix_ms }) => facts([
+  ["Survives", failures_survived ? count(failures_survived, "node failure") : "No node failure"],
+  ["Last backup", last_backup_unix_ms ? `${duration(Date.now() - last_backup_unix_ms)} ago` : "None recorded"],
+]);
 
 /** @param {import("./types.js").Status} status */
 const health = (status) => {
@@ -18,7 +24,8 @@ const health = (status) => {
   const items = found.map((it) => findingItem(it));
   return h("section.card.health", { "aria-label": "Health" },
     h(`div.verdict.${isStale() ? "plain" : tone}`, {}, icon(isStale() ? "slowlog" : tone),
-      h("div", {}, h("h2", {}, isStale() ? `Last seen: ${word.toLowerCase()}` : word), h("p", {}, detail))),
+      h("div", {}, h("h2", {}, isStale() ? `Last seen: ${word.toLowerCase()}` : word), h("p", {}, detail)),
+      safety(status)),
     h("ul", {}, items.slice(0, FINDINGS_OPEN)),
     items.length > FINDINGS_OPEN &&
       h("details", {}, h("summary", {}, count(items.length - FINDINGS_OPEN, "more finding")), h("ul", {}, items.slice(FINDINGS_OPEN))));

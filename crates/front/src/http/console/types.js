@@ -6,6 +6,8 @@
  * @property {number} epoch
  * @property {number} answered_by
  * @property {boolean} has_users
+ * @property {?number} failures_survived Null without a quorum.
+ * @property {?number} last_backup_unix_ms
  * @property {ClusterNode[]} nodes
  * @property {Group} controller
  * @property {Shard[]} shards
