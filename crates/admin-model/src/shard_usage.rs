@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raftcache_core::cluster::capacity::{
     ShardMemoryUse, entries_shortage, import_shortage, removal_shortage, replica_shortage,
+    restore_limits,
 };
 use raftcache_core::cluster::machine::preview::Move;
 use raftcache_core::cluster::quota_policy::CacheLimit;
@@ -24,6 +25,9 @@ struct ReplicaUsage {
     keys: u64,
     #[serde(default)]
     unspillable_bytes: u64,
+    /// The limit in its log.
+    #[serde(default)]
+    bytes_max: u64,
     /// Keys evicted since the replica started.
     evictions: u64,
 }
@@ -48,6 +52,7 @@ impl ShardUsage {
                 bytes: of.bytes,
                 keys: of.keys.saturating_sub(of.locks),
                 unspillable_bytes: of.unspillable_bytes,
+                bytes_max: of.bytes_max,
                 evictions: of.evictions,
             };
             if let Some(shard) = of.group.shard() {
@@ -80,6 +85,11 @@ impl ShardUsage {
             CacheLimit::ShardMemory => of.unspillable_bytes,
         };
         self.shards.iter().filter_map(|(shard, of)| Some((*shard, amount(of.first()?)))).collect()
+    }
+
+    /// Whether the shard has logged a limit of at least so many logical bytes.
+    pub fn has_limit(&self, shard: ShardId, bytes: u64) -> bool {
+        self.shards.get(&shard).and_then(|of| of.first()).is_some_and(|of| of.bytes_max >= bytes)
     }
 
     fn memory(&self, table: &RoutingTable) -> Option<ShardMemoryUse> {
@@ -120,6 +130,9 @@ pub struct ImportCheck {
     /// The figures, if the keys do not fit.
     pub shortage: Option<String>,
     pub usage: ShardUsage,
+    /// The bytes fit after the RPC `RestoreReserve`, whatever `shortage` says.
+    #[serde(default)]
+    pub needs_reservation: bool,
     /// Logical bytes of the largest entry that holds a collection. Older builds do not send it.
     #[serde(default)]
     pub collection_bytes_max: Option<u64>,
@@ -142,6 +155,7 @@ impl ImportCheck {
         let share = collection_share_of(table.eviction.memory_bytes_of(shared));
         ImportCheck {
             shortage,
+            needs_reservation: restore_limits(table, &usage.bytes(), slot_bytes).is_some(),
             memory: usage.memory(table),
             usage,
             collection_bytes_max: Some(share),
@@ -173,6 +187,7 @@ mod tests {
             bytes: 0,
             keys: 0,
             unspillable_bytes: 0,
+            bytes_max: 0,
             evictions: *evictions,
         };
         ShardUsage {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context as _, bail};
 use raftcache_base::auth::{DEFAULT_USER, User};
 use raftcache_client::{CallReply, Client, Outcome};
-use raftcache_core::acl::Rights;
+use raftcache_core::acl::{CopyRight, Rights};
 use serde::Serialize;
 use serde_json::json;
 
@@ -84,6 +84,10 @@ enum Preset {
     Monitor,
     /// Everything, including users and orders to the cluster
     Admin,
+    /// Only `backup create`, which reads all keys and password hashes
+    Backup,
+    /// Only the link of a follower cluster, which reads all keys
+    Follower,
 }
 
 impl Preset {
@@ -93,6 +97,8 @@ impl Preset {
             Preset::ReadWrite => format!("+@read +@write {CONNECTION_RULES} {DATA_RULES}"),
             Preset::Monitor => format!("{CONNECTION_RULES} +dbsize +client|list +config|get"),
             Preset::Admin => "&* +@all".to_owned(),
+            Preset::Backup => format!("%R~* +{}", CopyRight::Backup.name()),
+            Preset::Follower => format!("%R~* +{}", CopyRight::Follow.name()),
         }
     }
 }
@@ -108,6 +114,9 @@ impl RightsArgs {
             return Err(Error::Usage(
                 "--keys: a pattern is one word; repeat the flag for more".to_owned(),
             ));
+        }
+        if matches!(self.preset, Some(Preset::Backup | Preset::Follower)) && !self.keys.is_empty() {
+            return Err(Error::Usage("--keys: a backup or a follower copies all keys".to_owned()));
         }
         let keys: String = self.keys.iter().map(|pattern| format!("~{pattern} ")).collect();
         let preset = self.preset.map(Preset::rules).unwrap_or_default();

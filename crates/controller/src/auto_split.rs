@@ -42,6 +42,11 @@ pub fn run(
                     continue;
                 }
                 let table = Arc::clone(&controller.inner.table.borrow());
+                // A restore has reserved memory for these shards.
+                if table.backups.reservation(controller.inner.settings.clock.wall_ms()).is_some() {
+                    policy.forget();
+                    continue;
+                }
                 let usage = service.usage().await;
                 let Some(split) = policy.observe(now(), &table, &usage, &view) else { continue };
                 let reason = split.reason.name();

@@ -212,6 +212,9 @@ impl Quotas {
         }
         let is_pressed = usable < table.shards[&shard].quota.bytes_max;
         let keeps_limit = table.balancing.is_splitting && !is_pressed;
+        let reservation = table.backups.reservation(self.controller.inner.settings.clock.wall_ms());
+        let reserved = reservation.filter(|_| !is_pressed).and_then(|limits| limits.get(&shard));
+        let least = least.max(reserved.copied().unwrap_or(0));
         LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit }
     }
 

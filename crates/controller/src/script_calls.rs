@@ -1,12 +1,14 @@
 //! Loads, reads and flushes the scripts that the controller stores, from any node.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ClusterCommand, LoadScript};
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch};
-use raftcache_service::ScriptLookup;
+use raftcache_service::{ControllerContents, ScriptLookup};
 use tokio::time::timeout_at;
 
 use crate::handle::{Controller, internal};
@@ -60,6 +62,34 @@ impl Controller {
             return Err(internal(format!("{} sent another script than {sha}", answered.leader)));
         }
         Ok(ScriptLookup { epoch, source })
+    }
+
+    /// See `Admin::controller_contents`.
+    ///
+    /// # Errors
+    /// Unless `stale_ok`: this node does not lead the controller, or no majority confirms that.
+    pub async fn contents(
+        &self,
+        stale_ok: bool,
+        deadline: Instant,
+    ) -> Result<ControllerContents, Error> {
+        if stale_ok {
+            let scripts = self
+                .replica()
+                .map(|replica| replica.with_machine(|machine| machine.script_texts()));
+            return Ok(ControllerContents {
+                table: Arc::clone(&self.inner.table.borrow()),
+                scripts,
+            });
+        }
+        let replica =
+            self.replica().filter(|replica| replica.is_leader()).ok_or_else(|| not_leader(None))?;
+        Box::pin(replica.confirm(deadline)).await?;
+        replica.check_running()?;
+        Ok(replica.with_machine(|machine| ControllerContents {
+            table: machine.table(),
+            scripts: Some(machine.script_texts()),
+        }))
     }
 
     /// One attempt at `node`, which answers only if it leads the controller.

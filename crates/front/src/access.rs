@@ -7,7 +7,7 @@ use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
 use raftcache_base::metrics::denials::Requester;
 use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, EventLog};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
-use raftcache_core::acl::{Access, Denial, Rights};
+use raftcache_core::acl::{Access, CopyRight, Denial, Rights};
 use raftcache_core::types::{Database, Error, Reason};
 
 use crate::socket::activity::Activity;
@@ -30,19 +30,27 @@ pub enum Category {
     Metrics,
     /// A user with `@admin`, and with this access to all keys.
     Admin(Option<Access>),
+    /// A user who reads all keys, with `@admin` or this right.
+    Copy(CopyRight),
+    /// As `Monitor`, or a user who takes backups and must find the leaders.
+    Topology,
 }
 
 impl Category {
     /// For what has no category: it fails closed.
     pub const UNLISTED: Category = Category::Admin(Some(Access::BOTH));
 
-    fn check(self, rights: &Rights) -> Result<(), Denial> {
+    pub(crate) fn check(self, rights: &Rights) -> Result<(), Denial> {
         match self {
             Category::Probe | Category::Connection | Category::Data => Ok(()),
             Category::Monitor | Category::Metrics => {
                 rights.check_order(None).or_else(|_| rights.check_as("info", None))
             }
             Category::Admin(all_keys) => rights.check_order(all_keys),
+            Category::Copy(right) if rights.names(right) => Ok(()),
+            Category::Copy(_) => rights.check_order(Some(Access::READ)),
+            Category::Topology if rights.names(CopyRight::Backup) => Ok(()),
+            Category::Topology => Category::Monitor.check(rights),
         }
     }
 }
@@ -150,9 +158,22 @@ impl Sender<'_> {
         all_keys: Option<Access>,
         order: String,
     ) -> Result<(), Error> {
-        let user = self.authorize(auth, |rights| rights.check_order(all_keys)).await?;
+        self.audit_if(auth, |rights| rights.check_order(all_keys), order).await.map(drop)
+    }
+
+    /// As `audit`, for an order that needs other rights. Returns the user.
+    ///
+    /// # Errors
+    /// As `authorize`.
+    pub async fn audit_if(
+        self,
+        auth: &Authenticator,
+        check: impl FnOnce(&Rights) -> Result<(), Denial>,
+        order: String,
+    ) -> Result<Option<Arc<User>>, Error> {
+        let user = self.authorize(auth, check).await?;
         audit(auth.events(), user.as_deref(), self.requester(), &order);
-        Ok(())
+        Ok(user)
     }
 }
 

@@ -17,7 +17,7 @@ use raftcache_core::types::libraries::LibraryEdit;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Error, NodeId, ReplicaId, RoutingEpoch, ShardId};
 use raftcache_service::follow::SourceDialer;
-use raftcache_service::{ClusterControl, ScriptLookup, Survivor};
+use raftcache_service::{ClusterControl, ControllerContents, ScriptLookup, Survivor};
 
 use crate::host::Host;
 
@@ -90,6 +90,15 @@ impl ClusterControl for NodeControl {
     ) -> BoxFuture<'static, Result<ScriptLookup, Error>> {
         let controller = self.controller.clone();
         async move { controller.find_script(sha, deadline).await }.boxed()
+    }
+
+    fn contents(
+        &self,
+        stale_ok: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<ControllerContents, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.contents(stale_ok, deadline).await }.boxed()
     }
 
     fn flush_scripts(&self, deadline: Instant) -> BoxFuture<'static, Result<(), Error>> {

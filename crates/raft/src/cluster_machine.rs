@@ -36,6 +36,11 @@ impl ClusterStateMachine {
         Bytes::copy_from_slice(&self.machine.follow_secret().0)
     }
 
+    /// All loaded scripts, oldest first.
+    pub fn script_texts(&self) -> Vec<Bytes> {
+        self.machine.scripts().texts()
+    }
+
     /// A loaded script, as applied.
     pub fn script(&self, sha: &ScriptSha) -> Option<&ScriptSource> {
         self.machine.scripts().get(sha)

@@ -17,6 +17,7 @@ use raftcache_raft::replica::Chunks;
 
 use crate::api::Execute;
 use crate::breakers::Breakers;
+use crate::cluster_control::ControllerContents;
 use crate::follow::{Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
@@ -63,6 +64,13 @@ pub trait Admin: Execute {
         backup: Option<u64>,
         deadline: Instant,
     ) -> Result<Chunks, Error>;
+
+    /// Reads the settings and scripts linearizably, on the controller's leader. With `stale_ok`, any node answers.
+    async fn controller_contents(
+        &self,
+        stale_ok: bool,
+        deadline: Instant,
+    ) -> Result<ControllerContents, Error>;
 
     /// Makes all future versions higher than `above`, and than any version that its cluster may have issued. Returns
     /// the new lower bound.

@@ -27,6 +27,14 @@ pub struct ScriptLookup {
     pub source: Option<ScriptSource>,
 }
 
+/// The state of the controller that a backup saves.
+#[derive(Debug)]
+pub struct ControllerContents {
+    pub table: Arc<RoutingTable>,
+    /// Oldest first; `None` on a node without a replica of the controller.
+    pub scripts: Option<Vec<Bytes>>,
+}
+
 /// Calls that the controller or the node's host carries out.
 pub trait ClusterControl: Send + Sync + 'static {
     /// Acknowledges alarms; returns those that are still active.
@@ -100,6 +108,13 @@ pub trait ClusterControl: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<ScriptLookup, Error>>;
 
+    /// As `Admin::controller_contents`.
+    fn contents(
+        &self,
+        stale_ok: bool,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<ControllerContents, Error>>;
+
     /// Drops all stored scripts; returns once this node's routing table shows that.
     ///
     /// # Errors
@@ -152,6 +167,14 @@ pub trait ClusterControl: Send + Sync + 'static {
 pub struct NoController;
 
 impl ClusterControl for NoController {
+    fn contents(
+        &self,
+        _stale_ok: bool,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<ControllerContents, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
     fn current_table(
         &self,
         _deadline: Instant,

@@ -67,7 +67,7 @@ pub use api::{
     AccessControl, ClusterView, Configure, Execute, LibraryStore, Messaging, Multi, Operation,
     Request, Response, ScanRequest, Scripting, ShardSpan,
 };
-pub use cluster_control::{ClusterControl, NoController, ScriptLookup};
+pub use cluster_control::{ClusterControl, ControllerContents, NoController, ScriptLookup};
 pub use cross_shard::Coordinator;
 pub use eviction_forecast::EvictionChanged;
 pub use execute::{Service, ServiceParts};

@@ -180,6 +180,17 @@ impl KnownUsers {
     ) -> Result<usize, Error> {
         let (new, rules) = match change {
             UserChange::Set { name, rules } => (User::new(name)?, rules.clone()),
+            UserChange::Replace { users: given } => {
+                for user in given {
+                    let is_from_file =
+                        users.records.get(user.name()).is_some_and(|old| old.is_from_file);
+                    users.records.insert(
+                        user.name().to_owned(),
+                        UserRecord { rules: user.rules(), is_from_file },
+                    );
+                }
+                return Ok(given.len());
+            }
             UserChange::Remove { names } => {
                 let names = names.iter().filter(|name| *name != DEFAULT_USER);
                 return Ok(names.filter_map(|name| users.records.remove(name)).count());

@@ -30,6 +30,10 @@ pub enum UserChange {
     Remove {
         names: Vec<String>,
     },
+    /// Creates or replaces these users at once.
+    Replace {
+        users: Vec<User>,
+    },
 }
 
 /// Why a user is refused. The text never holds a password.
@@ -104,6 +108,21 @@ impl User {
     /// As `new` and `with_rules`.
     pub fn parse(name: &str, rules: &str) -> Result<User, UserError> {
         User::new(name.as_bytes())?.with_rules(rules.split_ascii_whitespace().map(str::as_bytes))
+    }
+
+    /// As `parse`, for text from outside that should be the result of `rules`.
+    ///
+    /// # Errors
+    /// Also if a password would have to be hashed.
+    pub fn parse_stored(name: &str, rules: &str) -> Result<User, UserError> {
+        let needs_hash = |word: &str| match word.as_bytes() {
+            [b'#', hash @ ..] => PasswordHash::parse(hash).is_none(),
+            other => matches!(other, [b'>' | b'<' | b'!', ..]),
+        };
+        if rules.split_ascii_whitespace().any(needs_hash) {
+            return Err(UserError("A saved password must be an argon2id hash".to_owned()));
+        }
+        User::parse(name, rules)
     }
 
     /// Applies all rules or none. Blocks for each password that it must hash.

@@ -38,6 +38,23 @@ impl Access {
     }
 }
 
+/// A way to copy all keys, which a user may have without `@admin`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyRight {
+    Backup,
+    Follow,
+}
+
+impl CopyRight {
+    /// Its name in rules. No rule of Redis has it, and builds of level 2 accept and ignore it.
+    pub fn name(self) -> &'static str {
+        match self {
+            CopyRight::Backup => "sync|backup",
+            CopyRight::Follow => "sync|follow",
+        }
+    }
+}
+
 /// A missing right. Its text follows "has no permissions to".
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Denial {

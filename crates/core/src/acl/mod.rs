@@ -8,7 +8,7 @@ mod rights;
 mod selector;
 mod typed_operations;
 
-pub use denial::{Access, Denial};
+pub use denial::{Access, CopyRight, Denial};
 pub use rights::{Rights, join_selectors};
 pub use selector::{CATEGORIES, RuleError, Selector, category};
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use super::denial::{Access, Denial};
+use super::denial::{Access, CopyRight, Denial};
 use super::selector::{RuleError, Selector};
 use crate::redis::command_table;
 use crate::redis::parse::printable;
@@ -96,11 +96,7 @@ impl Rights {
         // Read-only users have `+@scripting -script`. They must not replace or stop the code that others run.
         match row.name.strip_prefix("function|") {
             Some(_) if row.writes => self.check_as("set", None),
-            Some("kill") => {
-                let line = ["script", "kill"].map(Bytes::from);
-                let same = command_table::resolve(&line).and_then(Result::ok);
-                self.check(same.expect("SCRIPT KILL has a row"), &line)
-            }
+            Some("kill") => self.check_line(&["script", "kill"]),
             _ => Ok(()),
         }
     }
@@ -191,6 +187,22 @@ impl Rights {
             }
         }
         Err(denial)
+    }
+
+    /// Whether a selector that reads all keys grants this right by its name.
+    pub fn names(&self, right: CopyRight) -> bool {
+        self.selectors()
+            .any(|selector| selector.names(right) && selector.has_all_keys(Access::READ))
+    }
+
+    /// Checks a request of another protocol as a command line without keys.
+    ///
+    /// # Errors
+    /// The missing right.
+    pub fn check_line(&self, words: &[&'static str]) -> Result<(), Denial> {
+        let line = Vec::from_iter(words.iter().copied().map(Bytes::from));
+        let row = command_table::resolve(&line).and_then(Result::ok);
+        self.check(row.ok_or(Denial::Command(words[0]))?, &line)
     }
 
     /// Whether `MONITOR` may show another client's command: the user could read all the data in it.

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use super::command_names::{is_acl_name, is_within, newer_name, stored_prefix};
-use super::denial::Access;
+use super::denial::{Access, CopyRight};
 use crate::redis::command_table;
 use crate::redis::pubsub::ChannelKind;
 use crate::redis::row::Row;
@@ -185,6 +185,17 @@ impl Selector {
                     | (false, Commands::Category("@dangerous" | "@slow"))
             )
         })
+    }
+
+    /// Only a rule with its exact name grants the right.
+    pub(super) fn names(&self, right: CopyRight) -> bool {
+        let last = self.commands.iter().rfind(|rule| match rule {
+            (true, Commands::Named(name)) => name == right.name(),
+            (false, Commands::Named(name)) => is_within(right.name(), name),
+            (false, Commands::Category("@admin" | "@dangerous" | "@slow")) => true,
+            _ => false,
+        });
+        last.is_some_and(|(allows, _)| *allows)
     }
 
     pub(super) fn has_key(&self, key: &[u8], needed: Access) -> bool {

@@ -130,3 +130,18 @@ fn rules_of_valkey_are_stored_as_level_2_reads_them() {
         assert_eq!(Rights::parse(rules.as_bytes()), Err(RuleError::Databases), "{rules}");
     }
 }
+
+#[test]
+fn only_its_own_name_grants_a_right_to_copy() {
+    let stored = format!("{:#}", rights("%R~* +sync|backup"));
+    assert!(rights(&stored).names(super::CopyRight::Backup));
+    for rules in [
+        "~* +sync +psync +bgsave +sync|follow",
+        "~a* %W~* +sync|backup",
+        "~* (+sync|backup)",
+        "~* +sync|backup -sync",
+        "~* +sync|backup -@dangerous",
+    ] {
+        assert!(!rights(rules).names(super::CopyRight::Backup), "{rules}");
+    }
+}

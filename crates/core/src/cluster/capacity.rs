@@ -1,4 +1,4 @@
-//! Capacity checks for an operator's orders (docs/adr/0016-quotas.md). Each function returns `None` if the keys fit,
+//! Capacity checks for an operator's orders (docs/adr/0016-quotas.md). Each check returns `None` if the keys fit,
 //! and otherwise a message with the figures.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::machine::preview::Move;
 use super::table::RoutingTable;
 use crate::text::units::size::print_rounded;
-use crate::types::{Level, NodeId, ShardId};
+use crate::types::limits::DRAIN_RESERVE_SHARE;
+use crate::types::{EvictionPolicy, Level, NodeId, ShardId};
 
 /// A node needs at least this many times its data as memory, for the logs and indexes.
 const MEMORY_FACTOR_MIN: u64 = 2;
@@ -71,6 +72,47 @@ pub fn import_shortage(
 ) -> Option<String> {
     let shortage = quota_shortage(table, bytes_by_shard(table, held), slot_bytes);
     shortage.map(|figures| with_silent(table, held, figures))
+}
+
+/// The limits under which the shards take `slot_bytes` more logical bytes per slot. Quotas move in whole steps, so they
+/// cannot fill a cache to its end. `None` if the quotas are enough, or the keys exceed the cache or a node.
+pub fn restore_limits(
+    table: &RoutingTable,
+    held: &BTreeMap<ShardId, u64>,
+    slot_bytes: &[u64],
+) -> Option<BTreeMap<ShardId, u64>> {
+    // While slots move, nobody knows which shard will get a key.
+    if table.level < Level::THREE || !table.target.is_empty() {
+        return None;
+    }
+    let before = bytes_by_shard(table, held);
+    let mut needs = before.clone();
+    for (owner, bytes) in table.slots.iter().zip(slot_bytes) {
+        needs.entry(*owner).and_modify(|need| *need = need.saturating_add(*bytes));
+    }
+    // Another policy would evict the keys in the reserve afterwards.
+    let reserve = match table.eviction.policy {
+        EvictionPolicy::NoEviction => table.formed.bytes_max.div_ceil(DRAIN_RESERVE_SHARE),
+        _ => 0,
+    };
+    let fits = |node: &NodeId| {
+        let here =
+            table.shards.iter().filter(|(_, of)| of.all().any(|placed| placed.node == *node));
+        let excess = |(shard, _): (&ShardId, _)| {
+            i128::from(needs[shard]) - i128::from(table.formed.bytes_max + reserve)
+        };
+        here.map(excess).sum::<i128>() <= 0
+    };
+    if !table.nodes.keys().all(fits) {
+        return None;
+    }
+    needs.retain(|shard, need| *need > before[shard]);
+    if needs.values().any(|need| *need > table.quota_max() + reserve) {
+        return None;
+    }
+    // For eviction ahead of need, and because a leader overestimates the writes in flight.
+    needs.values_mut().for_each(|need| *need += table.quota_step() + *need / 64);
+    needs.iter().any(|(shard, limit)| *limit > table.shards[shard].quota.bytes_max).then_some(needs)
 }
 
 /// Whether `slot_keys` more keys per slot fit each shard's part of the limit in entries. `held` has the keys of each

@@ -264,8 +264,8 @@ struct ClusterState {
     /// Stores that were replaced, oldest first: they never register again.
     retired_stores: VecDeque<u128>,
     settings: FormationSettings,
-    /// Wall time of the leader that proposed the last command, milliseconds since 1970. For display only: no decision
-    /// depends on it.
+    /// Wall time of the leader that proposed the last command, milliseconds since 1970. It only dates alarms and
+    /// backups.
     unix_ms: u64,
 }
 

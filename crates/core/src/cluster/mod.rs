@@ -1,6 +1,7 @@
 //! The controller's state machine ([`machine::ClusterMachine`]), the routing table that it publishes, and the policies
 //! that place slots, replicas and memory.
 
+pub mod backup_state;
 pub mod capacity;
 pub mod eviction_config;
 pub mod follow_config;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::backup_state::BackupState;
 use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
@@ -104,6 +105,9 @@ pub struct RoutingTable {
     /// The last `Libraries::epoch` that all shards have logged. Invariant: only grows, up to `libraries.epoch`.
     #[serde(skip)]
     pub libraries_in_force: RoutingEpoch,
+    /// Invariant: the default below level 3.
+    #[serde(skip)]
+    pub backups: BackupState,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).

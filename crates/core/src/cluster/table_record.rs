@@ -11,6 +11,7 @@
 //!             | (0 | 0 | 'B' | the balancing, postcard), unless it is the default
 //!             | (0 | 0 | 'R' | the running resizes, postcard), if an operator has set the replicas
 //!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
+//!             | (0 | 0 | 'S' | the state of backups, postcard), unless it is the default
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
 //! ```
 
@@ -18,6 +19,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::backup_state::BackupState;
 use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
@@ -40,6 +42,7 @@ const MEMORY_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'M'];
 const BALANCING_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'B'];
 const RESIZES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'R'];
 const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
+const BACKUPS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'S'];
 
 /// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
@@ -194,6 +197,20 @@ fn decode_libraries<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
     (table.level >= Level::THREE && is_ordered).then_some(rest)
 }
 
+fn encode_backups(state: &BackupState, out: &mut Vec<u8>) {
+    if *state != BackupState::default() {
+        out.extend(BACKUPS_TAG);
+        out.extend(postcard::to_stdvec(state).expect("plain data into a vector cannot fail"));
+    }
+}
+
+/// As `decode_settings`.
+fn decode_backups<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
+    let Some(mut rest) = input.strip_prefix(&BACKUPS_TAG) else { return Some(input) };
+    (table.backups, rest) = postcard::take_from_bytes(rest).ok()?;
+    (table.level >= Level::THREE && table.backups != BackupState::default()).then_some(rest)
+}
+
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
@@ -209,6 +226,7 @@ pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
         encode_balancing(table.balancing, &mut out);
         encode_resizes(table, &mut out);
         encode_libraries(table, &mut out);
+        encode_backups(&table.backups, &mut out);
         encode_settings(table, &mut out);
         if table.users.epoch > RoutingEpoch(0) {
             out.extend_from_slice(&table.users.encode());
@@ -242,6 +260,7 @@ pub fn decode<T: DeserializeOwned>(
         input = input.slice_ref(decode_balancing(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_resizes(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_libraries(table, &input).ok_or(Error::Malformed { what })?);
+        input = input.slice_ref(decode_backups(table, &input).ok_or(Error::Malformed { what })?);
         input = input.slice_ref(decode_settings(table, &input).ok_or(Error::Malformed { what })?);
         if !input.is_empty() {
             table.users = StoredUsers::decode(&std::mem::take(&mut input))?.into();

@@ -88,6 +88,10 @@ pub fn collection_share_of(shard_bytes: u64) -> u64 {
     shard_bytes.saturating_mul(COLLECTION_PERCENT_MAX) / 100
 }
 
+/// A request that takes elements from a collection may exceed the limits by one part in this many. Workers must be able
+/// to drain a full shard, and they record each job that they take in other keys.
+pub const DRAIN_RESERVE_SHARE: u64 = 16;
+
 /// Counted against `TRANSACTION_REPLY_BYTES_MAX` for each element of a call's reply, besides its bytes.
 pub const REPLY_ELEMENT_BYTES: usize = 4;
 /// Counted against the limits on work for each element that a call passes over in order, besides its bytes.

@@ -1,10 +1,11 @@
 //! The gRPC front end for operators: `cache.AdminService`.
 
+mod backup_calls;
+mod restore_calls;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::stream::BoxStream;
 use raftcache_admin_model::{
     Ack, Change, EvictionOrder, FinishOrder, FollowStopOrder, HotKeyOrder, LeaderOrder,
@@ -12,7 +13,7 @@ use raftcache_admin_model::{
     ReplicasPage, SHARD_MEMORY_METADATA, ShardOrder, SlotsOrder, SlotsPage, StatusPage,
 };
 use raftcache_client::pb;
-use raftcache_core::acl::Access;
+use raftcache_core::acl::{Access, CopyRight};
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::redis::functions::encode_payload;
 use raftcache_core::types::{Error, Reason, Version};
@@ -25,7 +26,6 @@ use tonic::{Request, Response, Status};
 use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import, import_keys};
-use crate::access::Category;
 use crate::diagnosis::{check_page, doctor_page, log_level_page};
 use crate::follow_page::{FollowStartOrder, follow_page_by};
 use crate::front_end::FrontEnd;
@@ -77,33 +77,6 @@ impl AdminGrpc {
                 .map_err(|error| Reason::Internal { detail: error.to_string() }.into())
         });
         json.map_err(|error| self.refused(&error))
-    }
-
-    /// Streams chunks until their user loses the right to read all keys, or the node stops.
-    fn stream_keys<Q, A: Send + 'static>(
-        &self,
-        request: Request<Q>,
-        chunks: Result<BoxStream<'static, Result<Bytes, Error>>, Error>,
-        wrap: fn(Bytes) -> A,
-    ) -> Result<Response<BoxStream<'static, Result<A, Status>>>, Status> {
-        let (metadata, extensions, _) = request.into_parts();
-        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
-        let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
-            let call = Arc::clone(&call);
-            async move {
-                let (front, metadata, extensions) = &*call;
-                let category = Category::Admin(Some(Access::READ));
-                let admitted = sender(metadata.as_ref(), extensions)
-                    .admit(front.service.auth(), category)
-                    .await;
-                admitted
-                    .and(chunk)
-                    .map(wrap)
-                    .map_err(|error| error_status::status(&error, &front.table()))
-            }
-        });
-        // The reader of a backup notices the cut: it misses the last chunk.
-        Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
     }
 
     fn answer<A>(&self, message: A) -> Response<A> {
@@ -367,20 +340,20 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        self.audit(&request, Some(Access::READ)).await?;
+        self.audit_backup(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
         let chunks = match shard_id(request.get_ref().shard_id.into()) {
             Ok(shard) => self.admin.back_up(shard, None, deadline).await,
             Err(error) => Err(error),
         };
-        self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })
+        self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
     }
 
     async fn backup_begin(
         &self,
         request: Request<pb::BackupBeginRequest>,
     ) -> Result<Response<pb::BackupBeginResponse>, Status> {
-        self.audit(&request, Some(Access::READ)).await?;
+        self.audit_backup(&request).await?;
         let begun = self.admin.begin_backup(deadline(&self.front, request.extensions())).await;
         let backup_id = begun.map_err(|error| self.refused(&error))?.unwrap_or(0);
         Ok(self.answer(pb::BackupBeginResponse { backup_id }))
@@ -392,14 +365,14 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupReadRequest>,
     ) -> Result<Response<Self::BackupReadStream>, Status> {
-        self.audit(&request, Some(Access::READ)).await?;
+        self.audit_backup(&request).await?;
         let (deadline, backup) =
             (deadline(&self.front, request.extensions()), request.get_ref().backup_id);
         let chunks = match shard_id(request.get_ref().shard_id.into()) {
             Ok(shard) => self.admin.back_up(shard, Some(backup), deadline).await,
             Err(error) => Err(error),
         };
-        self.stream_keys(request, chunks, |chunk| pb::BackupChunk { chunk })
+        self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
     }
 
     type ReplicateStream = BoxStream<'static, Result<pb::ReplicateChunk, Status>>;
@@ -408,9 +381,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ReplicateRequest>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
-        self.audit_as(&request, Some(Access::READ), "Replicate".to_owned()).await?;
+        self.audit_copy(&request, CopyRight::Follow, "Replicate".to_owned()).await?;
         let chunks = self.admin.replicate(request.get_ref().request.clone());
-        self.stream_keys(request, chunks, |chunk| pb::ReplicateChunk { chunk })
+        self.stream_keys(request, CopyRight::Follow, chunks, |chunk| pb::ReplicateChunk { chunk })
     }
 
     async fn follow_start(
@@ -457,9 +430,39 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupLibrariesRequest>,
     ) -> Result<Response<pb::BackupLibrariesResponse>, Status> {
-        self.audit(&request, Some(Access::READ)).await?;
+        self.audit_backup(&request).await?;
         let payload = encode_payload(&self.admin.table().libraries);
         Ok(self.answer(pb::BackupLibrariesResponse { payload }))
+    }
+
+    type BackupSettingsStream = BoxStream<'static, Result<pb::BackupSettingsChunk, Status>>;
+
+    async fn backup_settings(
+        &self,
+        request: Request<pb::BackupSettingsRequest>,
+    ) -> Result<Response<Self::BackupSettingsStream>, Status> {
+        self.stream_settings(request).await
+    }
+
+    async fn backup_complete(
+        &self,
+        request: Request<pb::BackupCompleteRequest>,
+    ) -> Result<Response<pb::BackupCompleteResponse>, Status> {
+        self.record_backup(request).await
+    }
+
+    async fn restore_settings(
+        &self,
+        request: Request<pb::RestoreSettingsRequest>,
+    ) -> Result<Response<pb::RestoreSettingsResponse>, Status> {
+        self.apply_settings(request).await
+    }
+
+    async fn restore_reserve(
+        &self,
+        request: Request<pb::RestoreReserveRequest>,
+    ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
+        self.reserve_memory(request).await
     }
 
     async fn restore_library(
@@ -491,23 +494,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::RestoreCheckRequest>,
     ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
-        let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
-        self.audit_as(&request, Some(Access::WRITE), order).await?;
-        let (metadata, extensions, message) = request.into_parts();
-        let (service, deadline) = (&self.admin, deadline(&self.front, &extensions));
-        let database = import::database(&metadata, self.admin.level());
-        let database = database.map_err(|error| self.refused(&error))?;
-        import::check_counts(&message).map_err(|error| self.refused(&error))?;
-        let mut answer = pb::RestoreCheckResponse::default();
-        if message.keys.is_empty() {
-            answer.json =
-                self.json(Ok(service.check_import(&message.slot_bytes, &message.slot_keys).await))?;
-        } else {
-            let keys = Vec::from_iter(message.keys.into_iter().map(|key| database.stored_key(key)));
-            let exist = service.exist(&keys, deadline).await;
-            answer.exist = exist.map_err(|error| self.refused(&error))?;
-        }
-        Ok(self.answer(answer))
+        self.check_restore(request).await
     }
 
     async fn restore(

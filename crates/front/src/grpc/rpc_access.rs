@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use futures_util::future::{BoxFuture, Either, FutureExt as _};
 use http::{Extensions, HeaderMap, Request, Response};
 use http_body_util::Limited;
-use raftcache_core::acl::Access;
+use raftcache_core::acl::{Access, CopyRight};
 use raftcache_core::types::limits::UNAUTHENTICATED_BYTES_MAX;
 use raftcache_service::Execute;
 use tonic::body::Body;
@@ -30,18 +30,20 @@ pub fn category(path: &str) -> Option<Category> {
             _ => return None,
         },
         "cache.AdminService" => match method {
-            "Status" | "AlarmList" | "UpgradeStatus" | "FollowStatus" | "ReplicasStatus" => {
-                Category::Monitor
-            }
+            "AlarmList" | "UpgradeStatus" | "FollowStatus" | "ReplicasStatus" => Category::Monitor,
+            "Status" => Category::Topology,
             "AlarmAck" | "NodeChange" | "LeaderTransfer" | "Rebalance" | "Check"
             | "ControllerRecover" | "ShardRecover" | "SlotsChange" | "UpgradeFinish" => {
                 Category::Admin(None)
             }
             "Doctor" | "EvictionSet" | "HotKeyConfigSet" | "LogLevel" => Category::Admin(None),
             "FollowStop" | "FollowPromote" | "ReplicasSet" => Category::Admin(None),
-            "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "HotKeys"
-            | "Replicate" => Category::Admin(Some(Access::READ)),
             "ImportKeys" => Category::Admin(Some(Access::WRITE)),
+            "Backup" | "BackupBegin" | "BackupRead" | "BackupLibraries" | "BackupSettings"
+            | "BackupComplete" => Category::Copy(CopyRight::Backup),
+            "Replicate" => Category::Copy(CopyRight::Follow),
+            "HotKeys" => Category::Admin(Some(Access::READ)),
+            "RestoreSettings" | "RestoreReserve" => Category::Admin(Some(Access::WRITE)),
             "Restore" | "RestorePieces" | "RestoreCheck" | "RestoreLibrary" | "VersionsRaise"
             | "FollowStart" => Category::Admin(Some(Access::WRITE)),
             _ => return None,

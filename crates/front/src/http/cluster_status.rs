@@ -34,6 +34,8 @@ struct ClusterStatusPage {
     answered_by: NodeId,
     /// If false, the node ignores credentials.
     has_users: bool,
+    /// When the newest complete backup began.
+    last_backup_unix_ms: Option<u64>,
     /// Keys in all shards, as their leaders count them.
     keys: u64,
     nodes: Vec<Node>,
@@ -133,7 +135,8 @@ impl Http {
             Ok(StatusPage { status: status.map_err(anyhow::Error::msg)?, table: table.clone() })
         };
         let status = gather_from(own, ask).await;
-        Ok(ClusterStatusPage::new(answered_by, service.auth().has_users(), &status))
+        let page = ClusterStatusPage::new(answered_by, service.auth().has_users(), &status);
+        Ok(ClusterStatusPage { last_backup_unix_ms: service.table().backups.last_unix_ms, ..page })
     }
 }
 
@@ -158,6 +161,7 @@ impl ClusterStatusPage {
             epoch: table.epoch,
             answered_by,
             has_users,
+            last_backup_unix_ms: None,
             keys: shards.iter().filter_map(|shard| shard.group.keys).sum(),
             nodes: table.nodes.iter().map(|node| Node::new(node, &status.nodes)).collect(),
             controller: Group::new(GroupId::CONTROLLER, &[], &by_group),

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use prometheus::{IntGauge, IntGaugeVec};
 use raftcache_base::metric_set;
 use raftcache_base::metrics::Section;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::NodeId;
 
@@ -38,6 +39,9 @@ metric_set! {
         #[metric(Section::Cluster, "bytes")]
         shard_memory: IntGauge =
             r.gauge("cluster_shard_memory_max_bytes", "Limit of a shard's unspillable bytes; 0 for none");
+        /// Time since the newest complete [backup](../operate/backup.md) began. Absent until there is one.
+        #[metric(Section::Cluster, "seconds")]
+        backup_age: IntGaugeVec = r.gauges("backup_age_seconds", "Age of the newest complete backup", &[]);
         /// Slots that the shard owns. On every node.
         #[metric(Section::Shards, "slots")]
         slots: IntGaugeVec = r.gauges("shard_slots", "Slots that the shard owns", &["shard"]);
@@ -69,6 +73,11 @@ impl TableMetrics {
         self.eviction.with_label_values(&[table.eviction.policy.name()]).set(1);
         self.entries_max.set(i64::try_from(table.eviction.entries_max).unwrap_or(i64::MAX));
         self.shard_memory.set(i64::try_from(table.eviction.shard_memory).unwrap_or(i64::MAX));
+        self.backup_age.reset();
+        if let Some(begun_ms) = table.backups.last_unix_ms {
+            let age_s = SystemClock.wall_ms().saturating_sub(begun_ms) / 1000;
+            self.backup_age.with_label_values::<&str>(&[]).set(age_s.cast_signed());
+        }
         let mut slots = BTreeMap::new();
         for owner in &table.slots {
             *slots.entry(owner).or_insert(0) += 1;

@@ -18,6 +18,7 @@ use raftcache_raft::replica::Chunks;
 use super::Service;
 use crate::admin_api::Admin;
 use crate::breakers::Breakers;
+use crate::cluster_control::ControllerContents;
 use crate::follow::{self, Replication, StartFollowing};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
@@ -74,6 +75,15 @@ impl<G: LocalGroup> Admin for Service<G> {
     ) -> Result<Chunks, Error> {
         self.inner.confirm_users(now(), deadline).await?;
         self.inner.back_up(shard, backup, deadline).await
+    }
+
+    async fn controller_contents(
+        &self,
+        stale_ok: bool,
+        deadline: Instant,
+    ) -> Result<ControllerContents, Error> {
+        self.inner.confirm_users(now(), deadline).await?;
+        self.inner.control.contents(stale_ok, deadline).await
     }
 
     async fn raise_versions(&self, above: Version, deadline: Instant) -> Result<Version, Error> {

@@ -27,6 +27,7 @@ use raftcache_raft::replica::Chunks;
 
 use crate::blocking::Waiters;
 use crate::breakers::Breakers;
+use crate::cluster_control::ControllerContents;
 use crate::feed::{FeedWatch, WatchOptions};
 use crate::follow::{Replication, StartFollowing};
 use crate::hot_keys::HotView;
@@ -267,6 +268,10 @@ impl<T: FakeService> Admin for T {
     }
 
     async fn back_up(&self, _: ShardId, _: Option<u64>, _: Instant) -> Result<Chunks, Error> {
+        Err(Reason::NotReady.into())
+    }
+
+    async fn controller_contents(&self, _: bool, _: Instant) -> Result<ControllerContents, Error> {
         Err(Reason::NotReady.into())
     }
 

@@ -1,6 +1,7 @@
 //! An operator's orders, and the commands that carry them out.
 
 use super::{ChangeNode, ChangeShards, ClusterCommand, Reconfigure, TransferLeader};
+use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::eviction_config::EvictionChange;
 use crate::cluster::hot_key_config::HotKeyConfig;
 use crate::cluster::keyspace_events::KeyspaceEvents;
@@ -26,6 +27,8 @@ pub enum Order {
     SplitShard(ShardId),
     /// Make every shard assign versions of this epoch or a later one.
     RaiseVersions(u32),
+    /// Record a backup, or reserve memory for a restore. The caller has checked for level 3.
+    Backup(BackupCommand),
     /// Change the eviction policy or the limits.
     SetEviction(EvictionChange),
     /// Change how hot keys are detected and mitigated.
@@ -54,6 +57,7 @@ impl Order {
             Order::RestartShard(shard) => ClusterCommand::RestartShard(shard),
             Order::ChangeShards(change) => ClusterCommand::ChangeShards(change),
             Order::RaiseVersions(epoch) => ClusterCommand::RaiseVersions(epoch),
+            Order::Backup(command) => ClusterCommand::Reconfigure(Reconfigure::Backup(command)),
             Order::SetEviction(change) => {
                 let after = table.eviction.epoch;
                 ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterMachine, ClusterReply, LeaderShift};
+use crate::cluster::backup_state::BackupCommand;
 use crate::cluster::capacity::memory_shortage;
 use crate::cluster::eviction_config::{
     ENTRIES_MAX, EvictionChange, EvictionConfig, SHARD_BYTES_MAX, SHARD_MEMORY_MIN,
@@ -57,12 +58,14 @@ pub enum Reconfigure {
     },
     /// Every group is to have this many replicas.
     Replicas(u16),
+    Backup(BackupCommand),
 }
 
 impl Reconfigure {
     pub fn level(&self) -> Level {
         match self {
             Reconfigure::NodeMemory { .. }
+            | Reconfigure::Backup(_)
             | Reconfigure::Claim { .. }
             | Reconfigure::Split { .. }
             | Reconfigure::KeepSlot(_)
@@ -99,6 +102,10 @@ impl ClusterMachine {
             }
             Reconfigure::Claim { shard, generation, claim } => {
                 table.record_claim(shard, generation, claim);
+                Ok(())
+            }
+            Reconfigure::Backup(command) => {
+                table.apply_backup(command, self.state.unix_ms);
                 Ok(())
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),

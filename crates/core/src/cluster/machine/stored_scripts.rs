@@ -59,6 +59,11 @@ impl StoredScripts {
         self.by_index.get(self.indexes.get(sha)?)
     }
 
+    /// Oldest first. The texts are shared, not copied.
+    pub fn texts(&self) -> Vec<Bytes> {
+        self.by_index.values().map(|source| source.text.clone()).collect()
+    }
+
     /// Bytes of all texts.
     pub fn bytes(&self) -> u64 {
         self.bytes

@@ -7,7 +7,6 @@ use bytes::BytesMut;
 
 use super::Machine;
 use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
-use super::protected_keys::DRAIN_RESERVE_SHARE;
 use crate::collection::{Collection, CollectionRef, Form, StringValue};
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
@@ -15,7 +14,7 @@ use crate::redis::cause::Cause;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
 use crate::shard::popped_keys::PoppedKey;
-use crate::types::limits::{WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
+use crate::types::limits::{DRAIN_RESERVE_SHARE, WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Condition, Level, Refusal, RespValue, ValueKind,
 };

@@ -10,14 +10,11 @@ use super::trial::Fit;
 use crate::collection::CollectionRef;
 use crate::shard::keyspace::{EntryRef, NEVER, logical_bytes};
 use crate::shard::tiered::SPILLED_BYTES_MIN;
-use crate::types::limits::KEY_BYTES_MAX;
+use crate::types::limits::{DRAIN_RESERVE_SHARE, KEY_BYTES_MAX};
 use crate::types::{CallEffect, Command, EvictionPolicy, Level, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
 const REAP_BEFORE_REFUSAL: usize = 64;
-/// A request that takes elements from a collection may exceed the limits by one part in this many. Workers must be able
-/// to drain a full shard, and they record each job that they take in other keys.
-pub(super) const DRAIN_RESERVE_SHARE: u64 = 16;
 
 /// Counts the protected entries against the limits, over a series of requests.
 #[derive(Clone)]

@@ -9,14 +9,20 @@ use crate::shard::machine::evict::Footprint;
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
 use crate::shard::uploads::Upload;
 use crate::types::database::client_key;
-use crate::types::limits::UPLOAD_IDLE_MS_MAX;
-use crate::types::{Refusal, Reply, RestorePiece, ValueKind, Version};
+use crate::types::limits::{DRAIN_RESERVE_SHARE, UPLOAD_IDLE_MS_MAX};
+use crate::types::{CollectionType, Level, Refusal, Reply, RestorePiece, ValueKind, Version};
 
 /// Logical bytes of the entry that the piece belongs to.
 fn entry_bytes(key: &[u8], piece: &CollectionPiece) -> u64 {
     // A piece may state any size.
     let stated = usize::try_from(piece.logical_bytes()).unwrap_or(usize::MAX).min(usize::MAX / 4);
     logical_bytes(client_key(key).len() + stated)
+}
+
+fn is_stream(piece: &CollectionPiece) -> bool {
+    let CollectionPiece::Page(numbered) = piece else { return false };
+    Large::for_page(&numbered.page, 0)
+        .is_ok_and(|tree| tree.collection_type() == CollectionType::Stream)
 }
 
 impl Machine {
@@ -35,7 +41,7 @@ impl Machine {
             };
         }
         let Ok(piece) = CollectionPiece::decode(restore.piece.clone()) else { return needs(0) };
-        if let Err(refusal) = self.check_restored_size(key, entry_bytes(key, &piece)) {
+        if let Err(refusal) = self.check_restored_size(key, &piece) {
             self.drop_upload(key);
             return Reply::Refused(refusal);
         }
@@ -112,8 +118,12 @@ impl Machine {
         upload.map_or(0, |upload| upload.tree.logical_bytes())
     }
 
-    fn check_restored_size(&self, key: &[u8], bytes: u64) -> Result<(), Refusal> {
-        let bytes_max = self.collection_bytes_max();
+    fn check_restored_size(&self, key: &[u8], piece: &CollectionPiece) -> Result<(), Refusal> {
+        let (bytes, mut bytes_max) = (entry_bytes(key, piece), self.collection_bytes_max());
+        // Its consumers may have grown it into the reserve.
+        if bytes > bytes_max && self.level >= Level::THREE && is_stream(piece) {
+            bytes_max += bytes_max / DRAIN_RESERVE_SHARE;
+        }
         if bytes > bytes_max {
             return Err(Refusal::TooLarge { bytes, bytes_max });
         }

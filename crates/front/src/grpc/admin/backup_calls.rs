@@ -1,0 +1,123 @@
+//! The calls that copy a cluster: their rights, their streams, and the settings of a backup.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
+use raftcache_admin_model::SavedSettings;
+use raftcache_base::auth::User;
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
+use raftcache_client::pb;
+use raftcache_core::acl::{CopyRight, Rights};
+use raftcache_core::cluster::backup_state::BackupCommand;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::types::{Error, Level, Reason};
+use raftcache_service::ControllerContents;
+use tonic::{Request, Response, Status};
+
+use super::AdminGrpc;
+use crate::access::Category;
+use crate::grpc::error_status;
+use crate::grpc::rpc_access::sender;
+use crate::grpc::service::deadline;
+
+/// An admin with `-acl` must not get the hashes of passwords through a backup.
+fn reads_users(rights: &Rights) -> bool {
+    rights.names(CopyRight::Backup) || rights.check_line(&["acl", "list"]).is_ok()
+}
+
+impl AdminGrpc {
+    pub(super) async fn audit_backup<Q: Debug>(
+        &self,
+        request: &Request<Q>,
+    ) -> Result<Option<Arc<User>>, Status> {
+        self.audit_copy(request, CopyRight::Backup, format!("{:?}", request.get_ref())).await
+    }
+
+    pub(super) async fn audit_copy<Q>(
+        &self,
+        request: &Request<Q>,
+        right: CopyRight,
+        order: String,
+    ) -> Result<Option<Arc<User>>, Status> {
+        let sender = sender(request.metadata().as_ref(), request.extensions());
+        let check = |rights: &Rights| Category::Copy(right).check(rights);
+        sender.audit_if(self.admin.auth(), check, order).await.map_err(|error| self.refused(&error))
+    }
+
+    /// Streams chunks until their user loses the right, or the node stops.
+    pub(super) fn stream_keys<Q, A: Send + 'static>(
+        &self,
+        request: Request<Q>,
+        right: CopyRight,
+        chunks: Result<BoxStream<'static, Result<Bytes, Error>>, Error>,
+        wrap: fn(Bytes) -> A,
+    ) -> Result<Response<BoxStream<'static, Result<A, Status>>>, Status> {
+        let (metadata, extensions, _) = request.into_parts();
+        let call = Arc::new((Arc::clone(&self.front), metadata, extensions));
+        let chunks = chunks.map_err(|error| self.refused(&error))?.then(move |chunk| {
+            let call = Arc::clone(&call);
+            async move {
+                let (front, metadata, extensions) = &*call;
+                let category = Category::Copy(right);
+                let admitted = sender(metadata.as_ref(), extensions)
+                    .admit(front.service.auth(), category)
+                    .await;
+                admitted
+                    .and(chunk)
+                    .map(wrap)
+                    .map_err(|error| error_status::status(&error, &front.table()))
+            }
+        });
+        // The reader of a backup notices the cut: it misses the last chunk.
+        Ok(self.answer(chunks.take_until(self.cancel.clone().cancelled_owned()).boxed()))
+    }
+
+    pub(super) async fn stream_settings(
+        &self,
+        request: Request<pb::BackupSettingsRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<pb::BackupSettingsChunk, Status>>>, Status> {
+        let caller = self.audit_backup(&request).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let contents = self.admin.controller_contents(request.get_ref().stale_ok, deadline).await;
+        let ControllerContents { table, scripts } =
+            contents.map_err(|error| self.refused(&error))?;
+        if table.shards.is_empty() {
+            return Err(self.refused(&Reason::NotReady.into()));
+        }
+        let mut settings = SavedSettings::new(&table, scripts.as_ref().map(Vec::len));
+        if caller.is_some_and(|user| !reads_users(user.rights())) {
+            settings.users = None;
+        }
+        let first = Bytes::from(self.json(Ok(settings))?);
+        let chunks =
+            stream::iter(std::iter::once(first).chain(scripts.unwrap_or_default()).map(Ok));
+        self.stream_keys(request, CopyRight::Backup, Ok(chunks.boxed()), |chunk| {
+            pb::BackupSettingsChunk { chunk }
+        })
+    }
+
+    pub(super) async fn record_backup(
+        &self,
+        request: Request<pb::BackupCompleteRequest>,
+    ) -> Result<Response<pb::BackupCompleteResponse>, Status> {
+        self.audit_backup(&request).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let begun_unix_ms = SystemClock.wall_ms().saturating_sub(request.get_ref().age_ms);
+        self.order_backup(BackupCommand::Completed { begun_unix_ms }, deadline).await?;
+        Ok(self.answer(pb::BackupCompleteResponse {}))
+    }
+
+    pub(super) async fn order_backup(
+        &self,
+        command: BackupCommand,
+        deadline: Instant,
+    ) -> Result<(), Status> {
+        // An older build could not read the entry.
+        self.admin.table().level.allows(Level::THREE).map_err(|error| self.refused(&error))?;
+        let ordered = self.admin.order(Order::Backup(command), deadline).await;
+        ordered.map(drop).map_err(|error| self.refused(&error))
+    }
+}

@@ -1,0 +1,234 @@
+//! The calls around the keys of a restore: their capacity, and the saved settings (docs/adr/0049-restores.md).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_admin_model::{SavedSettings, staying_shards};
+use raftcache_base::auth::{User, UserChange};
+use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
+use raftcache_client::pb;
+use raftcache_core::acl::{Access, Denial, Rights};
+use raftcache_core::cluster::backup_state::{BackupCommand, RESERVATION_MS};
+use raftcache_core::cluster::capacity::restore_limits;
+use raftcache_core::cluster::eviction_config::EvictionChange;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::stored_users::{StoredUsers, USERS_BYTES_MAX, UserRecord};
+use raftcache_core::types::script::ScriptSource;
+use raftcache_core::types::{Error, Level, Reason, SLOTS};
+use tonic::{Request, Response, Status};
+
+use super::AdminGrpc;
+use crate::grpc::import;
+use crate::grpc::rpc_access::sender;
+use crate::grpc::service::deadline;
+use crate::validate::invalid;
+
+/// Escapes can double the users, and the other settings are small.
+const JSON_BYTES_MAX: usize = 3 * USERS_BYTES_MAX;
+const LIMIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+fn parse(json: &str) -> Result<SavedSettings, Error> {
+    if json.len() > JSON_BYTES_MAX {
+        return Err(invalid(
+            "json",
+            format!("has {} bytes, more than {JSON_BYTES_MAX}", json.len()),
+        ));
+    }
+    serde_json::from_str(json).map_err(|error| invalid("json", error.to_string()))
+}
+
+/// Each setting needs the right to the command that changes it.
+fn check_rights(
+    rights: &Rights,
+    settings: &SavedSettings,
+    has_scripts: bool,
+) -> Result<(), Denial> {
+    rights.check_order(Some(Access::WRITE))?;
+    let lines: [(bool, &[&'static str]); 3] = [
+        (settings.keyspace_events.is_some(), &["config", "set", "", ""]),
+        (has_scripts, &["script", "load", ""]),
+        (settings.users.is_some(), &["acl", "setuser", ""]),
+    ];
+    lines
+        .into_iter()
+        .filter(|(is_needed, _)| *is_needed)
+        .try_for_each(|(_, line)| rights.check_line(line))
+}
+
+impl AdminGrpc {
+    pub(super) async fn check_restore(
+        &self,
+        request: Request<pb::RestoreCheckRequest>,
+    ) -> Result<Response<pb::RestoreCheckResponse>, Status> {
+        let order = format!("RestoreCheck of {} keys", request.get_ref().keys.len());
+        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let (metadata, extensions, message) = request.into_parts();
+        let (service, deadline) = (&self.admin, deadline(&self.front, &extensions));
+        let database = import::database(&metadata, self.admin.level());
+        let database = database.map_err(|error| self.refused(&error))?;
+        import::check_counts(&message).map_err(|error| self.refused(&error))?;
+        let mut answer = pb::RestoreCheckResponse::default();
+        if message.keys.is_empty() {
+            answer.json =
+                self.json(Ok(service.check_import(&message.slot_bytes, &message.slot_keys).await))?;
+        } else {
+            let keys = Vec::from_iter(message.keys.into_iter().map(|key| database.stored_key(key)));
+            let exist = service.exist(&keys, deadline).await;
+            answer.exist = exist.map_err(|error| self.refused(&error))?;
+        }
+        Ok(self.answer(answer))
+    }
+
+    pub(super) async fn reserve_memory(
+        &self,
+        request: Request<pb::RestoreReserveRequest>,
+    ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
+        self.audit_as(&request, Some(Access::WRITE), "RestoreReserve".to_owned()).await?;
+        let deadline = deadline(&self.front, request.extensions());
+        let pb::RestoreReserveRequest { slot_bytes, renew } = request.into_inner();
+        if ![0, usize::from(SLOTS)].contains(&slot_bytes.len()) {
+            let problem = format!("has {} numbers, not {SLOTS}", slot_bytes.len());
+            return Err(self.refused(&invalid("slot_bytes", problem)));
+        }
+        let renewal =
+            BackupCommand::Renew { until_unix_ms: SystemClock.wall_ms() + RESERVATION_MS };
+        self.order_backup(if renew { renewal } else { BackupCommand::Release }, deadline).await?;
+        if renew || slot_bytes.is_empty() {
+            return Ok(self.answer(pb::RestoreReserveResponse { reserved: renew }));
+        }
+        let held = self.admin.usage().await.bytes();
+        let Some(limits) = restore_limits(&self.admin.table(), &held, &slot_bytes) else {
+            return Ok(self.answer(pb::RestoreReserveResponse { reserved: false }));
+        };
+        for (&shard, &bytes) in &limits {
+            self.order_backup(BackupCommand::Reserve { shard, bytes }, deadline).await?;
+        }
+        self.order_backup(renewal, deadline).await?;
+        while now() < deadline {
+            let (usage, table) = (self.admin.usage().await, self.admin.table());
+            let mut shards = table.shards.iter();
+            // A shard whose nodes are short of memory does not raise its limit.
+            if shards.all(|(shard, of)| {
+                table.usable_quota(*shard) < of.quota.bytes_max
+                    || limits.get(shard).is_none_or(|bytes| usage.has_limit(*shard, *bytes))
+            }) {
+                return Ok(self.answer(pb::RestoreReserveResponse { reserved: true }));
+            }
+            tokio::time::sleep(LIMIT_POLL_INTERVAL).await;
+        }
+        Err(self.refused(&Reason::DeadlineAfterPropose.into()))
+    }
+
+    pub(super) async fn apply_settings(
+        &self,
+        request: Request<pb::RestoreSettingsRequest>,
+    ) -> Result<Response<pb::RestoreSettingsResponse>, Status> {
+        let kept_users =
+            self.apply_checked(&request).await.map_err(|error| self.refused(&error))?;
+        Ok(self.answer(pb::RestoreSettingsResponse { kept_users }))
+    }
+
+    /// Returns the users that are kept.
+    async fn apply_checked(
+        &self,
+        request: &Request<pb::RestoreSettingsRequest>,
+    ) -> Result<Vec<String>, Error> {
+        let pb::RestoreSettingsRequest { json, scripts, dry_run } = request.get_ref();
+        let settings = parse(json)?;
+        let names = Vec::from_iter(settings.users.iter().flat_map(|users| users.keys()));
+        let order = format!(
+            "RestoreSettings with dry_run: {dry_run}, policy: {:?}, size: {:?}, scripts: {}, users: {names:?}",
+            settings.policy,
+            settings.size,
+            scripts.len()
+        );
+        let check = |rights: &Rights| check_rights(rights, &settings, !scripts.is_empty());
+        let sender = sender(request.metadata().as_ref(), request.extensions());
+        let caller = sender.audit_if(self.admin.auth(), check, order).await?;
+        let table = self.admin.table();
+        if table.shards.is_empty() || !self.admin.has_current_users() {
+            return Err(Reason::NotReady.into());
+        }
+        table.level.allows(Level::TWO)?;
+        let events =
+            settings.keyspace_events.as_deref().map(str::parse::<KeyspaceEvents>).transpose();
+        let events = events.map_err(|why| invalid("keyspace_events", why))?;
+        settings
+            .hot_keys
+            .map_or(Ok(()), |config| config.check())
+            .map_err(|why| invalid("hot_keys", why))?;
+        let eviction = settings.eviction_change(staying_shards(&table))?;
+        let (users, kept) = self.users_to_restore(&settings, caller.as_deref())?;
+        let mut steps = Vec::new();
+        steps.extend(
+            (eviction != EvictionChange::default()).then_some(SettingChange::Eviction(eviction)),
+        );
+        steps.extend(settings.hot_keys.map(Order::SetHotKeys).map(SettingChange::Order));
+        steps.extend(events.map(Order::SetKeyspaceEvents).map(SettingChange::Order));
+        steps.extend(scripts.iter().cloned().map(SettingChange::Script));
+        steps.extend((!users.is_empty()).then_some(SettingChange::Users(users)));
+        if *dry_run {
+            return Ok(kept);
+        }
+        let deadline = deadline(&self.front, request.extensions());
+        for (done, step) in steps.into_iter().enumerate() {
+            self.change_setting(step, deadline).await.map_err(|error| match done {
+                0 => error,
+                // A part of the request is applied (INV-5).
+                _ => Reason::Lost { detail: error.to_string() }.into(),
+            })?;
+        }
+        Ok(kept)
+    }
+
+    async fn change_setting(&self, change: SettingChange, deadline: Instant) -> Result<(), Error> {
+        let admin = &self.admin;
+        match change {
+            SettingChange::Eviction(change) => {
+                admin.change_eviction(change, deadline).await.map(drop)
+            }
+            SettingChange::Order(order) => admin.order(order, deadline).await.map(drop),
+            SettingChange::Script(text) => {
+                admin.load_script(ScriptSource::new(text), deadline).await
+            }
+            SettingChange::Users(users) => {
+                admin.change_users(UserChange::Replace { users }, deadline).await.map(drop)
+            }
+        }
+    }
+
+    /// Also returns the names of those that stay: a restore neither ends its caller's login, nor opens a closed user.
+    fn users_to_restore(
+        &self,
+        settings: &SavedSettings,
+        caller: Option<&User>,
+    ) -> Result<(Vec<User>, Vec<String>), Error> {
+        let (mut restored, mut kept) = (Vec::new(), Vec::new());
+        let mut merged = StoredUsers::clone(&self.admin.table().users);
+        for (name, rules) in settings.users.iter().flatten() {
+            let user = User::parse_stored(name, rules)
+                .map_err(|why| invalid("users", format!("{name:?}: {why}")))?;
+            let is_closed =
+                self.admin.auth().user(name.as_bytes()).is_some_and(|known| !known.is_open());
+            if is_closed && (user.is_open() || caller.is_some_and(|caller| caller.name() == name)) {
+                kept.push(name.clone());
+            } else {
+                merged
+                    .records
+                    .insert(name.clone(), UserRecord { rules: user.rules(), is_from_file: false });
+                restored.push(user);
+            }
+        }
+        merged.check().map_err(|why| invalid("users", why))?;
+        Ok((restored, kept))
+    }
+}
+
+/// One entry in the controller's log.
+enum SettingChange {
+    Eviction(EvictionChange),
+    Order(Order),
+    Script(Bytes),
+    Users(Vec<User>),
+}
