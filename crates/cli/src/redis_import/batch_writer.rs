@@ -1,16 +1,16 @@
 //! Gathers keys into batches, keeps several in flight, and counts their results.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use raftcache_admin_model::ImportCheck;
+use raftcache_admin_model::{ImportCheck, StatusPage};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::{CallReply, Client, pb};
-use raftcache_core::types::Level;
 use raftcache_core::types::limits::{BATCH_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, UPLOADS_MAX};
+use raftcache_core::types::{Generation, Level, ShardId};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::batch_upload::{BatchUpload, UploadReport};
@@ -49,6 +49,8 @@ pub(crate) struct BatchWriter {
     target: Target,
     /// The eviction counters at the start.
     before: ImportCheck,
+    /// Of each shard, when it was first seen.
+    generations: BTreeMap<ShardId, Generation>,
     checked_at: Instant,
     batch: Vec<ImportedKey>,
     batch_bytes: usize,
@@ -69,7 +71,7 @@ impl BatchWriter {
         let mut nodes = ImportNode::find_all(target, &page).await?;
         let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
         let target = Target { addrs, ..target.clone() };
-        let before = usage(&target).await?;
+        let (before, _) = usage(&target).await?;
         // The median, because a majority decides the cluster's time.
         nodes.sort_by_key(|node| node.clock_offset_ms);
         let ImportNode { clock_offset_ms, value_bytes_max, .. } = nodes[nodes.len() / 2];
@@ -94,6 +96,7 @@ impl BatchWriter {
             allow_eviction,
             target,
             before,
+            generations: page.table.shards.iter().map(|of| (of.shard, of.generation)).collect(),
             checked_at: now(),
             batch: Vec::new(),
             batch_bytes: 0,
@@ -145,9 +148,17 @@ impl BatchWriter {
         Ok(name_failure(&format!("database {database}, key"), key, why)?)
     }
 
-    /// Fails if the cluster has evicted a key since the start, unless that is allowed.
+    /// Fails if the cluster has lost a shard's keys since the start (INV-7), or has evicted one without permission.
     pub async fn check_eviction(&mut self) -> anyhow::Result<()> {
-        let evicted = Box::pin(usage(&self.target)).await?.usage.evicted_since(&self.before.usage);
+        let (after, page) = Box::pin(usage(&self.target)).await?;
+        for of in &page.table.shards {
+            ensure!(
+                of.generation <= *self.generations.entry(of.shard).or_insert(of.generation),
+                "shard {} lost its keys meanwhile; run the import again",
+                of.shard.0
+            );
+        }
+        let evicted = after.usage.evicted_since(&self.before.usage);
         self.totals.evicted = self.totals.evicted.max(evicted.into_values().sum());
         self.checked_at = now();
         ensure!(
@@ -219,13 +230,15 @@ impl BatchWriter {
     }
 }
 
-async fn usage(target: &Target) -> anyhow::Result<ImportCheck> {
+async fn usage(target: &Target) -> anyhow::Result<(ImportCheck, StatusPage)> {
     let began = now();
     loop {
         let attempt = async {
             let request = target.request(pb::RestoreCheckRequest::default());
-            let answer = target.admin().await?.restore_check(request).await;
-            json(&answer.map_err(|status| refused(&status, "checked"))?.into_inner().json)
+            let (mut admin, page) = target.first_node(|_| Ok(())).await?;
+            let answer =
+                admin.restore_check(request).await.map_err(|status| refused(&status, "checked"))?;
+            anyhow::Ok((json(&answer.into_inner().json)?, page))
         };
         match attempt.await {
             Err(error)

@@ -1,5 +1,8 @@
 //! `raftcache import` from real Redis servers. `IMPORT_FROM=valkey-server` chooses another program.
 
+mod access;
+mod faults;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,8 +74,12 @@ async fn target(flags: &'static [&'static str]) -> (ProcessCluster, Connection) 
 
 /// The exit code, and both outputs.
 fn import(cluster: &ProcessCluster, url: &str, flags: &[&str]) -> (i32, String) {
+    import_at(&cluster.members[0].grpc, url, flags)
+}
+
+fn import_at(addr: &str, url: &str, flags: &[&str]) -> (i32, String) {
     let mut command = Command::new(raftcache_test_support::binary());
-    command.args(["import", "--timeout-ms=30s", "--addr", &cluster.members[0].grpc, "--from", url]);
+    command.args(["import", "--timeout-ms=30s", "--addr", addr, "--from", url]);
     let output = command.args(flags).output().unwrap();
     (
         output.status.code().unwrap(),
@@ -125,25 +132,36 @@ const ALL_TYPES: &str = r"
     r('SET', 'largest', string.rep('\255\0', 1100 * 1024), 'EX', 9000)
     r('HSET', 'hash1', 'large', string.rep('v', 5000000))
     r('SELECT', 3)
-    r('SET', 'other', 'database')";
+    r('SET', 'other', 'database', 'EXAT', 4102444800)
+    r('SADD', 'last', 1)
+    r('PEXPIREAT', 'last', '9223372036854775807')";
 
 #[tokio::test]
 async fn every_type_arrives_with_its_ttl_and_existing_keys_stay() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start("no").await else { return };
-    let (cluster, mut ours) = target(&["--set", "cache.default_ttl=100h"]).await;
+    let (cluster, mut ours) =
+        target(&["--set", "cache.default_ttl=100h", "--set", "limits.ttl_max=100h"]).await;
     let mut theirs = connect(&source.url).unwrap();
     lua(&mut theirs, ALL_TYPES);
     ask::<()>(&mut ours, "SET zset1300 mine");
     let (code, said) = import(&cluster, &source.url, &[]);
-    assert!(code == 0 && said.contains("copied 18 keys\n1 keys existed"), "{said}");
+    assert!(code == 0 && said.contains("copied 19 keys\n1 keys existed"), "{said}");
     assert_eq!(ask::<String>(&mut ours, "GET zset1300"), "mine");
     let (code, said) = import(&cluster, &source.url, &["--replace", "--match", "z*"]);
     assert!(code == 0 && said.contains("copied 3 keys"), "{said}");
     assert!(contents(&mut ours) == contents(&mut theirs));
+    // All types again, in pages and over existing keys.
+    ask::<()>(&mut theirs, "ACL SETUSER default -dump");
+    ask::<()>(&mut ours, "RPUSH list}1300 mine");
+    let (code, said) = import(&cluster, &format!("{}/0", source.url), &["--replace"]);
+    assert!(code == 0 && said.contains("copied 18 keys"), "{said}");
+    assert!(contents(&mut ours) == contents(&mut theirs));
     assert_eq!(ask::<String>(&mut ours, "XADD emptied 7-* a b"), "7-8");
     ask::<()>(&mut ours, "SELECT 3");
     assert_eq!(ask::<String>(&mut ours, "GET other"), "database");
+    assert!(ask::<u64>(&mut ours, "EXPIRETIME other").abs_diff(4_102_444_800) <= 5);
+    assert!(ask::<i64>(&mut ours, "TTL last") > 1 << 50);
 
     for password in ["wrong", ""] {
         let (code, said) = import(&cluster, &source.url.replace("p%40ss", password), &[]);
@@ -234,6 +252,17 @@ async fn every_run_names_what_level_two_cannot_hold() {
     let mut ours = connect(&format!("redis://{}", cluster.members[0].resp)).unwrap();
     let reads = ["XLEN jobs", "ZCARD places", "EXISTS sessions visitors"];
     assert_eq!(reads.map(|read| ask::<u64>(&mut ours, read)), [2_499, 1, 0]);
+
+    until("the upgrade is finished", FORMS, async || {
+        let finish = ["upgrade", "finish", "--yes", "--addr", &cluster.members[0].grpc];
+        let output = Command::new(raftcache_test_support::binary()).args(finish).output();
+        output.unwrap().status.success().then_some(())
+    })
+    .await;
+    let (code, said) = import(&cluster, &source.url, &[]);
+    assert_eq!((code, said.matches("without its consumer groups").count()), (1, 3), "{said}");
+    let (code, said) = import(&cluster, &source.url, &["--replace"]);
+    assert_eq!((code, ask::<u64>(&mut ours, "XACK jobs g 7")), (0, 1), "{said}");
 }
 
 #[tokio::test]
@@ -244,7 +273,10 @@ async fn a_hash_arrives_while_its_fields_expire() {
     };
     let (cluster, mut ours) = target(&[]).await;
     let fill = "r('HSET', 'h', 'kept', 1) for n = 1, 5000 do r('HSETEX', 'h', 'PX', n, 'FIELDS', 1, n, n) end";
-    lua(&mut connect(&source.url).unwrap(), fill);
+    let mut theirs = connect(&source.url).unwrap();
+    // Without its size, the hash is read in pages first.
+    ask::<()>(&mut theirs, "ACL SETUSER default -memory");
+    lua(&mut theirs, fill);
     let (code, said) = import(&cluster, &source.url, &[]);
     assert_eq!(code, 0, "{said}");
     assert!(matches!(ask::<(i64, i64)>(&mut ours, "HTTL h FIELDS 2 kept 5000"), (-1, -2 | 0..)));
@@ -254,16 +286,18 @@ async fn a_hash_arrives_while_its_fields_expire() {
 async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = SourceProcess::start("no").await else { return };
-    let (cluster, mut ours) = target(&["--set", "limits.value_max=1MiB"]).await;
+    let (cluster, mut ours) =
+        target(&["--set", "limits.value_max=1MiB", "--set", "limits.key_max=8B"]).await;
     let mut theirs = connect(&source.url).unwrap();
     let fill = r"
         local long = string.rep('x', 1024 * 1024 + 1)
         for n = 1, 3000 do r('RPUSH', 'tail', n) r('RPUSH', 'turning', n) end
         r('RPUSH', 'tail', long) r('SADD', 'long\n', long) r('SET', '', 'v')
-        r('SET', 'fine', 'v')
+        r('SET', 'fine', 'v') r('SET', 'long-name', 'v')
         r('RPUSH', 'huge', string.rep(long, 5))
         r('SELECT', 16) r('SET', 'far', 'v')";
     lua(&mut theirs, fill);
+    ask::<()>(&mut theirs, "ACL SETUSER default -dump");
     let is_done = AtomicBool::new(false);
     let (code, said) = std::thread::scope(|scope| {
         scope.spawn(|| {
@@ -276,7 +310,7 @@ async fn a_key_that_cannot_be_taken_is_named_and_leaves_no_part() {
         result
     });
     assert_eq!(code, 1, "{said}");
-    for key in ["tail", r"long\n", "", "far", "huge"] {
+    for key in ["tail", r"long\n", "", "far", "huge", "long-name"] {
         assert!(said.contains(&format!("key \"{key}\": ")), "{key}: {said}");
     }
     // The writer may have paused for a whole read.

@@ -1,0 +1,157 @@
+//! Imports through lost connections and nodes, and from sources that differ from Redis.
+
+use std::io::{BufReader, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, mpsc};
+
+use parking_lot::Mutex;
+use raftcache_client::pb;
+use raftcache_client::pb::admin_service_client::AdminServiceClient;
+
+use super::*;
+
+/// Passes each command to `edit`, and then on to the source. False cuts the connection. Returns the proxy's URL.
+fn proxy(
+    source: &SourceProcess,
+    edit: impl FnMut(&mut Vec<String>) -> bool + Send + 'static,
+) -> String {
+    let (listener, port) = (TcpListener::bind("127.0.0.1:0").unwrap(), source.ports[0]);
+    let (url, edit) =
+        (format!("redis://:p%40ss@{}", listener.local_addr().unwrap()), Arc::new(Mutex::new(edit)));
+    let serve = move |client: TcpStream| {
+        let server = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        client.set_nodelay(true).and(server.set_nodelay(true)).unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| std::io::copy(&mut &server, &mut &client));
+            let (mut parser, mut input) = (redis::Parser::new(), BufReader::new(&client));
+            while let Ok(command) = parser.parse_value(&mut input) {
+                let mut words = Vec::from_redis_value(command).unwrap();
+                if !edit.lock()(&mut words) {
+                    break;
+                }
+                (&server).write_all(&redis::Cmd::new().arg(words).get_packed_command()).unwrap();
+            }
+            server.shutdown(Shutdown::Both)
+        })
+    };
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let serve = serve.clone();
+            std::thread::spawn(move || serve(client));
+        }
+    });
+    url
+}
+
+fn run_instead(words: &mut Vec<String>, script: &str) {
+    words.splice(..1, ["EVAL", script, "0"].map(str::to_owned));
+}
+
+#[tokio::test]
+async fn each_key_is_copied_once_through_a_cut_link_and_a_killed_node() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = SourceProcess::start("no").await else { return };
+    let mut cluster = ProcessCluster::start(Shape { shards: 6, ..Shape::new("memory") }).await;
+    lua(
+        &mut connect(&source.url).unwrap(),
+        "for n = 1, 2500 do r('SET', n, n) r('RPUSH', 'l' .. n, n) end",
+    );
+    let ((reached, is_half_way), mut dumps) = (mpsc::channel(), 0);
+    let url = proxy(&source, move |words| {
+        if words[0] != "DUMP" {
+            return true;
+        }
+        dumps += 1;
+        dumps != 2_100 || reached.send(()).is_err()
+    });
+    let addr = cluster.members[0].grpc.clone();
+    let running = std::thread::spawn(move || import_at(&addr, &url, &[]));
+    is_half_way.recv_timeout(FORMS).unwrap();
+    cluster.kill(0);
+    let (code, said) = running.join().unwrap();
+    assert!(
+        code == 0 && said.contains("copied 5000 keys") && said.contains("reconnecting"),
+        "{said}"
+    );
+    assert!(!said.contains("existed"), "{said}");
+    let mut ours = connect(&format!("redis://{}", cluster.members[1].resp)).unwrap();
+    assert_eq!(ask::<u64>(&mut ours, "DBSIZE"), 5_000);
+}
+
+#[tokio::test]
+async fn a_restart_a_wrong_clock_and_the_ttls_of_dragonfly_lose_nothing() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = SourceProcess::start_as("redis-server-8", &[]).await else { return };
+    let (cluster, mut ours) = target(&[]).await;
+    let fill = "r('HSET', 'h', 'a', 1, 'b', 2) r('HEXPIRE', 'h', 900, 'FIELDS', 1, 'b') r('SET', 'k', 1, 'EX', 900) r('SADD', 's', 1)";
+    lua(&mut connect(&source.url).unwrap(), fill);
+    let mut scans = 0;
+    let url = proxy(&source, move |words| {
+        match words[0].as_str() {
+            "HTTL" | "HPTTL" | "PEXPIRETIME" => words[0].push('?'),
+            "FIELDTTL" => run_instead(
+                words,
+                "return ARGV[1] ~= 'h' and 5 or redis.call('HTTL', 'h', 'FIELDS', 1, ARGV[2])[1]",
+            ),
+            "TIME" => run_instead(
+                words,
+                "local time = redis.call('TIME') return {time[1] - 7200, time[2]}",
+            ),
+            "INFO" if words[1] == "server" => {
+                run_instead(words, &format!("return 'run_id:{scans}'"))
+            }
+            "SCAN" => {
+                scans += 1;
+                // The cursor of the old process ends the scan of the new one.
+                if scans == 2 {
+                    run_instead(words, "return {'0', {}}");
+                }
+                return scans > 1;
+            }
+            _ => {}
+        }
+        true
+    });
+    let (code, said) = import(&cluster, &url, &[]);
+    assert!(
+        code == 1
+            && said.contains("copied 2 keys")
+            && said.contains("\"s\": the TTLs of set members"),
+        "{said}"
+    );
+    let ttls: ((i64, i64), i64) = (ask(&mut ours, "HTTL h FIELDS 2 a b"), ask(&mut ours, "TTL k"));
+    assert!(matches!(ttls, ((-1, 700..=920), 700..=920)), "{ttls:?}");
+}
+
+#[tokio::test]
+async fn a_retry_at_another_node_does_not_undo_a_later_write() {
+    let _turn = crate::half_a_turn().await;
+    let (cluster, mut ours) = target(&[]).await;
+    let entry = |n: u32| pb::ImportKeyEntry {
+        key: n.to_string().into(),
+        value: "old".into(),
+        ..Default::default()
+    };
+    let request = pb::ImportKeysRequest {
+        entries: (0..20).map(entry).collect(),
+        replace_strings: true,
+        request_id: Some(pb::RequestId { session: vec![7; 16].into(), sequence: 1, sent: None }),
+        now_unix_ms: 0,
+    };
+    for (member, expected) in cluster.members.iter().zip(["old", "new", "new"]) {
+        let mut admin =
+            AdminServiceClient::connect(format!("http://{}", member.grpc)).await.unwrap();
+        let results = admin.import_keys(request.clone()).await.unwrap().into_inner().results;
+        assert_eq!(results, vec![pb::ImportKeyResult::default(); 20]);
+        assert_eq!(ask::<String>(&mut ours, "GETSET 7 new"), expected);
+        for (bad, field) in [
+            (pb::ImportKeyEntry { database: 16, ..entry(0) }, "database"),
+            (pb::ImportKeyEntry { piece: true, ..entry(0) }, "value"),
+            (pb::ImportKeyEntry { expire_at_ms: u64::MAX, ..entry(0) }, "expire_at_ms"),
+            (pb::ImportKeyEntry { staging_key: "other".into(), ..entry(0) }, "staging_key"),
+        ] {
+            let request = pb::ImportKeysRequest { entries: vec![bad], ..Default::default() };
+            assert!(admin.import_keys(request).await.unwrap_err().message().starts_with(field));
+        }
+    }
+}
