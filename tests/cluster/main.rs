@@ -43,6 +43,7 @@ mod refusals;
 mod released_levels;
 mod replica_count;
 mod resp_cluster;
+mod restore_settings;
 mod restored;
 mod rounds;
 mod s3_backups;

@@ -1,24 +1,25 @@
 //! Finds a node of the cluster that can do a job. All candidates are asked at once and the first that can wins, so a
 //! paused or unreachable node delays nothing that another node can do.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::StatusPage;
+use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
 use raftcache_core::types::Level;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
-use tonic::Status;
 use tonic::transport::Endpoint;
+use tonic::{Code, Request, Response, Status};
 
 use crate::exit::Error;
-use crate::target::{Target, json};
+use crate::target::{Admin, Target, denial, json, refused};
 
 /// Pause before a node that cannot do the job is asked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -26,6 +27,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A longer `--timeout-ms` replaces this minimum.
 const PING_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+/// How long to wait for the controller to elect a leader.
+pub(super) const ELECTION_WAIT: Duration = Duration::from_secs(10);
+/// Deadline of one attempt at an order, which may wait for all shards.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The codes with which a cluster refuses a request for good.
+pub(super) const REFUSALS: [Code; 4] =
+    [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::Unimplemented];
 
 /// A connection to a node of the right cluster.
 #[derive(Clone, Debug)]
@@ -50,6 +58,8 @@ pub(super) struct Connections<'a> {
     /// The newest routing epoch that a node has shown.
     epoch_seen: Cell<u64>,
     level_seen: Cell<Level>,
+    /// The node that took the last order.
+    order_node: RefCell<Option<NodeConnection>>,
 }
 
 impl<'a> Connections<'a> {
@@ -62,7 +72,14 @@ impl<'a> Connections<'a> {
         }
         let advertised = table.nodes.into_iter().map(|node| (node.node.0, node.grpc_addr));
         let (advertised, epoch_seen) = (advertised.collect(), Cell::new(table.epoch.0));
-        Ok(Connections { target, cluster_id: table.cluster_id, advertised, epoch_seen, level_seen })
+        Ok(Connections {
+            target,
+            cluster_id: table.cluster_id,
+            advertised,
+            epoch_seen,
+            level_seen,
+            order_node: RefCell::default(),
+        })
     }
 
     pub fn cluster_id(&self) -> &str {
@@ -134,6 +151,54 @@ impl<'a> Connections<'a> {
         }
         let problems = problems.iter().map(|(addr, problem)| format!("{addr}: {problem}"));
         Err(problems.collect::<Vec<_>>().join("; "))
+    }
+
+    /// Sends an order that is safe to repeat, and changes the node after a failure. `done` is as for `refused`.
+    pub async fn order<Q: Clone, A>(
+        &self,
+        message: Q,
+        done: &str,
+        call: impl AsyncFn(Admin, Request<Q>) -> Result<Response<A>, Status>,
+    ) -> Result<A, Error> {
+        let (mut failed_at, mut addrs) = (None, self.all_addrs());
+        let is_new = async |node: NodeConnection, page: StatusPage| {
+            (page.status.levels.level_max >= Level::THREE)
+                .then_some(node)
+                .ok_or_else(|| "it runs an older release".to_owned())
+        };
+        loop {
+            let node = match self.order_node.take() {
+                Some(node) => Ok(node),
+                None => self.first(&addrs, &is_new).await,
+            };
+            addrs = self.all_addrs();
+            let problem = match node {
+                Err(problems) => problems,
+                Ok(node) => {
+                    let mut request = Request::new(message.clone());
+                    request.set_timeout(ORDER_TIMEOUT);
+                    let status = match call(node.admin(), request).await {
+                        Ok(answer) => {
+                            self.order_node.replace(Some(node));
+                            return Ok(answer.into_inner());
+                        }
+                        Err(status) => status,
+                    };
+                    denial(&node.addr, &status).map_or(Ok(()), Err)?;
+                    if REFUSALS.contains(&status.code()) && failed_at.is_none() {
+                        return Err(refused(&status, done));
+                    }
+                    if addrs.len() > 1 {
+                        addrs.remove(&node.addr);
+                    }
+                    format!("{}: {}", node.addr, describe(&status))
+                }
+            };
+            if failed_at.get_or_insert_with(now).elapsed() > ELECTION_WAIT {
+                return Err(Error::Unavailable(format!("{problem} (may have been {done})")));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     async fn connect(&self, addr: &str) -> Result<(NodeConnection, StatusPage), String> {

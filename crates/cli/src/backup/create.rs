@@ -25,6 +25,7 @@ use tonic::{Request, Status, Streaming};
 use super::connections::{Connections, NodeConnection, describe};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
+use super::save_settings;
 use super::series::BackupSeries;
 use super::store::Location;
 use super::verify::read_back;
@@ -172,8 +173,11 @@ pub async fn run_create(
         None => BackupDirectory::begin(location, cluster_id, unix_ms)?,
     };
     let mut backup = Backup { per_shard, ..Backup::new(connections, directory, &mut progress) };
-    let copied = backup.copy_all().await;
-    let Backup { mut directory, .. } = backup;
+    let mut copied = backup.copy_all().await;
+    let Backup { mut directory, connections, .. } = backup;
+    if copied.is_ok() {
+        copied = save_settings::save(&connections, &mut directory).await;
+    }
     let location = directory.location().to_string();
     if let Err(error) = copied.and_then(|()| read_back(&directory, &mut progress)) {
         // The next run has another name, so failed ones would fill the store.
@@ -184,6 +188,7 @@ pub async fn run_create(
     }
     drop(progress);
     directory.end(SystemClock.wall_ms())?;
+    save_settings::report_complete(&connections, directory.manifest().begun_unix_ms).await;
     let manifest = directory.manifest();
     let pruned = series.map(|series| series.prune(manifest)).transpose();
     let pruned = pruned.with_context(|| format!("{location} is complete, but pruning failed"))?;

@@ -1,7 +1,7 @@
 //! Checks whether a backup fits into the cluster, and reads the eviction counters.
 
 use bytes::Bytes;
-use raftcache_admin_model::{ImportCheck, ImportNeeds};
+use raftcache_admin_model::{ImportCheck, ImportNeeds, capacity_error};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::types::Database;
@@ -11,6 +11,7 @@ use super::connections::NodeConnection;
 use super::directory::BackupDirectory;
 use super::restore::request_in;
 use super::verify::Inventory;
+use crate::exit::Error;
 use crate::target::{json, refused};
 
 async fn restore_check(
@@ -31,14 +32,26 @@ pub(super) async fn check(
     json(&restore_check(node, Database::ZERO, message).await?.json)
 }
 
+/// Fails if the keys do not fit.
+pub(super) fn refuse_shortage(check: &ImportCheck) -> anyhow::Result<()> {
+    let Some(shortage) = &check.shortage else { return Ok(()) };
+    Err(Error::Usage(format!("{} (not restored)", capacity_error(shortage))).into())
+}
+
+/// The result of a check, and the bytes of each slot if they must be reserved.
+type Checked = (ImportCheck, Option<Vec<u64>>);
+
 /// Checks the bytes and then the number of keys. Two requests, so that a low `clients.message_max` lets them pass.
-async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Result<ImportCheck> {
-    let of_bytes = check(node, needs.bytes).await?.with_unspillable(&needs.unspillable);
+async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Result<Checked> {
+    let mut of_bytes = check(node, needs.bytes.clone()).await?;
+    let reserved = of_bytes.needs_reservation.then_some(needs.bytes);
+    of_bytes.shortage.take_if(|_| reserved.is_some());
+    let of_bytes = of_bytes.with_unspillable(&needs.unspillable);
     if of_bytes.shortage.is_some() {
-        return Ok(of_bytes);
+        return Ok((of_bytes, None));
     }
     let message = pb::RestoreCheckRequest { slot_keys: needs.keys, ..Default::default() };
-    json(&restore_check(node, Database::ZERO, message).await?.json)
+    Ok((json(&restore_check(node, Database::ZERO, message).await?.json)?, reserved))
 }
 
 /// Checks whether the backup fits. If not, checks again without the keys that exist, which a restore skips.
@@ -46,12 +59,12 @@ pub(super) async fn check_backup(
     node: &NodeConnection,
     directory: &BackupDirectory,
     inventory: &Inventory,
-) -> anyhow::Result<ImportCheck> {
-    let with_all_keys = check_limits(node, inventory.needs.clone()).await?;
+) -> anyhow::Result<Checked> {
+    let (with_all_keys, reserved) = check_limits(node, inventory.needs.clone()).await?;
     if with_all_keys.shortage.is_none()
         || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)
     {
-        return Ok(with_all_keys);
+        return Ok((with_all_keys, reserved));
     }
     let exist = |stored: Vec<Bytes>| async move {
         let keys = stored.iter().map(|key| Bytes::copy_from_slice(client_key(key))).collect();
@@ -60,7 +73,7 @@ pub(super) async fn check_backup(
     };
     let mut needs = ImportNeeds::default();
     for part in &directory.manifest().parts {
-        let machine = directory.read(part).await?;
+        let machine = directory.inspect(part).await?;
         let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
         needs.add_absent(&machine, &part.slots, now_ms, exist).await?;
     }

@@ -9,7 +9,10 @@ mod list;
 mod manifest;
 mod part_file;
 mod part_values;
+mod reservation;
 mod restore;
+mod restore_settings;
+mod save_settings;
 mod series;
 mod store;
 #[cfg(test)]
@@ -22,7 +25,7 @@ use std::process::ExitCode;
 pub use counts::KeyCounts;
 pub use create::{CreateOptions, copy_cluster, run_create};
 pub use list::run_list;
-pub use restore::run_restore;
+pub use restore::{RestoreOptions, run_restore};
 pub use store::Location;
 pub use verify::run_verify;
 
@@ -56,13 +59,12 @@ pub enum Command {
     },
     /// Restore a backup into a cluster with any number of shards. Existing keys are kept; deleted keys come back.
     ///
-    /// Refused if the keys do not fit into the cluster.
+    /// Refused if the keys do not fit into the cluster. Names the settings and users that differ.
     Restore {
         #[command(flatten)]
         args: Args,
-        /// Restore even if the cluster must evict keys to make room
-        #[arg(long)]
-        allow_eviction: bool,
+        #[command(flatten)]
+        options: RestoreOptions,
     },
 }
 
@@ -84,9 +86,9 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::List { dir, json } => block_on(async { run_list(&dir, json, &mut out) }),
         Command::Verify { dir } => block_on(run_verify(&dir, &mut out)),
-        Command::Restore { args: Args { dir, target }, allow_eviction } => {
+        Command::Restore { args: Args { dir, target }, options } => {
             let (target, progress) = (Target::try_from(target)?, Progress::new(&mut err));
-            block_on(run_restore(&target, &dir, allow_eviction, progress, &mut out))
+            block_on(run_restore(&target, &dir, options, progress, &mut out))
         }
     }
 }

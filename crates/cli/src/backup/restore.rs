@@ -6,10 +6,11 @@ use std::io::Write;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use raftcache_admin_model::{DATABASE_METADATA, StatusPage, capacity_error};
+use raftcache_admin_model::{DATABASE_METADATA, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
@@ -20,10 +21,12 @@ use raftcache_core::types::{Database, ValueKind};
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
-use super::connections::{Connections, NodeConnection, describe};
+use super::connections::{Connections, NodeConnection, REFUSALS, describe};
 use super::directory::{BackupDirectory, BackupPart};
 use super::fit;
 use super::part_values::fill_from_part;
+use super::reservation::with_reserved;
+use super::restore_settings::{RestoredSettings, SettingKind, SettingsPlan};
 use super::store::Location;
 use super::verify::Inventory;
 use crate::exit::{Error, after_output};
@@ -40,12 +43,20 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 1024 };
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
-/// The codes with which a cluster refuses a library for good.
-const REFUSALS: [Code; 4] =
-    [Code::InvalidArgument, Code::OutOfRange, Code::FailedPrecondition, Code::Unimplemented];
 
 /// Entries of one database and one form.
 type Entries = Vec<ExportedEntry>;
+
+#[derive(Debug, clap::Args)]
+pub struct RestoreOptions {
+    /// Restore even if the cluster must evict keys to make room
+    #[arg(long)]
+    allow_eviction: bool,
+    /// Restore the saved settings too: all, or some, as in --settings=policy,users
+    #[arg(long, value_name = "NAME,...", value_enum, value_delimiter = ',', num_args = 0..=1,
+          require_equals = true, default_missing_value = "all")]
+    settings: Vec<SettingKind>,
+}
 
 /// The result of `raftcache backup restore`, also as JSON. The first four counts add up to the backup's keys.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
@@ -66,6 +77,8 @@ pub struct Restored {
     /// `None` if the backup has none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub libraries: Option<RestoredLibraries>,
+    /// `None` if they could not be compared.
+    pub settings: Option<RestoredSettings>,
 }
 
 /// The same for the libraries of functions.
@@ -80,6 +93,13 @@ pub struct RestoredLibraries {
 impl Restored {
     fn done(&self) -> u64 {
         self.written + self.present + self.refused
+    }
+
+    fn is_complete(&self, allow_eviction: bool) -> bool {
+        self.refused == 0
+            && self.libraries.as_ref().is_none_or(|all| all.refused.is_empty())
+            && self.settings.as_ref().is_none_or(|all| all.lost_scripts == 0)
+            && (self.evicted == 0 || allow_eviction)
     }
 
     fn lose(&mut self, why: String) {
@@ -128,7 +148,8 @@ impl Restored {
     }
 
     fn text(&self) -> String {
-        let Restored { written, present, expired, refused, why, locks, evicted, libraries } = self;
+        let Restored { written, present, expired, refused, why, locks, evicted, libraries, .. } =
+            self;
         let mut text = format!("restored {written} keys\n");
         if *present > 0 {
             text += &format!("{present} were there already and stay as they are\n");
@@ -151,7 +172,7 @@ impl Restored {
             );
             refused.iter().for_each(|why| text += &format!("a library is LOST: {why}\n"));
         }
-        text
+        text + &self.settings.as_ref().map(RestoredSettings::text).unwrap_or_default()
     }
 }
 
@@ -159,12 +180,12 @@ impl Restored {
 /// refuses keys, or evicts without `allow_eviction`.
 ///
 /// # Errors
-/// If the backup is incomplete, damaged or too large; nothing was written then. If the import stalls; the command can
+/// If the backup is incomplete, damaged or too large; no key was written then. If the import stalls; the command can
 /// then be repeated.
 pub async fn run_restore(
     target: &Target,
     dir: &Location,
-    allow_eviction: bool,
+    RestoreOptions { allow_eviction, settings }: RestoreOptions,
     mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
@@ -179,36 +200,33 @@ pub async fn run_restore(
     let (node, level) =
         node.map_err(|problems| Error::Unavailable(format!("no node can restore ({problems})")))?;
     inventory.check_level(level)?;
-    let before = match allow_eviction {
-        true => fit::check(&node, Vec::new()).await?,
+    let plan = SettingsPlan::new(&connections, &directory, &settings).await?;
+    if let Some(plan) = &plan {
+        plan.before_keys(&connections, &node, allow_eviction).await?;
+    }
+    let (before, reserved) = match allow_eviction {
+        true => (fit::check(&node, Vec::new()).await?, None),
         false => fit::check_backup(&node, &directory, &inventory).await?,
     };
     if let Some(bytes_max) = before.collection_bytes_max.filter(|_| !allow_eviction) {
         inventory.check_collections(bytes_max)?;
     }
-    if let Some(shortage) = &before.shortage {
-        return Err(Error::Usage(format!("{} (not restored)", capacity_error(shortage))).into());
-    }
-    // The first change to the cluster. Every check comes before it.
+    fit::refuse_shortage(&before)?;
+    // Without `--settings`, the first change to the cluster. Every check comes before it.
     let raise = target.request(pb::VersionsRaiseRequest { above: inventory.version.0 });
     node.admin().versions_raise(raise).await.map_err(|status| refused(&status, "restored"))?;
     let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
-    let mut importer = Importer { connections, node, progress, restored };
-    let parts = &directory.manifest().parts;
-    for code in &inventory.libraries {
-        importer.import_library(code, parts.len()).await?;
-    }
-    for (part, at) in parts.iter().zip(1..) {
-        let left = parts.len() + 1 - at;
-        importer.progress.show(left, format!("part {at} of {}", parts.len()))?;
-        let machine = directory.read(part).await?;
-        let mut read_error = None;
-        importer.import_part(batches(part, &machine, &mut read_error), left).await?;
-        if let Some(error) = read_error {
-            anyhow::bail!("stopped after {} keys: {error}", importer.restored.written);
+    let mut importer =
+        Importer { connections: &connections, node: node.clone(), progress, restored };
+    let work = Box::pin(importer.import_all(&directory, &inventory));
+    match reserved {
+        Some(bytes) => {
+            let recheck = async { fit::refuse_shortage(&fit::check(&node, bytes.clone()).await?) };
+            with_reserved(&connections, bytes.clone(), recheck, work).await?;
         }
+        None => work.await?,
     }
-    let Importer { mut restored, progress, connections, .. } = importer;
+    let Importer { mut restored, progress, .. } = importer;
     drop(progress);
     let check = async |node: NodeConnection, _| {
         fit::check(&node, Vec::new()).await.map_err(|error| error.to_string())
@@ -220,21 +238,45 @@ pub async fn run_restore(
     })?;
     restored.evicted = after.usage.evicted_since(&before.usage).into_values().sum();
     restored.expired = inventory.counts.keys.saturating_sub(restored.done());
-    let has_libraries = restored.libraries.as_ref().is_none_or(|all| all.refused.is_empty());
-    let succeeded =
-        restored.refused == 0 && has_libraries && (restored.evicted == 0 || allow_eviction);
-    after_output(target.show(&restored, Restored::text, out), succeeded)
+    if let Some(plan) = plan {
+        let rest = plan.after_keys(&connections).await;
+        restored.settings =
+            Some(rest.with_context(|| restored.text() + "stopped at the settings")?);
+    }
+    after_output(target.show(&restored, Restored::text, out), restored.is_complete(allow_eviction))
 }
 
 /// Sends batches to one node, and changes to another when that one fails.
 struct Importer<'a, 'p> {
-    connections: Connections<'a>,
+    connections: &'a Connections<'a>,
     node: NodeConnection,
     progress: Progress<'p>,
     restored: Restored,
 }
 
 impl Importer<'_, '_> {
+    async fn import_all(
+        &mut self,
+        directory: &BackupDirectory,
+        inventory: &Inventory,
+    ) -> anyhow::Result<()> {
+        let parts = &directory.manifest().parts;
+        for code in &inventory.libraries {
+            self.import_library(code, parts.len()).await?;
+        }
+        for (part, at) in parts.iter().zip(1..) {
+            let left = parts.len() + 1 - at;
+            self.progress.show(left, format!("part {at} of {}", parts.len()))?;
+            let machine = directory.read(part).await?;
+            let mut read_error = None;
+            self.import_part(batches(part, &machine, &mut read_error), left).await?;
+            if let Some(error) = read_error {
+                anyhow::bail!("stopped after {} keys: {error}", self.restored.written);
+            }
+        }
+        Ok(())
+    }
+
     /// Sends a library until it is counted.
     async fn import_library(&mut self, code: &Bytes, parts_left: usize) -> anyhow::Result<()> {
         let began = now();

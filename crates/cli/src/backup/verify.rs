@@ -9,6 +9,7 @@ use bytes::Bytes;
 use raftcache_admin_model::ImportNeeds;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::text::units::size;
+use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
 use raftcache_storage::snapshot_files;
@@ -35,6 +36,8 @@ pub struct Inventory {
     pub collections: u64,
     /// Logical bytes of the largest of them, or of a larger paged string.
     pub largest_collection_bytes: u64,
+    /// Streams with consumer groups count here instead, because they may use the reserve.
+    pub largest_queue_bytes: u64,
     /// The compressed values that a restore would write.
     pub compressed: u64,
     /// The same for paged strings.
@@ -54,6 +57,7 @@ impl Inventory {
             database_max: Database::ZERO,
             collections: 0,
             largest_collection_bytes: 0,
+            largest_queue_bytes: 0,
             compressed: 0,
             paged: 0,
             libraries: Vec::new(),
@@ -106,10 +110,13 @@ impl Inventory {
 
     /// Refuses a cluster whose shards are too small for a collection of the backup.
     pub(super) fn check_collections(&self, bytes_max: u64) -> Result<(), Error> {
-        let bytes = self.largest_collection_bytes;
-        if bytes <= bytes_max {
+        let sizes = [
+            (self.largest_collection_bytes, bytes_max),
+            (self.largest_queue_bytes, bytes_max + bytes_max / DRAIN_RESERVE_SHARE),
+        ];
+        let Some((bytes, bytes_max)) = sizes.into_iter().find(|(bytes, most)| bytes > most) else {
             return Ok(());
-        }
+        };
         Err(Error::Usage(format!(
             "the backup has a value of {bytes} bytes, and the limit is {bytes_max}. Raise maxmemory \
              and any cluster.shard_memory_max, \
@@ -139,7 +146,10 @@ impl Inventory {
                 self.paged += u64::from(entry.is_paged());
                 self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
                 self.collections += u64::from(entry.is_collection());
-                if entry.is_collection() || entry.is_paged() {
+                let stream = entry.collection().and_then(|collection| collection.stream());
+                if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {
+                    self.largest_queue_bytes = self.largest_queue_bytes.max(entry.bytes());
+                } else if entry.is_collection() || entry.is_paged() {
                     self.largest_collection_bytes =
                         self.largest_collection_bytes.max(entry.bytes());
                 }

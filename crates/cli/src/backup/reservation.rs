@@ -1,0 +1,53 @@
+//! Keeps the memory for a restore reserved while it runs (docs/adr/0049-restores.md).
+
+use std::time::Duration;
+
+use raftcache_client::pb;
+use raftcache_core::cluster::backup_state::RESERVATION_MS;
+
+use super::connections::Connections;
+use crate::exit::Error;
+use crate::target::Admin;
+
+const RENEW_EVERY: Duration = Duration::from_millis(RESERVATION_MS / 5);
+
+async fn reserve(
+    connections: &Connections<'_>,
+    slot_bytes: Vec<u64>,
+    renew: bool,
+) -> Result<bool, Error> {
+    let call =
+        async |mut admin: Admin, request: tonic::Request<_>| admin.restore_reserve(request).await;
+    let message = pb::RestoreReserveRequest { slot_bytes, renew };
+    Ok(connections.order(message, "reserved", call).await?.reserved)
+}
+
+/// Runs `work` with `slot_bytes` reserved. `recheck` runs first if the cluster has changed, and reserves nothing.
+pub(super) async fn with_reserved(
+    connections: &Connections<'_>,
+    slot_bytes: Vec<u64>,
+    recheck: impl Future<Output = anyhow::Result<()>>,
+    work: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    if !reserve(connections, slot_bytes, false).await? {
+        recheck.await?;
+        return work.await;
+    }
+    let renew = async {
+        loop {
+            tokio::time::sleep(RENEW_EVERY).await;
+            if let Err(error) = reserve(connections, Vec::new(), true).await {
+                eprintln!("warning: cannot renew the reservation of memory; will retry: {error}");
+            }
+        }
+    };
+    let result = tokio::select! {
+        biased;
+        result = work => result,
+        never = renew => never,
+    };
+    if let Err(error) = reserve(connections, Vec::new(), false).await {
+        eprintln!("warning: memory may stay reserved for {} s: {error}", RESERVATION_MS / 1000);
+    }
+    result
+}
