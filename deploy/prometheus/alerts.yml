@@ -522,3 +522,16 @@ groups:
           summary: A disk tier is nearly full.
           description: '{{ $labels.instance }} of {{ $labels.job }} uses {{ $value | humanizePercentage }} of tier.size_max.'
           runbook_url: docs/operate/runbook.md#raftcachetiernearlyfull
+
+  - name: raftcache-backups
+    rules:
+      # For daily backups. The minimum, because an isolated node has not heard of the last one.
+      - alert: RaftcacheBackupOld
+        expr: min by (job) (raftcache_backup_age_seconds{job=~".*raftcache.*"}) > 26 * 3600
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: The last complete backup is older than 26 hours.
+          description: 'The last complete backup of {{ $labels.job }} began {{ $value | humanizeDuration }} ago.'
+          runbook_url: docs/operate/runbook.md#raftcachebackupold

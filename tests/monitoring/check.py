@@ -170,6 +170,7 @@ def check_cluster(binary, until_firing):
         prometheus = Prometheus(next(ports))
         stack.enter_context(prometheus.running(directory, cluster.nodes))
         cluster.start()
+        run(binary, "backup", "create", directory / "backup", f"--addr={cluster.entry.address['grpc']}")
         queries = dashboard_queries(cluster.entry)
         load = ["--via=resp", f"--addr={cluster.entry.address['resp']}", "--connections=2", "--callers=8"]
         load += ["--reads=0.5", "--rate=100", "--keys=100", "--no-fill", "--duration=600"]

@@ -18,3 +18,21 @@ tests:
         eval_time: 1440m
         exp_samples:
           - {labels: '{alertname="RaftcacheUpgradeUnfinished", job="raftcache-a"}', value: 1}
+
+  - name: a missed backup, then a new one that an isolated node does not see
+    interval: 1h
+    input_series:
+      - {series: 'raftcache_backup_age_seconds{job="raftcache-a", instance="a1"}', values: 0+3600x28 60}
+      - {series: 'raftcache_backup_age_seconds{job="raftcache-a", instance="a2"}', values: 0+3600x29}
+      - {series: 'raftcache_backup_age_seconds{job="raftcache-b", instance="b1"}', values: 0+3600x24 0+3600x4}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 27h
+        exp_samples: []
+      - expr: *firing
+        eval_time: 28h
+        exp_samples:
+          - {labels: '{alertname="RaftcacheBackupOld", job="raftcache-a"}', value: 1}
+      - expr: *firing
+        eval_time: 29h
+        exp_samples: []

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use prost_reflect::DescriptorPool;
+use prost_reflect::{DescriptorPool, MethodDescriptor};
 use raftcache_client::pb;
 use raftcache_core::redis::command_table;
 use raftcache_front::access::Category;
@@ -24,7 +24,7 @@ use crate::half_a_turn;
 pub(super) const PASSWORD: &str = "correct-horse";
 const STRANGER: &str = "";
 
-static POOL: LazyLock<DescriptorPool> =
+pub(super) static POOL: LazyLock<DescriptorPool> =
     LazyLock::new(|| DescriptorPool::decode(pb::FILE_DESCRIPTOR_SET).unwrap());
 
 pub(super) struct Redis(BufReader<TcpStream>);
@@ -168,23 +168,29 @@ async fn walk_commands(node: &Member) {
     }
 }
 
-async fn walk_rpcs(node: &Member) {
+/// A message that is valid enough to reach the check of rights.
+pub(super) fn sample_message(method: &MethodDescriptor) -> Value {
     let (set, ttl) = (json!({ "key": "k", "value": "v" }), json!({ "seconds": 9 }));
     let fields = json!({
         "key": "k", "keys": [{ "key": "k" }], "value": "v", "owner": "eA==", "ttl": ttl, "token": 1, "delta": "1",
         "args": ["del", "k"], "entries": [set], "operations": [{ "set": set }], "set": set,
         "database": 1,
     });
+    let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+    let category = rpc_access::category(&path).unwrap_or_else(|| panic!("{path} has no category"));
+    let mut message = fields;
+    let is_field = |field: &str| {
+        category == Category::Data && method.input().get_field_by_name(field).is_some()
+    };
+    message.as_object_mut().unwrap().retain(|field, _| is_field(field));
+    message
+}
+
+async fn walk_rpcs(node: &Member) {
     for method in POOL.services().flat_map(|service| Vec::from_iter(service.methods())) {
         let (name, path) =
             (method.name(), format!("/{}/{}", method.parent_service().full_name(), method.name()));
-        let category =
-            rpc_access::category(&path).unwrap_or_else(|| panic!("{path} has no category"));
-        let mut message = fields.clone();
-        let is_field = |field: &str| {
-            category == Category::Data && method.input().get_field_by_name(field).is_some()
-        };
-        message.as_object_mut().unwrap().retain(|field, _| is_field(field));
+        let message = sample_message(&method);
         let expected = if name == "Health" {
             Ok(json!({ "status": "SERVING" }))
         } else {
