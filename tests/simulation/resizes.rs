@@ -6,16 +6,17 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::random::Random;
+use raftcache_core::cluster::machine::preview::table_after;
 use raftcache_core::cluster::machine::{ChangeNode, NodeChange, Order};
 use raftcache_core::testing::probe::{self, Probe};
-use raftcache_core::types::{NodeId, ShardId};
+use raftcache_core::types::{GroupId, NodeId, ShardId};
 use tokio::time::{sleep, timeout};
 
 use crate::book::Book;
 use crate::cluster::Cluster;
 use crate::plan::{Bug, Plan};
 use crate::run::{
-    Clients, beside_faults, first_seeds, heals, in_virtual_time, started, try_all,
+    Clients, beside_faults, first_seeds, heals, in_virtual_time, simulate, started, try_all,
     with_seeded_sizes,
 };
 
@@ -111,6 +112,22 @@ async fn crash_at(plan: Plan, count: u16, step: Probe, victim: u64) -> Vec<Strin
     assert_eq!(cluster.generations()[&ShardId(0)].0, 1, "INV-2");
     violations.extend(book.close(&cluster.plan).0);
     violations
+}
+
+#[test]
+fn a_controller_can_be_forced_if_its_only_future_voter_is_lost() {
+    // The shard has one replica already, so only the controller shrinks.
+    simulate(Plan { replicas: 1, ..Plan::steady(1, 1) }, async |cluster| {
+        let planned = table_after(&cluster.table().unwrap(), Order::SetReplicas(1)).unwrap();
+        let (stays, inner) = (planned.controller[0].node, Arc::clone(&cluster));
+        probe::at(Probe::VotersJoint, move || inner.crash(stays.0));
+        assert!(order(&cluster, 1, Order::SetReplicas(1)).await);
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(cluster.leader_of(GroupId::CONTROLLER), None);
+        let life = cluster.life(1).unwrap();
+        life.service.recover([stays].into(), false, now() + PATIENCE).await.unwrap();
+        reaches(&cluster, 1).await.unwrap();
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raftcache_core::cluster::capacity::memory_shortage;
 use raftcache_core::cluster::machine::preview::Move;
-use raftcache_core::cluster::table::{GroupReplicas, RoutingTable};
+use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::text::units::size::print_rounded;
 use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,8 @@ pub struct ReplicasPage {
     pub groups: usize,
     /// The groups that have yet to be resized.
     pub left: usize,
+    /// Those of them whose replicas are changing now.
+    pub running: Vec<GroupChange>,
     /// Why none of them can be resized now.
     pub blocked_by: Option<String>,
     /// Only in the answer to an order.
@@ -62,7 +64,11 @@ pub struct GroupChange {
 
 impl ReplicasPage {
     pub fn new(table: &RoutingTable) -> Self {
+        let running = table
+            .groups_to_resize()
+            .filter_map(|(id, group)| GroupChange::between(id, group.placed, group.afterwards()));
         ReplicasPage {
+            running: running.collect(),
             replicas: table.formed.replicas,
             controller_replicas: table.controller.len(),
             groups: table.groups().count(),
@@ -84,7 +90,8 @@ impl ReplicasPlan {
         allow_eviction: bool,
     ) -> Result<Self, Error> {
         let (changes, held) = (changes(before, after), usage.bytes());
-        let mut warnings = Vec::new();
+        let blocked = after.resize_obstacle().map(|why| format!("some groups must wait: {why}"));
+        let mut warnings = Vec::from_iter(blocked);
         let mut evicts = false;
         if after.formed.bytes_max < before.formed.bytes_max {
             let shards = staying_shards(before);
@@ -123,16 +130,28 @@ impl ReplicasPlan {
     }
 }
 
-fn changes(before: &RoutingTable, after: &RoutingTable) -> Vec<GroupChange> {
-    let nodes =
-        |group: GroupReplicas<'_>| BTreeSet::from_iter(group.placed.iter().map(|it| it.node));
-    let changes = before.groups().filter_map(|(id, group)| {
-        let (old, new) = (nodes(group), nodes(after.group(id)?));
+impl GroupChange {
+    /// `None` if the nodes are the same.
+    fn between<'a>(
+        group: GroupId,
+        old: &[ReplicaPlacement],
+        new: impl Iterator<Item = &'a ReplicaPlacement>,
+    ) -> Option<Self> {
+        let old = BTreeSet::from_iter(old.iter().map(|placed| placed.node));
+        let new = BTreeSet::from_iter(new.map(|placed| placed.node));
         (old != new).then(|| GroupChange {
-            shard: id.shard(),
+            shard: group.shard(),
             add: &new - &old,
             remove: &old - &new,
         })
-    });
-    changes.collect()
+    }
+}
+
+fn changes(before: &RoutingTable, after: &RoutingTable) -> Vec<GroupChange> {
+    let groups = before.groups();
+    groups
+        .filter_map(|(id, group)| {
+            GroupChange::between(id, group.placed, after.group(id)?.placed.iter())
+        })
+        .collect()
 }

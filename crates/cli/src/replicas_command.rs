@@ -21,6 +21,8 @@ use crate::{block_on, exit};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Long enough for a node to restart.
 const BLOCKED_MAX: Duration = Duration::from_secs(60);
+/// A large shard may take longer than this, so the command only gives a hint.
+const SLOW_AFTER: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -97,6 +99,7 @@ async fn wait_resized(
 ) -> anyhow::Result<ReplicasPage> {
     let mut err = stderr();
     let (mut progress, mut unblocked_at) = (Progress::new(&mut err), now());
+    let (mut left, mut advanced_at) = (0, now());
     poll_until(POLL_INTERVAL, async |_| {
         let page: ReplicasPage = json(&session.poll(status).await?.json)?;
         if u32::from(page.replicas) != replicas {
@@ -112,7 +115,14 @@ async fn wait_resized(
             let text = format!("{}. The change remains in effect", state(&page));
             return Err(exit::Error::Unavailable(text).into());
         }
-        progress.show(page.left, state(&page))?;
+        if page.left != left {
+            (left, advanced_at) = (page.left, now());
+        }
+        let hint = match page.blocked_by.is_none() && advanced_at.elapsed() > SLOW_AFTER {
+            true => "; raftcache replicas show names the nodes, and raftcache doctor checks them",
+            false => "",
+        };
+        progress.show(left, state(&page) + hint)?;
         Ok(None)
     })
     .await
@@ -130,13 +140,19 @@ fn state(page: &ReplicasPage) -> String {
 }
 
 fn render(page: &ReplicasPage) -> String {
-    state(page) + "\n"
+    let running =
+        if page.running.is_empty() { String::new() } else { render_changes(&page.running) };
+    format!("{}\n{running}", state(page))
 }
 
 fn render_plan(plan: &ReplicasPlan) -> String {
     if plan.changes.is_empty() {
         return "nothing changes\n".to_owned();
     }
+    format!("{}about {} to copy\n", render_changes(&plan.changes), size::print_rounded(plan.bytes))
+}
+
+fn render_changes(changes: &[GroupChange]) -> String {
     let list = |nodes: &BTreeSet<NodeId>| match nodes.is_empty() {
         true => "-".to_owned(),
         false => Vec::from_iter(nodes.iter().map(|node| node.0.to_string())).join(","),
@@ -145,6 +161,5 @@ fn render_plan(plan: &ReplicasPlan) -> String {
         let shard = change.shard.map_or("controller".to_owned(), |shard| shard.0.to_string());
         vec![shard, list(&change.add), list(&change.remove)]
     };
-    let table = aligned(&["SHARD", "ADD", "REMOVE"], plan.changes.iter().map(row).collect());
-    format!("{table}about {} to copy\n", size::print_rounded(plan.bytes))
+    aligned(&["SHARD", "ADD", "REMOVE"], changes.iter().map(row).collect())
 }

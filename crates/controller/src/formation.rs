@@ -260,7 +260,7 @@ impl Formation {
                 return Err(founder.node);
             }
         }
-        // Each founder gets a replica of the controller, and the cluster cannot shrink below their number. So that
+        // Each founder gets a replica of the controller, and only an operator can change their number. So that
         // number must not depend on which further nodes start early.
         for (node, store_id) in &self.callers {
             if known.len() < self.expected_nodes {

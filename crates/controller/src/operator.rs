@@ -66,8 +66,9 @@ impl Controller {
             return Box::pin(self.change_eviction(change, deadline)).await;
         }
         let proposed = self.propose_to_leader(&order.command(&table), deadline).await?;
-        // The only order that is not idempotent: a retry of an applied one is refused.
-        let is_doubtful = proposed.repeated && matches!(order, Order::RestartShard(_));
+        // A retry of one of these orders may be refused although it was applied.
+        let is_doubtful =
+            proposed.repeated && matches!(order, Order::RestartShard(_) | Order::SetReplicas(_));
         match epoch_of(proposed.reply) {
             Ok(epoch) => self.wait_for_table(epoch, deadline).await,
             Err(error) if is_doubtful => Err(Reason::Lost { detail: error.to_string() }.into()),

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Recover};
-use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::cluster::table::{ReplicaPlacement, RoutingTable};
 use raftcache_core::codec::cluster_record;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch};
@@ -42,13 +42,14 @@ fn check(
     if let Some(unknown) = gone.iter().find(|id| !table.nodes.contains_key(id) || **id == node) {
         return Err(refused("gone", format!("{} is no other node of the cluster", unknown.0)));
     }
-    let left: Vec<String> = table
-        .controller
-        .iter()
-        .filter(|placed| !gone.contains(&placed.node) && !table.lost.contains(&placed.replica))
-        .map(|placed| placed.node.0.to_string())
-        .collect();
-    if left.len() > table.controller.len() / 2 {
+    let is_left = |placed: &&ReplicaPlacement| {
+        !gone.contains(&placed.node) && !table.lost.contains(&placed.replica)
+    };
+    let mut sets = table.controller_group().voter_sets();
+    if sets.all(|set| set.iter().filter(is_left).count() > set.len() / 2) {
+        let left = Vec::from_iter(
+            table.controller.iter().filter(is_left).map(|placed| placed.node.0.to_string()),
+        );
         let problem = format!(
             "names no majority of the controller's nodes: start nodes {}, or name those whose disks are gone",
             left.join(", ")

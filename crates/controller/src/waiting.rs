@@ -78,7 +78,7 @@ fn ignored(own: &Cluster, table: &RoutingTable) -> Vec<String> {
     };
     let shards = if own.first_shards() == formed.shards { formed.shards } else { own.shards };
     // A cluster that was resized has outgrown its founders.
-    let founders = if table.resizes_groups { formed.nodes_min.into() } else { own.expected() };
+    let founders = if table.resizes_groups() { formed.nodes_min.into() } else { own.expected() };
     let settings = [
         ("cluster.expected_nodes", founders.to_string(), formed.nodes_min.to_string()),
         ("cluster.shards", shard_count::print(shards), formed.shards.to_string()),
@@ -118,7 +118,7 @@ fn outdated_by_count(own: &Cluster, table: &RoutingTable) -> impl Iterator<Item 
              raftcache replicas set {here}"
         )
     });
-    let seeds = (count > 1 && table.resizes_groups && own.seeds.is_empty()).then(|| {
+    let seeds = (count > 1 && table.resizes_groups() && own.seeds.is_empty()).then(|| {
         "cluster.seeds is empty: without its data directory, this node would form a new cluster"
             .to_owned()
     });

@@ -46,9 +46,9 @@ fn waits_for(table: &RoutingTable, node: NodeId, others: &[NodeStatus]) -> BTree
         let can_spare = all > 2 && placed.iter().any(|placed| placed.node == node);
         can_spare && left <= all / 2 && left + 1 > all / 2
     };
-    let shards = table.shards.iter().map(|(id, shard)| (GroupId::of_shard(*id), &shard.replicas));
-    let groups = shards.chain([(GroupId::CONTROLLER, &table.controller)]);
-    groups.filter(|(group, placed)| waits(*group, placed)).map(|(group, _)| group).collect()
+    let needing =
+        table.groups().filter(|(id, group)| group.voter_sets().any(|set| waits(*id, &set)));
+    needing.map(|(id, _)| id).collect()
 }
 
 /// Publishes this node's shutdown phase to its peers.

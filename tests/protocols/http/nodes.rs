@@ -105,7 +105,7 @@ pub async fn all(node: &OneNode) {
 
 async fn replica_count(node: &OneNode) {
     let (http, path) = (&node.http, "/admin/replicas");
-    let mut page = json!({ "replicas": 1, "controller_replicas": 1, "groups": 5, "left": 0, "blocked_by": null });
+    let mut page = json!({ "replicas": 1, "controller_replicas": 1, "groups": 5, "left": 0, "running": [], "blocked_by": null });
     assert_eq!(http.get(path).await.json(), page);
     assert_eq!(http.call("HEAD", path, &[], "").await.status, 200);
     page["plan"] = json!({ "changes": [], "bytes": 0, "warnings": [] });

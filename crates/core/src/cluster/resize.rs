@@ -52,6 +52,13 @@ impl<'a> GroupReplicas<'a> {
         self.replacing.map_or(&[][..], Replacing::joining)
     }
 
+    /// The placed replicas, and during a resize also those after it. The group may need a majority of each set.
+    pub fn voter_sets(self) -> impl Iterator<Item = Vec<ReplicaPlacement>> {
+        let is_resizing = self.replacing.is_some_and(|running| running.resize.is_some());
+        let resized = is_resizing.then(|| self.afterwards().copied().collect());
+        std::iter::once(self.placed.to_vec()).chain(resized)
+    }
+
     /// The replicas once the running replacement has succeeded.
     pub fn afterwards(self) -> impl Iterator<Item = &'a ReplicaPlacement> {
         let leaving = self.replacing.map_or(&[][..], Replacing::leaving);
@@ -60,6 +67,11 @@ impl<'a> GroupReplicas<'a> {
 }
 
 impl RoutingTable {
+    /// Whether an operator has set the number of replicas. Until then, each group keeps the number that it began with.
+    pub fn resizes_groups(&self) -> bool {
+        self.replicas_epoch.0 > 0
+    }
+
     /// The controller's group, then those of the shards.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, GroupReplicas<'_>)> {
         let shards = self.shards.iter().map(|(shard, of)| (GroupId::of_shard(*shard), of.group()));
@@ -71,7 +83,7 @@ impl RoutingTable {
         self.groups().filter(|(_, group)| {
             let is_resizing = group.replacing.is_some_and(|running| running.resize.is_some());
             let differs = group.placed.len() != usize::from(self.formed.replicas);
-            self.resizes_groups && (differs || is_resizing)
+            self.resizes_groups() && (differs || is_resizing)
         })
     }
 

@@ -96,9 +96,9 @@ pub struct RoutingTable {
     /// Invariant: the default below level 3.
     #[serde(skip)]
     pub balancing: Balancing,
-    /// An operator has set `formed.replicas`, so all groups are resized to it. Invariant: false below level 3.
+    /// The epoch at which an operator last set `formed.replicas`; 0 if none has. Invariant: 0 below level 3.
     #[serde(skip)]
-    pub resizes_groups: bool,
+    pub replicas_epoch: RoutingEpoch,
     /// Invariant: empty below level 3.
     #[serde(skip)]
     pub libraries: Arc<Libraries>,

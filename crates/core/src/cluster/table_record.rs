@@ -9,7 +9,7 @@
 //!             | (0 | 0 | 'K' | the keyspace events, postcard), if there are any
 //!             | (0 | 0 | 'M' | the memory reports, postcard), if there are any
 //!             | (0 | 0 | 'B' | the balancing, postcard), unless it is the default
-//!             | (0 | 0 | 'R' | the running resizes, postcard), if an operator has set the replicas
+//!             | (0 | 0 | 'R' | the order's epoch and the running resizes, postcard), if an operator has set the replicas
 //!             | (0 | 0 | 'F' | the libraries and the epoch in force, postcard), if there ever were any
 //!             | (0 | 0 | 'S' | the state of backups, postcard), unless it is the default
 //!             | (0 | the settings, postcard), unless they are the defaults | the users, if there ever were any
@@ -159,24 +159,25 @@ fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
 }
 
 fn encode_resizes(table: &RoutingTable, out: &mut Vec<u8>) {
-    if table.resizes_groups {
+    if table.resizes_groups() {
         let running =
             table.groups().filter_map(|(id, of)| Some((id, of.replacing?.resize.as_ref()?)));
-        let running = Vec::from_iter(running);
+        let record = (table.replicas_epoch, Vec::from_iter(running));
         out.extend(RESIZES_TAG);
-        out.extend(postcard::to_stdvec(&running).expect("plain data into a vector cannot fail"));
+        out.extend(postcard::to_stdvec(&record).expect("plain data into a vector cannot fail"));
     }
 }
 
 /// As `decode_settings`.
 fn decode_resizes<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(rest) = input.strip_prefix(&RESIZES_TAG) else { return Some(input) };
-    let (running, rest) = postcard::take_from_bytes::<Vec<(GroupId, Resize)>>(rest).ok()?;
+    let ((epoch, running), rest) =
+        postcard::take_from_bytes::<(RoutingEpoch, Vec<(GroupId, Resize)>)>(rest).ok()?;
     for (group, resize) in running {
         table.group_mut(group)?.1.as_mut()?.resize = Some(resize);
     }
-    table.resizes_groups = true;
-    (table.level >= Level::THREE).then_some(rest)
+    table.replicas_epoch = epoch;
+    (table.level >= Level::THREE && (1..=table.epoch.0).contains(&epoch.0)).then_some(rest)
 }
 
 fn encode_libraries(table: &RoutingTable, out: &mut Vec<u8>) {

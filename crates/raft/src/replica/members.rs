@@ -250,8 +250,13 @@ impl<M: StateMachine> Replica<M> {
             MembershipStep::Done { .. } => {
                 let led = self.confirm(deadline).await;
                 led.map_err(|error| Error::Refused(error.to_string()))?;
-                // A change that was given up may have come after all.
-                if self.configuration()?.entry != seen.entry {
+                // A change that was given up may have come after all. Unlike the metrics, this call queues behind it.
+                let newest = self
+                    .inner
+                    .raft
+                    .with_raft_state(|state| *state.membership_state.effective().log_id());
+                let newest = tokio::time::timeout_at(deadline, newest).await;
+                if !matches!(newest, Ok(Ok(Some(entry))) if entry == seen.entry) {
                     return Err(Error::Refused("the members changed meanwhile".to_owned()));
                 }
             }

@@ -116,7 +116,7 @@ impl ClusterMachine {
         if last - self.state.table.shards.len() > usize::from(u16::MAX) {
             return Err("shards: there are no numbers left".to_owned());
         }
-        // A shard keeps the number of replicas that it begins with: with two, one restart takes its majority.
+        // A shard must begin with all of its replicas: with two, one restart takes its majority.
         let (nodes, needed) =
             (self.state.table.sites().len(), self.state.table.replicas_per_shard());
         if nodes < needed {

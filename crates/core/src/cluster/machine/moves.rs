@@ -177,7 +177,7 @@ impl RoutingTable {
 
     /// 0 before shards are placed.
     pub(super) fn replicas_per_shard(&self) -> usize {
-        if self.resizes_groups {
+        if self.resizes_groups() {
             return self.formed.replicas.into();
         }
         self.shards.values().map(|shard| shard.replicas.len()).max().unwrap_or(0)

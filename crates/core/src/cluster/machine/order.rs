@@ -62,7 +62,10 @@ impl Order {
                 let after = table.eviction.epoch;
                 ClusterCommand::Reconfigure(Reconfigure::Eviction { change, after })
             }
-            Order::SetReplicas(count) => ClusterCommand::Reconfigure(Reconfigure::Replicas(count)),
+            Order::SetReplicas(count) => ClusterCommand::Reconfigure(Reconfigure::Replicas {
+                count,
+                after: table.replicas_epoch,
+            }),
             Order::SetHotKeys(config) => ClusterCommand::Reconfigure(Reconfigure::HotKeys(config)),
             Order::SetKeyspaceEvents(events) => {
                 ClusterCommand::Reconfigure(Reconfigure::KeyspaceEvents(events))

@@ -56,8 +56,11 @@ pub enum Reconfigure {
         from: NodeId,
         to: NodeId,
     },
-    /// Every group is to have this many replicas.
-    Replicas(u16),
+    /// Every group is to have this many replicas. `after` is as in `Eviction`.
+    Replicas {
+        count: u16,
+        after: RoutingEpoch,
+    },
     Backup(BackupCommand),
 }
 
@@ -69,7 +72,7 @@ impl Reconfigure {
             | Reconfigure::Claim { .. }
             | Reconfigure::Split { .. }
             | Reconfigure::KeepSlot(_)
-            | Reconfigure::Replicas(_)
+            | Reconfigure::Replicas { .. }
             | Reconfigure::GatherLeader { .. } => Level::THREE,
             Reconfigure::Eviction { change, .. } if change.maxmemory.is_some() => Level::THREE,
             _ => Level::TWO,
@@ -109,7 +112,7 @@ impl ClusterMachine {
                 Ok(())
             }
             Reconfigure::HotKeys(config) => config.check().map(|()| table.hot_keys = config),
-            Reconfigure::Replicas(count) => table.set_replicas(count),
+            Reconfigure::Replicas { count, after } => table.set_replicas(count, after),
             Reconfigure::ShiftLeaders(shift) => return self.shift_leaders(shift),
             Reconfigure::Split { from, to } => return self.split_automatically(from, to),
             Reconfigure::KeepSlot(slot) => return self.keep_slot(Slot(slot)),

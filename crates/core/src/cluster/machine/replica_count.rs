@@ -85,18 +85,28 @@ impl ClusterMachine {
 }
 
 impl RoutingTable {
-    pub(super) fn set_replicas(&mut self, count: u16) -> Result<(), String> {
+    pub(super) fn set_replicas(&mut self, count: u16, after: RoutingEpoch) -> Result<(), String> {
         if ![1, 3, 5].contains(&count) {
             return Err(format!("replicas: {count} is not 1, 3 or 5"));
         }
-        if self.resizes_groups && count == self.formed.replicas {
+        if self.resizes_groups() && count == self.formed.replicas {
+            // This order too fences the earlier ones that are still on their way.
+            if after == self.replicas_epoch {
+                self.replicas_epoch = RoutingEpoch(self.epoch.0 + 1);
+            }
             return Ok(());
+        }
+        if after != self.replicas_epoch {
+            let now = self.formed.replicas;
+            return Err(format!(
+                "replicas: another order has just set {now}; repeat yours if it still holds"
+            ));
         }
         if let Some(shortage) = self.node_shortage(count) {
             return Err(format!("replicas: {shortage}"));
         }
         let before = self.most_replicas();
-        (self.formed.replicas, self.resizes_groups) = (count, true);
+        (self.formed.replicas, self.replicas_epoch) = (count, RoutingEpoch(self.epoch.0 + 1));
         // The shards shrink first, so that no node exceeds its budget while their copies arrive.
         let budget = self.eviction.maxmemory.max(self.formed.bytes_max.saturating_mul(before));
         let average = shard_bytes_of(budget, self.most_replicas());
@@ -141,7 +151,7 @@ impl RoutingTable {
         let (mut all, mut layout) = (Vec::new(), None);
         let count = usize::from(self.formed.replicas);
         for shard in shards {
-            if !self.resizes_groups || shard.replicas.len() >= count {
+            if !self.resizes_groups() || shard.replicas.len() >= count {
                 all.extend(shard.replicas.iter().map(|placed| placed.node));
                 continue;
             }

@@ -4,8 +4,8 @@ use super::super::preview::table_after;
 use super::super::tests::moves::{change, end};
 use super::super::tests::{Cluster, form, register, report};
 use super::super::{
-    BeginReplacement, ClusterCommand, ClusterReply, Form, NodeChange, Order, Reconfigure,
-    ReportSilent, ReportVoters,
+    BeginReplacement, ClusterCommand, ClusterReply, Form, NodeChange, Order, ReportSilent,
+    ReportVoters,
 };
 use super::*;
 use crate::types::{Level, ShardId};
@@ -27,8 +27,8 @@ fn cluster_of(form: Form, nodes: u64) -> Cluster {
     cluster
 }
 
-fn set(count: u16) -> ClusterCommand {
-    ClusterCommand::Reconfigure(Reconfigure::Replicas(count))
+fn set(cluster: &Cluster, count: u16) -> ClusterCommand {
+    Order::SetReplicas(count).command(&cluster.machine.table())
 }
 
 fn running(cluster: &Cluster) -> Replacing {
@@ -55,7 +55,7 @@ fn every_count_is_reached_from_every_other_across_all_zones() {
     for count in [3, 5, 3, 1, 5, 1] {
         let planned = table_after(&cluster.machine.table(), Order::SetReplicas(count)).unwrap();
         assert!(planned.groups().all(|(_, group)| group.placed.len() == usize::from(count)));
-        cluster.done(set(count));
+        cluster.done(set(&cluster, count));
         assert_eq!(finish(&mut cluster), [usize::from(count)]);
         for (_, group) in cluster.machine.table().groups() {
             let zones = BTreeSet::from_iter(group.placed.iter().map(|placed| placed.node.0 % 3));
@@ -65,35 +65,36 @@ fn every_count_is_reached_from_every_other_across_all_zones() {
 }
 
 #[test]
-fn a_wrong_count_too_few_nodes_and_a_low_level_are_refused() {
-    let refuses = |cluster: &mut Cluster, command, text: &str| {
-        let reply = cluster.apply(command);
+fn a_wrong_count_too_few_nodes_a_late_order_and_a_low_level_are_refused() {
+    let refuses = |reply: ClusterReply, text: &str| {
         assert!(
             matches!(&reply, ClusterReply::Invalid { problem } if problem.contains(text)),
             "{reply:?}"
         );
     };
-    refuses(&mut Cluster::formed(3, 1), set(1), "level");
     let mut cluster = cluster_of(form(1, 1, 1), 3);
-    refuses(&mut cluster, set(2), "2 is not 1, 3 or 5");
-    refuses(&mut cluster, set(5), "need 5 nodes, and 3 take");
-    cluster.done(set(3));
-    refuses(&mut cluster, change(3, NodeChange::Drain), "add a node first");
+    let late = set(&cluster, 1);
+    refuses(Cluster::formed(3, 1).apply(late.clone()), "level");
+    refuses(cluster.apply(set(&cluster, 2)), "2 is not 1, 3 or 5");
+    refuses(cluster.apply(set(&cluster, 5)), "need 5 nodes, and 3 take");
+    cluster.done(set(&cluster, 3));
+    refuses(cluster.apply(late), "another order has just set 3");
+    refuses(cluster.apply(change(3, NodeChange::Drain)), "add a node first");
 }
 
 #[test]
 fn a_lost_joiner_or_another_count_rolls_back_and_late_reports_change_nothing() {
     let mut cluster = cluster_of(form(1, 1, 1), 3);
-    cluster.done(set(3));
+    cluster.done(set(&cluster, 3));
     let first = running(&cluster);
     cluster.done(report(2, 1, &[first.joining()[0].replica]));
     assert!(running(&cluster).take_back);
     assert_eq!(finish(&mut cluster), [3]);
-    cluster.done(set(1));
+    cluster.done(set(&cluster, 1));
     let shrink = running(&cluster);
     cluster.done(end(GROUP, &first));
     assert_eq!(running(&cluster), shrink);
-    cluster.done(set(3));
+    cluster.done(set(&cluster, 3));
     let begin = BeginReplacement { group: GROUP, joins: shrink.joins.replica };
     let reply = cluster.apply(ClusterCommand::BeginReplacement(begin));
     assert!(matches!(reply, ClusterReply::Invalid { .. }));
@@ -109,7 +110,7 @@ fn the_logs_decide_whether_a_resizing_shard_has_lost_its_majority() {
         [(1, false, 2), (1, true, 1), (5, false, 1), (5, true, 2)]
     {
         let mut cluster = cluster_of(form(from.into(), 1, from), 5);
-        cluster.done(set(3));
+        cluster.done(set(&cluster, 3));
         let (table, joins) = (cluster.machine.table(), running(&cluster).joins.replica);
         let group = table.shards[&SHARD].group();
         let lost = Vec::from_iter(group.placed.iter().take(2).map(|placed| placed.replica));
@@ -134,12 +135,12 @@ fn dead_nodes_leave_first_and_a_growth_without_nodes_says_so() {
         let store_id = u128::from(node) * 11;
         cluster.done(change(node, NodeChange::Replace { store_id, accept_data_loss: false }));
     }
-    cluster.done(set(3));
+    cluster.done(set(&cluster, 3));
     assert_eq!(finish(&mut cluster), [3]);
     assert!([1, 2].iter().all(|node| cluster.machine.table().all_on(NodeId(*node)).is_empty()));
-    cluster.done(set(1));
+    cluster.done(set(&cluster, 1));
     finish(&mut cluster);
-    cluster.done(set(3));
+    cluster.done(set(&cluster, 3));
     assert_eq!(cluster.machine.table().resize_obstacle(), None);
     let replica = running(&cluster).joining()[0].replica;
     cluster.done(ClusterCommand::ReportSilent(ReportSilent { group: GROUP, replica }));
@@ -152,7 +153,7 @@ fn shards_shrink_only_if_a_node_would_exceed_maxmemory() {
     for (founders, each_mib) in [(1, 10), (3, 30)] {
         let mut cluster = cluster_of(Form { bytes_max: each_mib << 20, ..form(founders, 6, 1) }, 3);
         cluster.machine.state.table.eviction.maxmemory = 60 << 20;
-        cluster.done(set(3));
+        cluster.done(set(&cluster, 3));
         let table = cluster.machine.table();
         assert_eq!((table.formed.bytes_max, table.most_replicas()), (10 << 20, 6));
     }
