@@ -309,6 +309,7 @@ impl Replayer<'_> {
             reads => reads?,
         };
         self.outage.end();
+        let keys = &keys[..reads.len()];
         // The writer leaves the old value where the new one has expired, or fails.
         let held = &keys[..keys.partition_point(|key| Database::new(key.database).is_some())];
         let refused = self.import.cluster.delete(held).await?;

@@ -14,13 +14,36 @@ use crate::redis_import::server_connection::{
     RedisConnection, UNEXPECTED, array, bulk, command, error_text, integer,
 };
 
+/// The source's memory for the keys of one read.
+const REREAD_BYTES_MAX: i64 = 16 << 20;
+
 pub(super) struct RereadKey {
     pub offset: u64,
     /// `None` if the key is absent.
     pub found: Option<RdbKey>,
 }
 
-/// One result for each key. They are sorted.
+/// The first keys that fit one read. At least two, because both keys of an `LMOVE` need the same offset.
+async fn within_size<'k>(
+    master: &mut RedisConnection,
+    keys: &'k [SourceKey],
+) -> anyhow::Result<&'k [SourceKey]> {
+    let asks = keys.iter().flat_map(|key| {
+        [command!["SELECT", key.database.to_string()], command!["MEMORY", "USAGE", key.name]]
+    });
+    let (replies, mut bytes) = (master.pipeline(&Vec::from_iter(asks)).await?, 0_i64);
+    let fitting = replies.chunks_exact(2).take_while(|replies| {
+        bytes = bytes.saturating_add(match replies[1] {
+            Value::Nil => 0,
+            Value::Int(size) => size,
+            _ => REREAD_BYTES_MAX,
+        });
+        bytes <= REREAD_BYTES_MAX
+    });
+    Ok(&keys[..fitting.count().max(2).min(keys.len())])
+}
+
+/// One result for each of the first keys, which are sorted.
 ///
 /// # Errors
 /// `Unavailable` unless the server is the master of `history`.
@@ -30,6 +53,7 @@ pub(super) async fn reread(
     history: &str,
     is_cluster: bool,
 ) -> anyhow::Result<Vec<RereadKey>> {
+    let keys = within_size(master, keys).await?;
     let groups = keys.chunk_by(|a, b| !is_cluster || (a.database, a.slot) == (b.database, b.slot));
     let (mut commands, mut ends) = (Vec::new(), Vec::new());
     for group in groups.clone() {

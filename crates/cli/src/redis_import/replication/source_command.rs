@@ -195,7 +195,7 @@ impl SourceWrite {
                 keys.push(SourceKey::new(database, key));
             }
             write.adapt(name)?;
-        } else if let Some(&[first @ 1.., last, step @ 1..]) = ranges.get(name) {
+        } else if let Some(&[first @ (1..), last, step @ (1..)]) = ranges.get(name) {
             let last = if last < 0 { write.args.len() as i64 + last } else { last };
             let keys =
                 (first..=last).step_by(step as usize).map_while(|at| write.args.get(at as usize));
