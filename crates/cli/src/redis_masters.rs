@@ -8,6 +8,7 @@ use raftcache_core::types::ids::SLOTS;
 use raftcache_core::types::slot::slot_of;
 
 use crate::cluster_snapshot::SnapshotKey;
+use crate::exit::Error;
 use crate::redis_import::server_connection::RedisConnection;
 use crate::redis_import::server_url::RedisServer;
 
@@ -22,6 +23,12 @@ pub struct RedisMasters<'a> {
 
 impl<'a> RedisMasters<'a> {
     pub async fn discover(server: &'a RedisServer) -> anyhow::Result<Self> {
+        // The cluster may have taken over the address of the Redis. An export into itself would undo writes.
+        let info = server.connect(&server.address, 0).await?.info("server").await?;
+        ensure!(
+            !info.contains("\nraftcache_version:"),
+            Error::Usage(format!("{} is a raftcache node; name a Redis or Valkey", server.address))
+        );
         let slot_ranges = server.masters().await?;
         let mut owner_of_slot = vec![0; SLOTS.into()];
         for (master, ranges) in slot_ranges.values().enumerate() {

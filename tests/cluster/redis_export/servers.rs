@@ -80,6 +80,8 @@ async fn a_cluster_gets_each_key_at_its_master_and_the_libraries_at_all() {
     run(&cluster, &format!("import --verify --from {url}/0"), 0, &["verified 3001 keys"]);
     assert_eq!(masters.iter_mut().map(|master| master.ask::<u64>("DBSIZE")).sum::<u64>(), 3_001);
     masters.iter_mut().for_each(|master| assert_eq!(master.ask::<u64>("FCALL seven 0"), 7));
+    masters[1].ask::<()>("FUNCTION FLUSH");
+    run(&cluster, &format!("import --verify --from {url}/0"), 1, &["missing on a master"]);
 }
 
 #[tokio::test]
@@ -98,4 +100,12 @@ async fn a_server_that_is_full_or_refuses_fails_the_export() {
     run(&cluster, &export, 2, &["NOPERM"]);
     let said = run(&cluster, &export.replace("//", "//nobody:hunter2@"), 2, &["--to"]);
     assert!(!said.contains("hunter2"), "{said}");
+    for command in ["export --replace --to", "import --verify --from"] {
+        run(
+            &cluster,
+            &format!("{command} {}", cluster.members[0].resp),
+            2,
+            &["is a raftcache node"],
+        );
+    }
 }

@@ -163,19 +163,23 @@ fn name_hash(database: u32, key: &[u8]) -> u128 {
 
 impl SourceVerifier<'_> {
     async fn compare_libraries(&mut self, cluster: BTreeMap<Bytes, Bytes>) -> anyhow::Result<()> {
-        let mut source = SourceLibraries::new();
-        for master in self.masters.all() {
-            let listed = self.masters.connection(master, 0).await?.add_libraries(&mut source).await;
+        let mut by_master = vec![SourceLibraries::new(); self.masters.all().len()];
+        for (master, libraries) in by_master.iter_mut().enumerate() {
+            let listed = self.masters.connection(master, 0).await?.add_libraries(libraries).await;
             listed
                 .context("cannot read the function libraries; --skip-functions leaves them out")?;
         }
-        for name in BTreeSet::from_iter(source.keys().chain(cluster.keys())) {
+        for name in
+            BTreeSet::from_iter(by_master.iter().flat_map(BTreeMap::keys).chain(cluster.keys()))
+        {
             self.totals.libraries_compared += 1;
-            let difference = match (source.get(name), cluster.get(name)) {
-                (Some(codes), Some(code)) if codes.iter().eq([code]) => continue,
-                (Some(_), Some(_)) => "has other code",
-                (Some(_), None) => ONLY_IN_SOURCE,
-                (None, _) => ONLY_IN_CLUSTER,
+            let codes = Vec::from_iter(by_master.iter().filter_map(|all| all.get(name)).flatten());
+            let difference = match cluster.get(name) {
+                None => ONLY_IN_SOURCE,
+                Some(_) if codes.is_empty() => ONLY_IN_CLUSTER,
+                Some(ours) if codes.iter().any(|code| *code != ours) => "has other code",
+                Some(_) if codes.len() < by_master.len() => "is missing on a master of the source",
+                Some(_) => continue,
             };
             self.totals.libraries_different += 1;
             name_failure("function library", name, &format!("it {difference}"))?;
