@@ -427,3 +427,24 @@ async fn keys_come_back_in_their_databases() {
     assert_eq!(found, "$1 a +OK $1 b +OK $1 c +OK ");
     assert_eq!(client.get(&imitation).await.unwrap().unwrap().value, Value::from("imitation"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_pruned_until_a_loss_is_acknowledged() {
+    let _turn = half_a_turn().await;
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..one_node(&[]) }).await;
+    let backups_after_create = |cluster: &ProcessCluster| {
+        raftcache(cluster, 0, &["backup", "create", "--keep", "1", dir.path().to_str().unwrap()]);
+        std::fs::read_dir(dir.path()).unwrap().count()
+    };
+    fill(&connect(&cluster).await, 1).await;
+    assert_eq!(backups_after_create(&cluster), 1);
+    cluster.kill(0);
+    cluster.launch(0);
+    cluster.ready(0).await;
+    assert_eq!(backups_after_create(&cluster), 2);
+    raftcache(&cluster, 0, &["alarm", "ack", "--all"]);
+    let is_acknowledged = async || cluster.status(0).await.table.alarms.is_empty().then_some(());
+    until("the alarm is gone", FORMS, is_acknowledged).await;
+    assert_eq!(backups_after_create(&cluster), 1);
+}

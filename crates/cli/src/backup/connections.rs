@@ -13,6 +13,7 @@ use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
+use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::types::Level;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use tonic::transport::Endpoint;
@@ -58,6 +59,7 @@ pub(super) struct Connections<'a> {
     /// The newest routing epoch that a node has shown.
     epoch_seen: Cell<u64>,
     level_seen: Cell<Level>,
+    loss_seen: Cell<bool>,
     /// The node that took the last order.
     order_node: RefCell<Option<NodeConnection>>,
 }
@@ -78,6 +80,7 @@ impl<'a> Connections<'a> {
             advertised,
             epoch_seen,
             level_seen,
+            loss_seen: Cell::new(false),
             order_node: RefCell::default(),
         })
     }
@@ -89,6 +92,11 @@ impl<'a> Connections<'a> {
     /// The highest cluster level that a node has shown. Every node knows the calls of this level.
     pub fn level(&self) -> Level {
         self.level_seen.get()
+    }
+
+    /// Whether a node has shown an unacknowledged alarm of a lost majority.
+    pub fn has_seen_loss(&self) -> bool {
+        self.loss_seen.get()
     }
 
     /// The addresses of `--addr`, and the advertised ones of these nodes.
@@ -220,6 +228,9 @@ impl<'a> Connections<'a> {
         }
         self.epoch_seen.set(self.epoch_seen.get().max(page.table.epoch.0));
         self.level_seen.set(self.level().max(page.status.levels.level));
+        if page.table.alarms.iter().any(|alarm| alarm.kind == AlarmKind::MajorityLost) {
+            self.loss_seen.set(true);
+        }
         Ok((node, page))
     }
 }

@@ -190,7 +190,17 @@ pub async fn run_create(
     directory.end(SystemClock.wall_ms())?;
     save_settings::report_complete(&connections, directory.manifest().begun_unix_ms).await;
     let manifest = directory.manifest();
-    let pruned = series.map(|series| series.prune(manifest)).transpose();
+    let prune = |series: BackupSeries| {
+        // Older backups may hold the only copy of the lost keys.
+        if connections.has_seen_loss() {
+            eprintln!(
+                "warning: a shard has lost its majority, so no backup is pruned until raftcache alarm ack"
+            );
+            return Ok(Vec::new());
+        }
+        series.prune(manifest)
+    };
+    let pruned = series.map(prune).transpose();
     let pruned = pruned.with_context(|| format!("{location} is complete, but pruning failed"))?;
     target.show(&CreatedBackup { manifest, location, pruned }, CreatedBackup::text, out)?;
     Ok(ExitCode::SUCCESS)
@@ -227,7 +237,7 @@ impl<'a, 'p> Backup<'a, 'p> {
     async fn copy_all(&mut self) -> anyhow::Result<()> {
         // A run that was interrupted while it verified has left all parts, of an earlier time.
         if !self.per_shard && self.directory.missing().is_empty() {
-            self.directory.discard_parts()?;
+            self.directory.restart(SystemClock.wall_ms())?;
         }
         let mut stall = StallTimer::start();
         poll_until(RETRY_PAUSE, async |_| {
@@ -305,6 +315,7 @@ impl<'a, 'p> Backup<'a, 'p> {
         }
         let (began, collisions, shards) = (now(), self.collisions, leaders.len());
         let (_, (node, _)) = leaders.first().context("bad routing table")?;
+        let begun_unix_ms = SystemClock.wall_ms();
         let backup_id = match node.admin().backup_begin(timed(pb::BackupBeginRequest {})).await {
             Ok(begun) => begun.into_inner().backup_id,
             Err(status) => return Ok(InstantCopy::Failed(problem_of(node, &status)?.into())),
@@ -312,7 +323,7 @@ impl<'a, 'p> Backup<'a, 'p> {
         if backup_id == 0 {
             return Ok(InstantCopy::Unsupported);
         }
-        self.directory.discard_parts()?;
+        self.directory.restart(begun_unix_ms)?;
         let mut failure = Obstacle::from("after a move of slots".to_owned());
         for (shard, leader) in leaders {
             self.show_next(shard)?;

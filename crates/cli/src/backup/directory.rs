@@ -128,7 +128,13 @@ impl BackupDirectory {
         self.write_manifest()
     }
 
-    /// Starts the backup again.
+    /// Starts the backup again, as of this time.
+    pub(super) fn restart(&mut self, unix_ms: u64) -> anyhow::Result<()> {
+        self.manifest.begun_unix_ms = unix_ms;
+        self.discard_parts()
+    }
+
+    /// Removes the parts of a failed attempt.
     ///
     /// # Errors
     /// If the write fails.

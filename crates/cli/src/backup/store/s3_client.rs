@@ -55,8 +55,10 @@ impl S3Client {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty());
+        #[allow(deprecated, reason = "ring has no post-quantum key exchange, but needs no cmake")]
+        let provider = rustls::crypto::ring::default_provider();
         // Fails only if a provider is installed already.
-        _ = rustls::crypto::ring::default_provider().install_default();
+        _ = provider.install_default();
         let builder = configure(&variables.collect()).map_err(Error::Usage)?;
         let bucket = builder.with_bucket_name(bucket).build().map_err(|error| {
             Error::Usage(format!("cannot use S3 with these AWS_* variables: {}", to_io(&error)))
