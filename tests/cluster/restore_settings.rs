@@ -127,8 +127,12 @@ async fn a_restore_passes_no_right_and_locks_nobody_out() {
     );
 
     raftcache(&cluster, 0, &["eviction", "set", "noeviction", "--entries", "0"]);
-    for line in ["MSET a 1 b 2 c 3", "ACL SETUSER root resetpass >new", "ACL SETUSER guest >closed"]
-    {
+    for line in [
+        "MSET a 1 b 2 c 3",
+        "ACL SETUSER newer",
+        "ACL SETUSER root resetpass >new",
+        "ACL SETUSER guest >closed",
+    ] {
         run(&mut redis, line);
     }
     expect(&ask_as(&cluster, "ops", "ops", &restore), 2, &["nothing was restored", "acl|setuser"]);
@@ -138,7 +142,13 @@ async fn a_restore_passes_no_right_and_locks_nobody_out() {
     expect(
         &ask_as(&cluster, "root", "new", &some),
         0,
-        &["restored policy: lru", "  size: ", "user root stays", "user guest stays"],
+        &[
+            "restored policy: lru",
+            "  size: ",
+            "user root stays",
+            "and stay: newer",
+            "user guest stays",
+        ],
     );
     try_run::<()>(&mut redis, "AUTH guest any").unwrap_err();
     run(&mut redis, "AUTH root new");

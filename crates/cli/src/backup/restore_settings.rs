@@ -36,6 +36,8 @@ pub struct RestoredSettings {
     /// Not asked for.
     pub different: BTreeMap<SettingKind, String>,
     pub kept_users: Vec<String>,
+    /// Users that only the cluster has. They stay.
+    pub other_users: Vec<String>,
     /// Scripts that the cluster's limits have dropped again.
     pub lost_scripts: usize,
 }
@@ -126,6 +128,12 @@ impl SettingsPlan {
             );
             plan.report.different.values().for_each(|line| eprintln!("  {line}"));
         }
+        if !plan.report.other_users.is_empty() {
+            eprintln!(
+                "note: these users are not in the backup, and stay: {}",
+                plan.report.other_users.join(", ")
+            );
+        }
         Ok(Some(plan))
     }
 
@@ -157,6 +165,10 @@ impl SettingsPlan {
     fn compare(&mut self, saved: SettingsCopy, cluster: &SettingsCopy) -> anyhow::Result<()> {
         let (SettingsCopy { settings: saved, scripts }, present) = (saved, &cluster.settings);
         let size = saved.size.filter(|size| present.size.is_none_or(|other| !size.matches(other)));
+        if let Some((saved, present)) = saved.users.as_ref().zip(present.users.as_ref()) {
+            self.report.other_users =
+                present.keys().filter(|name| !saved.contains_key(*name)).cloned().collect();
+        }
         let mut users = saved.users.unwrap_or_default();
         users.retain(|name, rules| {
             present.users.as_ref().and_then(|all| all.get(name)) != Some(&*rules)

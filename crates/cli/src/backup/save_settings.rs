@@ -19,6 +19,7 @@ use crate::target::Admin;
 const SETTINGS_FILE: &str = "settings.json";
 /// Each text behind its length as a varint, oldest first.
 const SCRIPTS_FILE: &str = "scripts.dump";
+const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The settings of a backup or of a cluster.
@@ -97,8 +98,12 @@ impl SettingsCopy {
     }
 
     async fn receive(mut chunks: Streaming<pb::BackupSettingsChunk>) -> anyhow::Result<Self> {
-        let mut next =
-            async || chunks.message().await.map_err(|status| anyhow::Error::msg(describe(&status)));
+        let mut next = async || {
+            let chunk = tokio::time::timeout(CHUNK_TIMEOUT, chunks.message())
+                .await
+                .context("the node stalled")?;
+            chunk.map_err(|status| anyhow::Error::msg(describe(&status)))
+        };
         let settings: SavedSettings =
             serde_json::from_slice(&next().await?.context("the node stopped")?.chunk)?;
         let mut scripts = Vec::new();
