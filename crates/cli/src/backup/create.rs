@@ -79,13 +79,13 @@ impl StallTimer {
     }
 
     /// Records a round that copied none of the `missing` slots. Fails if the command should give up.
-    fn check(&mut self, obstacle: Obstacle, missing: usize, per_shard: bool) -> Result<(), Error> {
+    fn check(&mut self, obstacle: Obstacle, missing: usize, hint: &str) -> Result<(), Error> {
         let Obstacle { text, unreachable } = obstacle;
         self.unreachable_since = unreachable.then(|| self.unreachable_since.unwrap_or_else(now));
         if self.unreachable_since.is_some_and(|since| now() - since > UNREACHABLE_MAX)
             || now() - self.progressed_at > STALLED_MAX
         {
-            let hint = if per_shard || unreachable { "" } else { PER_SHARD_HINT };
+            let hint = if unreachable { "" } else { hint };
             let text = format!("{missing} slots are missing, run it again: {text}{hint}");
             return Err(Error::Unavailable(text));
         }
@@ -173,7 +173,7 @@ pub async fn run_create(
         None => BackupDirectory::begin(location, cluster_id, unix_ms)?,
     };
     let mut backup = Backup { per_shard, ..Backup::new(connections, directory, &mut progress) };
-    let mut copied = backup.copy_all().await;
+    let mut copied = backup.copy_all(PER_SHARD_HINT).await;
     let Backup { mut directory, connections, .. } = backup;
     if copied.is_ok() {
         copied = save_settings::save(&connections, &mut directory).await;
@@ -219,7 +219,7 @@ pub async fn copy_cluster(
     let directory =
         BackupDirectory::begin(location, connections.cluster_id(), SystemClock.wall_ms())?;
     let mut backup = Backup::new(connections, directory, progress);
-    backup.copy_all().await?;
+    backup.copy_all("").await?;
     backup.directory.end(SystemClock.wall_ms())?;
     Ok(backup.directory)
 }
@@ -234,7 +234,8 @@ impl<'a, 'p> Backup<'a, 'p> {
         Backup { connections, directory, progress, per_shard: false, reported, collisions: 0 }
     }
 
-    async fn copy_all(&mut self) -> anyhow::Result<()> {
+    /// `hint` ends the error if no instant can be copied.
+    async fn copy_all(&mut self, hint: &str) -> anyhow::Result<()> {
         // A run that was interrupted while it verified has left all parts, of an earlier time.
         if !self.per_shard && self.directory.missing().is_empty() {
             self.directory.restart(SystemClock.wall_ms())?;
@@ -249,7 +250,7 @@ impl<'a, 'p> Backup<'a, 'p> {
                     continue;
                 }
                 let obstacle = obstacle.unwrap_or_else(|| "no shard owns them".to_owned().into());
-                stall.check(obstacle, missing, self.per_shard)?;
+                stall.check(obstacle, missing, if self.per_shard { "" } else { hint })?;
                 return Ok(None);
             }
             Ok(Some(()))
@@ -546,7 +547,7 @@ mod tests {
                 assert!(began.elapsed() < 2 * STALLED_MAX, "it never gives up");
                 let unreachable = unreachable_s.contains(&began.elapsed().as_secs());
                 let obstacle = Obstacle { text: "why".to_owned(), unreachable };
-                Ok(stall.check(obstacle, 7, per_shard).err())
+                Ok(stall.check(obstacle, 7, if per_shard { "" } else { PER_SHARD_HINT }).err())
             });
             let error = rounds.await.unwrap();
             assert!(matches!(error, Error::Unavailable(_)), "{error:?}");
