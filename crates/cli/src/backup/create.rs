@@ -141,10 +141,10 @@ impl CreatedBackup<'_> {
 }
 
 /// A backup that is being written.
-struct Backup<'a, 'p> {
+struct Backup<'a, 'b, 'p> {
     connections: Connections<'a>,
     directory: BackupDirectory,
-    progress: &'a mut Progress<'p>,
+    progress: &'b mut Progress<'p>,
     /// The shards are copied at different times: on request, or below level 3.
     per_shard: bool,
     /// The obstacle that was reported last for each shard, so that it is not repeated.
@@ -224,11 +224,11 @@ pub async fn copy_cluster(
     Ok(backup.directory)
 }
 
-impl<'a, 'p> Backup<'a, 'p> {
+impl<'a, 'b, 'p> Backup<'a, 'b, 'p> {
     fn new(
         connections: Connections<'a>,
         directory: BackupDirectory,
-        progress: &'a mut Progress<'p>,
+        progress: &'b mut Progress<'p>,
     ) -> Self {
         let reported = BTreeMap::new();
         Backup { connections, directory, progress, per_shard: false, reported, collisions: 0 }
