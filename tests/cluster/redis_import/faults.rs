@@ -119,6 +119,7 @@ async fn a_restart_a_wrong_clock_and_the_ttls_of_dragonfly_lose_nothing() {
             && said.contains("\"s\": the TTLs of set members"),
         "{said}"
     );
+    assert!(said.contains("restarted, and may have lost keys"), "{said}");
     let ttls: ((i64, i64), i64) = (ask(&mut ours, "HTTL h FIELDS 2 a b"), ask(&mut ours, "TTL k"));
     assert!(matches!(ttls, ((-1, 700..=920), 700..=920)), "{ttls:?}");
 }

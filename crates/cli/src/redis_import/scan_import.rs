@@ -1,5 +1,6 @@
 //! The plain import: scans each database of each master, and goes on after a lost connection.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{stderr, stdout};
 use std::process::ExitCode;
 
@@ -10,7 +11,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use super::batch_writer::{BatchWriter, ImportedKey};
 use super::function_libraries::SourceLibraries;
 use super::key_reader::{KeyRead, KeyReader};
-use super::server_connection::{SlotsMoved, bulk, command};
+use super::server_connection::{RedisConnection, SlotsMoved, bulk, command};
 use super::server_url::RedisServer;
 use super::totals::ImportTotals;
 use super::{ImportOptions, PROGRESS_INTERVAL, RETRY_PAUSE, RETRY_TIME_MAX};
@@ -61,13 +62,17 @@ struct DatabaseScan {
     processes: usize,
 }
 
+async fn run_id(connection: &mut RedisConnection) -> anyhow::Result<Option<String>> {
+    let info =
+        bulk(&connection.pipeline(&[command!["INFO", "server"]]).await?[0]).unwrap_or_default();
+    let info = String::from_utf8_lossy(&info);
+    Ok(info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned))
+}
+
 impl DatabaseScan {
     async fn connect(&mut self, source: &RedisServer, bytes_max: u64) -> anyhow::Result<KeyReader> {
         let mut connection = source.connect(&self.address, self.database).await?;
-        let info =
-            bulk(&connection.pipeline(&[command!["INFO", "server"]]).await?[0]).unwrap_or_default();
-        let info = String::from_utf8_lossy(&info);
-        let run_id = info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned);
+        let run_id = run_id(&mut connection).await?;
         let reader = KeyReader::new(connection, bytes_max).await?;
         self.processes += usize::from(run_id.is_none() || run_id != self.run_id);
         self.run_id = run_id;
@@ -80,22 +85,39 @@ impl ScanImport<'_> {
         let source = self.source;
         // Without retries, so that a wrong address fails at once.
         let masters = source.masters().await?;
-        let mut scans = Vec::new();
-        for address in masters.keys() {
-            let list = async || source.connect(address, 0).await?.databases(source.database).await;
-            for (database, keys) in self.retry(list).await? {
-                scans.push(DatabaseScan {
-                    address: address.clone(),
-                    database,
-                    ..Default::default()
-                });
-                self.keys += keys;
+        let (mut run_ids, mut listed) = (BTreeMap::new(), BTreeSet::new());
+        // A later turn finds the databases that got their first keys meanwhile.
+        loop {
+            let mut scans = Vec::new();
+            for address in masters.keys() {
+                let list = async || {
+                    let mut master = source.connect(address, 0).await?;
+                    Ok((run_id(&mut master).await?, master.databases(source.database).await?))
+                };
+                let (run_id, databases) = self.retry(list).await?;
+                ensure!(
+                    *run_ids.entry(address).or_insert_with(|| run_id.clone()) == run_id,
+                    "{address} restarted, and may have lost keys; check it, and run the import again"
+                );
+                for (database, keys) in databases {
+                    if listed.insert((address, database)) {
+                        scans.push(DatabaseScan {
+                            address: address.clone(),
+                            database,
+                            ..Default::default()
+                        });
+                        self.keys += keys;
+                    }
+                }
             }
+            if scans.is_empty() {
+                break;
+            }
+            for scan in scans {
+                Box::pin(self.copy_database(scan)).await?;
+            }
+            self.writer.flush().await?;
         }
-        for scan in scans {
-            Box::pin(self.copy_database(scan)).await?;
-        }
-        self.writer.flush().await?;
         self.report("")?;
         // A key that moved to a node that was already scanned would be missed in silence.
         ensure!(self.retry(async || source.masters().await).await? == masters, SlotsMoved);
