@@ -39,7 +39,7 @@ impl ReplayTarget {
     /// Only the client can repeat a request under its id, so it gets all our patience.
     pub async fn connect(target: &Target) -> anyhow::Result<Self> {
         let options = Options {
-            attempts_max: u32::MAX,
+            attempts_max: 10_000,
             connections: 1,
             deadline: target.timeout,
             ..Options::new(target.addrs.clone())
