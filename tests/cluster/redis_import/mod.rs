@@ -228,7 +228,7 @@ async fn groups_field_ttls_and_functions_arrive_from_a_source_without_dump() {
     let ttls: (i64, i64) = ask(&mut ours, "HTTL sessions FIELDS 2 2499 2500");
     assert!(matches!(ttls, (-1, 8_000..=9_900)), "{ttls:?}");
     ask::<()>(&mut ours, "SELECT 3");
-    assert_eq!(ask::<u64>(&mut ours, "XGROUP DESTROY other g"), 1);
+    assert_eq!(ask::<u64>(&mut ours, "XGROUP CREATECONSUMER other g c"), 1);
 
     ask::<()>(&mut theirs, "ACL SETUSER default -function");
     let (code, said) = import(&cluster, &source.url, &[]);
