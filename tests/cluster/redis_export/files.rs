@@ -7,6 +7,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use raftcache_client::{FillAnswer, FillOptions};
 use raftcache_jepsen::spilling::{SpillCounts, settings};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -78,14 +79,24 @@ async fn data_that_a_file_cannot_hold_is_named_and_the_rest_loads() {
     run(&cluster, &export, 1, &["lock \"job\"", "1 locks were NOT EXPORTED"]);
     run(&cluster, &format!("{export} --skip-locks"), 0, &["exported 0 keys"]);
 
+    let answer = client.get_or_fill("kept", Default::default()).await.unwrap();
+    let FillAnswer::Fill { token, .. } = answer else { panic!("{answer:?}") };
+    let options = FillOptions { soft: Some(Duration::from_secs(9)), ..FillOptions::default() };
+    client.fill("kept", token, "filled", options).await.unwrap();
     let ambiguous = "x".repeat(16_378);
-    ask::<()>(&mut ours, &format!("SET kept 1; XADD odd 1 f {ambiguous}; XADD odd 2 f v"));
+    ask::<()>(&mut ours, &format!("XADD odd 1 f {ambiguous}; XADD odd 2 f v"));
     ask::<()>(&mut ours, &library("seven", 7).replace("redis.", "server."));
-    run(&cluster, &format!("{export} --match k*"), 0, &["exported 1 keys"]);
+    run(
+        &cluster,
+        &format!("{export} --match k*"),
+        0,
+        &["exported 1 keys\n1 of them had a soft TTL"],
+    );
     run(&cluster, &export, 1, &["key \"odd\"", "library \"seven\""]);
     for program in [OLD_REDIS, REDIS, VALKEY] {
         let Some(mut server) = RealServer::start(program, Some(&path), &[]).await else { continue };
         assert_eq!(server.ask::<Vec<String>>("KEYS *"), ["kept"]);
+        assert_eq!(server.ask::<String>("GET kept"), "filled");
         assert_eq!(pipe(&mut server, &path), usize::from(program != VALKEY), "{program}");
         assert!(server.ask::<redis::Value>("XRANGE odd - +") == ask(&mut ours, "XRANGE odd - +"));
     }

@@ -109,3 +109,17 @@ async fn a_server_that_is_full_or_refuses_fails_the_export() {
         );
     }
 }
+
+#[tokio::test]
+async fn clusters_at_the_released_levels_are_exported() {
+    let _turn = crate::half_a_turn().await;
+    for level in [1, 2] {
+        let Some(mut server) = RealServer::start(OLD_REDIS, None, &[]).await else { return };
+        let cluster = crate::released_levels::start_on(level, "raft-engine").await;
+        ask::<()>(&mut super::connect(&cluster), "SET added v EX 9000");
+        run(&cluster, &format!("export --skip-locks --to {}", server.url), 0, &[]);
+        run(&cluster, &format!("import --verify --from {}", server.url), 0, &["no differences"]);
+        assert!(matches!(server.ask::<i64>("TTL added"), 8_000..=9_001));
+        assert!(server.ask::<u64>("DBSIZE") > 1);
+    }
+}

@@ -26,14 +26,10 @@ use crate::redis_import::server_url::ServerFlags;
 use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("output").required(true).args(["file", "to"]))]
 pub struct Args {
     /// Write an RDB file
-    #[arg(
-        long,
-        value_name = "FILE",
-        required_unless_present = "to",
-        conflicts_with = "DestinationArgs"
-    )]
+    #[arg(long, value_name = "FILE", conflicts_with = "DestinationArgs")]
     file: Option<PathBuf>,
     /// The servers that load the file. They differ in the TTLs of hash fields
     #[arg(long, value_enum, default_value_t = FileFormat::Portable, conflicts_with = "to")]
