@@ -17,6 +17,7 @@ from tests.libraries.cluster import Cluster
 
 MARKUP = "<img src=x onerror=console.error(1)>"
 PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Browse", "Keys")
+ORDER_TO_NODE_3 = 'POST /admin/leaders {"shard":0,"node":3}default127.0.0.1, via node 3'
 DESKTOP = {"width": 1280, "height": 720}
 # The browser resolves no name, so it reaches only the nodes.
 BROWSER_FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
@@ -187,6 +188,7 @@ def a_scan_is_a_sample_until_it_is_complete(ui):
         return [tally.prefixes.size, tally.untracked.keys, tally.listed.length, tally.largest[0].bytes];
     }""")
     assert kept == [10000, 7, 1000, 10006], kept
+    expect(ui.button("Scan the rest")).to_be_visible()
     ui.call("FLUSHDB", database=3)
 
 
@@ -237,7 +239,7 @@ def transfer_rebalance_and_add_a_shard(ui):
 def a_killed_node_is_shown_and_no_error_is_logged(ui):
     ui.cluster.nodes[2].request("/admin/leaders", {"shard": 0, "node": 3})
     ui.open("Events")
-    ui.shows("via node 3")
+    ui.shows(ORDER_TO_NODE_3)
     ui.cluster.wait("node 3 to lead", lambda: ui.get("/admin/cluster/status")["shards"][0]["leader"] == 3)
     ui.cluster.wait("three samples", lambda: len(ui.get("/admin/history")["samples"]) >= 3)
     ui.cluster.nodes[2].kill()
@@ -269,7 +271,7 @@ def a_fresh_page_shows_the_past_of_the_killed_node(ui):
     ui.screenshot("events")
     ui.button("Orders").click()
     expect(ui.main).not_to_contain_text("joined")
-    expect(ui.main.locator("tr", has_text="via node 3")).to_contain_text('POST /admin/leaders {"shard":0,"node":3}default')
+    ui.shows(ORDER_TO_NODE_3)
     ui.cluster.wait("the controller", lambda: ui.get("/admin/cluster/status")["controller"]["leader"])
     ui.call("ACL", "DELUSER", MARKUP, integer=0)
     ui.shows(f"ACL DELUSER {MARKUP}")

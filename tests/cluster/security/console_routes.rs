@@ -77,6 +77,19 @@ async fn events_and_history_outlive_their_node() {
     assert_eq!(event(first, "replica on node 1").await["kind"], "move");
     let before_the_kill = async || sampled_first(first).await.filter(|it| *it == started);
     until("the history of the killed process", FORMS, before_the_kill).await;
+
+    // Without a log on disk, every shard loses its majority.
+    (0..2).for_each(|at| cluster.kill(at));
+    (0..2).for_each(|at| cluster.launch(at));
+    cluster.all_ready().await;
+    let third = &cluster.members[2];
+    assert_eq!(event(third, "shard 0 lost its majority").await["kind"], "alarm");
+    let acknowledge = async || {
+        let (status, _) = http(third, "ann", "POST /admin/alarms/ack", r#"{"all": true}"#).await;
+        (status == 200).then_some(())
+    };
+    until("the acknowledgement", FORMS, acknowledge).await;
+    event(third, "of shard 0 was cleared").await;
 }
 
 async fn listed(node: &Member, user: &str) -> BTreeSet<String> {
