@@ -1,5 +1,6 @@
 //! `raftcache replicas set`: a single node grows into a cluster that survives failures, while clients work.
 
+use futures_util::{StreamExt as _, stream};
 use raftcache_test_support::client::{client, get, set, value, within};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
@@ -9,6 +10,7 @@ use crate::orders::{ask, raftcache};
 use crate::turn;
 
 const KEYS: usize = 600;
+const CALLERS: usize = 32;
 
 fn edit_config(cluster: &ProcessCluster, at: usize, old: &str, new: &str) {
     let text = std::fs::read_to_string(cluster.config(at)).unwrap();
@@ -21,18 +23,20 @@ fn stored(key: usize) -> String {
 }
 
 async fn fill(cluster: &ProcessCluster) {
-    let mut client = client(&cluster.members[0].grpc);
-    for key in 0..KEYS {
-        client.set(within(set(&format!("old:{key}"), stored(key)), FORMS)).await.unwrap();
-    }
+    let client = &client(&cluster.members[0].grpc);
+    let write = |key: usize| async move {
+        client.clone().set(within(set(&format!("old:{key}"), stored(key)), FORMS)).await.unwrap();
+    };
+    stream::iter(0..KEYS).for_each_concurrent(CALLERS, write).await;
 }
 
 async fn assert_kept(cluster: &ProcessCluster) {
-    let mut client = client(&cluster.members[cluster.up()[0]].grpc);
-    for key in 0..KEYS {
-        let reply = client.get(within(get(&format!("old:{key}")), FORMS)).await.unwrap();
+    let client = &client(&cluster.members[cluster.up()[0]].grpc);
+    let check = |key: usize| async move {
+        let reply = client.clone().get(within(get(&format!("old:{key}")), FORMS)).await.unwrap();
         assert!(value(reply.into_inner()) == Some(stored(key).into()), "key {key} is lost");
-    }
+    };
+    stream::iter(0..KEYS).for_each_concurrent(CALLERS, check).await;
 }
 
 /// A founder without seeds, as the package configures it, and more nodes that are not started yet.
