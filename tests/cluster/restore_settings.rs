@@ -199,15 +199,28 @@ async fn usage(cluster: &ProcessCluster) -> (u64, u64) {
     shards.fold((0, 0), |(bytes, limits), of| (bytes + of.bytes, limits + of.bytes_max))
 }
 
-/// Writes until 200 keys in a row are refused. Returns the stored keys.
+/// Returns the number of the first command in the pipeline that was not written whole.
+fn pipeline_until_refused(redis: &mut Connection, line: impl Fn(u32) -> String) -> u32 {
+    let is_refused = |first: &u32| {
+        let mut pipeline = redis::pipe();
+        for number in *first..first + 50 {
+            pipeline.add_command(redis::Cmd::new()).arg(Vec::from_iter(line(number).split(' ')));
+        }
+        pipeline.exec(redis).is_err()
+    };
+    (0..10_000).step_by(50).find(is_refused).expect("the cache fills up")
+}
+
+/// Writes until 60 keys in a row are refused. Returns the stored keys.
 fn fill(redis: &mut Connection, value: &str) -> Vec<u32> {
-    let mut stored = Vec::new();
-    for key in 0.. {
+    let first = pipeline_until_refused(redis, |key| format!("SET {key} {value}"));
+    let mut stored = Vec::from_iter(0..first);
+    for key in first.. {
         match try_run::<()>(redis, &format!("SET {key} {value}")) {
             Ok(()) => stored.push(key),
             Err(error) => assert_eq!(error.code(), Some("OOM"), "{error}"),
         }
-        if key > stored.last().unwrap_or(&0) + 200 {
+        if key > stored.last().unwrap_or(&0) + 60 {
             break;
         }
     }
@@ -250,6 +263,7 @@ async fn a_full_stream_fits_with_the_reserve_that_its_consumers_took() {
         let (mut redis, path) = (connect(&source), path_in(&source, "backup"));
         run(&mut redis, "XGROUP CREATE jobs workers 0 MKSTREAM");
         let value = "v".repeat(4_000);
+        pipeline_until_refused(&mut redis, |_| format!("XADD jobs * f {value}"));
         while try_run::<()>(&mut redis, &format!("XADD jobs * f {value}")).is_ok() {}
         fill(&mut redis, &value);
         while run(&mut redis, "XREADGROUP GROUP workers w COUNT 100 STREAMS jobs >") != Value::Nil {

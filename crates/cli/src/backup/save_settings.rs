@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
-use raftcache_admin_model::{SavedSettings, StatusPage};
+use raftcache_admin_model::{SavedSettings, SavedSize, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::types::wire::{get_bytes, put_bytes};
@@ -104,8 +104,9 @@ impl SettingsCopy {
                 .context("the node stalled")?;
             chunk.map_err(|status| anyhow::Error::msg(describe(&status)))
         };
-        let settings: SavedSettings =
+        let mut settings: SavedSettings =
             serde_json::from_slice(&next().await?.context("the node stopped")?.chunk)?;
+        settings.size = settings.size.map(as_configured);
         let mut scripts = Vec::new();
         while let Some(script) = next().await? {
             scripts.push(script.chunk);
@@ -113,6 +114,12 @@ impl SettingsCopy {
         ensure!(scripts.len() == settings.scripts.unwrap_or(0), "the node stopped");
         Ok(SettingsCopy { settings, scripts })
     }
+}
+
+/// Adds the remainder that the division among shards has dropped, or 16 MiB would return as 16383 KiB.
+fn as_configured(size: SavedSize) -> SavedSize {
+    let whole = SavedSize { bytes: size.bytes.next_multiple_of(1 << 20), ..size };
+    if whole.matches(size) { whole } else { size }
 }
 
 /// A node's part in the controller.
