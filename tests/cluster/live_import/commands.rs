@@ -119,3 +119,43 @@ async fn what_raftcache_lacks_is_read_again_or_named() {
     RunningCommand::start(&cluster, &line).expect(2, "run the plain import").await;
     assert_same(&ours.contents(1), &theirs.contents(1));
 }
+
+/// `&@` is a key, `^` a field or database, and `%` a TTL of about the lag.
+const RANDOM_WRITES: &str = "INCR s@, APPEND s@ 1, SET s@ 1 PX %, RENAME s@ s@, COPY s@ s@ REPLACE, RPUSH l@ %,
+    LMOVE l@ l@ LEFT RIGHT, HINCRBY h@ ^ 1, HSET h@ ^ 1, HPEXPIRE h@ % FIELDS 1 ^, HPERSIST h@ FIELDS 1 ^, RENAME h@ h@,
+    SADD t@ %, SUNIONSTORE t@ t@ t@, PEXPIRE &@ %, PERSIST &@, PERSIST &@, PERSIST &@, MOVE &@ ^, SELECT ^";
+
+#[tokio::test]
+async fn random_writes_with_short_ttls_end_equal_for_the_user_of_the_guide() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
+    let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
+    let guide = include_str!("../../../docs/guide/live-migration.md");
+    let rights = guide.split('`').find(|code| code.contains("+psync")).unwrap();
+    theirs.run(&format!("ACL SETUSER mover on >secret {}", rights.replace('\\', "")));
+    let import =
+        RunningCommand::follow(&cluster, &format!("mover:secret@{}", source.address), "").await;
+    let (writes, mut draws) = (Vec::from_iter(RANDOM_WRITES.split(',')), 0_u64);
+    let mut below = |end: usize| {
+        draws += 1;
+        xxhash_rust::xxh3::xxh3_64(&draws.to_le_bytes()) as usize % end
+    };
+    for step in 0..6_000 {
+        let write = if step % 2_900 == 0 { "SWAPDB 0 1" } else { writes[below(writes.len())] };
+        let line = String::from_iter(write.chars().map(|letter| match letter {
+            '@' => below(15).to_string(),
+            '^' => below(2).to_string(),
+            '%' => (1 + below(50)).to_string(),
+            '&' => ["s", "l", "h", "t"][below(4)].to_owned(),
+            other => other.to_string(),
+        }));
+        // The source refuses some, such as the `RENAME` of an absent key.
+        let reply =
+            redis::Cmd::new().arg(Vec::from_iter(line.split_whitespace())).exec(&mut theirs.0);
+        assert!(reply.err().is_none_or(|error| error.code() == Some("ERR")), "{line}");
+    }
+    theirs.run("SET clock 1 PX 800");
+    theirs.until_says("TYPE clock", "none").await;
+    import.finish("caught up").await;
+    assert_same(&ours.contents(2), &theirs.contents(2));
+}

@@ -196,7 +196,7 @@ impl RunningCommand {
     }
 
     pub async fn until_prints(&mut self, text: &str) {
-        until(text, FORMS, async || {
+        until(text, 4 * FORMS, async || {
             assert_eq!(self.process.ended(), None, "{}", self.process.err());
             self.process.err().contains(text).then_some(())
         })
@@ -205,7 +205,7 @@ impl RunningCommand {
 
     /// Waits for the exit, and returns both outputs.
     pub async fn expect(mut self, code: i32, text: &str) -> String {
-        let status = self.process.exit(2 * FORMS).await;
+        let status = self.process.exit(4 * FORMS).await;
         let said = self.process.err() + &self.process.out();
         assert!(
             status.code() == Some(code) && said.contains(text),

@@ -39,22 +39,38 @@ fn fill(server: &mut RespSession, keys: u64) {
     }
 }
 
-/// Writes until it is stopped or dropped.
+fn print_rate_of_set(cluster: &ProcessCluster, keys: u64) {
+    let (host, port) = cluster.members[0].resp.split_once(':').unwrap();
+    let args = format!("-h {host} -p {port} -t set -d 32 -P 16 -n {keys} -r 1000000000 --csv");
+    let output =
+        std::process::Command::new("redis-benchmark").args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    println!("redis-benchmark {args}\n{}", String::from_utf8_lossy(&output.stdout));
+}
+
+/// Writes until it is stopped or dropped. So that a slow machine catches up, it changes each key at most once between two waits.
 struct SourceLoad {
     rounds: Arc<AtomicU64>,
+    waited_at: Arc<AtomicU64>,
     thread: JoinHandle<()>,
 }
 
 impl SourceLoad {
     fn start(mut server: RespSession, keys: u64) -> Self {
         let rounds = Arc::new(AtomicU64::new(0));
-        let counter = Arc::downgrade(&rounds);
+        let waited_at = Arc::new(AtomicU64::new(0));
+        let (counter, since) = (Arc::downgrade(&rounds), Arc::clone(&waited_at));
         let lines = KINDS.map(|(_, change)| change).join(",")
             + ",MULTI,INCR rounds,INCR left,DECR right,EXEC";
         let thread = std::thread::spawn(move || {
-            while let Some(round) =
-                counter.upgrade().map(|rounds| rounds.fetch_add(1, Ordering::Relaxed))
-            {
+            while let Some(round) = counter.upgrade().map(|rounds| {
+                let next = |round: u64| {
+                    (round < since.load(Ordering::Relaxed) + keys / 10).then_some(round + 1)
+                };
+                rounds.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            }) {
+                std::thread::sleep(ROUND_PAUSE);
+                let Ok(round) = round else { continue };
                 let number = round * 7_919 % (keys / 10);
                 server.ask_all::<()>(
                     lines
@@ -62,16 +78,16 @@ impl SourceLoad {
                         .replace('#', &round.to_string())
                         .split(','),
                 );
-                std::thread::sleep(ROUND_PAUSE);
             }
         });
-        SourceLoad { rounds, thread }
+        SourceLoad { rounds, waited_at, thread }
     }
 
     /// Waits until the cluster has 50 more rounds and lags little. It must never show half a transaction.
     async fn until_followed(&self, ours: &mut RespSession, import: &mut RunningCommand) {
         let start = self.rounds.load(Ordering::Relaxed);
-        until("the cluster follows", FORMS, async || {
+        self.waited_at.store(start, Ordering::Relaxed);
+        until("the cluster follows", 4 * FORMS, async || {
             assert_eq!(import.process.ended(), None, "{}", import.process.err());
             let read = redis::cmd("MGET").arg(&["rounds", "left", "right"]).query(&mut ours.0);
             let (rounds, left, right): (u64, i64, i64) = read.ok()?;
@@ -95,6 +111,10 @@ async fn a_valkey_under_writes_moves_in_and_out_again() {
     let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
     fill(&mut theirs, keys);
+    if std::env::var_os("IMPORT_KEYS").is_some() {
+        print_rate_of_set(&cluster, keys);
+        ours.run("FLUSHALL");
+    }
     let (load, started) = (SourceLoad::start(source.session(), keys), now());
     let mut import =
         RunningCommand::start(&cluster, &format!("import --follow --from {}", source.address));
@@ -135,12 +155,13 @@ async fn each_write_is_applied_once_while_every_node_is_killed_in_turn() {
     let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
     let mut cluster = ProcessCluster::start(Shape { shards: 6, ..Shape::new("wal") }).await;
     let mut theirs = source.session();
-    fill(&mut theirs, 1_000);
-    let load = SourceLoad::start(source.session(), 1_000);
+    fill(&mut theirs, 5_000);
+    let load = SourceLoad::start(source.session(), 5_000);
     let mut import = RunningCommand::follow(&cluster, &source.address, "").await;
     for victim in [1, 2, 0] {
-        cluster.kill(victim);
         let mut ours = RespSession::open(&cluster.members[(victim + 1) % 3].resp).unwrap();
+        load.until_followed(&mut ours, &mut import).await;
+        cluster.kill(victim);
         load.until_followed(&mut ours, &mut import).await;
         // The node that the command was given stays down.
         if victim != 0 {

@@ -241,13 +241,11 @@ impl<'a> LiveImport<'a> {
             ))
         };
         let all = FollowedKeys { slots: [].into(), ..self.followed[0].clone() };
-        for database in all.databases() {
-            let scan = self.cluster.scan(&all, database, async |keys| {
-                ensure!(keys.is_empty(), refusal(&format!("keys in database {database}")));
-                Ok(())
-            });
-            scan.await?;
-        }
+        let scan = self.cluster.scan(&all, async |keys| match keys.first() {
+            Some(key) => bail!(refusal(&format!("keys in database {}", key.database))),
+            None => Ok(()),
+        });
+        scan.await?;
         ensure!(
             !self.options.copies_functions || self.cluster.libraries().await?.is_empty(),
             refusal("function libraries")

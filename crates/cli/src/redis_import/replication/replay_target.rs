@@ -19,6 +19,8 @@ use crate::target::Target;
 const REPLAY_SCRIPT: &str = include_str!("replay.lua");
 /// A plain call has only database 0.
 const IN_DATABASE_SCRIPT: &str = "redis.call('SELECT', ARGV[1]) return redis.call(unpack(ARGV, 2))";
+const SIZES_SCRIPT: &str = "local sizes = {} for at, database in ipairs(ARGV) do \
+    redis.call('SELECT', database) sizes[at] = redis.call('DBSIZE') end return sizes";
 const DEFAULT_TTL_SCRIPT: &str = "redis.call('SET', KEYS[1], '') \
     local ttl = redis.call('PTTL', KEYS[1]) redis.call('DEL', KEYS[1]) return ttl";
 /// Enough to name a batch's shards in most cases. The script runs again for each that it misses.
@@ -122,13 +124,28 @@ impl ReplayTarget {
     pub async fn scan(
         &self,
         followed: &FollowedKeys,
-        database: u32,
         visit: impl AsyncFn(&[SourceKey]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut count = command!["EVAL", SIZES_SCRIPT, "0"];
+        count.extend(followed.databases().map(|database| Bytes::from(database.to_string())));
+        let CallReply::Array(sizes) = self.call(count).await? else { bail!(UNEXPECTED_REPLY) };
+        for (database, size) in followed.databases().zip(sizes) {
+            if size != CallReply::Integer(0) {
+                self.scan_database(followed, database, &visit).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn scan_database(
+        &self,
+        followed: &FollowedKeys,
+        database: u32,
+        visit: &impl AsyncFn(&[SourceKey]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let in_database = command!["EVAL", IN_DATABASE_SCRIPT, "0", database.to_string()];
         let run = |words: Vec<Bytes>| self.call([in_database.clone(), words].concat());
-        let has_keys = run(command!["DBSIZE"]).await? != CallReply::Integer(0);
-        let mut cursor = has_keys.then(|| Bytes::from("0"));
+        let mut cursor = Some(Bytes::from("0"));
         while let Some(at) = cursor {
             let step =
                 run(command!["SCAN", at, "MATCH", followed.pattern, "COUNT", "2000"]).await?;
@@ -147,11 +164,11 @@ impl ReplayTarget {
         Ok(())
     }
 
-    /// Deletes the followed keys of a database. `FLUSHDB` would also hit those of other masters and patterns.
-    pub async fn clear(&self, followed: &FollowedKeys, database: u32) -> anyhow::Result<()> {
-        self.scan(followed, database, async |keys| match self.delete(keys).await?.first() {
+    /// Deletes the followed keys. `FLUSHDB` would also hit those of other masters and patterns.
+    pub async fn clear(&self, followed: &FollowedKeys) -> anyhow::Result<()> {
+        self.scan(followed, async |keys| match self.delete(keys).await?.first() {
             Some(key) => {
-                bail!("cannot delete \"{}\" in database {database}", key.name.escape_ascii())
+                bail!("cannot delete \"{}\" in database {}", key.name.escape_ascii(), key.database)
             }
             None => Ok(()),
         })

@@ -24,8 +24,11 @@ use crate::redis_import::server_connection::RedisConnection;
 use crate::redis_import::{RETRY_TIME_MAX, parse_number};
 
 /// Bytes of the stream for one batch, and for a transaction that stays atomic.
-const BATCH_BYTES: u64 = 128 << 10;
+const BATCH_BYTES_MIN: u64 = 8 << 10;
+const BATCH_BYTES_MAX: u64 = 128 << 10;
 const ATOMIC_BYTES_MAX: u64 = 16 << 20;
+/// Slower batches shrink. One that meets the time limit of scripts after a lost attempt has an unknown outcome.
+const BATCH_MS: u64 = 1_000;
 /// Items of a snapshot between two turns of the other masters.
 const ITEMS_PER_TURN: usize = 2_048;
 const REREAD_KEYS_MAX: usize = 128;
@@ -63,6 +66,7 @@ pub(super) async fn replay(
             database: 0,
             transaction: None,
             batch: Vec::new(),
+            batch_bytes: BATCH_BYTES_MIN,
             applied: offset,
             plan: ReplayPlan { volatile: VolatileKeys::at_least(floor), ..ReplayPlan::default() },
             master: None,
@@ -90,6 +94,8 @@ struct Replayer<'a> {
     /// Where an open `MULTI` begins in the batch.
     transaction: Option<usize>,
     batch: Vec<GuardedWrite>,
+    /// The size at which a batch is sent.
+    batch_bytes: u64,
     /// The offset before the batch.
     applied: u64,
     plan: ReplayPlan,
@@ -106,9 +112,7 @@ impl Replayer<'_> {
         let (started, length) = (now(), file.metadata().map_err(disk_error)?.len());
         let mut file = spawn_blocking(|| RdbFile::open_checked(file)).await?.context(WHAT)?;
         link.state.lock().copy_step = Some("deleting the old keys".to_owned());
-        for database in followed.databases() {
-            import.cluster.clear(followed, database).await?;
-        }
+        import.cluster.clear(followed).await?;
         let mut keys = 0_u64;
         'file: while continued_history(&link.state.lock()).is_some() {
             let percent = file.position() * 100 / length;
@@ -191,7 +195,7 @@ impl Replayer<'_> {
     /// False if no command has arrived. The batch is empty afterwards, unless the end of a transaction is missing.
     async fn replay_batch(&mut self) -> anyhow::Result<bool> {
         let start = self.stream.offset;
-        while self.transaction.is_some() || self.stream.offset - self.applied < BATCH_BYTES {
+        while self.transaction.is_some() || self.stream.offset - self.applied < self.batch_bytes {
             let Some(args) = self.stream.next_command()? else {
                 if self.refill()? {
                     continue;
@@ -238,7 +242,11 @@ impl Replayer<'_> {
     }
 
     async fn send_batch(&mut self) -> anyhow::Result<()> {
+        let started = now();
         let failed = self.import.cluster.replay(&self.batch).await?;
+        let took_ms = ((now() - started).as_millis() as u64).max(BATCH_MS / 2);
+        self.batch_bytes =
+            (self.batch_bytes * BATCH_MS / took_ms).clamp(BATCH_BYTES_MIN, BATCH_BYTES_MAX);
         self.plan.record_failures(&self.batch, &failed);
         self.import.counts.borrow_mut().writes_replayed += (self.batch.len() - failed.len()) as u64;
         self.batch.clear();
@@ -251,14 +259,12 @@ impl Replayer<'_> {
     async fn change_databases(&mut self, change: DatabaseChange) -> anyhow::Result<()> {
         let Replayer { import, link, followed, .. } = *self;
         match change {
+            DatabaseChange::Flush(Some(only)) if !followed.has_database(only) => {}
             DatabaseChange::Flush(only) => {
-                for database in followed
-                    .databases()
-                    .filter(|database| only.is_none_or(|only| only == *database))
-                {
-                    import.cluster.clear(followed, database).await?;
-                    self.plan.volatile.flush(database);
-                }
+                let flushed =
+                    FollowedKeys { database: only.or(followed.database), ..followed.clone() };
+                import.cluster.clear(&flushed).await?;
+                flushed.databases().for_each(|database| self.plan.volatile.flush(database));
             }
             DatabaseChange::Swap(a, b)
                 if a == b || !(followed.has_database(a) || followed.has_database(b)) => {}
