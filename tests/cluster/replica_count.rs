@@ -129,6 +129,23 @@ async fn more_copies_evict_only_with_consent() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn three_nodes_shrink_to_one_and_may_stop_as_soon_as_they_are_drained() {
+    let _turn = turn().await;
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("wal") }).await;
+    fill(&cluster).await;
+    raftcache(&cluster, 1, &["replicas", "set", "1"]);
+    // The second drain moves only the controller, to the last free node.
+    for at in [0, 2] {
+        raftcache(&cluster, 1, &["node", "drain", &(at + 1).to_string()]);
+        cluster.kill(at);
+    }
+    cluster.kill(1);
+    cluster.launch(1);
+    cluster.ready(1).await;
+    assert_kept(&cluster).await;
+}
+
 async fn resize_with_a_kill(cluster: &mut ProcessCluster, count: &str, victim: usize) {
     let begun = raftcache(cluster, 1, &["replicas", "set", count, "--no-wait"]);
     cluster.kill(victim);

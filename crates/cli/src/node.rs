@@ -154,9 +154,11 @@ async fn wait_drained(
         let Some(now) = nodes.iter().find(|summary| summary.node == node) else {
             return Ok(Some(()));
         };
-        // The controller's replica moves only if another member has none.
+        // The controller's replica moves only if another member has none, or its successor is already joining there.
         let free = |other: &NodeSummary| other.state == NodeState::Member && !other.controller;
-        let controller = now.controller && nodes.iter().any(free);
+        let controller = now.controller
+            && (nodes.iter().any(free)
+                || (now.holds == 0 && controller_leaves(session, node).await?));
         if now.holds == 0 && !controller {
             return Ok(Some(()));
         }
@@ -172,6 +174,15 @@ async fn wait_drained(
     })
     .await?;
     Ok(nodes)
+}
+
+/// Whether the controller's replica on `node` is being moved.
+async fn controller_leaves(session: &mut AdminSession<'_>, node: NodeId) -> anyhow::Result<bool> {
+    let plan = |mut admin: Admin| async move {
+        admin.rebalance(pb::RebalanceRequest { dry_run: true }).await
+    };
+    let page: MovesPage = json(&session.poll(plan).await?.json)?;
+    Ok(page.moves.iter().any(|next| next.shard.is_none() && next.from == node))
 }
 
 fn show(target: &Target, nodes: Vec<NodeSummary>, out: &mut impl Write) -> anyhow::Result<()> {
