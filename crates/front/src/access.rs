@@ -179,6 +179,10 @@ impl Sender<'_> {
 
 /// Adds an order to the cluster's events, before its outcome is known.
 fn record_order(events: &EventLog, user: Option<&User>, from: Requester, order: &str) {
+    // The begin and the completion stand for a backup, so that hourly backups do not push out other orders.
+    if ["BackupRead", "BackupLibraries"].iter().any(|step| order.starts_with(step)) {
+        return;
+    }
     // These RPCs come once for each shard or batch. Without their arguments, they count as repeats of one event.
     let is_bulk =
         |name: &&str| ["Backup", "Restore", "Import"].iter().any(|bulk| name.starts_with(bulk));

@@ -49,7 +49,7 @@ const row = ({ id, time_unix_ms, kind, message, node, count: repeats, user, clie
 };
 
 /** @param {ClusterEvent[]} events */
-const eventTable = (events) => (events.length === 0 ? empty("No event") : h("div.events", {}, table(["Time", "Kind", "Event", "User"], events.map(row))));
+const eventTable = (events) => (events.length === 0 ? empty("No event") : h("div.events", {}, table(["Time", "Kind", "Event", "Asked by"], events.map(row))));
 
 export const recentEvents = () => {
   const { page, failure } = fetched.recent;

@@ -24,7 +24,7 @@ import { badge, banner, button, card, empty, field, progress, table } from "./wi
  * @property {import("./key_tally.js").Tally} tally
  */
 
-/** A page looks at about 1,000 keys. */
+/** A page covers up to about 1,000 keys. */
 const SAMPLE_PAGES = 20;
 const ROWS = 25;
 

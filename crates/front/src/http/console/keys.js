@@ -99,7 +99,7 @@ const result = (key) => {
     ? empty("No such key", `Its slot is ${place}.`)
     : h("div.body.stack", {}, facts([
       ...typeFacts(entry),
-      ["Size", bytes(entry.meta.value_bytes)],
+      ["Value size", bytes(entry.meta.value_bytes)],
       ["Version", entry.meta.version_str],
       ["Expires", entry.meta.expires_at_ms ? dateTime(entry.meta.expires_at_ms) : "Never"],
       ["Slot", place],
