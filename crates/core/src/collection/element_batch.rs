@@ -74,12 +74,13 @@ impl ElementBatch {
     fn sort(&mut self, order_of: impl Fn(&[u8]) -> u64) -> Option<()> {
         let data = &self.data[..];
         self.places.iter_mut().for_each(|place| place.order = order_of(place.element(data).key));
-        self.places.sort_unstable_by_key(|place| place.order);
+        // Stable sorts keep and merge the runs in which pending entries arrive.
+        self.places.sort_by_key(|place| place.order);
         let key = |place: &BatchPlace| place.element(data).key;
         for tied in
             self.places.chunk_by_mut(|a, b| a.order == b.order).filter(|tied| tied.len() > 1)
         {
-            tied.sort_unstable_by_key(key);
+            tied.sort_by_key(key);
             tied.is_sorted_by(|a, b| key(a) < key(b)).then_some(())?;
         }
         Some(())
