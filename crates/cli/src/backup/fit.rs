@@ -39,10 +39,10 @@ pub(super) fn refuse_shortage(check: &ImportCheck) -> anyhow::Result<()> {
 }
 
 /// The result of a check, and the bytes of each slot if they must be reserved.
-type Checked = (ImportCheck, Option<Vec<u64>>);
+type CheckedNeeds = (ImportCheck, Option<Vec<u64>>);
 
 /// Checks the bytes and then the number of keys. Two requests, so that a low `clients.message_max` lets them pass.
-async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Result<Checked> {
+async fn check_limits(node: &NodeConnection, needs: ImportNeeds) -> anyhow::Result<CheckedNeeds> {
     let mut of_bytes = check(node, needs.bytes.clone()).await?;
     let reserved = of_bytes.needs_reservation.then_some(needs.bytes);
     of_bytes.shortage.take_if(|_| reserved.is_some());
@@ -59,7 +59,7 @@ pub(super) async fn check_backup(
     node: &NodeConnection,
     directory: &BackupDirectory,
     inventory: &Inventory,
-) -> anyhow::Result<Checked> {
+) -> anyhow::Result<CheckedNeeds> {
     let (with_all_keys, reserved) = check_limits(node, inventory.needs.clone()).await?;
     if with_all_keys.shortage.is_none()
         || with_all_keys.usage.bytes().values().all(|bytes| *bytes == 0)

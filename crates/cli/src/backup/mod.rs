@@ -25,7 +25,7 @@ use std::process::ExitCode;
 pub use counts::KeyCounts;
 pub use create::{CreateOptions, copy_cluster, run_create};
 pub use list::run_list;
-pub use restore::{RestoreOptions, run_restore};
+pub use restore::{RestoreArgs, run_restore};
 pub use store::Location;
 pub use verify::run_verify;
 
@@ -64,7 +64,7 @@ pub enum Command {
         #[command(flatten)]
         args: Args,
         #[command(flatten)]
-        options: RestoreOptions,
+        options: RestoreArgs,
     },
 }
 

@@ -48,7 +48,7 @@ const IN_FLIGHT_MAX: usize = 8;
 type Entries = Vec<ExportedEntry>;
 
 #[derive(Debug, clap::Args)]
-pub struct RestoreOptions {
+pub struct RestoreArgs {
     /// Restore even if the cluster must evict keys to make room
     #[arg(long)]
     allow_eviction: bool,
@@ -185,7 +185,7 @@ impl Restored {
 pub async fn run_restore(
     target: &Target,
     dir: &Location,
-    RestoreOptions { allow_eviction, settings }: RestoreOptions,
+    RestoreArgs { allow_eviction, settings }: RestoreArgs,
     mut progress: Progress<'_>,
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
