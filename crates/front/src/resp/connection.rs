@@ -245,8 +245,7 @@ impl RespConnection {
             }
             *since = now();
             self.session.usage.took(*since - began);
-            let usage = &mut self.session.usage;
-            client.update(|state| state.usage.take(usage));
+            client.update(|state| state.usage.take(&mut self.session.usage));
             if self.session.close_after_reply {
                 break;
             }
