@@ -15,7 +15,7 @@ pub(crate) const GROUPS: [(&str, &[&str]); 8] = [
         "Change a cluster",
         &["node", "shard", "replicas", "leader", "rebalance", "migrations", "eviction", "upgrade"],
     ),
-    ("Copy and recover data", &["backup", "import", "follow", "controller", "store"]),
+    ("Copy and recover data", &["backup", "import", "export", "follow", "controller", "store"]),
     ("Control access", &["user", "cert"]),
     ("Get help", &["completions", "man", "help"]),
 ];
