@@ -1,44 +1,57 @@
 """Instructions and allocations of a Redis command in three nodes together, from socket to socket, counted by callgrind.
 
-The instructions leave out openraft's own functions.
+The instructions leave out openraft's own functions. During the count, the nodes' clocks advance only by fixed steps.
+In real time, their timers would add the more, the slower the machine is.
 `make bench-instructions` runs it with --check. If that fails, it prints the counts in the form of EXPECTED.
 """
 
 import argparse
+import json
+import os
 import platform
 import re
+import select
 import signal
 import socket
+import struct
 import subprocess
 import sys
 import time
 from collections import Counter
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from local_cluster import LocalCluster, Node, running_as
+from local_cluster import LocalCluster, Node, output, running_as
 
 KEYS = 256
-# A row takes at least this long, and this many commands.
-ROW_S = 2
-ROW_COMMANDS = 4 * KEYS
-IDLE_S = 4
+# A checked row has 40 batches and steps: one cycle of the followers' pauses in crates/raft/src/spare.rs.
+ROW_COMMANDS = 5 * KEYS
+STEP_NS = 5_000_000
+# Of writes, the least of so many counts stands: a rare timer adds a tenth to the count that it falls into.
+WRITE_COUNTS = 3
+# Linux's ids, up to CLOCK_BOOTTIME, and those that count a process's or thread's own time.
+CLOCKS = range(8)
+CPU_CLOCKS = (2, 3)
 VALUE = b"v" * 64
 READY_S = 180
-# Timers are rare and no request counts as slow, so that the count does not depend on the machine's speed.
+# The cluster forms at valgrind's speed, without elections or refusals. The watchdog would take stopped clocks for a stall.
 SETTINGS: dict[str, object] = {
     "cluster.shards": 1, "raft.heartbeat": "1s", "raft.election_min": "5s", "raft.election_max": "8s",
     "raft.queue_delay_target": "1m", "admission.delay_target": "1m", "slowlog.threshold": "1m", "memory.verify_every": "0ms",
+    "runtime.watchdog_stall": "10m", "runtime.watchdog_abort": "0ms",
 }
 # In the dev profile, openraft's checks of its own state cost more than all the rest of a write.
 UNCOUNTED = re.compile(r"<?(openraft|validit)::")
+RUSTIX_CLOCK = re.compile(r"^(\w+) [bB] \w*rustix\w*13CLOCK_GETTIME", re.MULTILINE)
 OWN_COUNTS = re.compile(r"^[-+*\d]+ (\d+)$", re.MULTILINE)
 ALLOCATIONS = re.compile(r"^cfn=mi_(?:malloc|zalloc|realloc)_aligned\ncalls=(\d+)", re.MULTILINE)
 
 
 class Cost(NamedTuple):
-    """Of one command, or of one idle second."""
+    """Of one command."""
 
     instructions: float
     allocations: float
@@ -58,31 +71,95 @@ LOADS = {
     "alone and forwarded": Load(1, 1, at_leader=False),
 }
 # Rust 1.95 on x86-64, the server of the tests, built with CARGO_INCREMENTAL=0.
-# The mean of two runs: on a slow machine, the counts of one binary differ by up to 17 %.
 EXPECTED = {
-    ("SET", "pipelined"): Cost(45_900, 5.9),
-    ("GET", "pipelined"): Cost(10_900, 1.4),
-    ("SET", "unpipelined"): Cost(79_900, 14.2),
-    ("GET", "unpipelined"): Cost(41_700, 10.8),
-    ("SET", "forwarded"): Cost(90_300, 14.8),
-    ("GET", "forwarded"): Cost(42_600, 10.5),
+    ("SET", "pipelined"): Cost(37_700, 4.0),
+    ("GET", "pipelined"): Cost(10_400, 1.2),
+    ("SET", "unpipelined"): Cost(73_400, 12.4),
+    ("GET", "unpipelined"): Cost(38_400, 8.6),
+    ("SET", "forwarded"): Cost(80_000, 12.3),
+    ("GET", "forwarded"): Cost(42_900, 10.3),
 }
-INSTRUCTIONS_TOLERANCE = 0.12
-ALLOCATIONS_TOLERANCE = 0.5
-# The slower follower gets fewer appends on a faster machine.
-ALLOCATIONS_SHARE = 0.06
-# A gain of this many tolerances fails too, so that it is recorded. A fast machine alone counts almost one less.
-GAIN_TOLERANCES = 2
+# Either way, so that a gain is recorded too.
+INSTRUCTIONS_TOLERANCE = 0.1
+# Below one more allocation a command.
+ALLOCATIONS_TOLERANCE = 0.8
 
 
 def encode(*words: bytes) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
+@contextmanager
+def paused(nodes: list[Node]) -> Iterator[None]:
+    pids = [node.process.pid for node in nodes if node.process]
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    for pid in pids:
+        # The signal takes effect only when the process gets a CPU.
+        os.waitid(os.P_PID, pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+    yield
+    for pid in pids:
+        os.kill(pid, signal.SIGCONT)
+
+
+def is_runnable(pid: int) -> bool:
+    try:
+        return any(") R " in (thread / "stat").read_text() for thread in Path(f"/proc/{pid}/task").iterdir())
+    except (FileNotFoundError, ProcessLookupError):
+        # A thread has just ended.
+        return True
+
+
 class CountedCluster(LocalCluster):
+    @property
+    def clock_file(self) -> Path:
+        return self.nodes[0].data.with_name("stopped_clock")
+
+    @cached_property
+    def clock_library(self) -> Path:
+        self.clock_file.write_bytes(bytes(8 * len(CLOCKS)))
+        source, library = Path(__file__).with_name("stopped_clock.c"), self.clock_file.with_suffix(".so")
+        if not (pointer := RUSTIX_CLOCK.search(output("nm", self.binary))):
+            raise RuntimeError(f"{self.binary} has no symbol that matches {RUSTIX_CLOCK.pattern}")
+        defines = [f'-DSTOPPED_CLOCK="{self.clock_file}"', f"-DRUSTIX_CLOCK=0x{pointer[1]}"]
+        output("cc", "-O2", "-Wall", "-Wextra", "-Werror", "-shared", "-fPIC", *defines, source, "-o", library)
+        return library
+
+    def set_stops(self, stops_ns: list[int]) -> None:
+        self.stops_ns = stops_ns
+        with self.clock_file.open("r+b") as file:
+            file.write(struct.pack(f"{len(CLOCKS)}q", *(0 if clock in CPU_CLOCKS else stops_ns[clock] for clock in CLOCKS)))
+
+    def stop_clocks(self) -> None:
+        with paused(self.nodes):
+            self.set_stops([time.clock_gettime_ns(clock) for clock in CLOCKS])
+        self.until_idle()
+
+    def step_clocks(self) -> None:
+        # The pause also interrupts `epoll_wait`, so that the nodes look at their timers.
+        with paused(self.nodes):
+            self.set_stops([stop + STEP_NS for stop in self.stops_ns])
+        self.until_idle()
+
+    def until_idle(self) -> None:
+        """The slower follower would otherwise get several entries in one append."""
+        deadline = time.monotonic() + READY_S
+        # Twice, because a node may wake one that was looked at before it.
+        while any(is_runnable(process.pid) for process in 2 * self.processes):
+            if time.monotonic() > deadline:
+                raise TimeoutError("the nodes never become idle")
+            time.sleep(0.002)
+
     def program(self, node: Node) -> list[str | Path]:
         flags = ["--quiet", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no"]
-        return ["valgrind", *flags, f"--callgrind-out-file={node.data}-dump", self.binary]
+        return ["env", f"LD_PRELOAD={self.clock_library}", "valgrind", *flags, f"--callgrind-out-file={node.data}-dump", self.binary]
+
+    def preferred_leader(self) -> Node:
+        """Waits until it leads. Another winner of the first election would hand over during the count."""
+        (shard,) = json.loads(self.nodes[0].request("/status"))["table"]["shards"]
+        node: Node = self.nodes[shard["replicas"][0]["node"] - 1]
+        self.wait("the preferred leader", lambda: any(node.metrics("shard_leader").values()) and self.key_count(node), READY_S)
+        return node
 
     def control(self, *command: str) -> None:
         calls = [subprocess.Popen(["vgdb", f"--pid={node.pid}", *command], stderr=subprocess.DEVNULL) for node in self.processes]
@@ -90,7 +167,7 @@ class CountedCluster(LocalCluster):
             raise RuntimeError(f"vgdb failed to send {command}")
 
     def dump_counts(self) -> str:
-        """The profiles of all nodes since the last `zero`."""
+        """The profiles of all nodes since the last dump or `zero`."""
         self.control("dump")
         profiles = ""
         for node in self.nodes:
@@ -100,20 +177,34 @@ class CountedCluster(LocalCluster):
         return profiles
 
 
-def run_on_all_keys(node: Node, connections: list[socket.socket], name: str, depth: int) -> None:
-    assert node.process
+def receive(cluster: CountedCluster, connection: socket.socket, size: int) -> bytes:
+    """Up to `size` bytes. Steps the clocks while they wait for a timer."""
+    received, deadline = b"", time.monotonic() + READY_S
+    while len(received) < size and time.monotonic() < deadline:
+        if not select.select([connection], [], [], 0)[0]:
+            cluster.step_clocks()
+        elif part := connection.recv(size):
+            received += part
+        else:
+            break
+    return received
+
+
+def run_on_all_keys(cluster: CountedCluster, node: Node, connections: list[socket.socket], name: str, depth: int) -> None:
     arguments, reply = ([VALUE], b"+OK\r\n") if name == "SET" else ([], b"$64\r\n%s\r\n" % VALUE)
     keys = (b"key-%012d" % number for number in range(KEYS))
     for _ in range(KEYS // len(connections) // depth):
         # The node finds all commands at once, so the size of a batch does not depend on the scheduler.
-        node.process.send_signal(signal.SIGSTOP)
+        with paused([node]):
+            for connection in connections:
+                connection.sendall(b"".join(encode(name.encode(), next(keys), *arguments) for _ in range(depth)))
+        cluster.until_idle()
+        # A spare follower gets its entries by a timer.
+        if name == "SET":
+            cluster.step_clocks()
         for connection in connections:
-            connection.sendall(b"".join(encode(name.encode(), next(keys), *arguments) for _ in range(depth)))
-        node.process.send_signal(signal.SIGCONT)
-        for connection in connections:
-            with connection.makefile("rb") as replies:
-                if (received := replies.read(len(reply) * depth)) != reply * depth:
-                    raise RuntimeError(f"{name} was answered with {received!r}")
+            if (received := receive(cluster, connection, len(reply) * depth)) != reply * depth:
+                raise RuntimeError(f"{name} was answered with {received!r}")
 
 
 def by_function(profile: str) -> Counter[str]:
@@ -129,37 +220,26 @@ def cost_of(profile: str, units: float) -> Cost:
     return Cost(instructions / units, sum(map(int, ALLOCATIONS.findall(profile))) / units)
 
 
-def idle_cost(cluster: CountedCluster) -> Cost:
-    """The nodes' timers, which add more to a command on a slower machine."""
-    # Valgrind first translates their code.
-    time.sleep(ROW_S)
-    started = time.monotonic()
-    cluster.control("zero")
-    time.sleep(IDLE_S)
-    seconds = time.monotonic() - started
-    return cost_of(cluster.dump_counts(), seconds)
-
-
-def measure(cluster: CountedCluster, node: Node, name: str, load: Load, idle: Cost) -> tuple[Cost, str]:
+def measure(cluster: CountedCluster, node: Node, name: str, load: Load) -> tuple[Cost, str]:
     """The cost of one command, and its flat profile."""
     with ExitStack() as stack:
         address = ("127.0.0.1", node.port["resp"])
         connections = [stack.enter_context(socket.create_connection(address, READY_S)) for _ in range(load.connections)]
         # First uses cost more.
-        run_on_all_keys(node, connections, name, load.depth)
-        started, commands = time.monotonic(), 0
+        run_on_all_keys(cluster, node, connections, name, load.depth)
         cluster.control("zero")
-        while (seconds := time.monotonic() - started) < ROW_S or commands < ROW_COMMANDS:
-            run_on_all_keys(node, connections, name, load.depth)
-            commands += KEYS
-        profile = cluster.dump_counts()
-    cost = Cost(*(total - timers * seconds / commands for total, timers in zip(cost_of(profile, commands), idle, strict=True)))
-    return cost, "".join(f"{count / commands:7.0f} {function}\n" for function, count in by_function(profile).most_common())
+        profiles = []
+        for _ in range(WRITE_COUNTS if name == "SET" else 1):
+            for _ in range(ROW_COMMANDS // KEYS):
+                run_on_all_keys(cluster, node, connections, name, load.depth)
+            profiles.append(cluster.dump_counts())
+    cost, profile = min((cost_of(profile, ROW_COMMANDS), profile) for profile in profiles)
+    return cost, "".join(f"{count / ROW_COMMANDS:7.0f} {function}\n" for function, count in by_function(profile).most_common())
 
 
 def is_near(cost: Cost, expected: Cost) -> bool:
-    tolerances = Cost(INSTRUCTIONS_TOLERANCE * expected.instructions, ALLOCATIONS_TOLERANCE + ALLOCATIONS_SHARE * expected.allocations)
-    return all(-GAIN_TOLERANCES <= (found - wanted) / unit <= 1 for found, wanted, unit in zip(cost, expected, tolerances, strict=True))
+    tolerances = Cost(INSTRUCTIONS_TOLERANCE * expected.instructions, ALLOCATIONS_TOLERANCE)
+    return all(abs(found - wanted) <= tolerance for found, wanted, tolerance in zip(cost, expected, tolerances, strict=True))
 
 
 def main() -> None:
@@ -171,11 +251,12 @@ def main() -> None:
     rows = list(EXPECTED) if options.check else [(name, load) for load in LOADS for name in ("SET", "GET")]
     costs = {}
     with running_as(CountedCluster, options.binary, SETTINGS, READY_S) as cluster:
-        by_role = {any(node.metrics("shard_leader").values()): node for node in cluster.nodes}
+        leader = cluster.preferred_leader()
+        by_role = {node is leader: node for node in cluster.nodes}
+        cluster.stop_clocks()
         cluster.control("instrumentation", "on")
-        idle = idle_cost(cluster)
         for name, load in rows:
-            cost, profile = measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load], idle)
+            cost, profile = measure(cluster, by_role[LOADS[load].at_leader], name, LOADS[load])
             costs[name, load] = cost
             print(f"{name}, {load + ':':20} {cost.instructions:7.0f} instructions, {cost.allocations:6.2f} allocations", flush=True)
             if options.profiles:
