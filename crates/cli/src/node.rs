@@ -5,10 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raftcache_admin_model::{
-    Change, MovesPage, NodeOrder, NodeState, NodeSummary, NodesPage, StatusPage,
+    Change, MovesPage, NodeOrder, NodeState, NodeSummary, NodesPage, ReplicasPage, StatusPage,
 };
 use raftcache_client::pb;
 use raftcache_core::types::NodeId;
+use tonic::Code;
 
 use crate::admin_session::AdminSession;
 use crate::poll::poll_until;
@@ -154,7 +155,7 @@ async fn wait_drained(
         let Some(now) = nodes.iter().find(|summary| summary.node == node) else {
             return Ok(Some(()));
         };
-        // The controller's replica moves only if another member has none, or its successor is already joining there.
+        // The controller's replica leaves only if another member has none, or its group is already changing.
         let free = |other: &NodeSummary| other.state == NodeState::Member && !other.controller;
         let controller = now.controller
             && (nodes.iter().any(free)
@@ -176,13 +177,34 @@ async fn wait_drained(
     Ok(nodes)
 }
 
-/// Whether the controller's replica on `node` is being moved.
+/// Whether the controller's replica on `node` is being moved, or a resize may remove it.
 async fn controller_leaves(session: &mut AdminSession<'_>, node: NodeId) -> anyhow::Result<bool> {
+    // The resize first: its end may start a move.
+    if controller_resizes(session).await? {
+        return Ok(true);
+    }
     let plan = |mut admin: Admin| async move {
         admin.rebalance(pb::RebalanceRequest { dry_run: true }).await
     };
     let page: MovesPage = json(&session.poll(plan).await?.json)?;
     Ok(page.moves.iter().any(|next| next.shard.is_none() && next.from == node))
+}
+
+/// Whether the controller's group is being resized, or has yet to shrink.
+async fn controller_resizes(session: &mut AdminSession<'_>) -> anyhow::Result<bool> {
+    let replicas = |mut admin: Admin| async move {
+        match admin.replicas_status(pb::ReplicasStatusRequest {}).await {
+            // An older build resizes nothing. The session still needs a reply with the node's epoch.
+            Err(status) if status.code() == Code::Unimplemented => {
+                Ok(admin.status(pb::StatusRequest {}).await?.map(|_| None))
+            }
+            answer => Ok(answer?.map(Some)),
+        }
+    };
+    let Some(answer) = session.poll(replicas).await? else { return Ok(false) };
+    let page: ReplicasPage = json(&answer.json)?;
+    let must_shrink = page.left > 0 && page.controller_replicas > usize::from(page.replicas);
+    Ok(must_shrink || page.running.iter().any(|change| change.shard.is_none()))
 }
 
 fn show(target: &Target, nodes: Vec<NodeSummary>, out: &mut impl Write) -> anyhow::Result<()> {
