@@ -146,6 +146,21 @@ async fn three_nodes_shrink_to_one_and_may_stop_as_soon_as_they_are_drained() {
     assert_kept(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_waits_for_the_shrink_of_the_controller() {
+    let _turn = turn().await;
+    let flags = &["--replicas", "1"];
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, flags, ..Shape::new("wal") }).await;
+    // Node 1 has the shard. The controller is to stay on node 2, whose death delays the shrink.
+    let plan = raftcache(&cluster, 0, &["replicas", "set", "1", "--dry-run"]);
+    assert!(plan.contains("controller  -    1,3\n"), "{plan}");
+    cluster.kill(1);
+    raftcache(&cluster, 0, &["replicas", "set", "1", "--no-wait"]);
+    raftcache(&cluster, 0, &["node", "drain", "3"]);
+    cluster.kill(2);
+    raftcache(&cluster, 0, &["node", "remove", "3"]);
+}
+
 async fn resize_with_a_kill(cluster: &mut ProcessCluster, count: &str, victim: usize) {
     let begun = raftcache(cluster, 1, &["replicas", "set", count, "--no-wait"]);
     cluster.kill(victim);

@@ -131,6 +131,30 @@ fn a_controller_can_be_forced_if_its_only_future_voter_is_lost() {
 }
 
 #[test]
+fn a_shrink_to_one_keeps_other_replicas_than_those_of_a_dead_node() {
+    // Each node is to keep one shard. Without a pause, a leader may still transfer to the dead node.
+    for (victim, pause_s) in [(1, 0), (2, 0), (3, 0), (1, 5)] {
+        simulate(Plan { durable: true, ..Plan::steady(victim, 3) }, async |cluster| {
+            let book = Book::new();
+            let clients = Clients::start(&cluster, &book);
+            sleep(Duration::from_millis(500)).await;
+            clients.finish().await;
+            cluster.crash(victim);
+            sleep(Duration::from_secs(pause_s)).await;
+            assert!(order(&cluster, cluster.others(victim)[0], Order::SetReplicas(1)).await);
+            reaches(&cluster, 1).await.unwrap();
+            assert!(cluster.table().unwrap().gone.is_empty());
+            cluster.start(victim).await;
+            let mut violations = Vec::from_iter(heals(&cluster, &book).await);
+            violations.extend(reaches(&cluster, 1).await.err());
+            violations.extend(book.close(&cluster.plan).0);
+            assert!(violations.is_empty(), "node {victim}: {violations:?}");
+            assert!(cluster.table().unwrap().silent.is_empty());
+        });
+    }
+}
+
+#[test]
 fn any_node_may_crash_at_any_step() {
     let mut cases = Vec::new();
     // Where the controller has the new count already, only the shard reaches the steps.

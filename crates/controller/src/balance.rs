@@ -72,7 +72,10 @@ impl Balancer {
         self.preferred.retain(|key, _| leading.contains_key(key));
         self.changed.retain(|key| leading.contains_key(key));
         for key in leading.keys() {
-            let Some(now) = preferred(table, *key) else { continue };
+            let Some(now) = preferred(table, *key) else {
+                self.preferred.remove(key);
+                continue;
+            };
             if self.preferred.insert(*key, now).is_some_and(|before| before != now) {
                 self.changed.insert(*key);
             }
@@ -86,24 +89,27 @@ fn node_of(table: &RoutingTable, key: LogKey) -> Option<NodeId> {
     Some(placed.find(|placed| placed.replica == key.replica)?.node)
 }
 
-/// The replica that should lead the group of `key`; `None` if the table does not list `key`.
+/// The replica that should lead the group of `key`; `None` if the table does not list `key`, or no replica may lead.
 fn preferred(table: &RoutingTable, key: LogKey) -> Option<ReplicaId> {
     let node = node_of(table, key)?;
     // The controller has no preferred leader, but must not be led from a node in maintenance.
     if key.group == GroupId::CONTROLLER && !table.maintenance.contains(&node) {
         return Some(key.replica);
     }
-    let mut replicas = table.group(key.group)?.placed.iter();
+    let group = table.group(key.group)?;
     let may = |placed: &&ReplicaPlacement| {
-        !table.lost.contains(&placed.replica) && !table.maintenance.contains(&placed.node)
+        !table.lost.contains(&placed.replica)
+            && !table.maintenance.contains(&placed.node)
+            && !group.shrink_removes(placed.replica)
     };
-    replicas.find(may).map(|placed| placed.replica)
+    group.placed.iter().find(may).map(|placed| placed.replica)
 }
 
 #[cfg(test)]
 mod tests {
     use raftcache_base::runtime::clock;
-    use raftcache_core::cluster::table::ShardPlacement;
+    use raftcache_core::cluster::resize::Resize;
+    use raftcache_core::cluster::table::{Replacing, ShardPlacement};
     use raftcache_core::types::{Generation, NodeId, ShardId};
 
     use super::*;
@@ -172,6 +178,24 @@ mod tests {
         assert_eq!(pick(&table, old.clone(), old.clone()), Some((key(0, 2), ReplicaId(1))));
         table.lost.insert(ReplicaId(1));
         assert_eq!(pick(&table, old.clone(), old), None, "2 is the first that is not lost");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn never_transfers_to_a_replica_that_a_shrink_removes() {
+        let (mut table, mut balancer, start) = (table(1), Balancer::default(), clock::now());
+        let leading = BTreeMap::from([leads(key(0, 2), 1, &[1, 3])]);
+        assert_eq!(balancer.pick(start, &table, &leading), None);
+        let id = ReplicaPlacement { replica: ReplicaId(9), node: NodeId(0) };
+        let resize = Some(Resize::Shrink(vec![ReplicaId(1), ReplicaId(2)]));
+        let shrink = Replacing { resize, ..Replacing::new(id, id.replica) };
+        table.shards.get_mut(&ShardId(0)).unwrap().replacing = Some(shrink);
+        table.lost.insert(ReplicaId(3));
+        assert_eq!(balancer.pick(start + STABLE, &table, &leading), None);
+        table.lost.clear();
+        assert_eq!(
+            balancer.pick(start + STABLE, &table, &leading),
+            Some((key(0, 2), ReplicaId(3)))
+        );
     }
 
     /// Somebody waits for it: neither for the leadership to be stable nor for a pause.

@@ -22,6 +22,7 @@ use crate::host::{HostError, ReplicaHost};
 use crate::join_state::JoinState;
 use crate::replacements::Replacements;
 use crate::silence::SilenceDetector;
+use crate::stalled_shrinks::StalledShrinks;
 use crate::timing::{BACKOFF, REPORT_TIMEOUT};
 
 /// Interval of the driver's pass when there is nothing to retry.
@@ -47,6 +48,7 @@ pub struct Driver {
     cleaned_epoch: RoutingEpoch,
     balancer: Balancer,
     silence: SilenceDetector,
+    stalled_shrinks: StalledShrinks,
 }
 
 impl Driver {
@@ -63,6 +65,7 @@ impl Driver {
             cleaned_epoch: RoutingEpoch(0),
             balancer: Balancer::default(),
             silence: SilenceDetector::default(),
+            stalled_shrinks: StalledShrinks::default(),
             controller,
         }
     }
@@ -124,6 +127,7 @@ impl Driver {
                     let reported = self.report_lost(table).await;
                     let initialized = self.initialize(table).await;
                     self.report_silent(table).await;
+                    self.report_stalled_shrink(table).await;
                     self.balance(table).await;
                     reported && initialized
                 };
@@ -335,6 +339,19 @@ impl Driver {
                     break;
                 }
             }
+        }
+    }
+
+    async fn report_stalled_shrink(&mut self, table: &RoutingTable) {
+        let due = self.stalled_shrinks.due(now(), table, &self.host.leading());
+        let Some(report) = due else { return };
+        let command = ClusterCommand::ReportSilent(report);
+        match self.controller.propose(&command, now() + REPORT_TIMEOUT).await {
+            Ok(ClusterReply::Done { .. }) => {
+                tracing::warn!(of = %report.group, "the replica that was to stay is silent: the shrink keeps another one");
+            }
+            Ok(reply) => tracing::error!(?report, ?reply, "the cluster refuses a report"),
+            Err(error) => tracing::debug!(?report, %error, "report failed; will retry"),
         }
     }
 

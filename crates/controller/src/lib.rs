@@ -43,6 +43,7 @@ mod shard_reconciler;
 mod silence;
 mod split_overflow;
 mod split_policy;
+mod stalled_shrinks;
 mod table_sync;
 mod timing;
 mod upgrade;

@@ -59,6 +59,21 @@ impl<'a> GroupReplicas<'a> {
         std::iter::once(self.placed.to_vec()).chain(resized)
     }
 
+    /// Whether a running shrink removes this replica. That may happen even during a rollback, which can come too late.
+    pub fn shrink_removes(self, replica: ReplicaId) -> bool {
+        self.replacing
+            .is_some_and(|running| running.resize.is_some() && running.leaving().contains(&replica))
+    }
+
+    /// The id of a running shrink to one replica, and that replica. `None` during a rollback.
+    pub fn shrink_to_one(self) -> Option<(ReplicaId, ReplicaPlacement)> {
+        let resize =
+            self.replacing.filter(|running| running.resize.is_some() && !running.take_back)?;
+        let mut staying = self.afterwards();
+        let first = *staying.next()?;
+        staying.next().is_none().then_some((resize.joins.replica, first))
+    }
+
     /// The replicas once the running replacement has succeeded.
     pub fn afterwards(self) -> impl Iterator<Item = &'a ReplicaPlacement> {
         let leaving = self.replacing.map_or(&[][..], Replacing::leaving);

@@ -48,7 +48,11 @@ impl RoutingTable {
         first.node == from
             && !of.is_leader_pinned
             && self.takes_replicas(to)
-            && others.iter().any(|placed| placed.node == to && !self.is_missing(placed))
+            && others.iter().any(|placed| {
+                placed.node == to
+                    && !self.is_missing(placed)
+                    && !of.group().shrink_removes(placed.replica)
+            })
     }
 
     /// Whether a leader may move to its clients. False if the move is outdated, or overrides an operator.
@@ -105,6 +109,10 @@ impl ClusterMachine {
         };
         if table.may_be_missing(&placement.replicas[at]) {
             let why = "its replica is lost, it does not answer, or it is in maintenance";
+            return refused(format!("node: {} cannot lead shard {}: {why}", node.0, shard.0));
+        }
+        if placement.group().shrink_removes(placement.replicas[at].replica) {
+            let why = "its replica is being removed; see raftcache replicas show";
             return refused(format!("node: {} cannot lead shard {}: {why}", node.0, shard.0));
         }
         let placement = self.state.table.shards.get_mut(&shard)?;

@@ -46,7 +46,7 @@ pub enum NodeChange {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportSilent {
     pub group: GroupId,
-    /// A voter, or the joining replica.
+    /// A voter or a joining replica. The id of a shrink to one replica stands for the replica that stays.
     pub replica: ReplicaId,
 }
 
@@ -113,6 +113,11 @@ impl ClusterMachine {
         let ReportSilent { group, replica } = report;
         let table = &mut self.state.table;
         let members = table.group(group)?;
+        if let Some((_, stays)) = members.shrink_to_one().filter(|(id, _)| *id == replica) {
+            // `resize_groups` rolls the shrink back, and the next one avoids the node. It is not gone, so nothing moves.
+            table.silent.insert(stays.node);
+            return None;
+        }
         let node = members.find(replica)?.node;
         let is_placed = members.placed.iter().any(|placed| placed.replica == replica);
         // A node in maintenance keeps its replicas; a joining replica has no data to keep yet.
@@ -195,20 +200,19 @@ impl RoutingTable {
         ))
     }
 
-    /// Whether every shard keeps a quorum while the node is away.
+    /// Whether every voter set of every group keeps a quorum while the node is away.
     fn may_maintain(&self, node: NodeId) -> Result<(), String> {
         if self.draining.contains(&node) {
             return Err(format!("{} is drained; join it first", node.0));
         }
         let there =
             |placed: &&ReplicaPlacement| placed.node != node && !self.may_be_missing(placed);
-        let needs = |group: &GroupId| {
-            let placed = self.group(*group).map_or(&[][..], |group| group.placed);
-            placed.iter().any(|placed| placed.node == node)
-                && placed.iter().filter(there).count() <= placed.len() / 2
+        let needs = |voters: Vec<ReplicaPlacement>| {
+            voters.iter().any(|placed| placed.node == node)
+                && voters.iter().filter(there).count() <= voters.len() / 2
         };
-        let shards = self.shards.keys().map(|shard| GroupId::of_shard(*shard));
-        let groups: BTreeSet<GroupId> = shards.chain([GroupId::CONTROLLER]).filter(needs).collect();
+        let needing = self.groups().filter(|(_, group)| group.voter_sets().any(needs));
+        let groups: BTreeSet<GroupId> = needing.map(|(id, _)| id).collect();
         if groups.is_empty() || self.maintenance.contains(&node) {
             return Ok(());
         }
@@ -362,14 +366,18 @@ impl RoutingTable {
         }
     }
 
-    /// Spreads the preferred leaders evenly over the nodes that hold replicas now.
+    /// Spreads the preferred leaders evenly over the nodes that hold replicas now, except those that a shrink removes.
     pub(super) fn balance_leaders(&mut self) {
-        let nodes =
-            |placement: &ShardPlacement| placement.replicas.iter().map(|r| r.node).collect();
+        let nodes = |placement: &ShardPlacement| {
+            let stays =
+                |placed: &&ReplicaPlacement| !placement.group().shrink_removes(placed.replica);
+            placement.replicas.iter().filter(stays).map(|placed| placed.node).collect()
+        };
         let mut placed: Vec<Vec<NodeId>> = self.shards.values().map(nodes).collect();
         balance_leaders(&mut placed);
         for (placement, nodes) in self.shards.values_mut().zip(placed) {
-            placement.replicas.sort_by_key(|replica| nodes.iter().position(|n| *n == replica.node));
+            let rank = |node| nodes.iter().position(|n| *n == node).unwrap_or(nodes.len());
+            placement.replicas.sort_by_key(|placed| rank(placed.node));
             placement.is_leader_pinned = false;
         }
     }

@@ -5,7 +5,7 @@ use super::super::tests::moves::{change, end};
 use super::super::tests::{Cluster, form, register, report};
 use super::super::{
     BeginReplacement, ClusterCommand, ClusterReply, Form, NodeChange, Order, ReportSilent,
-    ReportVoters,
+    ReportVoters, TransferLeader,
 };
 use super::*;
 use crate::types::{Level, ShardId};
@@ -146,6 +146,61 @@ fn dead_nodes_leave_first_and_a_growth_without_nodes_says_so() {
     cluster.done(ClusterCommand::ReportSilent(ReportSilent { group: GROUP, replica }));
     assert_eq!(finish(&mut cluster), [1]);
     assert!(cluster.machine.table().resize_obstacle().unwrap().contains("2 take replicas"));
+}
+
+#[test]
+fn a_shrink_keeps_another_replica_than_a_silent_one_unless_it_has_committed() {
+    for (group, has_committed) in
+        [GROUP, GroupId::CONTROLLER].into_iter().flat_map(|id| [(id, false), (id, true)])
+    {
+        let mut cluster = cluster_of(form(3, 1, 3), 4);
+        cluster.done(set(&cluster, 1));
+        let (id, stays) = cluster.machine.table().group(group).unwrap().shrink_to_one().unwrap();
+        let silent = ClusterCommand::ReportSilent(ReportSilent { group, replica: id });
+        cluster.done(silent.clone());
+        let table = cluster.machine.table();
+        assert!(table.group(group).unwrap().replacing.unwrap().take_back && table.gone.is_empty());
+        let end = EndReplacement { group, joins: id, joined: has_committed };
+        cluster.done(ClusterCommand::EndReplacement(end));
+        let before = cluster.machine.table();
+        cluster.done(silent);
+        assert_eq!(cluster.machine.table(), before, "a late report");
+        assert_eq!(finish(&mut cluster), [1]);
+        let table = cluster.machine.table();
+        assert_eq!(table.group(group).unwrap().placed == [stays], has_committed);
+        assert_eq!(table.moved.contains(&stays.replica), !has_committed);
+    }
+}
+
+#[test]
+fn maintenance_leaves_a_majority_of_the_future_voters() {
+    // The last of these nodes is one too many.
+    for (from, to, nodes) in [(3, 1, &[1][..]), (5, 3, &[1, 2]), (1, 3, &[2, 3])] {
+        let mut cluster = cluster_of(form(from.into(), 1, from), from.max(to).into());
+        cluster.done(set(&cluster, to));
+        let (last, allowed) = nodes.split_last().unwrap();
+        for node in allowed {
+            cluster.done(change(*node, NodeChange::Maintain));
+        }
+        let reply = cluster.apply(change(*last, NodeChange::Maintain));
+        assert!(format!("{reply:?}").contains("no quorum"), "{from} to {to}: {reply:?}");
+    }
+}
+
+#[test]
+fn a_leaving_replica_never_becomes_the_preferred_leader() {
+    let mut cluster = cluster_of(form(3, 3, 3), 3);
+    // No replica stays on node 3.
+    cluster.done(change(3, NodeChange::Maintain));
+    cluster.done(set(&cluster, 1));
+    cluster.done(change(3, NodeChange::Join));
+    let (table, node) = (cluster.machine.table(), NodeId(3));
+    assert!(!table.may_gather_leader(SHARD, table.shards[&SHARD].replicas[0].node, node));
+    let reply =
+        cluster.apply(ClusterCommand::TransferLeader(TransferLeader { shard: SHARD, node }));
+    assert!(format!("{reply:?}").contains("is being removed"), "{reply:?}");
+    cluster.done(ClusterCommand::SpreadLeaders);
+    assert_eq!(cluster.machine.table().shards, table.shards);
 }
 
 #[test]
