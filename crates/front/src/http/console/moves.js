@@ -1,8 +1,8 @@
-// The page Moves: replicas that go to other nodes, and slots that go to other shards.
+// The page Moves: a change of the replica count, replicas that go to other nodes, and slots that go to other shards.
 
 import { h } from "./dom.js";
 import { ofStalledMove } from "./findings.js";
-import { bytes, count, groupName, integer, sum } from "./format.js";
+import { bytes, count, groupName, integer, named, sentence, sum } from "./format.js";
 import { store } from "./store.js";
 import { badge, banner, card, empty, findingItem, progress, table } from "./widgets.js";
 
@@ -20,8 +20,28 @@ const PHASES = { running: "Copying", committed: "Cleaning up", aborted: "Rolling
 const bar = (label, done, total) => h("div", {},
   h("div.row.apart", {}, label, h("span.muted", {}, `${integer(done)} of ${integer(total)}`)), progress(label, done, total));
 
+/** @type {(status: Status, replicaCount: import("./types.js").ReplicaCount) => View} */
+const resizes = (status, { replicas, groups, left, running, blocked_by }) => {
+  if (left === 0) return null;
+  const rows = running.slice(0, ROWS_MAX).map(({ shard, add, remove }, key) => {
+    const group = status.shards.find((it) => it.shard === shard);
+    const down = status.nodes.filter((it) => add.includes(it.node) && it.error !== null).map((it) => it.node);
+    const change = [add.length > 0 && `Add ${named("node", add)}`, remove.length > 0 && `Remove ${named("node", remove)}`];
+    const state = down.length > 0 ? badge("warn", `Waits for ${named("node", down)}`)
+      : blocked_by ? badge("warn", "Blocked") : badge("info", add.length > 0 ? "Copying" : "Removing");
+    return { key, cells: [groupName(shard), change.filter(Boolean).join(". "), state, bytes(group ? group.bytes : null)] };
+  });
+  return [
+    blocked_by && banner("warn", `The resize is blocked. ${sentence(blocked_by)}`),
+    card(`Resize to ${count(replicas, "replica")}`, `${count(left, "group")} left`,
+      h("div.body", {}, bar("Resized groups (the shards and the controller)", groups - left, groups)),
+      rows.length > 0 && table(["Group", "Change", "State", ">Size"], rows)),
+  ];
+};
+
 /** @type {(status: Status, placement: Placement) => View} */
 const replicaMoves = (status, { moves }) => {
+  if (moves.length === 0 && store.replicaCount && store.replicaCount.left > 0) return null;
   if (moves.length === 0) return card("Replicas", null, empty("No replica is moving", "Replicas move when a node joins, drains or stays silent."));
   const rows = [...moves].sort((a, b) => Number(b.running) - Number(a.running)).slice(0, ROWS_MAX).map(({ shard, from, to, running }, key) => {
     const group = status.shards.find((it) => it.shard === shard);
@@ -56,5 +76,6 @@ const slotMoves = ({ ranges, slots: { left, migrations } }) => {
 export const movesPage = (status) => [
   status.controller.leader === null && banner("warn", "Nothing moves while the controller has no leader."),
   ofStalledMove(status).map((it) => h("ul.card", {}, findingItem(it))),
+  store.replicaCount && resizes(status, store.replicaCount),
   store.placement && [replicaMoves(status, store.placement), slotMoves(store.placement)],
 ];

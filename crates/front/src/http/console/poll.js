@@ -27,8 +27,10 @@ const refreshPlacement = async (status) => {
   if (store.placement && store.placement.epoch === status.epoch && !store.placementFailure) return;
   try {
     const placement = await request("admin/placement");
+    // Second, so that it is not older than the epoch of the placement.
+    const replicaCount = await request("admin/replicas");
     const pending = placement.moves.length;
-    update({ placement, placementFailure: "", movesPeak: pending > 0 ? Math.max(store.movesPeak, pending) : 0 });
+    update({ placement, replicaCount, placementFailure: "", movesPeak: pending > 0 ? Math.max(store.movesPeak, pending) : 0 });
   } catch (error) {
     update({ placementFailure: messageOf(error) });
   }

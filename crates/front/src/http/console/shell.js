@@ -25,9 +25,9 @@ export const currentHealth = () =>
 
 /** @type {(page: Page, open: Page) => import("./dom.js").View} */
 const link = (page, open) => {
-  const { status, placement } = store;
+  const { status, placement, replicaCount } = store;
   const problems = status && page.problems ? page.problems(status) : 0;
-  const moving = page.id === "moves" && placement && placement.moves.length + placement.slots.left > 0;
+  const moving = page.id === "moves" && placement && replicaCount && placement.moves.length + placement.slots.left + replicaCount.left > 0;
   return h("a", { href: `#${page.id}`, "aria-current": page === open && "page" },
     icon(page.id), page.title, problems > 0 && badge("bad", problems), moving && badge("info", "active"));
 };

@@ -12,6 +12,7 @@ export const store = {
   /** Why the last poll failed. */
   failure: "",
   placement: /** @type {?import("./types.js").Placement} */ (null),
+  replicaCount: /** @type {?import("./types.js").ReplicaCount} */ (null),
   placementFailure: "",
   /** Replica moves that were pending at once, since none was. */
   movesPeak: 0,

@@ -52,6 +52,8 @@
  * @typedef {{shard: ?number, from: number, to: number}} Move
  * @typedef {{epoch: number, ranges: SlotRange[], slots: {left: number, migrations: Migration[]},
  *   moves: (Move & {running: boolean})[]}} Placement
+ * @typedef {{replicas: number, groups: number, left: number, blocked_by: ?string,
+ *   running: {shard: ?number, add: number[], remove: number[]}[]}} ReplicaCount
  * @typedef {{moves: Move[], leaders: Move[], bytes: number, seconds: number}} MovesPlan
  * @typedef {{new_shards: number[][], slots: number, sources: {shard: number, slots: number}[]}} SlotsPlan
  */
