@@ -17,7 +17,7 @@ from tests.libraries.cluster import Cluster
 
 MARKUP = "<img src=x onerror=console.error(1)>"
 PAGES = ("Overview", "Events", "Nodes", "Shards", "Metrics", "Moves", "Alarms", "Slow log", "Hot keys", "Browse", "Keys")
-ORDER_TO_NODE_3 = 'POST /admin/leaders {"shard":0,"node":3}default127.0.0.1, via node 3'
+ORDER_TO_NODE_3 = "Transfer the leadership of shard 0 to node 3. Accepteddefault127.0.0.1, via node 3"
 DESKTOP = {"width": 1280, "height": 720}
 # The browser resolves no name, so it reaches only the nodes.
 BROWSER_FLAGS = ["--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"]
@@ -208,6 +208,27 @@ def rates_include_other_nodes_and_keep_the_focus(ui):
     assert figures == [100, 150], figures
 
 
+def a_resize_is_shown_until_it_ends(ui):
+    def set_replicas(*args):
+        command = [ui.cluster.binary, "replicas", "set", *args, "--addr", ui.cluster.entry.address["grpc"]]
+        return subprocess.run(command, env={}, check=False, stdout=subprocess.DEVNULL).returncode
+
+    assert set_replicas("5") != 0
+    assert set_replicas("1") == 0
+    # The growth cannot end without node 4.
+    ui.cluster.nodes[3].kill()
+    assert set_replicas("3", "--no-wait") == 0
+    ui.open("Moves")
+    resize = ui.card("Resize to 3 replicas")
+    expect(resize).to_contain_text(re.compile("[0-3] of 4.*Add nodes [1-3] and 4Waits for node 4"))
+    expect(ui.page.locator("nav a", has_text="Moves")).to_contain_text("active")
+    ui.screenshot("moves-resize")
+    ui.cluster.launch(ui.cluster.nodes[3])
+    ui.shows("No replica is moving")
+    expect(resize).to_have_count(0)
+    ui.open("Nodes")
+
+
 def a_drain_waits_for_its_confirmation(ui):
     ui.cluster.wait("node 4 to get its replicas", lambda: not ui.get("/admin/placement")["moves"])
     ui.plan("Drain node 4", "node 4 → node")
@@ -265,7 +286,8 @@ def a_fresh_page_shows_the_past_of_the_killed_node(ui):
     ui.open("Events")
     for text in (
         "Node 4 joined the cluster", "moved a replica from node 4", "Shard 3 was added", "The migration of slots ended",
-        "Node 1 lost its connection to node 3", ", after node 3", "FLUSHDB of database 3",
+        "Node 1 lost its connection to node 3", ", after node 3", "Flush database 3. Done",
+        "Plan to drain node 4. Dry run", "Drain node 4. Accepted", "Set the replica count to 5. Rejected", "5 replicas need 5 nodes",
     ):
         ui.shows(text)
     ui.screenshot("events")
@@ -274,7 +296,9 @@ def a_fresh_page_shows_the_past_of_the_killed_node(ui):
     ui.shows(ORDER_TO_NODE_3)
     ui.cluster.wait("the controller", lambda: ui.get("/admin/cluster/status")["controller"]["leader"])
     ui.call("ACL", "DELUSER", MARKUP, integer=0)
-    ui.shows(f"ACL DELUSER {MARKUP}")
+    ui.shows(f"Remove user {MARKUP}. RejectedNo such user exists.")
+    expect(ui.main.locator("tr", has_text="backup")).to_contain_text(["is complete. Done", "Begin a backup. Accepted"])
+    ui.screenshot("events-orders")
     expect(ui.main.locator("img")).to_have_count(0)
     ui.open("Overview")
     expect(ui.card("Recent events").locator("tbody tr")).to_have_count(5)
@@ -314,7 +338,7 @@ def a_user_signs_in_and_learns_which_right_is_missing(ui):
     ui.screenshot("browse-denied")
     ui.open("Events")
     ui.shows("Orders are hidden")
-    expect(ui.main).not_to_contain_text("ACL")
+    expect(ui.main).not_to_contain_text("change user")
     ui.open("Nodes")
     ui.plan("Rebalance", "This needs a user with +@admin. Nothing was changed.")
     expect(ui.dialog.locator(".primary")).to_be_disabled()
@@ -346,6 +370,7 @@ STEPS = (
     names_in_a_scan_stay_text_and_lead_to_their_keys,
     a_scan_is_a_sample_until_it_is_complete,
     rates_include_other_nodes_and_keep_the_focus,
+    a_resize_is_shown_until_it_ends,
     a_drain_waits_for_its_confirmation,
     transfer_rebalance_and_add_a_shard,
     a_killed_node_is_shown_and_no_error_is_logged,

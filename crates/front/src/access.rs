@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use raftcache_base::auth::{Authenticator, Credentials, DEFAULT_USER, User};
 use raftcache_base::metrics::denials::Requester;
-use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind, EventLog};
-use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_base::metrics::event_log::EventLog;
 use raftcache_core::acl::{Access, CopyRight, Denial, Rights};
-use raftcache_core::types::{Database, Error, Reason};
+use raftcache_core::types::{Error, Reason};
 
+use crate::order_event::OrderOrigin;
 use crate::socket::activity::Activity;
 
 /// Most characters of an order in the log.
@@ -134,19 +134,6 @@ impl Sender<'_> {
         self.authorize(auth, |rights| category.check(rights)).await.map(drop)
     }
 
-    /// A flush is no order, but it explains an empty cache.
-    #[cold]
-    pub(crate) fn record_flush(
-        self,
-        auth: &Authenticator,
-        user: Option<&User>,
-        database: Option<Database>,
-    ) {
-        let order =
-            database.map_or("FLUSHALL".to_owned(), |it| format!("FLUSHDB of database {it}"));
-        record_order(auth.events(), user, self.requester(), &order);
-    }
-
     /// Logs an order with its user and address. The right is checked again: the body may have come much later than the
     /// head.
     ///
@@ -157,11 +144,13 @@ impl Sender<'_> {
         auth: &Authenticator,
         all_keys: Option<Access>,
         order: String,
-    ) -> Result<(), Error> {
-        self.audit_if(auth, |rights| rights.check_order(all_keys), order).await.map(drop)
+    ) -> Result<OrderOrigin<'_>, Error> {
+        self.audit_if(auth, |rights| rights.check_order(all_keys), order)
+            .await
+            .map(|(origin, _)| origin)
     }
 
-    /// As `audit`, for an order that needs other rights. Returns the user.
+    /// As `audit`, for an order that needs other rights. Also returns the user.
     ///
     /// # Errors
     /// As `authorize`.
@@ -170,37 +159,25 @@ impl Sender<'_> {
         auth: &Authenticator,
         check: impl FnOnce(&Rights) -> Result<(), Denial>,
         order: String,
-    ) -> Result<Option<Arc<User>>, Error> {
+    ) -> Result<(OrderOrigin<'_>, Option<Arc<User>>), Error> {
         let user = self.authorize(auth, check).await?;
-        audit(auth.events(), user.as_deref(), self.requester(), &order);
-        Ok(user)
+        Ok((audit(auth.events(), user.as_deref(), self.requester(), &order), user))
     }
 }
 
-/// Adds an order to the cluster's events, before its outcome is known.
-fn record_order(events: &EventLog, user: Option<&User>, from: Requester, order: &str) {
-    // The begin and the completion stand for a backup, so that hourly backups do not push out other orders.
-    if ["BackupRead", "BackupLibraries"].iter().any(|step| order.starts_with(step)) {
-        return;
-    }
-    // These RPCs come once for each shard or batch. Without their arguments, they count as repeats of one event.
-    let is_bulk =
-        |name: &&str| ["Backup", "Restore", "Import"].iter().any(|bulk| name.starts_with(bulk));
-    let order = order.split(' ').next().filter(is_bulk).unwrap_or(order);
-    events.record(ClusterEvent {
-        user: Some(user.map_or(DEFAULT_USER, User::name).to_owned()),
-        client: from.address.map(|address| address.ip()),
-        ..ClusterEvent::new(ClusterEventKind::Order, order, SystemClock.wall_ms())
-    });
-}
-
-/// Logs an order or a change of users, and adds it to the events.
-pub fn audit(events: &EventLog, user: Option<&User>, from: Requester, order: &str) {
-    record_order(events, user, from, order);
+/// Logs an order or a change of users. The caller lists it in the events through the result.
+pub fn audit<'a>(
+    events: &'a EventLog,
+    user: Option<&User>,
+    from: Requester,
+    order: &str,
+) -> OrderOrigin<'a> {
+    let origin = OrderOrigin::new(events, user, from);
     let order: String = order.chars().take(AUDITED_CHARS_MAX).collect();
     let (user, from) =
         (user.map_or(DEFAULT_USER, User::name), from.address.map(tracing::field::display));
     tracing::info!(target: "raftcache::audit", user, from, order, "audit");
+    origin
 }
 
 /// Whether the rights for an operation are still to be checked.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use raftcache_base::auth::password::to_hex;
 use raftcache_base::auth::{Authenticator, DEFAULT_USER, User, UserChange};
 use raftcache_base::metrics::denials::{DenialEntry, Requester};
+use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::acl::{CATEGORIES, Selector, category};
 use raftcache_core::redis::command_table;
@@ -13,6 +14,8 @@ use raftcache_core::types::{Error, Reason, RespValue};
 use raftcache_service::Execute;
 
 use crate::access::audit;
+use crate::order_event::OrderSummary;
+use crate::order_wording::named;
 
 /// Runs a subcommand that its caller may run. A mistake in it is a reply.
 ///
@@ -29,10 +32,11 @@ pub async fn run(
     {
         return Err(Reason::NotReady.into());
     }
-    let (change, order) = match (row.name, &args[2..]) {
+    let (change, order, text) = match (row.name, &args[2..]) {
         ("acl|setuser", [name, rules @ ..]) => (
             UserChange::Set { name: name.clone(), rules: rules.to_vec() },
             format!("ACL SETUSER {}", printable(name)),
+            format!("create or change user {}", printable(name)),
         ),
         ("acl|deluser", names) if names.iter().any(|name| name == DEFAULT_USER) => {
             return Ok(RespValue::error("ERR The 'default' user cannot be removed"));
@@ -42,10 +46,12 @@ pub async fn run(
                 names.iter().flat_map(|name| str::from_utf8(name)).map(str::to_owned),
             );
             let order = format!("ACL DELUSER {}", names.join(" "));
-            (UserChange::Remove { names }, order)
+            let text = format!("remove {}", named("user", &names));
+            (UserChange::Remove { names }, order, text)
         }
         ("acl|log", [word]) if is(word, "reset") => {
-            audit(service.auth().events(), caller, from, "ACL LOG RESET");
+            audit(service.auth().events(), caller, from, "ACL LOG RESET")
+                .done("clear the node's ACL log");
             service.auth().denials().clear();
             return Ok(RespValue::OK);
         }
@@ -58,14 +64,20 @@ pub async fn run(
         return Ok(RespValue::error(format!("ERR {problem}")));
     }
     // Before the change: a caller that leaves meanwhile must not escape the log.
-    audit(service.auth().events(), caller, from, &order);
+    let mut event =
+        audit(service.auth().events(), caller, from, &order).begin(OrderSummary::new(text));
     match service.change_users(change, deadline).await {
-        Ok(count) if removes => Ok(RespValue::Integer(count as i64)),
-        Ok(_) => Ok(RespValue::OK),
+        Ok(0) if removes => {
+            event.set_outcome((OrderOutcome::Rejected, "no such user exists".to_owned()));
+            Ok(RespValue::Integer(0))
+        }
+        Ok(count) if removes => event.end(Ok(RespValue::Integer(count as i64))),
         Err(Error { reason: Reason::InvalidArgument { problem, .. }, .. }) => {
+            // The problem may quote a mistyped password.
+            event.set_outcome((OrderOutcome::Rejected, "the change is invalid".to_owned()));
             Ok(RespValue::error(format!("ERR {problem}")))
         }
-        Err(error) => Err(error),
+        result => event.end(result.map(|_| RespValue::OK)),
     }
 }
 

@@ -14,6 +14,8 @@ use raftcache_service::Admin;
 use raftcache_service::follow::{SourceAccess, StartFollowing};
 use serde::Deserialize;
 
+use crate::order_event::OrderSummary;
+use crate::order_wording::{DATA_LOSS, Summarize, clause, enumerate};
 use crate::orders::Perform;
 use crate::validate::invalid;
 
@@ -84,6 +86,21 @@ impl FollowStartOrder {
         format!(
             "FollowStart replace_keys={replace_keys} accept_data_loss={accept_data_loss} from={from:?} rate={rate:?}"
         )
+    }
+}
+
+impl Summarize for FollowStartOrder {
+    fn summary(&self) -> OrderSummary {
+        // Anything but HOST:PORT may hold a password.
+        let from = self.from.iter().map(|addr| match addr.trim().parse::<http::uri::Authority>() {
+            Ok(at) if at.port_u16().is_some() && !addr.contains(['@', ',']) => addr.trim(),
+            _ => "an invalid address",
+        });
+        let from = enumerate(from, "no address");
+        let rate = self.rate.as_ref().map(|it| format!(", limited to {it}")).unwrap_or_default();
+        let keys = clause(self.replace_keys, ", replacing all keys");
+        let loss = clause(self.accept_data_loss, DATA_LOSS);
+        OrderSummary::background(format!("follow the cluster at {from}{rate}{keys}{loss}"))
     }
 }
 

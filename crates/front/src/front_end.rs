@@ -20,12 +20,13 @@ use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::limits::MESSAGE_BYTES_MAX;
 use raftcache_core::types::{
-    Answer, CallerRequestId, Error, Keys, LimitSetting, OperationKind, Reason, ShardAnswer, ShardOp,
+    Answer, CallerRequestId, Error, Keys, LimitSetting, OperationKind, Reason, ShardAnswer,
 };
 use raftcache_service::{Demand, Execute, Operation, Request, Response, ShardSpan, Shedder};
 use tracing::{Instrument as _, Span};
 
 use crate::access::{Authorization, Sender};
+use crate::epilogue::Epilogue;
 use crate::metrics::FrontMetrics;
 use crate::socket::activity::Activity;
 use crate::{FrontLimits, heavy_polls};
@@ -335,24 +336,16 @@ impl FrontEnd {
         if let (Some(user), Some(request_id)) = (user, &mut request_id) {
             request_id.id = user.scope(request_id.id);
         }
-        let waiting = match &operation {
-            // It may wait for a long time, and its user may lose the key meanwhile.
-            Operation::Shard(ShardOp::GetOrFill(_)) => Some(Box::new(operation.clone())),
-            Operation::Flush { database, .. } => {
-                Sender { authorization: &[], activity }.record_flush(auth, user, *database);
-                None
-            }
-            _ => None,
-        };
-        budget.admit()?;
+        let mut epilogue = Epilogue::of(&operation, auth, user, activity);
+        budget.admit().map_err(|error| Epilogue::fail(&mut epilogue, error))?;
         let extension_s = if call.is_default_deadline { self.limits.extension_s() } else { 0 };
         // An earlier part of the command may have waited for long work.
         let may_extend = || extension_s > 0 && self.service.busy_shards().explains(None, deadline);
         // The service checks again, so the time of a login need not count here.
         if deadline <= started && !may_extend() {
-            return Err(Reason::DeadlineBeforePropose.into());
+            return Err(Epilogue::fail(&mut epilogue, Reason::DeadlineBeforePropose.into()));
         }
-        self.shed(&operation, user, call)?;
+        self.shed(&operation, user, call).map_err(|error| Epilogue::fail(&mut epilogue, error))?;
         let (log_span, trace) = span(kind, sampled, trace);
         // The reservation for reading the message has ended.
         let bytes = if self.is_resp { 0 } else { operation.payload_bytes() };
@@ -362,18 +355,21 @@ impl FrontEnd {
         let request =
             Request { operation, request_id, arrived, deadline, extension_s, span, trace, budget };
         let mut response = if log_span.is_disabled() {
-            self.service.execute(request).await?
+            match self.service.execute(request).await {
+                Ok(response) => response,
+                Err(error) => return Err(Epilogue::fail(&mut epilogue, error)),
+            }
         } else {
             let result = self.service.execute(request).instrument(log_span.clone()).await;
             let error = result.as_ref().err().map(tracing::field::display);
             log_span.in_scope(|| tracing::debug!(error, "answered"));
-            result?
+            result.map_err(|error| Epilogue::fail(&mut epilogue, error))?
         };
         if charged.bytes() > MESSAGE_BYTES_MAX {
             heavy_polls::enter().await;
         }
-        if let (Some(operation), Some(sender)) = (waiting, call.unchecked_sender()) {
-            sender.authorize(auth, |rights| rights.check_operation(&operation)).await?;
+        if let Some(mut epilogue) = epilogue {
+            epilogue.succeed(auth, call.unchecked_sender()).await?;
         }
         if let Some(user) = user {
             hide_unreadable_keys(user.rights(), &mut response);

@@ -7,6 +7,7 @@ use raftcache_admin_model::{
     RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, ReplicasPlan, ShardOrder,
     ShardRecovery, ShardsPage, SlotsOrder, SlotsPage, capacity_error, staying_shards,
 };
+use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots, table_after};
 use raftcache_core::cluster::machine::{
@@ -18,10 +19,12 @@ use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, ShardId};
 use raftcache_service::{Admin, RecoverShard};
 use serde::Serialize;
 
+use crate::order_event::OrderOrigin;
+use crate::order_wording::Summarize;
 use crate::validate::invalid;
 
 /// An order that changes the cluster.
-pub trait Perform {
+pub trait Perform: Summarize {
     /// The body of the response.
     type Answer: Serialize;
 
@@ -30,6 +33,22 @@ pub trait Perform {
         service: &dyn Admin,
         deadline: Instant,
     ) -> impl Future<Output = Result<Self::Answer, Error>> + Send;
+
+    /// The outcome and its reason, if `answer` reports that work was left out.
+    fn shortfall(_answer: &Self::Answer) -> Option<(OrderOutcome, String)> {
+        None
+    }
+}
+
+/// Performs an order, and lists it in the events.
+pub(crate) async fn perform_listed<O: Perform>(
+    order: O,
+    origin: OrderOrigin<'_>,
+    service: &dyn Admin,
+    deadline: Instant,
+) -> Result<O::Answer, Error> {
+    let event = origin.begin(order.summary());
+    event.end_with(order.perform(service, deadline).await, O::shortfall)
 }
 
 /// The response to a `NodeOrder`.
@@ -284,6 +303,14 @@ impl Perform for ShardOrder {
             RecoverShard { shard, replica, next: self.next, allow_eviction: self.allow_eviction };
         let recovered = service.recover_shard(recover, deadline).await?;
         Ok(ShardOrderAnswer::Recovered(recovered))
+    }
+
+    fn shortfall(answer: &Self::Answer) -> Option<(OrderOutcome, String)> {
+        let ShardOrderAnswer::Recovered(ShardRecovery { refused, .. }) = answer else {
+            return None;
+        };
+        (*refused > 0)
+            .then(|| (OrderOutcome::Incomplete, format!("{refused} of its keys did not fit")))
     }
 }
 

@@ -49,7 +49,7 @@ async fn events_and_history_outlive_their_node() {
     Redis::connect(first, "ann").await.expect(orders).await;
     grpc(first, "ann", "EvictionSet", json!({ "policy": "lru" })).await.unwrap();
     assert_eq!(http(first, "ann", "DELETE /admin/slowlog", "").await.0, 204);
-    event(second, "DELETE /admin/slowlog").await;
+    event(second, "slow log").await;
     let sampled_first = async |node: &Member| {
         let page = get(node, "bob", "/admin/history").await;
         let samples = page["samples"].as_array().unwrap().iter();
@@ -69,7 +69,7 @@ async fn events_and_history_outlive_their_node() {
 
     cluster.launch(0);
     cluster.ready(0).await;
-    for order in ["CONFIG SET", "FLUSHALL", "EvictionSet", "DELETE /admin/slowlog"] {
+    for order in ["policy to noeviction", "flush all databases", "policy to lru", "slow log"] {
         let found = event(first, order).await;
         let sender = json!([found["user"], found["client"], found["node"], found["count"]]);
         assert_eq!(sender, json!(["ann", "127.0.0.1", 1, 1]), "{found}");
@@ -90,6 +90,69 @@ async fn events_and_history_outlive_their_node() {
     };
     until("the acknowledgement", FORMS, acknowledge).await;
     event(third, "of shard 0 was cleared").await;
+}
+
+/// The orders of `ann`, each as "outcome count: message".
+async fn orders(node: &Member) -> BTreeSet<String> {
+    let page = get(node, "ann", "/admin/events").await;
+    assert!(!page.to_string().contains(PASSWORD), "{page}");
+    let events = page["events"].as_array().unwrap().iter().filter(|it| it["user"] == "ann");
+    let line = |it: &Value| format!("{} {}: {}", it["outcome"], it["count"], it["message"]);
+    events.map(|it| line(it).replace('"', "")).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orders_are_listed_as_sentences_with_their_outcomes() {
+    let _turn = half_a_turn().await;
+    let (mut cluster, _) = start().await;
+    let node = &cluster.members[0].clone();
+    let mut redis = Redis::connect(node, "ann").await;
+    redis.expect("FLUSHDB => OK\nCONFIG SET maxmemory 1 => ...ERR").await;
+    redis.expect(&format!("ACL SETUSER eve +{PASSWORD} => ...ERR")).await;
+    let follow = json!({ "from": [format!("ann:{PASSWORD}")], "password": PASSWORD });
+    for (method, message, succeeds) in [
+        ("LeaderTransfer", json!({ "shardId": 0, "nodeId": 9 }), false),
+        ("ReplicasSet", json!({ "replicas": 5, "dryRun": true }), false),
+        ("FollowStart", follow, false),
+        ("ImportKeys", json!({ "entries": [{ "key": "YQ==" }] }), true),
+        ("ImportKeys", json!({ "entries": [{ "key": "Yg==" }, { "key": "Yw==" }] }), true),
+        ("ImportKeys", json!({}), true),
+        ("Rebalance", json!({ "dryRun": true }), true),
+        ("RestoreCheck", json!({}), true),
+        ("RestoreReserve", json!({}), true),
+        ("HotKeys", json!({}), true),
+    ] {
+        assert_eq!(grpc(node, "ann", method, message).await.is_ok(), succeeds, "{method}");
+    }
+    for (request, body, status) in [
+        ("POST /admin/leaders", r#"{"shard": 0, "node": 9}"#, 400),
+        ("POST /admin/slots", r#"{"add": 2, "dry_run": true}"#, 200),
+        ("POST /admin/rebalance", "{}", 200),
+    ] {
+        assert_eq!(http(node, "ann", request, body).await.0, status, "{request}");
+    }
+    let expected = BTreeSet::from(
+        [
+            "accepted 1: rebalance the cluster",
+            "done 1: flush database 0",
+            "done 2: import a batch of keys",
+            "dry_run 1: plan to add 2 shards",
+            "rejected 1: create or change user eve",
+            "rejected 1: follow the cluster at an invalid address",
+            "rejected 1: plan to set the replica count to 5",
+            "rejected 1: set maxmemory to 1B",
+            "rejected 2: transfer the leadership of shard 0 to node 9",
+        ]
+        .map(str::to_owned),
+    );
+    assert_eq!(orders(node).await, expected);
+
+    (1..3).for_each(|at| cluster.kill(at));
+    let (_, problem) = http(node, "ann", "POST /call", r#"{"args": ["FLUSHALL"]}"#).await;
+    let problem: Value = serde_json::from_str(&problem).unwrap();
+    let flush = event(node, "flush all databases").await;
+    assert!(problem["outcome"].is_string(), "{problem}");
+    assert_eq!([&flush["outcome"], &flush["detail"]], [&problem["outcome"], &problem["detail"]]);
 }
 
 async fn listed(node: &Member, user: &str) -> BTreeSet<String> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub const EVENTS_OF_KIND_MAX: usize = 200;
 const MESSAGE_CHARS_MAX: usize = 400;
 /// An order that is repeated within this time only raises a count.
-const REPEAT_MS: u64 = 60_000;
+pub const REPEAT_MS: u64 = 60_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -24,6 +24,22 @@ pub enum ClusterEventKind {
     /// A kind of a later build.
     #[serde(other)]
     Other,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum OrderOutcome {
+    Done,
+    /// The work continues after the answer.
+    Accepted,
+    DryRun,
+    /// Surely not applied.
+    Rejected,
+    /// Keys of a batch failed.
+    Incomplete,
+    /// Also an outcome of a later build.
+    #[serde(other)]
+    Unknown,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -41,21 +57,46 @@ pub struct ClusterEvent {
     /// The sender of an order.
     pub user: Option<String>,
     pub client: Option<IpAddr>,
+    /// Only an order has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub outcome: Option<OrderOutcome>,
+    /// The reason for the outcome, at the last occurrence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+fn bounded(text: &str) -> String {
+    match text.char_indices().nth(MESSAGE_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text.to_owned(),
+    }
 }
 
 impl ClusterEvent {
     pub fn new(kind: ClusterEventKind, message: &str, time_unix_ms: u64) -> Self {
-        let message = match message.char_indices().nth(MESSAGE_CHARS_MAX) {
-            Some((end, _)) => format!("{}…", &message[..end]),
-            None => message.to_owned(),
-        };
         let (id, node) = (rand::random::<u64>() >> 11, NodeId::default());
-        ClusterEvent { id, time_unix_ms, kind, message, node, count: 1, user: None, client: None }
+        ClusterEvent {
+            id,
+            time_unix_ms,
+            kind,
+            message: bounded(message),
+            node,
+            count: 1,
+            user: None,
+            client: None,
+            outcome: None,
+            detail: None,
+        }
     }
 
-    fn repeats(&self, earlier: &ClusterEvent) -> bool {
+    pub fn with_outcome(self, outcome: OrderOutcome, detail: Option<&str>) -> Self {
+        ClusterEvent { outcome: Some(outcome), detail: detail.map(bounded), ..self }
+    }
+
+    fn repeats(&self, earlier: &ClusterEvent, repeat_ms: u64) -> bool {
         self.kind == ClusterEventKind::Order
-            && self.time_unix_ms.abs_diff(earlier.time_unix_ms) < REPEAT_MS
+            && self.time_unix_ms.abs_diff(earlier.time_unix_ms) < repeat_ms
+            && self.outcome == earlier.outcome
             && (self.node, self.client) == (earlier.node, earlier.client)
             && (&self.user, &self.message) == (&earlier.user, &earlier.message)
     }
@@ -98,12 +139,19 @@ impl EventLog {
         self.0.lock().node = node;
     }
 
-    pub fn record(&self, mut event: ClusterEvent) {
+    pub fn record(&self, event: ClusterEvent) {
+        self.record_within(event, REPEAT_MS);
+    }
+
+    /// An order that had the same outcome within `repeat_ms` only raises a count.
+    pub fn record_within(&self, mut event: ClusterEvent, repeat_ms: u64) {
         let mut known = self.0.lock();
         event.node = known.node;
         let mut of_kind = known.by_kind.get(&event.kind).into_iter().flatten();
-        if let Some((_, earlier)) = of_kind.rfind(|(_, earlier)| event.repeats(earlier)) {
+        if let Some((_, earlier)) = of_kind.rfind(|(_, earlier)| event.repeats(earlier, repeat_ms))
+        {
             (event.id, event.count) = (earlier.id, earlier.count.saturating_add(1));
+            event.time_unix_ms = event.time_unix_ms.max(earlier.time_unix_ms);
         }
         known.insert(event);
     }
@@ -135,6 +183,15 @@ mod tests {
     fn order(user: &str, message: &str, time_ms: u64) -> ClusterEvent {
         let event = ClusterEvent::new(ClusterEventKind::Order, message, time_ms);
         ClusterEvent { user: Some(user.to_owned()), ..event }
+    }
+
+    #[test]
+    fn another_outcome_is_no_repeat_and_its_reason_is_bounded() {
+        let (log, reason) = (EventLog::default(), "€".repeat(999));
+        log.record(order("ann", "flush", 1).with_outcome(OrderOutcome::Unknown, Some(&reason)));
+        log.record(order("ann", "flush", 2).with_outcome(OrderOutcome::Done, None));
+        let details = Vec::from_iter(log.since(0).into_iter().map(|event| event.detail));
+        assert_eq!(details, [None, Some("€".repeat(MESSAGE_CHARS_MAX) + "…")]);
     }
 
     #[test]

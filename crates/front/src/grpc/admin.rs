@@ -1,6 +1,8 @@
 //! The gRPC front end for operators: `cache.AdminService`.
 
 mod backup_calls;
+mod call_outcomes;
+mod conversions;
 mod restore_calls;
 
 use std::fmt::Debug;
@@ -12,26 +14,28 @@ use raftcache_admin_model::{
     LogLevelOrder, NodeOrder, PromoteOrder, RebalanceOrder, RecoverOrder, ReplicasOrder,
     ReplicasPage, SHARD_MEMORY_METADATA, ShardOrder, SlotsOrder, SlotsPage, StatusPage,
 };
+use raftcache_base::runtime::clock::Instant;
 use raftcache_client::pb;
 use raftcache_core::acl::{Access, CopyRight};
-use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::redis::functions::encode_payload;
 use raftcache_core::types::{Error, Reason, Version};
 use raftcache_service::Admin;
-use raftcache_service::follow::SourceAccess;
 use serde::Serialize;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
+use self::conversions::{alarm, start_order};
 use super::rpc_access::sender;
 use super::service::deadline;
-use super::{error_status, import, import_keys};
+use super::{error_status, import};
 use crate::diagnosis::{check_page, doctor_page, log_level_page};
-use crate::follow_page::{FollowStartOrder, follow_page_by};
+use crate::follow_page::follow_page_by;
 use crate::front_end::FrontEnd;
 use crate::function_commands::restore_absent;
 use crate::hot_keys_page::hot_keys_page;
-use crate::orders::{Perform as _, change_slots, shard_id};
+use crate::order_event::{OrderOrigin, OrderSummary};
+use crate::order_wording::{CHECK, DOCTOR, Summarize as _};
+use crate::orders::{Perform, change_slots, perform_listed, shard_id};
 use crate::upgrade_page::upgrade_page;
 use crate::validate::invalid;
 
@@ -57,7 +61,7 @@ impl AdminGrpc {
         &self,
         request: &Request<Q>,
         all_keys: Option<Access>,
-    ) -> Result<(), Status> {
+    ) -> Result<OrderOrigin<'_>, Status> {
         self.audit_as(request, all_keys, format!("{:?}", request.get_ref())).await
     }
 
@@ -66,9 +70,19 @@ impl AdminGrpc {
         request: &Request<Q>,
         all_keys: Option<Access>,
         order: String,
-    ) -> Result<(), Status> {
+    ) -> Result<OrderOrigin<'_>, Status> {
         let sender = sender(request.metadata().as_ref(), request.extensions());
         sender.audit(self.admin.auth(), all_keys, order).await.map_err(|error| self.refused(&error))
+    }
+
+    /// Returns the answer as JSON.
+    async fn perform(
+        &self,
+        order: impl Perform,
+        origin: OrderOrigin<'_>,
+        deadline: Instant,
+    ) -> Result<String, Status> {
+        self.json(perform_listed(order, origin, &*self.admin, deadline).await)
     }
 
     fn json(&self, page: Result<impl Serialize, Error>) -> Result<String, Status> {
@@ -101,14 +115,13 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::AlarmAckRequest>,
     ) -> Result<Response<pb::AlarmAckResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
-        let active = match (Ack { ids: message.ids, all: message.all }).checked() {
-            Ok(which) => self.admin.acknowledge(which, deadline).await,
-            Err(error) => Err(error),
-        };
-        let active = active.map_err(|error| self.refused(&error))?;
+        let ack = Ack { ids: message.ids, all: message.all };
+        let event = origin.begin(ack.summary());
+        let acknowledge = async { self.admin.acknowledge(ack.checked()?, deadline).await };
+        let active = event.end(acknowledge.await).map_err(|error| self.refused(&error))?;
         let alarms = active.iter().map(alarm).collect();
         let move_stalled = self.admin.status().move_stalled.unwrap_or_default();
         Ok(self.answer(pb::AlarmAckResponse { alarms, move_stalled }))
@@ -119,7 +132,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::NodeChangeRequest>,
     ) -> Result<Response<pb::NodeChangeResponse>, Status> {
         use pb::node_change_request::Change as Wire;
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let change = match message.change() {
@@ -136,7 +149,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let (node, dry_run) = (message.node_id, message.dry_run);
         let accept_data_loss = message.accept_data_loss;
         let order = NodeOrder { node, change, accept_data_loss, dry_run };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::NodeChangeResponse { json }))
     }
 
@@ -144,12 +157,12 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::LeaderTransferRequest>,
     ) -> Result<Response<pb::LeaderTransferResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order =
             LeaderOrder { shard: message.shard_id.into(), node: message.node_id, dry_run: false };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::LeaderTransferResponse { json }))
     }
 
@@ -157,11 +170,15 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::RebalanceRequest>,
     ) -> Result<Response<pb::RebalanceResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let order = RebalanceOrder { dry_run: message.dry_run };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = match order.dry_run {
+            // No event: the commands that wait for moves poll with it.
+            true => self.json(order.perform(&*self.admin, deadline).await)?,
+            false => self.perform(order, origin, deadline).await?,
+        };
         Ok(self.answer(pb::RebalanceResponse { json }))
     }
 
@@ -179,11 +196,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ReplicasSetRequest>,
     ) -> Result<Response<pb::ReplicasSetResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
         let pb::ReplicasSetRequest { replicas, dry_run, allow_eviction } = request.into_inner();
         let order = ReplicasOrder { replicas: replicas.into(), dry_run, allow_eviction };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::ReplicasSetResponse { json }))
     }
 
@@ -191,8 +208,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::CheckRequest>,
     ) -> Result<Response<pb::CheckResponse>, Status> {
-        self.audit(&request, None).await?;
-        let json = self.json(Ok(check_page(&*self.admin).await))?;
+        let origin = self.audit(&request, None).await?;
+        let event = origin.begin(OrderSummary::new(CHECK));
+        let json = event.end(self.json(Ok(check_page(&*self.admin).await)))?;
         Ok(self.answer(pb::CheckResponse { json }))
     }
 
@@ -200,8 +218,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::DoctorRequest>,
     ) -> Result<Response<pb::DoctorResponse>, Status> {
-        self.audit(&request, None).await?;
-        let json = self.json(Ok(doctor_page(&*self.admin).await))?;
+        let origin = self.audit(&request, None).await?;
+        let event = origin.begin(OrderSummary::new(DOCTOR));
+        let json = event.end(self.json(Ok(doctor_page(&*self.admin).await)))?;
         Ok(self.answer(pb::DoctorResponse { json }))
     }
 
@@ -209,11 +228,14 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::LogLevelRequest>,
     ) -> Result<Response<pb::LogLevelResponse>, Status> {
-        if request.get_ref().level.is_some() {
-            self.audit(&request, None).await?;
-        }
-        let pb::LogLevelRequest { level, duration } = request.into_inner();
-        let json = self.json(log_level_page(LogLevelOrder { level, duration }, &*self.admin))?;
+        let pb::LogLevelRequest { level, duration } = request.get_ref().clone();
+        let order = LogLevelOrder { level, duration };
+        let json = self.json(if order.level.is_some() {
+            let event = self.audit(&request, None).await?.begin(order.summary());
+            event.end(log_level_page(order, &*self.admin))
+        } else {
+            log_level_page(order, &*self.admin)
+        })?;
         Ok(self.answer(pb::LogLevelResponse { json }))
     }
 
@@ -230,9 +252,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::UpgradeFinishRequest>,
     ) -> Result<Response<pb::UpgradeFinishResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(FinishOrder {}.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(FinishOrder {}, origin, deadline).await?;
         Ok(self.answer(pb::UpgradeFinishResponse { json }))
     }
 
@@ -245,11 +267,12 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             shard_memory.map(|text| String::from_utf8_lossy(text.as_bytes()).into_owned());
         let more =
             shard_memory.as_ref().map_or(String::new(), |text| format!(", shard_memory: {text:?}"));
-        self.audit_as(&request, None, format!("{:?}{more}", request.get_ref())).await?;
+        let origin =
+            self.audit_as(&request, None, format!("{:?}{more}", request.get_ref())).await?;
         let deadline = deadline(&self.front, request.extensions());
         let pb::EvictionSetRequest { policy, entries_max, size, shard_size } = request.into_inner();
         let order = EvictionOrder { policy, entries_max, size, shard_size, shard_memory };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::EvictionSetResponse { json }))
     }
 
@@ -267,7 +290,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::HotKeyConfigSetRequest>,
     ) -> Result<Response<pb::HotKeyConfigSetResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
         let given = request.into_inner();
         let order = HotKeyOrder {
@@ -277,7 +300,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             mitigation_strategy: given.mitigation_strategy,
             limit_requests_per_second: given.limit_requests_per_second,
         };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::HotKeyConfigSetResponse { json }))
     }
 
@@ -285,12 +308,12 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ControllerRecoverRequest>,
     ) -> Result<Response<pb::ControllerRecoverResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let accept_data_loss = message.accept_data_loss;
         let order = RecoverOrder { gone: message.gone_node_ids, accept_data_loss };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::ControllerRecoverResponse { json }))
     }
 
@@ -298,13 +321,13 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ShardRecoverRequest>,
     ) -> Result<Response<pb::ShardRecoverResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let pb::ShardRecoverRequest { shard_id, empty, next, replica_id, allow_eviction } = message;
         let replica = Some(replica_id).filter(|replica| *replica != 0);
         let order = ShardOrder { shard: shard_id.into(), empty, replica, next, allow_eviction };
-        let json = self.json(order.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(order, origin, deadline).await?;
         Ok(self.answer(pb::ShardRecoverResponse { json }))
     }
 
@@ -313,11 +336,7 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::SlotsChangeRequest>,
     ) -> Result<Response<pb::SlotsChangeResponse>, Status> {
         use pb::slots_change_request::Change as Wire;
-        if request.get_ref().change.is_some() {
-            self.audit(&request, None).await?;
-        }
-        let (_, extensions, message) = request.into_parts();
-        let deadline = deadline(&self.front, &extensions);
+        let (message, deadline) = (request.get_ref(), deadline(&self.front, request.extensions()));
         let none = SlotsOrder { allow_eviction: message.allow_eviction, ..SlotsOrder::default() };
         let order = match message.change {
             None => none,
@@ -326,7 +345,11 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
             Some(Wire::SplitShard(shard)) => SlotsOrder { split: Some(shard.into()), ..none },
             Some(Wire::Stop(stop)) => SlotsOrder { stop, ..none },
         };
-        let table = change_slots(order, &*self.admin, deadline).await;
+        let change = change_slots(order, &*self.admin, deadline);
+        let table = match message.change {
+            Some(_) => self.audit(&request, None).await?.begin(order.summary()).end(change.await),
+            None => change.await,
+        };
         let table = table.map_err(|error| self.refused(&error))?;
         let json = self.json(Ok(SlotsPage::new(&table)))?;
         let planned = table.planned_slots().into_iter();
@@ -340,12 +363,13 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        self.audit_backup(&request).await?;
+        let (origin, _) = self.audit_backup(&request).await?;
+        let event = origin.begin(OrderSummary::background("stream a shard for a backup"));
         let deadline = deadline(&self.front, request.extensions());
-        let chunks = match shard_id(request.get_ref().shard_id.into()) {
+        let chunks = event.end(match shard_id(request.get_ref().shard_id.into()) {
             Ok(shard) => self.admin.back_up(shard, None, deadline).await,
             Err(error) => Err(error),
-        };
+        });
         self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
     }
 
@@ -353,9 +377,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupBeginRequest>,
     ) -> Result<Response<pb::BackupBeginResponse>, Status> {
-        self.audit_backup(&request).await?;
+        let (origin, _) = self.audit_backup(&request).await?;
+        let event = origin.begin(OrderSummary::background("begin a backup"));
         let begun = self.admin.begin_backup(deadline(&self.front, request.extensions())).await;
-        let backup_id = begun.map_err(|error| self.refused(&error))?.unwrap_or(0);
+        let backup_id = event.end(begun).map_err(|error| self.refused(&error))?.unwrap_or(0);
         Ok(self.answer(pb::BackupBeginResponse { backup_id }))
     }
 
@@ -365,13 +390,14 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::BackupReadRequest>,
     ) -> Result<Response<Self::BackupReadStream>, Status> {
-        self.audit_backup(&request).await?;
+        let (origin, _) = self.audit_backup(&request).await?;
+        let event = origin.begin(OrderSummary::step("stream a shard for a backup"));
         let (deadline, backup) =
             (deadline(&self.front, request.extensions()), request.get_ref().backup_id);
-        let chunks = match shard_id(request.get_ref().shard_id.into()) {
+        let chunks = event.end(match shard_id(request.get_ref().shard_id.into()) {
             Ok(shard) => self.admin.back_up(shard, Some(backup), deadline).await,
             Err(error) => Err(error),
-        };
+        });
         self.stream_keys(request, CopyRight::Backup, chunks, |chunk| pb::BackupChunk { chunk })
     }
 
@@ -381,8 +407,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::ReplicateRequest>,
     ) -> Result<Response<Self::ReplicateStream>, Status> {
-        self.audit_copy(&request, CopyRight::Follow, "Replicate".to_owned()).await?;
-        let chunks = self.admin.replicate(request.get_ref().request.clone());
+        let (origin, _) =
+            self.audit_copy(&request, CopyRight::Follow, "Replicate".to_owned()).await?;
+        let event = origin.begin(OrderSummary::background("stream changes to a follower cluster"));
+        let chunks = event.end(self.admin.replicate(request.get_ref().request.clone()));
         self.stream_keys(request, CopyRight::Follow, chunks, |chunk| pb::ReplicateChunk { chunk })
     }
 
@@ -391,9 +419,10 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::FollowStartRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
         let request = request.map(start_order);
-        self.audit_as(&request, Some(Access::WRITE), request.get_ref().audited()).await?;
+        let origin =
+            self.audit_as(&request, Some(Access::WRITE), request.get_ref().audited()).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(request.into_inner().perform(&*self.admin, deadline).await)?;
+        let json = self.perform(request.into_inner(), origin, deadline).await?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -410,9 +439,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowStopRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(FollowStopOrder {}.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(FollowStopOrder {}, origin, deadline).await?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -420,9 +449,9 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::FollowPromoteRequest>,
     ) -> Result<Response<pb::FollowResponse>, Status> {
-        self.audit(&request, None).await?;
+        let origin = self.audit(&request, None).await?;
         let deadline = deadline(&self.front, request.extensions());
-        let json = self.json(PromoteOrder {}.perform(&*self.admin, deadline).await)?;
+        let json = self.perform(PromoteOrder {}, origin, deadline).await?;
         Ok(self.answer(pb::FollowResponse { json }))
     }
 
@@ -470,10 +499,12 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::RestoreLibraryRequest>,
     ) -> Result<Response<pb::RestoreLibraryResponse>, Status> {
         let order = format!("RestoreLibrary of {} bytes", request.get_ref().code.len());
-        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
         let deadline = deadline(&self.front, request.extensions());
+        let event = origin.begin(OrderSummary::batch("restore a function library"));
         let written =
             restore_absent(&*self.front.service, request.into_inner().code, deadline).await;
+        let written = event.end_with(written, call_outcomes::of_library);
         let written = written.map_err(|error| self.refused(&error))?;
         Ok(self.answer(pb::RestoreLibraryResponse { written }))
     }
@@ -482,11 +513,13 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         &self,
         request: Request<pb::VersionsRaiseRequest>,
     ) -> Result<Response<pb::VersionsRaiseResponse>, Status> {
-        self.audit(&request, Some(Access::WRITE)).await?;
+        let origin = self.audit(&request, Some(Access::WRITE)).await?;
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
+        let text = format!("raise the versions of new values above {}", message.above);
+        let event = origin.begin(OrderSummary::new(text));
         let raised = self.admin.raise_versions(Version(message.above), deadline).await;
-        let above = raised.map_err(|error| self.refused(&error))?.0;
+        let above = event.end(raised).map_err(|error| self.refused(&error))?.0;
         Ok(self.answer(pb::VersionsRaiseResponse { above }))
     }
 
@@ -502,14 +535,12 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestoreResponse>, Status> {
         let order = format!("Restore of {} keys", request.get_ref().entries.len());
-        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let database = import::database(&metadata, self.admin.level());
         let import = database.and_then(|database| import::check(message, database));
-        let import = import.map_err(|error| self.refused(&error))?;
-        let imported = self.admin.import(import, deadline).await;
-        Ok(self.answer(import::response(imported.map_err(|error| self.refused(&error))?)))
+        Ok(self.answer(import::response(self.restore_batch(import, origin, deadline).await?)))
     }
 
     async fn restore_pieces(
@@ -517,23 +548,18 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         request: Request<pb::RestoreRequest>,
     ) -> Result<Response<pb::RestorePiecesResponse>, Status> {
         let order = format!("RestorePieces of {} keys", request.get_ref().entries.len());
-        self.audit_as(&request, Some(Access::WRITE), order).await?;
+        let origin = self.audit_as(&request, Some(Access::WRITE), order).await?;
         let (metadata, extensions, message) = request.into_parts();
         let import = import::check_pieces(message, &metadata, self.admin.level());
-        let import = import.map_err(|error| self.refused(&error))?;
-        let imported = self.admin.import(import, deadline(&self.front, &extensions)).await;
-        Ok(self.answer(import::pieces_response(imported.map_err(|error| self.refused(&error))?)))
+        let imported = self.restore_batch(import, origin, deadline(&self.front, &extensions));
+        Ok(self.answer(import::pieces_response(imported.await?)))
     }
 
     async fn import_keys(
         &self,
         request: Request<pb::ImportKeysRequest>,
     ) -> Result<Response<pb::ImportKeysResponse>, Status> {
-        let order = format!("ImportKeys of {} keys", request.get_ref().entries.len());
-        self.audit_as(&request, Some(Access::WRITE), order).await?;
-        let deadline = deadline(&self.front, request.extensions());
-        let run = import_keys::run(&self.front, &*self.admin, request.into_inner(), deadline);
-        Ok(self.answer(run.await.map_err(|error| self.refused(&error))?))
+        self.import_batch(request).await
     }
 
     async fn status(
@@ -542,37 +568,5 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let page = StatusPage::new(self.admin.status(), &self.front.table());
         Ok(self.answer(pb::StatusResponse { json: self.json(Ok(page))? }))
-    }
-}
-
-fn start_order(given: pb::FollowStartRequest) -> FollowStartOrder {
-    let pb::FollowStartRequest { tls, cacert, tls_server_name, user, .. } = given;
-    let [cert, key, password] =
-        [given.cert, given.key, given.password].map(|text| text.map(Into::into));
-    FollowStartOrder {
-        from: given.from,
-        rate: given.rate,
-        replace_keys: given.replace_keys,
-        accept_data_loss: given.accept_data_loss,
-        source: SourceAccess { tls, cacert, cert, key, tls_server_name, user, password },
-    }
-}
-
-fn alarm(alarm: &Alarm) -> pb::Alarm {
-    let replicas = alarm
-        .replicas
-        .iter()
-        .map(|replica| pb::AlarmReplica { replica_id: replica.replica.0, node_id: replica.node.0 });
-    pb::Alarm {
-        id: alarm.id,
-        kind: alarm.kind.tag().into(),
-        shard_id: alarm.shard.0.into(),
-        generation_before: alarm.generation_before.0,
-        generation: alarm.generation.0,
-        replicas: replicas.collect(),
-        first_unix_ms: alarm.first_unix_ms,
-        last_unix_ms: alarm.last_unix_ms,
-        count: alarm.count,
-        text: alarm.to_string(),
     }
 }

@@ -8,10 +8,17 @@ use raftcache_admin_model::LogLevelOrder;
 use super::handler::{Shared, respond};
 use super::request_head::RequestHead;
 use crate::diagnosis::{doctor_page, log_level_page};
+use crate::order_event::OrderSummary;
+use crate::order_wording::{DOCTOR, Summarize as _};
 
 pub(super) async fn doctor(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
-        Ok(()) => axum::Json(doctor_page(&*http.admin).await).into_response(),
+        Ok(origin) => {
+            let mut event = origin.begin(OrderSummary::new(DOCTOR));
+            let page = doctor_page(&*http.admin).await;
+            event.succeed();
+            axum::Json(page).into_response()
+        }
         Err(problem) => problem.into_response(),
     }
 }
@@ -22,5 +29,7 @@ pub(super) async fn level(State(http): Shared) -> Response {
 
 pub(super) async fn set_level(State(http): Shared, request: Request) -> Response {
     let order = http.read_order::<LogLevelOrder>(request).await;
-    respond(order.and_then(|(order, _)| http.done(log_level_page(order, &*http.admin))))
+    respond(order.and_then(|(order, origin, _)| {
+        http.done(origin.begin(order.summary()).end(log_level_page(order, &*http.admin)))
+    }))
 }

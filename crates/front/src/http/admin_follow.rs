@@ -6,7 +6,7 @@ use raftcache_core::acl::Access;
 
 use super::handler::{Shared, respond};
 use crate::follow_page::{FollowStartOrder, follow_page};
-use crate::orders::Perform as _;
+use crate::orders::perform_listed;
 
 pub(super) async fn status(State(http): Shared) -> Response {
     match http.admit_gather() {
@@ -20,12 +20,13 @@ pub(super) async fn start(State(http): Shared, request: Request) -> Response {
     let answer = async {
         let (order, head, _) = http.parse_order::<FollowStartOrder>(request).await?;
         let (service, refused) = (&*http.admin, |error| http.problem(&error));
-        head.sender()
+        let origin = head
+            .sender()
             .audit(service.auth(), Some(Access::WRITE), order.audited())
             .await
             .map_err(refused)?;
         let deadline = head.call(&http.front).map_err(refused)?.deadline;
-        http.done(order.perform(service, deadline).await)
+        http.done(perform_listed(order, origin, service, deadline).await)
     };
     respond(answer.await)
 }

@@ -21,15 +21,17 @@ use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::RequestHead;
 use crate::diagnosis::check_page;
-use crate::orders::Perform as _;
+use crate::order_event::{OrderOrigin, OrderSummary};
+use crate::order_wording::CHECK;
+use crate::orders::perform_listed;
 
 /// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
         pub(super) async fn $name(State(http): Shared, request: Request) -> Response {
             let answer = match http.read_order::<$order>(request).await {
-                Ok((order, deadline)) => {
-                    http.done(order.perform(&*http.admin, deadline).await)
+                Ok((order, origin, deadline)) => {
+                    http.done(perform_listed(order, origin, &*http.admin, deadline).await)
                 }
                 Err(problem) => Err(problem),
             };
@@ -63,20 +65,26 @@ pub(super) async fn replicas(State(http): Shared) -> Response {
 
 pub(super) async fn check(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
-        Ok(()) => axum::Json(check_page(&*http.admin).await).into_response(),
+        Ok(origin) => {
+            let mut event = origin.begin(OrderSummary::new(CHECK));
+            let page = check_page(&*http.admin).await;
+            event.succeed();
+            axum::Json(page).into_response()
+        }
         Err(problem) => problem.into_response(),
     }
 }
 
 impl Http {
-    /// Reads the order in the body, and its deadline.
+    /// Reads the order in the body, its sender and its deadline.
     pub(super) async fn read_order<T: DeserializeOwned>(
         &self,
         request: Request,
-    ) -> Result<(T, Instant), Problem> {
+    ) -> Result<(T, OrderOrigin<'_>, Instant), Problem> {
         let (order, head, body) = self.parse_order(request).await?;
-        self.audit(&head, &body).await?;
-        Ok((order, head.call(&self.front).map_err(|error| self.problem(&error))?.deadline))
+        let origin = self.audit(&head, &body).await?;
+        let call = head.call(&self.front).map_err(|error| self.problem(&error))?;
+        Ok((order, origin, call.deadline))
     }
 
     /// Reads a small JSON body. If it is an order, the caller must audit it.
@@ -93,7 +101,11 @@ impl Http {
         Ok((order, head, body))
     }
 
-    pub(super) async fn audit(&self, head: &RequestHead, body: &[u8]) -> Result<(), Problem> {
+    pub(super) async fn audit(
+        &self,
+        head: &RequestHead,
+        body: &[u8],
+    ) -> Result<OrderOrigin<'_>, Problem> {
         // Without white space, which could push the order out of the line.
         let body: String = String::from_utf8_lossy(body).split_whitespace().collect();
         let order = format!("{} {} {body}", head.method(), head.uri().path());

@@ -10,6 +10,7 @@ use raftcache_base::trace::SlowEntry;
 use super::handler::Shared;
 use super::path::Parameters;
 use super::request_head::RequestHead;
+use crate::order_wording::CLEAR_SLOW_LOG;
 
 const COUNT_DEFAULT: usize = 128;
 
@@ -56,8 +57,9 @@ pub(super) async fn reset(State(http): Shared, head: Parts) -> Response {
     if let Err(error) = Parameters::of(&head.uri, &[]) {
         return http.problem(&error).into_response();
     }
-    if let Err(problem) = http.audit(&RequestHead::new(head), &[]).await {
-        return problem.into_response();
+    match http.audit(&RequestHead::new(head), &[]).await {
+        Ok(origin) => origin.done(CLEAR_SLOW_LOG),
+        Err(problem) => return problem.into_response(),
     }
     http.front.tracer.slow_log.reset();
     StatusCode::NO_CONTENT.into_response()

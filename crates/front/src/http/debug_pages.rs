@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use raftcache_base::diagnostics::cpu_profile::CpuProfile;
 use raftcache_base::diagnostics::profiler::{self, DURATION_DEFAULT, DURATION_MAX};
 use raftcache_base::diagnostics::{flame_graph, pprof_format, threads};
+use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::task;
 use raftcache_core::text::units::time;
 use raftcache_core::types::{Error, Reason};
@@ -17,6 +18,7 @@ use super::handler::{Http, Shared, respond};
 use super::path::Parameters;
 use super::problem::{Problem, ProblemKind};
 use super::route_access::sender;
+use crate::order_event::OrderSummary;
 use crate::validate::invalid;
 
 const INDEX: &str = r#"<!doctype html>
@@ -48,10 +50,19 @@ pub(super) async fn profile(State(http): Shared, head: Parts) -> Response {
             return Ok((content_type, Vec::new()));
         }
         let order = format!("GET {}", head.uri);
-        sender(&head).audit(http.front.service.auth(), None, order).await.map_err(refused)?;
+        let origin =
+            sender(&head).audit(http.front.service.auth(), None, order).await.map_err(refused)?;
+        let text = format!("profile the node's CPU for {} s", duration.as_secs_f64());
+        let mut event = origin.begin(OrderSummary::new(text));
         match profiler::profile(duration, render).await {
-            Ok(body) => Ok((content_type, body)),
-            Err(error) => Err(ProblemKind::ProfileUnavailable.problem(error.to_string())),
+            Ok(body) => {
+                event.succeed();
+                Ok((content_type, body))
+            }
+            Err(error) => {
+                event.set_outcome((OrderOutcome::Rejected, error.to_string()));
+                Err(ProblemKind::ProfileUnavailable.problem(error.to_string()))
+            }
         }
     })
     .await

@@ -41,6 +41,7 @@ use super::{dispatch, procedure, server};
 use crate::access::Authorization;
 use crate::cross_shard::has_several_slots;
 use crate::front_end::RequestContext;
+use crate::order_wording::Summarize as _;
 use crate::socket::activity::Activity;
 use crate::{access, acl_commands, heavy_polls};
 
@@ -269,18 +270,14 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
             return refused;
         }
         let (login, deadline) = (&self.session.login, self.call().deadline);
-        access::audit(
-            &self.resp.metrics.events,
-            login.user(),
-            login.requester(false),
-            &format!("CONFIG SET {change:?}"),
-        );
+        let order = format!("CONFIG SET {change:?}");
+        let origin =
+            access::audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
+        let event = origin.begin(change.summary());
         let run = self.resp.front.service.change_eviction(change, deadline);
         self.waited = Duration::ZERO;
-        self.sink
-            .write_during(run)
-            .await
-            .map_or_else(|error| error_reply(&error), |_| RespValue::OK)
+        let changed = event.end(self.sink.write_during(run).await);
+        changed.map_or_else(|error| error_reply(&error), |_| RespValue::OK)
     }
 
     async fn watch(&mut self, keys: Vec<Bytes>) -> RespValue {

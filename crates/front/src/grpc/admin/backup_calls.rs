@@ -22,6 +22,7 @@ use crate::access::Category;
 use crate::grpc::error_status;
 use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
+use crate::order_event::{OrderOrigin, OrderSummary};
 
 /// An admin with `-acl` must not get the hashes of passwords through a backup.
 fn reads_users(rights: &Rights) -> bool {
@@ -32,7 +33,7 @@ impl AdminGrpc {
     pub(super) async fn audit_backup<Q: Debug>(
         &self,
         request: &Request<Q>,
-    ) -> Result<Option<Arc<User>>, Status> {
+    ) -> Result<(OrderOrigin<'_>, Option<Arc<User>>), Status> {
         self.audit_copy(request, CopyRight::Backup, format!("{:?}", request.get_ref())).await
     }
 
@@ -41,7 +42,7 @@ impl AdminGrpc {
         request: &Request<Q>,
         right: CopyRight,
         order: String,
-    ) -> Result<Option<Arc<User>>, Status> {
+    ) -> Result<(OrderOrigin<'_>, Option<Arc<User>>), Status> {
         let sender = sender(request.metadata().as_ref(), request.extensions());
         let check = |rights: &Rights| Category::Copy(right).check(rights);
         sender.audit_if(self.admin.auth(), check, order).await.map_err(|error| self.refused(&error))
@@ -79,7 +80,7 @@ impl AdminGrpc {
         &self,
         request: Request<pb::BackupSettingsRequest>,
     ) -> Result<Response<BoxStream<'static, Result<pb::BackupSettingsChunk, Status>>>, Status> {
-        let caller = self.audit_backup(&request).await?;
+        let (_, caller) = self.audit_backup(&request).await?;
         let deadline = deadline(&self.front, request.extensions());
         let contents = self.admin.controller_contents(request.get_ref().stale_ok, deadline).await;
         let ControllerContents { table, scripts } =
@@ -103,10 +104,11 @@ impl AdminGrpc {
         &self,
         request: Request<pb::BackupCompleteRequest>,
     ) -> Result<Response<pb::BackupCompleteResponse>, Status> {
-        self.audit_backup(&request).await?;
+        let (origin, _) = self.audit_backup(&request).await?;
+        let event = origin.begin(OrderSummary::new("record that a backup is complete"));
         let deadline = deadline(&self.front, request.extensions());
         let begun_unix_ms = SystemClock.wall_ms().saturating_sub(request.get_ref().age_ms);
-        self.order_backup(BackupCommand::Completed { begun_unix_ms }, deadline).await?;
+        event.end(self.order_backup(BackupCommand::Completed { begun_unix_ms }, deadline).await)?;
         Ok(self.answer(pb::BackupCompleteResponse {}))
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_admin_model::{SavedSettings, staying_shards};
 use raftcache_base::auth::{User, UserChange};
+use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock, now};
 use raftcache_client::pb;
 use raftcache_core::acl::{Access, Denial, Rights};
@@ -16,12 +17,15 @@ use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::stored_users::{StoredUsers, USERS_BYTES_MAX, UserRecord};
 use raftcache_core::types::script::ScriptSource;
 use raftcache_core::types::{Error, Level, Reason, SLOTS};
+use raftcache_service::{Import, Imported};
 use tonic::{Request, Response, Status};
 
-use super::AdminGrpc;
-use crate::grpc::import;
+use super::{AdminGrpc, call_outcomes};
 use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
+use crate::grpc::{import, import_keys};
+use crate::order_event::{OrderOrigin, OrderSummary};
+use crate::order_wording::{enumerate, named};
 use crate::validate::invalid;
 
 /// Escapes can double the users, and the other settings are small.
@@ -56,7 +60,50 @@ fn check_rights(
         .try_for_each(|(_, line)| rights.check_line(line))
 }
 
+fn summary(settings: &SavedSettings, has_scripts: bool, dry_run: bool) -> OrderSummary {
+    let parts = [
+        settings.policy.as_ref().map(|policy| format!("the eviction policy {policy}")),
+        settings.size.map(|_| "the cache size".to_owned()),
+        settings.hot_keys.map(|_| "the hot-key settings".to_owned()),
+        settings.keyspace_events.as_ref().map(|_| "the keyspace notifications".to_owned()),
+        has_scripts.then(|| "scripts".to_owned()),
+        settings.users.as_ref().map(|users| named("user", &Vec::from_iter(users.keys()))),
+    ];
+    let parts = enumerate(parts.iter().flatten(), "no setting");
+    match dry_run {
+        true => OrderSummary::step(format!("plan to restore {parts}")),
+        false => OrderSummary::new(format!("restore {parts}")),
+    }
+}
+
 impl AdminGrpc {
+    pub(super) async fn restore_batch(
+        &self,
+        import: Result<Import, Error>,
+        origin: OrderOrigin<'_>,
+        deadline: Instant,
+    ) -> Result<Imported, Status> {
+        let event = origin.begin(OrderSummary::batch("restore a batch of keys"));
+        let imported = async { self.admin.import(import?, deadline).await }.await;
+        event.end_with(imported, call_outcomes::of_restore).map_err(|error| self.refused(&error))
+    }
+
+    pub(super) async fn import_batch(
+        &self,
+        request: Request<pb::ImportKeysRequest>,
+    ) -> Result<Response<pb::ImportKeysResponse>, Status> {
+        let keys = request.get_ref().entries.len();
+        let order = format!("ImportKeys of {keys} keys");
+        let event = self.audit_as(&request, Some(Access::WRITE), order).await?.begin(match keys {
+            0 => OrderSummary::step("prepare an import"),
+            _ => OrderSummary::batch("import a batch of keys"),
+        });
+        let deadline = deadline(&self.front, request.extensions());
+        let run = import_keys::run(&self.front, &*self.admin, request.into_inner(), deadline);
+        let answer = event.end_with(run.await, call_outcomes::of_import);
+        Ok(self.answer(answer.map_err(|error| self.refused(&error))?))
+    }
+
     pub(super) async fn check_restore(
         &self,
         request: Request<pb::RestoreCheckRequest>,
@@ -84,7 +131,16 @@ impl AdminGrpc {
         &self,
         request: Request<pb::RestoreReserveRequest>,
     ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
-        self.audit_as(&request, Some(Access::WRITE), "RestoreReserve".to_owned()).await?;
+        let origin =
+            self.audit_as(&request, Some(Access::WRITE), "RestoreReserve".to_owned()).await?;
+        let event = origin.begin(OrderSummary::step("change the memory reserved for a restore"));
+        event.end(self.change_reservation(request).await)
+    }
+
+    async fn change_reservation(
+        &self,
+        request: Request<pb::RestoreReserveRequest>,
+    ) -> Result<Response<pb::RestoreReserveResponse>, Status> {
         let deadline = deadline(&self.front, request.extensions());
         let pb::RestoreReserveRequest { slot_bytes, renew } = request.into_inner();
         if ![0, usize::from(SLOTS)].contains(&slot_bytes.len()) {
@@ -145,7 +201,27 @@ impl AdminGrpc {
         );
         let check = |rights: &Rights| check_rights(rights, &settings, !scripts.is_empty());
         let sender = sender(request.metadata().as_ref(), request.extensions());
-        let caller = sender.audit_if(self.admin.auth(), check, order).await?;
+        let (origin, caller) = sender.audit_if(self.admin.auth(), check, order).await?;
+        let mut event = origin.begin(summary(&settings, !scripts.is_empty(), *dry_run));
+        let kept = self.apply_authorized(request, settings, caller.as_deref()).await;
+        if let Err(Error { reason: Reason::InvalidArgument { field: "users", .. }, .. }) = &kept {
+            // The problem may quote a rule with a password.
+            event.set_outcome((OrderOutcome::Rejected, "the users are invalid".to_owned()));
+            return kept;
+        }
+        event.end_with(kept, |kept| {
+            (!dry_run && !kept.is_empty())
+                .then(|| (OrderOutcome::Done, format!("{} stayed unchanged", named("user", kept))))
+        })
+    }
+
+    async fn apply_authorized(
+        &self,
+        request: &Request<pb::RestoreSettingsRequest>,
+        settings: SavedSettings,
+        caller: Option<&User>,
+    ) -> Result<Vec<String>, Error> {
+        let pb::RestoreSettingsRequest { scripts, dry_run, .. } = request.get_ref();
         let table = self.admin.table();
         if table.shards.is_empty() || !self.admin.has_current_users() {
             return Err(Reason::NotReady.into());
@@ -159,7 +235,7 @@ impl AdminGrpc {
             .map_or(Ok(()), |config| config.check())
             .map_err(|why| invalid("hot_keys", why))?;
         let eviction = settings.eviction_change(staying_shards(&table))?;
-        let (users, kept) = self.users_to_restore(&settings, caller.as_deref())?;
+        let (users, kept) = self.users_to_restore(&settings, caller)?;
         let mut steps = Vec::new();
         steps.extend(
             (eviction != EvictionChange::default()).then_some(SettingChange::Eviction(eviction)),

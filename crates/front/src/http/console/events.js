@@ -8,7 +8,7 @@ import { badge, banner, card, empty, table, toggle } from "./widgets.js";
 
 /**
  * @typedef {{id: number, time_unix_ms: number, kind: string, message: string, node: number, count: number,
- *   user: ?string, client: ?string}} ClusterEvent
+ *   user: ?string, client: ?string, outcome?: string, detail?: string}} ClusterEvent
  * @typedef {{events: ClusterEvent[], events_of_kind_max: number, orders_hidden: boolean}} Events
  * @typedef {{page?: Events, failure?: string}} Fetched
  */
@@ -16,6 +16,11 @@ import { badge, banner, card, empty, table, toggle } from "./widgets.js";
 const RECENT = 5;
 /** @type {Record<string, [string, import("./findings.js").Tone | "plain"]>} */
 const KINDS = { election: ["Election", "warn"], node: ["Node", "plain"], move: ["Move", "good"], alarm: ["Alarm", "bad"], order: ["Order", "info"] };
+/** @type {typeof KINDS} */
+const OUTCOMES = {
+  done: ["Done", "good"], accepted: ["Accepted", "info"], dry_run: ["Dry run", "plain"],
+  rejected: ["Rejected", "bad"], incomplete: ["Incomplete", "warn"], unknown: ["Outcome unknown", "warn"],
+};
 
 /** @type {{all: Fetched, recent: Fetched}} */
 let fetched = { all: {}, recent: {} };
@@ -36,14 +41,23 @@ const load = async (into, query) => {
 export const loadEvents = () => load(fetched.all, "");
 export const loadRecentEvents = () => load(fetched.recent, `?count=${RECENT}`);
 
+/** @param {string} outcome */
+const outcomeBadge = (outcome) => {
+  const [name, tone] = OUTCOMES[outcome] || OUTCOMES.unknown;
+  return badge(tone, name);
+};
+
 /** @param {ClusterEvent} event */
-const row = ({ id, time_unix_ms, kind, message, node, count: repeats, user, client }) => {
+const row = ({ id, time_unix_ms, kind, message, node, count: repeats, user, client, outcome = "unknown", detail }) => {
   const [name, tone] = KINDS[kind] || ["Other", "plain"];
   const day = dateTime(time_unix_ms).slice(0, 10);
   return { key: id, cells: [
     [clock(time_unix_ms), !dateTime(Date.now()).startsWith(day) && h("small", {}, day)],
     badge(tone, name),
-    [kind === "order" ? h("code", {}, visible(message)) : sentence(message), repeats > 1 && [" ", badge("plain", count(repeats, "time"))]],
+    [
+      sentence(visible(message)), kind === "order" && [" ", outcomeBadge(outcome)],
+      repeats > 1 && [" ", badge("plain", count(repeats, "time"))], detail && h("small", {}, sentence(visible(detail))),
+    ],
     user !== null && [h("span.clipped", {}, visible(user)), h("small", {}, client && `${client}, `, `via node ${node}`)],
   ] };
 };
@@ -72,7 +86,7 @@ export const eventsPage = () => {
       card(count(events.length, "event"), h("div.row", {}, filter("", "All"), Object.entries(KINDS).map(([kind, [name]]) => filter(kind, `${name}s`))),
         eventTable(events)),
       h("p.muted", {}, `Every node keeps the newest ${integer(page.events_of_kind_max)} events of each kind in memory. `,
-        "An order is listed when it arrives, even if it then fails or is a dry run."),
+        "Accepted means that the work continued after the answer. An order with an unknown outcome may have taken effect."),
     ],
   ];
 };

@@ -8,6 +8,7 @@ use raftcache_core::types::RespValue;
 
 use super::Pipeline;
 use crate::access::audit;
+use crate::order_event::OrderSummary;
 use crate::resp::change_relay::{FeedDemand, FeedNeed};
 use crate::resp::notifications::names_notifications;
 use crate::resp::reply_sink::ReplySink;
@@ -52,9 +53,11 @@ impl<O: ReplySink> Pipeline<'_, O> {
         let _admitted = self.admit_pubsub(&[]).await?;
         let (login, deadline) = (&self.session.login, self.call().deadline);
         let order = format!("CONFIG SET notify-keyspace-events {events}");
-        audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
+        let origin = audit(&self.resp.metrics.events, login.user(), login.requester(false), &order);
+        let text = format!("set the keyspace notifications to \"{events}\"");
+        let event = origin.begin(OrderSummary::new(text));
         let set = self.resp.front.service.set_keyspace_events(events, deadline);
-        self.sink.write_during(set).await.map_err(|error| error_reply(&error))?;
+        event.end(self.sink.write_during(set).await).map_err(|error| error_reply(&error))?;
         if events.is_on() && self.resp.relay.has_listeners() {
             self.sink.write_during(self.resp.relay.wait_open_briefly()).await;
         }

@@ -2,6 +2,7 @@
 //! configuration.
 
 use bytes::Bytes;
+use raftcache_admin_model::LogLevelOrder;
 use raftcache_base::diagnostics::live_filter;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::parse::{is, printable};
@@ -14,6 +15,7 @@ use tracing::Level;
 
 use super::{info, maxmemory, slowlog};
 use crate::access::audit;
+use crate::order_wording::Summarize as _;
 use crate::resp::action::{Action, PubSubAction};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;
@@ -110,8 +112,10 @@ fn log_level() -> &'static str {
 
 fn set_log_level(resp: &Resp, session: &Session, level: &[u8]) -> RespValue {
     let order = format!("CONFIG SET loglevel {}", printable(level));
-    audit(&resp.metrics.events, session.login.user(), session.login.requester(false), &order);
-    match live_filter::change(&String::from_utf8_lossy(level), None) {
+    let origin =
+        audit(&resp.metrics.events, session.login.user(), session.login.requester(false), &order);
+    let summary = LogLevelOrder { level: Some(printable(level)), duration: None }.summary();
+    match origin.begin(summary).end(live_filter::change(&String::from_utf8_lossy(level), None)) {
         Ok(_) => RespValue::OK,
         Err(error) => error_reply(&error),
     }

@@ -194,7 +194,8 @@ pub(super) fn reset_statistics(resp: &Resp, name: &'static str) -> Action {
             session.login.user(),
             session.login.requester(false),
             "CONFIG RESETSTAT",
-        );
+        )
+        .done("reset the node's statistics");
         session.publish_errors();
         clients.reset_statistics(totals(&clients, &metrics));
         session.usage = Usage::default();

@@ -9,6 +9,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
 use crate::access::audit;
+use crate::order_wording::CLEAR_SLOW_LOG;
 use crate::resp::action::Action;
 use crate::resp::shared::Resp;
 
@@ -22,7 +23,8 @@ pub(super) fn run(resp: &Resp, command: &'static Row, args: Vec<Bytes>) -> Actio
     Action::Switch(Box::new(move |session| match command.name {
         "slowlog|len" | "commandlog|len" => RespValue::Integer(tracer.slow_log.count() as i64),
         "slowlog|reset" | "commandlog|reset" => {
-            audit(&events, session.login.user(), session.login.requester(false), "SLOWLOG RESET");
+            audit(&events, session.login.user(), session.login.requester(false), "SLOWLOG RESET")
+                .done(CLEAR_SLOW_LOG);
             tracer.slow_log.reset();
             RespValue::OK
         }
