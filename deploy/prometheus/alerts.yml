@@ -535,3 +535,16 @@ groups:
           summary: The last complete backup is older than 26 hours.
           description: 'The last complete backup of {{ $labels.job }} began {{ $value | humanizeDuration }} ago.'
           runbook_url: docs/operate/runbook.md#raftcachebackupold
+
+      # Below level 3, a cluster does not record its backups. The ranges keep a restart from resetting the wait.
+      - alert: RaftcacheBackupMissing
+        expr: |
+          max by (job) (max_over_time(raftcache_cluster_level{job=~".*raftcache.*"}[15m])) >= 3
+          unless on (job) max_over_time(raftcache_backup_age_seconds{job=~".*raftcache.*"}[15m])
+        for: 26h
+        labels:
+          severity: info
+        annotations:
+          summary: The cluster has never been backed up.
+          description: '{{ $labels.job }} has run for 26 hours, and has no complete backup.'
+          runbook_url: docs/operate/runbook.md#raftcachebackupmissing

@@ -127,6 +127,15 @@ class Chart(unittest.TestCase):
         self.assertIn("replacement: raftcache/test/shop-raftcache}", rendered)
         self.assertEqual(set(re.findall(r'job=~?"([^"]*)"', rendered)), {"raftcache/test/shop-raftcache"})
 
+    def test_only_scheduled_backups_can_be_missing(self) -> None:
+        def alerts(text: str) -> set[str]:
+            return set(re.findall(r"- alert: (\w+)", text))
+
+        every = alerts((CHART / "files/alerts.yml").read_text())
+        self.assertEqual(alerts(output(*template(f"{SECURED},{BACKUP}"))), every)
+        for values in (SECURED, f"{SECURED},backup=null"):
+            self.assertEqual(every - alerts(output(*template(values))), {"RaftcacheBackupMissing"})
+
     def test_the_backup_job_gets_its_command_and_only_its_own_password(self) -> None:
         def job(values: str) -> str:
             return str(output(*template(f"{SECURED},{BACKUP},{values}"), "--show-only", "templates/backup.yaml"))

@@ -3,6 +3,10 @@
 {{- if not (contains "groups:" $rules) -}}
   {{- fail "files/alerts.yml must be a link to deploy/prometheus/alerts.yml, or a copy of it" -}}
 {{- end -}}
+{{- if not (.Values.backup | default dict).url -}}
+  {{- /* Removes the rule with its comment: a cache may need no backups. */ -}}
+  {{- $rules = regexReplaceAll `( *#.*\n)* *- alert: RaftcacheBackupMissing\s(?s:.*?)runbook_url: .*` $rules "" -}}
+{{- end -}}
 {{- if .Values.serviceMonitor.enabled -}}
   {{- /* Otherwise two releases would each alert for both. */ -}}
   {{- $rules = replace `job=~".*raftcache.*"` (printf "job=%q" (include "raftcache.job" .)) $rules -}}
