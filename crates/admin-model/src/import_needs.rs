@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use raftcache_core::shard::keyspace::EntryRef;
-use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, SLOTS, SlotSet};
@@ -29,14 +28,14 @@ impl Default for ImportNeeds {
 
 /// The keys that an import writes, each with its bytes and its unspillable bytes.
 fn imported<'a>(
-    machine: &'a Machine,
+    entries: impl Iterator<Item = EntryRef<'a>>,
     slots: &SlotSet,
     log_time_ms: u64,
 ) -> Vec<(&'a [u8], [u64; 2])> {
     let is_imported = |entry: &EntryRef<'_>| {
         !entry.is_lock() && entry.is_alive(log_time_ms) && slots.contains(slot_of(entry.key()))
     };
-    let entries = machine.entries().filter(is_imported);
+    let entries = entries.filter(is_imported);
     entries.map(|entry| (entry.key(), [entry.bytes(), entry.unspillable_bytes()])).collect()
 }
 
@@ -49,8 +48,13 @@ impl ImportNeeds {
     }
 
     /// Adds the keys of `slots` that are alive at `log_time_ms`, without locks.
-    pub fn add_all(&mut self, machine: &Machine, slots: &SlotSet, log_time_ms: u64) {
-        imported(machine, slots, log_time_ms).iter().for_each(|entry| self.add(entry));
+    pub fn add_all<'a>(
+        &mut self,
+        entries: impl Iterator<Item = EntryRef<'a>>,
+        slots: &SlotSet,
+        log_time_ms: u64,
+    ) {
+        imported(entries, slots, log_time_ms).iter().for_each(|entry| self.add(entry));
     }
 
     /// As `add_all`, without the keys that exist: an import skips those. Each call of `exist` gets one or more stored keys
@@ -58,14 +62,14 @@ impl ImportNeeds {
     ///
     /// # Errors
     /// Those of `exist`.
-    pub async fn add_absent<E, F: Future<Output = Result<Vec<bool>, E>>>(
+    pub async fn add_absent<'a, E, F: Future<Output = Result<Vec<bool>, E>>>(
         &mut self,
-        machine: &Machine,
+        entries: impl Iterator<Item = EntryRef<'a>>,
         slots: &SlotSet,
         log_time_ms: u64,
         exist: impl Fn(Vec<Bytes>) -> F,
     ) -> Result<(), E> {
-        let mut all = imported(machine, slots, log_time_ms);
+        let mut all = imported(entries, slots, log_time_ms);
         all.sort_by_key(|(key, _)| Database::of(key));
         let mut left = &all[..];
         while let Some((first, _)) = left.first() {

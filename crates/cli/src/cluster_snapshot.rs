@@ -8,19 +8,17 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use raftcache_core::rdb::RdbClock;
-use raftcache_core::shard::keyspace::{Entry, Keyspace, NEVER};
-use raftcache_core::shard::snapshot_record::{Chunk, Header, Record, get_record};
+use raftcache_core::shard::keyspace::{Entry, NEVER};
+use raftcache_core::shard::restore::ScannedEntry;
 use raftcache_core::text::glob;
-use raftcache_core::types::SlotSet;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::slot::slot_of;
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::backup::directory::{BackupDirectory, BackupPart, PartFileReader};
+use crate::backup::directory::{BackupDirectory, PartScanner};
 use crate::backup::{Location, copy_cluster};
 use crate::exit::Error;
 use crate::progress::Progress;
@@ -125,7 +123,7 @@ impl ClusterSnapshot {
         selection: KeySelection<'_>,
         progress: &mut Progress<'_>,
     ) -> anyhow::Result<Option<Vec<SnapshotKey>>> {
-        // The reads block, so a signal needs this turn.
+        // The caller's writes may block, so a signal needs this turn.
         tokio::task::yield_now().await;
         let parts = &self.directory.manifest().parts;
         let Some(part) = parts.get(self.parts_done) else { return Ok(None) };
@@ -136,11 +134,13 @@ impl ClusterSnapshot {
         let damaged = || format!("cannot read the copy of shard {}", part.shard.0);
         let reader = match &mut self.current {
             Some(reader) => reader,
-            none => none.insert(PartKeys::open(&self.directory, part).with_context(damaged)?),
+            none => {
+                none.insert(PartKeys::new(self.directory.scan(part).await.with_context(damaged)?))
+            }
         };
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < BATCH_KEYS && bytes < BATCH_BYTES {
-            let Some(key) = reader.next_key(&part.slots).with_context(damaged)? else {
+            let Some(key) = reader.next_key().await.with_context(damaged)? else {
                 (self.current, self.parts_done) = (None, self.parts_done + 1);
                 break;
             };
@@ -165,64 +165,30 @@ fn library_name(code: &[u8]) -> Bytes {
 
 /// Reads the entries of one snapshot in the order of its file.
 struct PartKeys {
-    file: PartFileReader,
-    /// With the records that are still unread.
-    chunk: Chunk,
-    /// Stays empty: it only makes entries.
-    keyspace: Keyspace,
-    header: Header,
+    /// `None` after the last chunk.
+    scanner: Option<Box<PartScanner>>,
+    unread: std::vec::IntoIter<ScannedEntry>,
     clock: RdbClock,
-    entries_read: u64,
 }
 
 impl PartKeys {
-    fn open(directory: &BackupDirectory, part: &BackupPart) -> anyhow::Result<Self> {
-        let mut file = directory.part_file(part)?;
-        let mut chunk = Chunk::open(file.next_chunk()?.context("it is empty")?)?;
-        let header = Header::decode(&mut chunk.records, chunk.level)?;
-        let log_time_ms = header.log_time_ms;
-        let wall_ms = header.wall_offset_ms.map(|ms| log_time_ms.saturating_add_signed(ms));
-        let clock = RdbClock { log_time_ms, wall_ms: wall_ms.unwrap_or(part.taken_unix_ms) };
-        let keyspace = Keyspace::new(header.hash_seed);
-        Ok(PartKeys { file, chunk, keyspace, header, clock, entries_read: 0 })
+    fn new(scanner: Box<PartScanner>) -> Self {
+        let log_time_ms = scanner.clock().log_time_ms;
+        let clock = RdbClock { log_time_ms, wall_ms: scanner.clock().wall_time_at(log_time_ms) };
+        PartKeys { scanner: Some(scanner), unread: Default::default(), clock }
     }
 
-    fn next_record(&mut self) -> anyhow::Result<Option<Record>> {
-        while self.chunk.records.is_empty() {
-            if self.chunk.last {
-                ensure!(self.entries_read == self.header.keys, "its count of keys is wrong");
-                return Ok(None);
-            }
-            let next = Chunk::open(self.file.next_chunk()?.context("it is cut short")?)?;
-            let is_next = (next.tag, next.sequence) == (self.chunk.tag, self.chunk.sequence + 1);
-            ensure!(is_next, "a chunk is missing");
-            self.chunk = next;
+    async fn next_key(&mut self) -> anyhow::Result<Option<SnapshotKey>> {
+        while self.unread.as_slice().is_empty()
+            && let Some(scanner) = self.scanner.take()
+            && let Some((rest, entries)) = scanner.advance().await?
+        {
+            (self.scanner, self.unread) = (Some(rest), entries.into_iter());
         }
-        Ok(Some(get_record(&mut self.chunk.records)?))
-    }
-
-    fn next_key(&mut self, slots: &SlotSet) -> anyhow::Result<Option<SnapshotKey>> {
-        let mut unfinished = None;
-        while let Some(record) = self.next_record()? {
-            let entry = match record {
-                Record::Entry(record) => self.keyspace.make_from_record(&record),
-                Record::Page(page) => {
-                    let entry = page.apply(unfinished.take(), self.header.hash_seed)?;
-                    if page.completed_bytes.is_none() {
-                        unfinished = entry.into_tree();
-                        continue;
-                    }
-                    entry
-                }
-                _ => continue,
-            };
-            self.entries_read += 1;
-            let view = entry.view();
-            if view.is_alive(self.clock.log_time_ms) && slots.contains(slot_of(view.key())) {
-                return Ok(Some(SnapshotKey { entry, clock: self.clock }));
-            }
-        }
-        Ok(None)
+        Ok(self
+            .unread
+            .next()
+            .map(|scanned| SnapshotKey { entry: scanned.entry, clock: self.clock }))
     }
 }
 

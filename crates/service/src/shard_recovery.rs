@@ -183,13 +183,13 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<ShardUsage, Error> {
         let SurvivorState { machine, log_time_ms } = survivor;
         let mut needs = ImportNeeds::default();
-        needs.add_all(machine, lost, *log_time_ms);
+        needs.add_all(machine.entries(), lost, *log_time_ms);
         let mut check = self.check_needs(&needs).await;
         if check.shortage.is_some() {
             // Keys written since the loss need no further capacity.
             let exist = |keys: Vec<Bytes>| async move { self.exist(&keys, deadline).await };
             needs = ImportNeeds::default();
-            needs.add_absent(machine, lost, *log_time_ms, exist).await?;
+            needs.add_absent(machine.entries(), lost, *log_time_ms, exist).await?;
             check = self.check_needs(&needs).await;
         }
         check.shortage.map_or(Ok(check.usage), |shortage| Err(capacity_error(&shortage)))

@@ -332,11 +332,6 @@ impl SnapshotFile {
         next
     }
 
-    /// The offset in the file at which the last returned chunk ends.
-    pub fn chunk_end(&self) -> u64 {
-        self.offset
-    }
-
     fn damaged(&self, detail: String) -> Error {
         Error::Damaged { path: self.path.clone(), detail }
     }

@@ -26,7 +26,7 @@ use super::connections::{Connections, NodeConnection, describe};
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
 use super::save_settings;
-use super::series::BackupSeries;
+use super::series::{BackupSeries, KeptBackup, PruneReport};
 use super::store::Location;
 use super::verify::read_back;
 use crate::exit::Error;
@@ -121,9 +121,9 @@ struct CreatedBackup<'a> {
     #[serde(flatten)]
     manifest: &'a BackupManifest,
     location: String,
-    /// The locations that `--keep` has removed.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pruned: Option<Vec<String>>,
+    /// Only with `--keep`.
+    #[serde(flatten)]
+    pruned: Option<PruneReport>,
 }
 
 impl CreatedBackup<'_> {
@@ -132,9 +132,13 @@ impl CreatedBackup<'_> {
         let shards = BTreeSet::from_iter(manifest.parts.iter().map(|part| part.shard)).len();
         let size = size::print_rounded(manifest.bytes());
         let mut text = format!("{} keys of {shards} shards, {size}\n", manifest.keys());
-        if let Some(pruned) = pruned {
+        if let Some(PruneReport { pruned, kept }) = pruned {
             text += &format!("created {location}\n");
             pruned.iter().for_each(|location| text += &format!("pruned {location}\n"));
+            for KeptBackup { location, last_copy_of } in kept {
+                let names = last_copy_of.join(", ");
+                text += &format!("kept {location}: no newer backup holds the {names}\n");
+            }
         }
         text
     }
@@ -196,9 +200,9 @@ pub async fn run_create(
             eprintln!(
                 "warning: a shard has lost its majority, so no backup is pruned until raftcache alarm ack"
             );
-            return Ok(Vec::new());
+            return Ok(PruneReport::default());
         }
-        series.prune(manifest)
+        series.prune(&directory)
     };
     let pruned = series.map(prune).transpose();
     let pruned = pruned.with_context(|| format!("{location} is complete, but pruning failed"))?;

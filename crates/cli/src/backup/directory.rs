@@ -7,13 +7,13 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::redis::functions::decode_payload;
-use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{ShardId, SlotSet};
 
 pub use super::manifest::{BackupManifest, BackupPart};
 use super::manifest::{LIBRARIES, LIBRARIES_FORMAT, MANIFEST, part_key};
 pub use super::part_file::{PartFileReader, PartFileWriter};
+pub use super::part_scanner::PartScanner;
 use super::store::{BackupStore, LOCK, Location, StoreLock};
 use crate::exit::Error;
 use crate::render::utc;
@@ -79,7 +79,7 @@ impl BackupDirectory {
         let store = location.into().store()?;
         let text = match BackupManifest::read(&store)? {
             Some(manifest) if manifest.ended_unix_ms.is_some() => {
-                return Ok(BackupDirectory { store, manifest, lock: None });
+                return Ok(Self::with_manifest(store, manifest));
             }
             Some(manifest) => format!(
                 "unfinished, {} slots are missing: raftcache backup create resumes the backup",
@@ -91,6 +91,11 @@ impl BackupDirectory {
             }
         };
         Err(Error::Usage(format!("{}: {text}", store.location())).into())
+    }
+
+    /// Opens a backup read-only whose manifest the caller has read.
+    pub(super) fn with_manifest(store: Arc<dyn BackupStore>, manifest: BackupManifest) -> Self {
+        BackupDirectory { store, manifest, lock: None }
     }
 
     pub fn location(&self) -> Location {
@@ -210,7 +215,7 @@ impl BackupDirectory {
         Ok(())
     }
 
-    /// Removes a backup that nobody will resume.
+    /// Removes the backup.
     pub(super) fn discard(self) -> anyhow::Result<()> {
         remove_backup(&self.store, &self.manifest)
     }
@@ -223,25 +228,13 @@ impl BackupDirectory {
         PartFileReader::open(Arc::clone(&self.store), part.clone())
     }
 
-    /// Loads a part into a state machine. Its long strings stay in the file, or in a temporary copy of it.
+    /// Opens a part, to read its keys.
     ///
     /// # Errors
     /// If the file is missing, damaged, or from another backup.
-    pub async fn read(&self, part: &BackupPart) -> anyhow::Result<Machine> {
-        self.load(part, true).await
-    }
-
-    /// As `read`, for a caller that reads no long string.
-    ///
-    /// # Errors
-    /// As `read`.
-    pub async fn inspect(&self, part: &BackupPart) -> anyhow::Result<Machine> {
-        self.load(part, false).await
-    }
-
-    async fn load(&self, part: &BackupPart, with_values: bool) -> anyhow::Result<Machine> {
+    pub async fn scan(&self, part: &BackupPart) -> anyhow::Result<Box<PartScanner>> {
         let (store, part) = (Arc::clone(&self.store), part.clone());
-        spawn_blocking(move || PartFileReader::open(store, part)?.load(with_values)).await?
+        spawn_blocking(move || PartScanner::open(store, part)).await?
     }
 
     fn write_manifest(&self) -> anyhow::Result<()> {
@@ -252,10 +245,7 @@ impl BackupDirectory {
 }
 
 /// Removes the files of a backup, and no others. The manifest goes last, so that an interrupted removal can be repeated.
-pub(super) fn remove_backup(
-    store: &Arc<dyn BackupStore>,
-    manifest: &BackupManifest,
-) -> anyhow::Result<()> {
+fn remove_backup(store: &Arc<dyn BackupStore>, manifest: &BackupManifest) -> anyhow::Result<()> {
     let (ours, present) = (manifest.file_names(), store.names()?.files);
     for name in ours.intersection(&present).map(String::as_str).chain([LOCK, MANIFEST]) {
         remove_file(store, name)?;

@@ -73,9 +73,13 @@ pub(super) async fn check_backup(
     };
     let mut needs = ImportNeeds::default();
     for part in &directory.manifest().parts {
-        let machine = directory.inspect(part).await?;
-        let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
-        needs.add_absent(&machine, &part.slots, now_ms, exist).await?;
+        let mut scanner = directory.scan(part).await?;
+        let now_ms = scanner.clock().log_time_at(SystemClock.wall_ms());
+        while let Some((rest, entries)) = scanner.advance().await? {
+            scanner = rest;
+            let entries = Vec::from_iter(entries.iter().map(|scanned| scanned.entry.view()));
+            needs.add_absent(entries.into_iter(), &part.slots, now_ms, exist).await?;
+        }
     }
     check_limits(node, needs).await
 }

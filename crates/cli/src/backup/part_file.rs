@@ -1,20 +1,17 @@
-//! Writes, checks and loads the snapshot file of one part. All calls block.
+//! Writes, reads and checks the snapshot file of one part. All calls block.
 
 use std::io;
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use raftcache_core::shard::machine::Machine;
-use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record::{self, Chunk, Header};
-use raftcache_core::types::{LogKey, wire};
+use raftcache_core::types::LogKey;
 use raftcache_storage::snapshot_encoder::SnapshotEncoder;
 use raftcache_storage::snapshot_files::{Error, SnapshotFile};
 
 use super::counts::KeyCounts;
 use super::manifest::{BackupPart, MANIFEST, part_file_name};
-use super::part_values::PartValues;
 use super::store::{BackupStore, NewFile};
 
 /// Dropped without a commit, it leaves nothing.
@@ -108,37 +105,10 @@ impl PartFileReader {
     }
 
     /// The file is intact, but it may belong to another backup.
-    fn check_digest(&self, digest: u64) -> anyhow::Result<()> {
+    pub(super) fn check_digest(&self, digest: u64) -> anyhow::Result<()> {
         let name = self.part.name();
         ensure!(digest == self.part.digest, "{name} does not match its digest in {MANIFEST}");
         Ok(())
-    }
-
-    /// Builds the part's state machine. Its long strings can be read only `with_values`.
-    pub(super) fn load(mut self, with_values: bool) -> anyhow::Result<Machine> {
-        let (name, file_name) = (self.part.name(), self.part.file_name());
-        let path = self.store.location().join(&file_name);
-        let mut values = match (with_values, self.store.is_remote()) {
-            (false, _) => PartValues::Dropped,
-            (true, true) => PartValues::Copied(None),
-            (true, false) => PartValues::in_place(path.clone())
-                .map_err(|error| self.store.read_failure(&file_name, &error))?,
-        };
-        let mut restorer = MachineRestorer::new();
-        restorer.set_tier(Arc::default());
-        while let Some(chunk) = self.next_chunk()? {
-            let pushed = restorer.push_located(chunk.clone());
-            if let Err(wire::Error::Newer(newer)) = pushed {
-                return Err(Error::Newer { path, newer }.into());
-            }
-            let located = pushed.with_context(|| format!("{name} is damaged"))?;
-            values.leave(&chunk, self.file.chunk_end() - chunk.len() as u64, &located)?;
-        }
-        let machine = restorer.finish().with_context(|| format!("{name} is damaged"))?;
-        self.check_digest(machine.digest())?;
-        let served = machine.ownership().owned().contains_all(&self.part.slots);
-        ensure!(served, "{name} lacks slots that {MANIFEST} lists for it");
-        Ok(machine)
     }
 }
 

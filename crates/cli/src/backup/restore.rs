@@ -1,8 +1,9 @@
 //! `raftcache backup restore`: verifies the backup, then imports its keys through the log. The cluster may therefore
 //! have any number of shards.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::Write;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -13,18 +14,17 @@ use futures_util::stream::FuturesUnordered;
 use raftcache_admin_model::{DATABASE_METADATA, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
-use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::PieceSource;
 use raftcache_core::types::database::client_key;
-use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, ValueKind};
 use serde::Serialize;
 use tonic::{Code, Request, Status};
 
 use super::connections::{Connections, NodeConnection, REFUSALS, describe};
-use super::directory::{BackupDirectory, BackupPart};
+use super::directory::BackupDirectory;
 use super::fit;
-use super::part_values::fill_from_part;
+use super::part_batches::{Entries, PartBatches, SORT_LIMITS, choose_temp_dir, request_kind};
 use super::reservation::with_reserved;
 use super::restore_settings::{RestoredSettings, SettingKind, SettingsPlan};
 use super::store::Location;
@@ -39,13 +39,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const STALLED_MAX: Duration = Duration::from_secs(300);
 /// Pause after a request that left entries unfinished.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The entries of one request; a larger value goes alone.
-const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 1024 };
 /// Requests in flight.
 const IN_FLIGHT_MAX: usize = 8;
-
-/// Entries of one database and one form.
-type Entries = Vec<ExportedEntry>;
 
 #[derive(Debug, clap::Args)]
 pub struct RestoreArgs {
@@ -190,6 +185,7 @@ pub async fn run_restore(
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let directory = BackupDirectory::open(dir)?;
+    let temp_dir = choose_temp_dir(std::env::temp_dir(), &directory, SORT_LIMITS)?;
     let connections = Connections::discover(target).await?;
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     let with_level = async |node: NodeConnection, page: StatusPage| {
@@ -218,7 +214,7 @@ pub async fn run_restore(
     let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
     let mut importer =
         Importer { connections: &connections, node: node.clone(), progress, restored };
-    let work = Box::pin(importer.import_all(&directory, &inventory));
+    let work = Box::pin(importer.import_all(&directory, &inventory, &temp_dir));
     match reserved {
         Some(bytes) => {
             let recheck = async { fit::refuse_shortage(&fit::check(&node, bytes.clone()).await?) };
@@ -259,6 +255,7 @@ impl Importer<'_, '_> {
         &mut self,
         directory: &BackupDirectory,
         inventory: &Inventory,
+        temp_dir: &Path,
     ) -> anyhow::Result<()> {
         let parts = &directory.manifest().parts;
         for code in &inventory.libraries {
@@ -267,14 +264,16 @@ impl Importer<'_, '_> {
         for (part, at) in parts.iter().zip(1..) {
             let left = parts.len() + 1 - at;
             self.progress.show(left, format!("part {at} of {}", parts.len()))?;
-            let machine = directory.read(part).await?;
-            let mut read_error = None;
-            self.import_part(batches(part, &machine, &mut read_error), left).await?;
-            if let Some(error) = read_error {
-                anyhow::bail!("stopped after {} keys: {error}", self.restored.written);
-            }
+            let scanner = directory.scan(part).await.with_context(|| self.stopped())?;
+            let sorted = PartBatches::sort(scanner, SORT_LIMITS, temp_dir.to_owned());
+            let batches = sorted.await.with_context(|| self.stopped())?;
+            self.import_part(batches, left).await?;
         }
         Ok(())
+    }
+
+    fn stopped(&self) -> String {
+        format!("stopped after {} keys", self.restored.written)
     }
 
     /// Sends a library until it is counted.
@@ -312,24 +311,20 @@ impl Importer<'_, '_> {
     /// Imports all batches in their order. `parts_left` is for the progress bar.
     async fn import_part(
         &mut self,
-        batches: impl Iterator<Item = Entries>,
+        mut batches: PartBatches,
         parts_left: usize,
     ) -> anyhow::Result<()> {
-        let mut batches = batches.peekable();
-        loop {
-            let is_whole = |entries: &Entries| !matches!(entries[0].form, ExportedForm::Tree(_));
-            let whole = std::iter::from_fn(|| batches.next_if(is_whole));
-            for _ in self.import(whole, parts_left).await? {
+        while !batches.is_done() {
+            for _ in self.import(std::iter::from_fn(|| batches.next_batch()), parts_left).await? {
                 self.restored.lose("the shard found a collection damaged".to_owned());
             }
-            match batches.next().as_deref() {
-                Some([entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }]) => {
-                    self.import_pieces(entry, PieceSource::new(tree.clone()), parts_left).await?;
-                }
-                Some(_) => unreachable!("a large collection is exported alone"),
-                None => return Ok(()),
+            if let Some(entry) = batches.next_tree().await.with_context(|| self.stopped())?
+                && let ExportedForm::Tree(tree) = &entry.form
+            {
+                self.import_pieces(&entry, PieceSource::new(tree.clone()), parts_left).await?;
             }
         }
+        Ok(())
     }
 
     /// Sends the pieces that the shard asks for, until the key is counted.
@@ -373,8 +368,7 @@ impl Importer<'_, '_> {
                 counts
             });
             if let Some(denial) = answer.as_ref().err().and_then(|status| denial(&addr, status)) {
-                let stopped = format!("stopped after {} keys", self.restored.written);
-                return Err(anyhow::Error::from(denial).context(stopped));
+                return Err(anyhow::Error::from(denial).context(self.stopped()));
             }
             let done = self.restored.done();
             let failure = self.restored.count(entries, answer, &mut retries);
@@ -447,37 +441,6 @@ async fn send(
         })
     };
     (node.addr, entries, answer)
-}
-
-/// The entry's database, and whether it is a plain string. The entries of a request agree in both.
-fn request_kind(entry: &ExportedEntry) -> (Database, bool) {
-    (
-        Database::of(&entry.key),
-        entry.form == ExportedForm::String && !entry.value.kind.is_compressed(),
-    )
-}
-
-/// The keys of a part that are still alive, the next to be evicted first. A value that cannot be read ends them, and
-/// sets `read_error`.
-pub(super) fn batches(
-    part: &BackupPart,
-    machine: &Machine,
-    read_error: &mut Option<String>,
-) -> impl Iterator<Item = Entries> {
-    let mut places = machine.ids_in_eviction_order().into_iter().peekable();
-    let batches = std::iter::from_fn(move || {
-        places.peek()?;
-        let at_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
-        let read = fill_from_part(machine.export(&mut places, at_ms, part.taken_unix_ms, BATCH));
-        let mut entries = read.map_err(|error| *read_error = Some(error)).ok()?;
-        entries.retain(|entry| part.slots.contains(slot_of(&entry.key)));
-        let mut by_kind = BTreeMap::<_, Entries>::new();
-        for entry in entries {
-            by_kind.entry(request_kind(&entry)).or_default().push(entry);
-        }
-        Some(by_kind.into_values())
-    });
-    batches.fuse().flatten()
 }
 
 fn message(entry: &ExportedEntry) -> pb::RestoreEntry {

@@ -16,7 +16,7 @@ use super::directory::BackupDirectory;
 use crate::exit::Error;
 use crate::target::Admin;
 
-const SETTINGS_FILE: &str = "settings.json";
+pub(super) const SETTINGS_FILE: &str = "settings.json";
 /// Each text behind its length as a varint, oldest first.
 const SCRIPTS_FILE: &str = "scripts.dump";
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);

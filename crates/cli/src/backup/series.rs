@@ -4,15 +4,36 @@ use std::cmp::Reverse;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use super::directory::{BackupDirectory, remove_backup};
+use serde::Serialize;
+
+use super::directory::BackupDirectory;
 use super::list::BackupState;
-use super::manifest::{BackupManifest, MANIFEST};
+use super::manifest::MANIFEST;
+use super::save_settings::SettingsCopy;
 use super::store::{BackupStore, Location};
 use crate::exit::Error;
 use crate::render::utc;
 
 /// A generated name: the time, and a random number for runs of the same second. Each `0` is a hexadecimal digit.
 const NAME_PATTERN: &str = "00000000T000000Z-00000000";
+
+/// The contents that a complete backup may lack.
+const OPTIONAL_CONTENTS: [&str; 3] = ["settings", "users", "scripts"];
+
+/// The fate of the backups beyond the newest N.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct PruneReport {
+    /// Their locations.
+    pub pruned: Vec<String>,
+    pub kept: Vec<KeptBackup>,
+}
+
+#[derive(PartialEq, Eq, Debug, Serialize)]
+pub(super) struct KeptBackup {
+    pub location: String,
+    /// The `OPTIONAL_CONTENTS` that no newer complete backup holds.
+    pub last_copy_of: Vec<&'static str>,
+}
 
 #[derive(Debug)]
 pub(super) struct BackupSeries {
@@ -37,9 +58,11 @@ impl BackupSeries {
         BackupDirectory::begin_in(self.store.child(&name), cluster_id, unix_ms)
     }
 
-    /// Removes the cluster's finished backups beyond the `keep` complete ones that end with `verified`. Returns their
-    /// locations. Only backups that began earlier count, so two concurrent runs never remove each other's.
-    pub(super) fn prune(&self, verified: &BackupManifest) -> anyhow::Result<Vec<String>> {
+    /// Removes the cluster's finished backups beyond the `keep` complete ones that end with `newest`, except the last
+    /// copy of the settings, users or scripts. Only backups that began earlier count, so two concurrent runs never remove
+    /// each other's.
+    pub(super) fn prune(&self, newest: &BackupDirectory) -> anyhow::Result<PruneReport> {
+        let verified = newest.manifest();
         assert!(verified.ended_unix_ms.is_some(), "only a complete backup replaces others");
         let mut older = Vec::new();
         for name in self.store.names()?.directories.iter().filter(|name| is_generated(name)) {
@@ -57,17 +80,55 @@ impl BackupSeries {
             }
         }
         older.sort_by_key(|(manifest, ..)| Reverse(manifest.begun_unix_ms));
-        let (mut kept, mut pruned) = (1, Vec::new());
+        let mut lacking = OPTIONAL_CONTENTS.to_vec();
+        take_held(&mut lacking, newest, true)?;
+        let (mut kept, mut report) = (1, PruneReport::default());
         for (manifest, is_complete, store) in older {
+            let backup = BackupDirectory::with_manifest(store, manifest);
+            let location = backup.location().to_string();
+            let last_copy_of = take_held(&mut lacking, &backup, is_complete)?;
             if kept < self.keep.get() {
                 kept += usize::from(is_complete);
+            } else if last_copy_of.is_empty() {
+                backup.discard()?;
+                report.pruned.push(location);
             } else {
-                remove_backup(&store, &manifest)?;
-                pruned.push(store.location().to_string());
+                report.kept.push(KeptBackup { location, last_copy_of });
             }
         }
-        Ok(pruned)
+        Ok(report)
     }
+}
+
+/// Returns the `lacking` contents that the backup may hold, and removes those that a restore could read from it.
+fn take_held(
+    lacking: &mut Vec<&'static str>,
+    backup: &BackupDirectory,
+    is_complete: bool,
+) -> anyhow::Result<Vec<&'static str>> {
+    if lacking.is_empty() {
+        return Ok(Vec::new());
+    }
+    let settings = match SettingsCopy::of_backup(backup) {
+        Ok(Some(copy)) => copy.settings,
+        Ok(None) => return Ok(Vec::new()),
+        // The store has failed.
+        Err(error) if error.is::<Error>() => return Err(error),
+        // The file may only be private.
+        Err(_) => return Ok(lacking.clone()),
+    };
+    let all = OPTIONAL_CONTENTS.into_iter().zip([
+        true,
+        settings.users.is_some(),
+        settings.scripts.is_some(),
+    ]);
+    let held = Vec::from_iter(
+        all.filter(|(name, is_held)| *is_held && lacking.contains(name)).map(|(name, _)| name),
+    );
+    if is_complete {
+        lacking.retain(|name| !held.contains(name));
+    }
+    Ok(held)
 }
 
 fn is_generated(name: &str) -> bool {
@@ -82,6 +143,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::backup::save_settings::SETTINGS_FILE;
 
     fn series(dir: &Path, keep: usize) -> BackupSeries {
         BackupSeries::open(&dir.into(), keep.try_into().unwrap()).unwrap()
@@ -107,7 +169,7 @@ mod tests {
         std::os::unix::fs::symlink(&pinned, renamed.location().to_string()).unwrap();
         fs::write(annotated.location().join("notes"), "mine").unwrap();
         fs::write(newer_build.location().join(MANIFEST), r#"{"format": 200}"#).unwrap();
-        let pruned = series.prune(new.manifest()).unwrap();
+        let pruned = series.prune(&new).unwrap().pruned;
         assert_eq!(pruned, [&annotated, &old].map(|backup| backup.location().to_string()));
         assert!(!old.location().join("").exists() && annotated.location().join("notes").exists());
         for kept in [renamed, newer_build, new, concurrent, foreign, unfinished] {
@@ -124,7 +186,40 @@ mod tests {
         for backup in [&half_removed, &damaged] {
             fs::remove_file(backup.location().join("data")).unwrap();
         }
-        assert_eq!(series.prune(new.manifest()).unwrap(), [half_removed.location().to_string()]);
+        assert_eq!(series.prune(&new).unwrap().pruned, [half_removed.location().to_string()]);
+    }
+
+    #[test]
+    fn the_last_copy_of_the_settings_users_or_scripts_stays() {
+        const ALL: &str = r#"{"users": {}, "scripts": 0}"#;
+        let dir = tempfile::tempdir().unwrap();
+        let series = series(dir.path(), 1);
+        let with_settings = |(unix_ms, json): (u64, &str)| {
+            let mut backup = complete(&series, "ours", unix_ms);
+            backup.attach(SETTINGS_FILE, json.as_bytes()).unwrap();
+            backup
+        };
+        let [oldest, users, changed, damaged, scripts, settings] =
+            [(1, ALL), (2, ALL), (3, ALL), (4, ALL), (5, r#"{"scripts": 0}"#), (6, "{}")]
+                .map(with_settings);
+        fs::write(changed.location().join(SETTINGS_FILE), "{}").unwrap();
+        fs::remove_file(damaged.location().join("data")).unwrap();
+        let report = series.prune(&complete(&series, "ours", 7)).unwrap();
+        assert_eq!(report.pruned, [oldest.location().to_string()]);
+        let kept = [
+            (settings, "settings"),
+            (scripts, "scripts"),
+            (damaged, "users"),
+            (changed, "users"),
+            (users, "users"),
+        ];
+        let kept = kept.map(|(backup, name)| KeptBackup {
+            location: backup.location().to_string(),
+            last_copy_of: vec![name],
+        });
+        assert_eq!(report.kept, kept);
+        let report = series.prune(&with_settings((8, ALL))).unwrap();
+        assert_eq!((report.pruned.len(), report.kept.len()), (6, 0));
     }
 
     #[test]
@@ -134,7 +229,7 @@ mod tests {
         let path = complete(&series, "ours", 1).location().join(MANIFEST);
         fs::write(&path, fs::read_to_string(&path).unwrap().replace("data", "../notes")).unwrap();
         fs::write(dir.path().join("notes"), "mine").unwrap();
-        assert_eq!(series.prune(complete(&series, "ours", 2).manifest()).unwrap().len(), 1);
+        assert_eq!(series.prune(&complete(&series, "ours", 2)).unwrap().pruned.len(), 1);
         assert!(dir.path().join("notes").exists());
     }
 }

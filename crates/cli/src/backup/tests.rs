@@ -6,14 +6,15 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use bytes::Bytes;
-use raftcache_core::shard::machine::{Machine, MachineConfig};
+use raftcache_core::shard::machine::{ExportLimits, Machine, MachineConfig};
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
 use raftcache_core::types::Level;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
 use super::directory::{BackupDirectory, BackupPart};
-use super::restore::batches;
+use super::part_batches::{PartBatches, SORT_LIMITS, choose_temp_dir};
+use super::record_sorter::SortLimits;
 use super::verify::{Inventory, read_back};
 use super::{KeyCounts, run_verify};
 use crate::progress::Progress;
@@ -198,30 +199,47 @@ async fn a_newer_backup_is_refused_by_name_and_is_not_damaged() {
 }
 
 #[tokio::test]
-async fn long_values_stay_in_the_file_and_are_checked_when_they_are_restored() {
+async fn a_part_streams_in_eviction_order_without_locks_and_expired_keys() {
     let (dir, mut source) = (tempfile::tempdir().unwrap(), machine(SlotSet::all()));
-    let keys = (0..KEYS).map(|n| Bytes::from(format!("key {n}")));
-    let set = |key: Bytes| {
-        let value = Value { data: key.repeat(200).into(), kind: ValueKind::Text };
-        Command::Set(Set { key, value, expiry: Expiry::Never, condition: Condition::Always }).into()
+    let set = |n: u64| {
+        let key = Bytes::from(format!("key {}", n * 37 % KEYS));
+        let value = Value { data: key.repeat(1_400).into(), kind: ValueKind::Text };
+        let expiry = if n.is_multiple_of(10) { Expiry::AfterMs(9) } else { Expiry::Never };
+        Command::Set(Set { key, value, expiry, condition: Condition::Always }).into()
     };
-    let writes = keys.clone().map(set).collect();
+    // The second round changes the eviction order, and leaves the order in the file.
+    let writes = (0..KEYS).chain((0..KEYS).rev()).map(set).collect();
     source.apply(&Batch { stamp_ms: 1, writes, ..Batch::default() }, &mut Vec::new());
+    let mut ids = source.ids_in_eviction_order().into_iter().peekable();
+    let all = ExportLimits { writes_max: usize::MAX, bytes_max: usize::MAX };
+    let mut expected = source.export(&mut ids, 1_000, 1, all).fill_blocking();
     let mut directory = BackupDirectory::begin(dir.path(), "cluster", 1).unwrap();
     add_part(&mut directory, 0, source);
     let part = &directory.manifest().parts[0];
-    let (loaded, mut error) = (directory.read(part).await.unwrap(), None);
-    let restored = Vec::from_iter(batches(part, &loaded, &mut error).flatten());
-    assert_eq!(error, None);
-    assert_eq!(restored.len(), keys.filter(|key| part.slots.contains(slot_of(key))).count());
-    assert!(restored.iter().all(|entry| entry.value.data == entry.key.repeat(200)));
-    let cold = loaded.entries().filter(|entry| entry.stored_value().cold().is_some());
-    assert_eq!(cold.count() as u64, KEYS);
-    for (bytes, problem) in [(1 << 20, "has changed since it was verified"), (0, "cannot read")] {
-        fs::write(dir.path().join("g1-r1.snap"), vec![0; bytes]).unwrap();
-        assert_eq!(batches(part, &loaded, &mut error).count(), 0);
-        assert!(error.take().unwrap().contains(problem), "{problem}");
+    expected.retain(|entry| part.slots.contains(slot_of(&entry.key)));
+    for limits in [SORT_LIMITS, SortLimits { run_bytes: 20_000, runs_max: 3 }] {
+        let scanner = directory.scan(part).await.unwrap();
+        let mut batches = PartBatches::sort(scanner, limits, dir.path().to_owned()).await.unwrap();
+        let restored = Vec::from_iter(std::iter::from_fn(|| batches.next_batch()));
+        assert!(batches.next_tree().await.unwrap().is_none() && batches.is_done());
+        assert!(restored.len() == 2 && restored.concat() == expected, "{limits:?}");
     }
+}
+
+#[test]
+fn without_a_temporary_directory_a_restore_sorts_beside_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, absent) = (dir.path().join("backup"), dir.path().join("absent"));
+    backup(&path, &[0], &SlotSet::all());
+    let directory = BackupDirectory::open(&path).unwrap();
+    let choose = |preferred: &Path, run_bytes| {
+        choose_temp_dir(preferred.to_owned(), &directory, SortLimits { run_bytes, runs_max: 2 })
+    };
+    assert_eq!(choose(dir.path(), 1).unwrap(), dir.path());
+    assert_eq!(choose(&absent, 1).unwrap(), path);
+    fs::remove_dir_all(&path).unwrap();
+    assert!(choose(&absent, 1).unwrap_err().to_string().contains("set TMPDIR"));
+    assert!(choose(&absent, 1 << 20).is_ok(), "a small part needs no file");
 }
 
 #[test]

@@ -8,9 +8,9 @@ use anyhow::{anyhow, ensure};
 use bytes::Bytes;
 use raftcache_admin_model::ImportNeeds;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::text::units::size;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
-use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
 use raftcache_storage::snapshot_files;
 
@@ -130,34 +130,36 @@ impl Inventory {
         directory: &BackupDirectory,
         part: &BackupPart,
     ) -> anyhow::Result<KeyCounts> {
-        let machine = directory.inspect(part).await?;
-        let now_ms = machine.log_time_at(SystemClock.wall_ms(), part.taken_unix_ms);
-        let mut counts = KeyCounts::default();
-        for entry in machine.entries().filter(|entry| entry.is_alive(machine.log_time_ms())) {
-            let slot = slot_of(entry.key());
-            if !part.slots.contains(slot) {
-                continue;
-            }
-            counts.add(entry.shape(), entry.bytes());
-            self.counts.add(entry.shape(), entry.bytes());
-            if !entry.is_lock() && entry.is_alive(now_ms) {
-                self.database_max = self.database_max.max(entry.database());
-                self.compressed += u64::from(entry.kind.is_compressed());
-                self.paged += u64::from(entry.is_paged());
-                self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
-                self.collections += u64::from(entry.is_collection());
-                let stream = entry.collection().and_then(|collection| collection.stream());
-                if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {
-                    self.largest_queue_bytes = self.largest_queue_bytes.max(entry.bytes());
-                } else if entry.is_collection() || entry.is_paged() {
-                    self.largest_collection_bytes =
-                        self.largest_collection_bytes.max(entry.bytes());
+        let (mut scanner, mut counts) = (directory.scan(part).await?, KeyCounts::default());
+        let now_ms = scanner.clock().log_time_at(SystemClock.wall_ms());
+        self.version = self.version.max(Version(scanner.header().version));
+        while let Some((rest, entries)) = scanner.advance().await? {
+            scanner = rest;
+            let entries = entries.iter().map(|scanned| scanned.entry.view());
+            self.needs.add_all(entries.clone(), &part.slots, now_ms);
+            for entry in entries {
+                counts.add(entry.shape(), entry.bytes());
+                self.counts.add(entry.shape(), entry.bytes());
+                if !entry.is_lock() && entry.is_alive(now_ms) {
+                    self.add_restored(&entry);
                 }
             }
         }
-        self.needs.add_all(&machine, &part.slots, now_ms);
-        self.version = self.version.max(machine.version());
         Ok(counts)
+    }
+
+    fn add_restored(&mut self, entry: &EntryRef<'_>) {
+        self.database_max = self.database_max.max(entry.database());
+        self.compressed += u64::from(entry.kind.is_compressed());
+        self.paged += u64::from(entry.is_paged());
+        self.with_side += u64::from(entry.tree().is_some_and(|tree| tree.has_side()));
+        self.collections += u64::from(entry.is_collection());
+        let stream = entry.collection().and_then(|collection| collection.stream());
+        if stream.is_some_and(|stream| !stream.collection().side().is_empty()) {
+            self.largest_queue_bytes = self.largest_queue_bytes.max(entry.bytes());
+        } else if entry.is_collection() || entry.is_paged() {
+            self.largest_collection_bytes = self.largest_collection_bytes.max(entry.bytes());
+        }
     }
 }
 

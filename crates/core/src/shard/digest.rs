@@ -36,3 +36,24 @@ pub fn of_entry(entry: &EntryRef<'_>) -> u64 {
 pub fn of_mark(version: u64, mark: u64) -> u64 {
     mix(mix(version).wrapping_add(mark))
 }
+
+/// The share of some cache entries in a machine's totals and digest.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EntrySums {
+    pub keys: u64,
+    /// Logical bytes.
+    pub bytes: u64,
+    pub content_digest: u64,
+    pub order_digest: u64,
+}
+
+impl EntrySums {
+    pub fn add(&mut self, entry: &EntryRef<'_>, mark: u64) {
+        self.keys += 1;
+        self.bytes += entry.bytes();
+        self.content_digest = self.content_digest.wrapping_add(of_entry(entry));
+        if !entry.is_lock() {
+            self.order_digest = self.order_digest.wrapping_add(of_mark(entry.version, mark));
+        }
+    }
+}

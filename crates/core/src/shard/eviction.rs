@@ -307,6 +307,11 @@ impl VictimOrder {
         hashes.iter().for_each(|hash| self.history.ghosts[usize::from(list)].import(*hash));
     }
 
+    /// As `import_ghosts`, for a `SnapshotScanner`. Only `digest` is valid afterwards.
+    pub(super) fn add_ghosts_to_digest(&mut self, list: u8, hashes: &[u32]) {
+        hashes.iter().for_each(|hash| self.history.ghosts[usize::from(list)].add_to_digest(*hash));
+    }
+
     /// Adds an entry of a snapshot; called in ascending order of ticks.
     pub fn import(&mut self, keyspace: &mut Keyspace, id: EntryId, mark: u64) {
         assert!(tick_of(mark) <= self.queues.tick, "marks are ticks of the past");

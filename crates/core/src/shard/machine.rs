@@ -55,7 +55,7 @@ pub use cross_shard::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
     OverlayRequest, ShardEffects, anchor, needs_all_shards,
 };
-pub use export::{ExportLimits, ExportedEntry, ExportedForm};
+pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
 pub use key_limits::entry_bytes_max;
 pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;

@@ -1,13 +1,17 @@
 //! Builds a machine from the chunks of a snapshot and trusts none of them: order, checksums, counts, bytes and
 //! finally the digest must match the header.
 
+mod scanner;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+pub use self::scanner::{EntryDecoder, ScannedEntry, SnapshotScanner};
 use super::assembly::Assembly;
 use super::batch_state::BatchState;
+use super::digest::EntrySums;
 use super::eviction::{VictimOrder, tick_of};
 use super::follower::CopyState;
 use super::keyspace::{Entry, EntryId, Keyspace};
@@ -18,7 +22,7 @@ use super::removals::Removals;
 use super::retry_memory::RetryMemory;
 use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
 use super::staging::{StagedEntry, Staging};
-use super::tiered::{TierUsage, TieredValue, WeakValue};
+use super::tiered::{TierUsage, WeakValue};
 use super::uploads::Uploads;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::VERSION_IMPORTED_MAX;
@@ -80,22 +84,6 @@ impl MachineRestorer {
         self.push_with(chunk, PartialMachine::add)
     }
 
-    /// As `push` and `take_new_values`. Returns each value with the offset of its stored bytes in the chunk.
-    ///
-    /// # Errors
-    /// As `push`.
-    pub fn push_located(&mut self, chunk: Bytes) -> Result<Vec<(usize, TieredValue)>, Error> {
-        let (start, mut located) = (chunk.as_ptr().addr(), Vec::new());
-        self.push_with(chunk, |state, record| {
-            let address = value_address(&record);
-            state.add(record)?;
-            let value = state.keyspace.take_new_values().iter().find_map(WeakValue::upgrade);
-            located.extend(address.zip(value).map(|(address, value)| (address - start, value)));
-            Ok(())
-        })?;
-        Ok(located)
-    }
-
     fn push_with(
         &mut self,
         chunk: Bytes,
@@ -117,7 +105,11 @@ impl MachineRestorer {
             return Err(Error::Malformed { what: "snapshot tag" });
         }
         while !records.is_empty() {
-            add(state, get_record(&mut records)?)?;
+            let record = get_record(&mut records)?;
+            if record.level() > level {
+                return Err(Error::Malformed { what: "snapshot level" });
+            }
+            add(state, record)?;
         }
         self.complete = last;
         Ok(())
@@ -128,19 +120,15 @@ impl MachineRestorer {
     /// # Errors
     /// If chunks are missing, or their contents do not match the header.
     pub fn finish(self) -> Result<Machine, Error> {
+        self.finish_with(EntrySums::default())
+    }
+
+    /// `scanned` are the entries that were not stored.
+    fn finish_with(self, scanned: EntrySums) -> Result<Machine, Error> {
         match self.state {
-            Some(state) if self.complete => state.finish(),
+            Some(state) if self.complete => state.finish(scanned),
             _ => Err(Error::Short { what: "snapshot" }),
         }
-    }
-}
-
-/// The address of an entry's value, which is a slice of its chunk.
-fn value_address(record: &Record) -> Option<usize> {
-    match record {
-        Record::Entry(entry) => Some(entry.parts().value.as_ptr().addr()),
-        Record::Staged(_, record) => value_address(record),
-        _ => None,
     }
 }
 
@@ -167,9 +155,6 @@ impl PartialMachine {
     }
 
     fn add(&mut self, record: Record) -> Result<(), Error> {
-        if record.level() > self.header.level {
-            return Err(Error::Malformed { what: "snapshot level" });
-        }
         match record {
             Record::Entry(record) => {
                 self.add_entry(&self.keyspace.make_from_record(&record), record.mark)
@@ -273,7 +258,7 @@ impl PartialMachine {
         Ok(())
     }
 
-    fn finish(mut self) -> Result<Machine, Error> {
+    fn finish(mut self, scanned: EntrySums) -> Result<Machine, Error> {
         let header = &self.header;
         self.marks.sort_unstable_by_key(|(mark, _)| tick_of(*mark));
         let distinct = self.marks.windows(2).all(|pair| tick_of(pair[0].0) < tick_of(pair[1].0));
@@ -281,8 +266,8 @@ impl PartialMachine {
             && self.marks.last().is_none_or(|(mark, _)| tick_of(*mark) <= header.tick)
             // No group counts through half of all ticks.
             && header.tick <= tick_of(u64::MAX) / 2;
-        let counted = self.keyspace.len() as u64 == header.keys
-            && self.keyspace.bytes() == header.bytes
+        let counted = self.keyspace.len() as u64 + scanned.keys == header.keys
+            && self.keyspace.bytes() + scanned.bytes == header.bytes
             && self.retries.len() as u64 == header.sessions
             && self.stagings.len() as u64 == header.stagings
             && self.reply_pieces.is_empty()
@@ -320,7 +305,7 @@ impl PartialMachine {
         machine.assembly = self.assembly;
         machine.batches = BatchState::import(self.batch_pieces.freeze())?;
         machine.restore_feed_lease(self.feed_lease);
-        if machine.digest() != digest {
+        if machine.digest_with(scanned) != digest {
             return Err(Error::Malformed { what: "snapshot digest" });
         }
         Ok(machine)

@@ -256,7 +256,8 @@ impl Staging {
         old.entry.into_tree()
     }
 
-    fn on_insert(&mut self, entry: &EntryRef<'_>) {
+    /// Adds an entry to the totals and the digest. A `SnapshotScanner` calls it without storing the entry.
+    pub(super) fn on_insert(&mut self, entry: &EntryRef<'_>) {
         self.keys += 1;
         self.bytes += entry.bytes();
         self.unspillable_bytes += entry.unspillable_bytes();

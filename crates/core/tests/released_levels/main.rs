@@ -30,7 +30,7 @@ use raftcache_core::codec::log_record::{decode_batch, encode_batch};
 use raftcache_core::redis::command_table::row_of;
 use raftcache_core::redis::row::Run;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
-use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::restore::{MachineRestorer, SnapshotScanner};
 use raftcache_core::shard::snapshot_record::{Chunk, Header, Record, get_record};
 use raftcache_core::types::Level;
 use raftcache_core::types::reply_record::put_reply;
@@ -93,10 +93,12 @@ trait Pinned: Sized {
 
 impl Pinned for Machine {
     fn restored(snapshot: Bytes) -> Self {
-        let mut restorer = MachineRestorer::new();
+        let (mut restorer, mut scanner) = (MachineRestorer::new(), SnapshotScanner::default());
         for (_, chunk) in records(snapshot) {
+            scanner.push(chunk.clone()).unwrap();
             restorer.push(chunk).unwrap();
         }
+        scanner.finish().unwrap();
         restorer.finish().unwrap()
     }
 

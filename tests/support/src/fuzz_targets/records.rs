@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raftcache_core::codec::log_record;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
-use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::restore::{MachineRestorer, SnapshotScanner};
 use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{
@@ -243,8 +243,11 @@ pub fn snapshots() -> Target {
     let sound = chunks.iter().map(|chunk| &chunk[..chunk.len() - 4]);
     Target::new(sound, |input| {
         let sealed = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
-        let mut restorer = MachineRestorer::new();
-        restorer.push(sealed.into()).is_ok() && restorer.finish().is_ok()
+        let (mut restorer, mut scanner) = (MachineRestorer::new(), SnapshotScanner::default());
+        let is_scanned = scanner.push(sealed.clone().into()).is_ok() && scanner.finish().is_ok();
+        let is_restored = restorer.push(sealed.into()).is_ok() && restorer.finish().is_ok();
+        assert!(is_scanned || !is_restored, "a scanner reads every sound snapshot");
+        is_restored
     })
 }
 

@@ -86,7 +86,7 @@ pub(super) type StoreLock = Box<dyn Debug + Send + Sync>;
 /// One directory or prefix. All calls block.
 pub(super) trait BackupStore: Send + Sync + Debug {
     fn location(&self) -> Location;
-    /// Whether a read at a random offset costs a request.
+    /// Whether a server holds the files.
     fn is_remote(&self) -> bool;
     fn child(&self, name: &str) -> Arc<dyn BackupStore>;
     /// Empty if the directory is absent.

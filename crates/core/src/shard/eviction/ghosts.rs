@@ -66,6 +66,14 @@ impl Ghosts {
         self.span += 1;
     }
 
+    /// As `import`, without storing the hash. Only `digest` is valid afterwards.
+    pub(super) fn add_to_digest(&mut self, hash: u32) {
+        if hash != HOLE {
+            self.sum = self.sum.wrapping_add(mix(item(hash, self.first.wrapping_add(self.span))));
+        }
+        self.span = self.span.wrapping_add(1);
+    }
+
     /// Removes a hash; false if it is absent.
     pub(super) fn take(&mut self, hash: u32) -> bool {
         let least = item(hash.max(1), 0);

@@ -80,6 +80,59 @@ pub struct ExportLimits {
     pub bytes_max: usize,
 }
 
+/// Converts between wall time and the log time of a saved state. Uses the wall offset if the group knew it, else the
+/// time elapsed since `taken_ms`.
+#[derive(Clone, Copy, Debug)]
+pub struct ExportClock {
+    pub log_time_ms: u64,
+    pub wall_offset_ms: Option<i64>,
+    /// The wall time at which the state was saved.
+    pub taken_ms: u64,
+}
+
+impl ExportClock {
+    /// Never below `log_time_ms`.
+    pub fn log_time_at(self, wall_ms: u64) -> u64 {
+        let by_wall = self
+            .wall_offset_ms
+            .and_then(|wall_offset_ms| wall_ms.checked_sub_signed(wall_offset_ms));
+        let guessed_ms = self.log_time_ms.saturating_add(wall_ms.saturating_sub(self.taken_ms));
+        by_wall.map_or(guessed_ms, |now_ms| now_ms.max(self.log_time_ms))
+    }
+
+    pub fn wall_time_at(self, log_ms: u64) -> u64 {
+        match self.wall_offset_ms {
+            Some(wall_offset_ms) => log_ms.saturating_add_signed(wall_offset_ms),
+            None => log_ms.saturating_add(self.taken_ms).saturating_sub(self.log_time_ms),
+        }
+    }
+
+    /// Exports one entry. Blocks on a cold value.
+    pub fn export(self, entry: EntryRef<'_>) -> ExportedEntry {
+        let mut exported = self.export_without_string(entry);
+        if exported.form == ExportedForm::String {
+            exported.value.data = Bytes::copy_from_slice(&entry.stored_bytes());
+        }
+        exported
+    }
+
+    fn export_without_string(self, entry: EntryRef<'_>) -> ExportedEntry {
+        let wall_ms = |log_ms| self.wall_time_at(log_ms);
+        let soft_ms = entry.refill().map(|refill| refill.soft_ms);
+        let (data, form) = exported_value(&entry, |clock| {
+            clock.carried(self.log_time_ms, wall_ms(self.log_time_ms))
+        });
+        ExportedEntry {
+            key: Bytes::copy_from_slice(entry.key()),
+            value: Value { data, kind: entry.kind },
+            form,
+            expire_at_ms: (entry.deadline_ms != NEVER).then(|| wall_ms(entry.deadline_ms)),
+            stale_at_ms: soft_ms.filter(|soft_ms| *soft_ms < entry.deadline_ms).map(wall_ms),
+            cost_ms: entry.refill().map_or(0, |refill| refill.cost_ms),
+        }
+    }
+}
+
 impl Machine {
     /// The slab ids from the oldest tick on: under LRU, the next victim first. Locks are not included.
     pub fn ids_in_eviction_order(&self) -> Vec<EntryId> {
@@ -88,22 +141,14 @@ impl Machine {
         places
     }
 
-    /// Log time at wall time `wall_ms`, for a state taken at wall time `taken_ms`. Uses the wall offset if the
-    /// group knew it, else the time elapsed since `taken_ms`.
+    /// `ExportClock::log_time_at`, for a state taken at wall time `taken_ms`.
     pub fn log_time_at(&self, wall_ms: u64, taken_ms: u64) -> u64 {
-        let by_wall = self
-            .wall_offset_ms
-            .and_then(|wall_offset_ms| wall_ms.checked_add_signed(-wall_offset_ms));
-        let guessed_ms = self.log_time_ms + wall_ms.saturating_sub(taken_ms);
-        by_wall.map_or(guessed_ms, |now_ms| now_ms.max(self.log_time_ms))
+        self.export_clock(taken_ms).log_time_at(wall_ms)
     }
 
-    /// The inverse of `log_time_at`: the wall time at which log time is `log_ms`.
+    /// The inverse of `log_time_at`.
     pub fn wall_time_at(&self, log_ms: u64, taken_ms: u64) -> u64 {
-        match self.wall_offset_ms {
-            Some(wall_offset_ms) => log_ms.saturating_add_signed(wall_offset_ms),
-            None => log_ms.saturating_add(taken_ms).saturating_sub(self.log_time_ms),
-        }
+        self.export_clock(taken_ms).wall_time_at(log_ms)
     }
 
     /// Every entry, also locks, expired keys and keys of slots that are not served.
@@ -127,7 +172,7 @@ impl Machine {
                 places.next();
                 continue;
             };
-            let mut exported = self.exported(entry, taken_ms);
+            let mut exported = self.export_clock(taken_ms).export_without_string(entry);
             let is_alone = matches!(exported.form, ExportedForm::Tree(_));
             let is_flat = exported.form == ExportedForm::String;
             let value_len = if is_flat { entry.stored_len() } else { exported.value.data.len() };
@@ -150,20 +195,8 @@ impl Machine {
         holes.in_draft(writes, |writes, index, stored| writes[index].value.data = stored, identity)
     }
 
-    fn exported(&self, entry: EntryRef<'_>, taken_ms: u64) -> ExportedEntry {
-        let wall_ms = |log_ms| self.wall_time_at(log_ms, taken_ms);
-        let soft_ms = entry.refill().map(|refill| refill.soft_ms);
-        let (data, form) = exported_value(&entry, |clock| {
-            clock.carried(self.log_time_ms, wall_ms(self.log_time_ms))
-        });
-        ExportedEntry {
-            key: Bytes::copy_from_slice(entry.key()),
-            value: Value { data, kind: entry.kind },
-            form,
-            expire_at_ms: (entry.deadline_ms != NEVER).then(|| wall_ms(entry.deadline_ms)),
-            stale_at_ms: soft_ms.filter(|soft_ms| *soft_ms < entry.deadline_ms).map(wall_ms),
-            cost_ms: entry.refill().map_or(0, |refill| refill.cost_ms),
-        }
+    fn export_clock(&self, taken_ms: u64) -> ExportClock {
+        ExportClock { log_time_ms: self.log_time_ms, wall_offset_ms: self.wall_offset_ms, taken_ms }
     }
 }
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::Machine;
 use super::late_answer::{LateAnswer, LateSink, part_of};
 use super::prefetch::GROUP;
-use crate::shard::digest::fold;
+use crate::shard::digest::{EntrySums, fold};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER, VerifyCursor};
 use crate::shard::ownership::Ownership;
 use crate::types::Level;
@@ -405,9 +405,15 @@ impl Machine {
 
     /// Hash of the whole replicated state, recency order and sessions included (INV-3).
     pub fn digest(&self) -> u64 {
+        self.digest_with(EntrySums::default())
+    }
+
+    /// The digest of a machine that also holds these entries.
+    #[inline(always)]
+    pub(in crate::shard) fn digest_with(&self, others: EntrySums) -> u64 {
         let of_level_1 = fold(&[
-            self.content_digest,
-            self.order_digest,
+            self.content_digest.wrapping_add(others.content_digest),
+            self.order_digest.wrapping_add(others.order_digest),
             self.retries.digest(),
             self.removals.digest().wrapping_add(self.popped.digest()),
             self.log_time_ms,
@@ -415,7 +421,7 @@ impl Machine {
             self.wall_offset_ms.unwrap_or(0).cast_unsigned(),
             self.bytes_max,
             self.keyspace.seed(),
-            self.keyspace.bytes(),
+            self.keyspace.bytes() + others.bytes,
             self.order.tick(),
             self.version,
             self.ownership.digest(),

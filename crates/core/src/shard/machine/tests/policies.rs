@@ -232,14 +232,13 @@ fn object_freq_rises_slowly_and_falls() {
 pub(in crate::shard::machine) fn check_restored(mut machine: Machine, log: &[Batch], point: usize) {
     log[..point].iter().for_each(|batch| _ = apply(&mut machine, batch));
     machine.snapshot_begin();
-    let (mut restorer, mut results) = (MachineRestorer::new(), Vec::new());
+    let (mut chunks, mut results) = (Vec::new(), Vec::new());
     for batch in &log[point..] {
         results.push((apply(&mut machine, batch), machine.digest()));
-        machine.snapshot_chunk(1).into_iter().for_each(|chunk| restorer.push(chunk).unwrap());
+        chunks.extend(machine.snapshot_chunk(1));
     }
-    std::iter::from_fn(|| machine.snapshot_chunk(9))
-        .for_each(|chunk| restorer.push(chunk).unwrap());
-    let mut replica = restorer.finish().unwrap();
+    chunks.extend(std::iter::from_fn(|| machine.snapshot_chunk(9)));
+    let mut replica = super::transfers::restore(chunks).unwrap();
     for (batch, result) in log[point..].iter().zip(results) {
         assert_eq!((apply(&mut replica, batch), replica.digest()), result);
     }

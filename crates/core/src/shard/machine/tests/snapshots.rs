@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::{apply, at, config, delete, put, recency};
 use crate::shard::machine::Machine;
-use crate::shard::restore::MachineRestorer;
 use crate::types::{Condition, RequestId};
 
 fn snapshot_of(machine: &mut Machine, chunk_bytes: usize) -> Vec<Bytes> {
@@ -18,11 +17,19 @@ fn snapshot_of(machine: &mut Machine, chunk_bytes: usize) -> Vec<Bytes> {
 }
 
 fn restore(chunks: &[Bytes]) -> Result<Machine, crate::types::wire::Error> {
-    let mut restorer = MachineRestorer::new();
-    for chunk in chunks {
-        restorer.push(chunk.clone())?;
-    }
-    restorer.finish()
+    super::transfers::restore(chunks.iter().cloned())
+}
+
+#[test]
+fn the_digest_finds_a_changed_value_under_a_valid_checksum() {
+    let mut machine = Machine::new(config(1 << 20));
+    apply(&mut machine, &at(0, vec![put("k", "value")]));
+    let mut chunk = snapshot_of(&mut machine, 1 << 20)[0].to_vec();
+    let value_at = chunk.windows(5).position(|bytes| bytes == b"value").unwrap();
+    chunk[value_at] ^= 1;
+    chunk.truncate(chunk.len() - 4);
+    chunk.extend(crc32c::crc32c(&chunk).to_le_bytes());
+    assert!(restore(&[chunk.into()]).unwrap_err().to_string().contains("snapshot digest"));
 }
 
 /// More entries than a chunk of the slab, holes in it, and every kind of change under the walk.

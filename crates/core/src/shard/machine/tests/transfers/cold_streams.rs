@@ -95,15 +95,14 @@ fn a_snapshot_keeps_cold_values_that_are_overwritten_during_the_walk() {
 }
 
 #[test]
-fn a_restorer_locates_each_long_value_in_its_chunk() {
+fn a_restorer_hands_over_each_long_value_with_its_chunk() {
     let (mut source, usage) = (TierPair::new().plain, Arc::<TierUsage>::default());
     let mut restorer = MachineRestorer::new();
     restorer.set_tier(Arc::clone(&usage));
     for chunk in chunks_of(&mut source, 20_000) {
-        for (offset, value) in restorer.push_located(chunk.clone()).unwrap() {
-            value.set_record(Arc::new(MemoryRecord(
-                chunk.slice(offset..offset + value.stored_len()),
-            )));
+        restorer.push(chunk).unwrap();
+        for value in restorer.take_new_values().iter().filter_map(|value| value.upgrade()) {
+            value.set_record(Arc::new(MemoryRecord(value.resident().unwrap())));
             assert!(value.demote());
         }
         assert_eq!(usage.resident_bytes(), 0);

@@ -14,9 +14,10 @@ use proptest::sample::select;
 
 use super::call_rows::redis;
 use super::config;
+use crate::shard::digest::of_entry;
 use crate::shard::machine::commands::tests::{OFF_MS, run, say};
 use crate::shard::machine::{Machine, MachineConfig};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::restore::{EntryDecoder, MachineRestorer, ScannedEntry, SnapshotScanner};
 use crate::types::{ClockUpdate, Command, Level, Refusal, Reply, RespValue, wire};
 
 /// `@x` is one of two keys of a family, `@?` any key, `N` a number, and `WIDE` an element that no small form holds.
@@ -103,10 +104,32 @@ pub(super) fn chunks_of(machine: &mut Machine, bytes_max: usize) -> Vec<Bytes> {
     chunks
 }
 
+/// Also checks that a scanner comes to the same verdict, and to the same entries in the same order.
 pub(super) fn restore(chunks: impl IntoIterator<Item = Bytes>) -> Result<Machine, wire::Error> {
-    let mut restorer = MachineRestorer::new();
-    chunks.into_iter().try_for_each(|chunk| restorer.push(chunk))?;
-    restorer.finish()
+    let (chunks, mut restorer) = (Vec::from_iter(chunks), MachineRestorer::new());
+    let pushed = chunks.iter().try_for_each(|chunk| restorer.push(chunk.clone()));
+    let restored = pushed.and_then(|()| restorer.finish());
+    let hashes = |machine: &Machine| {
+        let ids = machine.ids_in_eviction_order().into_iter();
+        Vec::from_iter(ids.map(|id| of_entry(&machine.keyspace.get(id))))
+    };
+    assert_eq!(scan(chunks).ok(), restored.as_ref().ok().map(hashes));
+    restored
+}
+
+/// The hash of each entry but the locks, in eviction order, after a round trip through its records.
+fn scan(chunks: Vec<Bytes>) -> Result<Vec<u64>, wire::Error> {
+    let (mut scanner, mut entries) = (SnapshotScanner::default(), Vec::new());
+    for chunk in chunks {
+        entries.extend(scanner.push(chunk)?);
+    }
+    let mut decoder = EntryDecoder::new(scanner.header().map_or(0, |header| header.hash_seed));
+    scanner.finish()?;
+    entries.retain(|scanned| !scanned.entry.view().is_lock());
+    entries.sort_by_key(ScannedEntry::tick);
+    let records = entries.iter().flat_map(ScannedEntry::records);
+    let decoded = records.filter_map(|record| decoder.push(record).unwrap());
+    Ok(decoded.map(|entry| of_entry(&entry.view())).collect())
 }
 
 /// Replaces a machine by the one that its snapshot gives.

@@ -1,0 +1,152 @@
+//! The requests that restore one part: its keys that are still alive, the next to be evicted first.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
+use raftcache_base::runtime::task::spawn_blocking;
+use raftcache_core::shard::machine::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
+use raftcache_core::shard::restore::EntryDecoder;
+use raftcache_core::types::Database;
+
+use super::directory::{BackupDirectory, PartScanner};
+use super::record_sorter::{RecordSorter, SortLimits, SortedRecords};
+use crate::exit::Error;
+
+/// The entries of one request; a larger value goes alone.
+const BATCH: ExportLimits = ExportLimits { writes_max: 512, bytes_max: 256 * 1024 };
+/// One pass sorts 16 GiB.
+pub(super) const SORT_LIMITS: SortLimits = SortLimits { run_bytes: 16 << 20, runs_max: 1024 };
+
+/// Entries of one database and one form.
+pub(super) type Entries = Vec<ExportedEntry>;
+
+/// Call `next_batch` until it returns `None`, then `next_tree`, and repeat both until `is_done`.
+pub(super) struct PartBatches {
+    records: SortedRecords,
+    decoder: EntryDecoder,
+    clock: ExportClock,
+    /// Read, and in no batch yet.
+    next: Option<ExportedEntry>,
+    /// By `request_kind`.
+    ready: BTreeMap<(Database, bool), Entries>,
+    /// Waits for `next_tree`, so that the requests in flight are counted first.
+    error: Option<io::Error>,
+    is_done: bool,
+}
+
+impl PartBatches {
+    /// Reads and verifies the whole part.
+    pub async fn sort(
+        mut scanner: Box<PartScanner>,
+        limits: SortLimits,
+        temp_dir: PathBuf,
+    ) -> anyhow::Result<Self> {
+        let (clock, hash_seed) = (scanner.clock(), scanner.header().hash_seed);
+        let sort = move || {
+            let mut sorter = RecordSorter::new(limits, temp_dir);
+            while let Some((rest, entries)) = scanner.advance_blocking()? {
+                scanner = rest;
+                for scanned in entries.iter().filter(|scanned| !scanned.entry.view().is_lock()) {
+                    for record in scanned.records() {
+                        sorter.push(scanned.tick(), record).map_err(temporary_error)?;
+                    }
+                }
+            }
+            anyhow::Ok(sorter.finish().map_err(temporary_error)?)
+        };
+        Ok(PartBatches {
+            records: spawn_blocking(sort).await??,
+            decoder: EntryDecoder::new(hash_seed),
+            clock,
+            next: None,
+            ready: BTreeMap::new(),
+            error: None,
+            is_done: false,
+        })
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// `None` before a value that needs several requests, after an error, and at the end.
+    pub fn next_batch(&mut self) -> Option<Entries> {
+        if self.ready.is_empty() && self.error.is_none() {
+            self.error = self.read_batch().err();
+        }
+        self.ready.pop_first().map(|(_, entries)| entries)
+    }
+
+    /// The `ExportedForm::Tree` at which `next_batch` has stopped, unless it has expired.
+    pub async fn next_tree(&mut self) -> Result<Option<ExportedEntry>, Error> {
+        self.error.take().map_or(Ok(()), Err).map_err(temporary_error)?;
+        while self.decoder.needs_pages() && !self.is_done {
+            self.read_record().map_err(temporary_error)?;
+            // The value may have gigabytes, and the connections must answer pings meanwhile.
+            tokio::task::yield_now().await;
+        }
+        Ok(self.next.take_if(|entry| is_tree(entry)))
+    }
+
+    fn read_batch(&mut self) -> io::Result<()> {
+        let mut bytes = 0;
+        for count in 0..BATCH.writes_max {
+            while self.next.is_none() && !self.is_done && !self.decoder.needs_pages() {
+                self.read_record()?;
+            }
+            bytes += self.next.as_ref().map_or(0, |entry| entry.key.len() + entry.value.data.len());
+            let fits = count == 0 || bytes <= BATCH.bytes_max;
+            let Some(entry) = self.next.take_if(|entry| fits && !is_tree(entry)) else { break };
+            self.ready.entry(request_kind(&entry)).or_default().push(entry);
+        }
+        Ok(())
+    }
+
+    fn read_record(&mut self) -> io::Result<()> {
+        let Some((_, record)) = self.records.next().transpose()? else {
+            self.is_done = true;
+            return Ok(());
+        };
+        let entry = self.decoder.push(record).map_err(io::Error::other)?;
+        let now_ms = self.clock.log_time_at(SystemClock.wall_ms());
+        let alive = entry.filter(|entry| entry.view().is_alive(now_ms));
+        self.next = alive.map(|entry| self.clock.export(entry.view()));
+        Ok(())
+    }
+}
+
+fn is_tree(entry: &ExportedEntry) -> bool {
+    matches!(entry.form, ExportedForm::Tree(_))
+}
+
+/// The entry's database, and whether it is a plain string. The entries of a request agree in both.
+pub(super) fn request_kind(entry: &ExportedEntry) -> (Database, bool) {
+    (
+        Database::of(&entry.key),
+        entry.form == ExportedForm::String && !entry.value.kind.is_compressed(),
+    )
+}
+
+/// Where to sort: in `preferred`, or else beside a local backup, because the container image has no `/tmp`. Fails if a part
+/// needs a file, and neither can be written.
+pub(super) fn choose_temp_dir(
+    preferred: PathBuf,
+    backup: &BackupDirectory,
+    limits: SortLimits,
+) -> Result<PathBuf, Error> {
+    let Err(error) = tempfile::tempfile_in(&preferred) else { return Ok(preferred) };
+    let is_needed = backup.manifest().parts.iter().any(|part| limits.spills(part.keys, part.bytes));
+    match backup.location().directory().filter(|dir| tempfile::tempfile_in(dir).is_ok()) {
+        Some(dir) => Ok(dir.to_owned()),
+        None if is_needed => Err(temporary_error(error)),
+        None => Ok(preferred),
+    }
+}
+
+fn temporary_error(error: io::Error) -> Error {
+    Error::Unavailable(format!(
+        "cannot use a temporary file: {error}; set TMPDIR to a directory with room for the largest shard, and run it again"
+    ))
+}
