@@ -10,7 +10,7 @@ use raftcache_core::types::CollectionType;
 use raftcache_core::types::double::DoubleText;
 
 use crate::cluster_snapshot::SnapshotKey;
-use crate::redis_import::server_connection::command;
+use crate::redis_server::connection::command;
 
 /// A command or a pipeline ends at either limit. The bytes are the least that `proto-max-bulk-len` can be.
 const PAGE_WORDS: usize = 8_192;

@@ -6,7 +6,7 @@ use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use raftcache_core::rdb::{FileChecksum, OPCODE_FUNCTION, RdbDialect, put_string};
+use raftcache_core::rdb::{FileChecksum, RdbDialect, opcode, put_string};
 use tempfile::NamedTempFile;
 
 use super::ExportOutput;
@@ -14,11 +14,8 @@ use super::encoding::{ValueCommands, field_ttl_commands, loses_field_ttls, paylo
 use super::totals::{ExportResult, ExportTotals};
 use crate::cluster_snapshot::SnapshotKey;
 use crate::exit::Error;
-use crate::redis_import::server_connection::command;
+use crate::redis_server::connection::command;
 
-const OPCODE_EXPIRE_MS: u8 = 252;
-const OPCODE_SELECT: u8 = 254;
-const OPCODE_END: u8 = 255;
 /// The version and the checksum of a payload.
 const FOOTER_BYTES: usize = 10;
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -162,10 +159,10 @@ impl FileOutput {
         let database = key.entry.view().database().number();
         if self.selected.replace(database) != Some(database) {
             // A number below 64 is its own encoding.
-            head.extend([OPCODE_SELECT, database]);
+            head.extend([opcode::DATABASE, database]);
         }
         if let Some(at_ms) = key.expire_at_ms() {
-            head.push(OPCODE_EXPIRE_MS);
+            head.push(opcode::DEADLINE_MS);
             head.extend(at_ms.to_le_bytes());
         }
         head.push(payload[0]);
@@ -195,7 +192,7 @@ impl ExportOutput for FileOutput {
                 let why = "it is in the file of commands, because only Valkey has server.register_function";
                 ExportResult::Failed(why.to_owned())
             } else {
-                let mut record = vec![OPCODE_FUNCTION];
+                let mut record = vec![opcode::FUNCTION];
                 put_string(&mut record, &code);
                 self.append(&record)?;
                 ExportResult::Exported
@@ -218,7 +215,7 @@ impl ExportOutput for FileOutput {
     }
 
     async fn finish(mut self, totals: &mut ExportTotals) -> anyhow::Result<()> {
-        self.append(&[OPCODE_END])?;
+        self.append(&[opcode::END])?;
         self.rdb.append(&self.checksum.value().to_le_bytes())?;
         // Both are durable before either replaces an earlier export, and the RDB file appears last.
         self.rdb.sync()?;

@@ -22,7 +22,7 @@ use crate::block_on;
 use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey, unless_interrupted};
 use crate::exit::after_output;
 use crate::progress::Progress;
-use crate::redis_import::server_url::ServerFlags;
+use crate::redis_server::url::ServerFlags;
 use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Args)]

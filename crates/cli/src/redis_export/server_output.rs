@@ -18,10 +18,10 @@ use super::encoding::{
 use super::totals::{ExportResult, ExportTotals};
 use crate::cluster_snapshot::SnapshotKey;
 use crate::exit::Error;
-use crate::redis_import::function_libraries::SourceLibraries;
-use crate::redis_import::server_connection::{RedisConnection, command, error_text};
-use crate::redis_import::server_url::RedisServer;
-use crate::redis_masters::RedisMasters;
+use crate::redis_server::connection::{RedisConnection, command, error_text};
+use crate::redis_server::libraries::ServerLibraries;
+use crate::redis_server::masters::RedisMasters;
+use crate::redis_server::url::RedisServer;
 
 /// The largest value that goes in one command.
 const RESTORE_BYTES_MAX: u64 = 4 << 20;
@@ -142,7 +142,7 @@ async fn load_libraries(
     libraries: &BTreeMap<Bytes, Bytes>,
     replaces: bool,
 ) -> anyhow::Result<Vec<(Bytes, ExportResult)>> {
-    let (mut existing, mut failures) = (SourceLibraries::new(), Vec::new());
+    let (mut existing, mut failures) = (ServerLibraries::new(), Vec::new());
     master.add_libraries(&mut existing).await?;
     for (name, code) in libraries {
         if !replaces && existing.get(name).is_some_and(|codes| !codes.contains(code)) {

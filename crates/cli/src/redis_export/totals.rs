@@ -5,7 +5,7 @@ use std::io;
 use serde::Serialize;
 
 use crate::cluster_snapshot::SnapshotKey;
-use crate::redis_import::totals::name_failure;
+use crate::key_report::{name_failure, name_key, name_library};
 
 /// The result for one key or library.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,7 +45,7 @@ impl ExportTotals {
             ExportResult::Present => self.present += 1,
             ExportResult::Failed(why) => {
                 self.failed += 1;
-                name_failure(&format!("database {}, key", key.database()), key.name(), &why)?;
+                name_key(key.database(), key.name(), &why)?;
             }
         }
         Ok(())
@@ -67,7 +67,7 @@ impl ExportTotals {
             ExportResult::Failed(why) => why,
         };
         self.libraries_failed += 1;
-        name_failure("function library", name, why)
+        name_library(name, why)
     }
 
     /// A key that the server keeps may be older than ours, so it counts as a failure.

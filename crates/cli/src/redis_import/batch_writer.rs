@@ -17,11 +17,12 @@ use super::batch_upload::{BatchUpload, UploadReport};
 use super::import_session::{ImportNode, ImportSession};
 use super::imported_key::ImportRules;
 pub(crate) use super::imported_key::{ImportedKey, ImportedValue};
-use super::server_connection::command;
-use super::totals::{ImportTotals, name_failure};
+use super::totals::ImportTotals;
 use super::{RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::exit::{self, Error};
+use crate::key_report::name_key;
 use crate::keys::connect;
+use crate::redis_server::connection::command;
 use crate::target::{Target, json, refused};
 
 const BATCHES_IN_FLIGHT: usize = 6;
@@ -145,7 +146,7 @@ impl BatchWriter {
     /// Names a key that is not copied whole, and counts it.
     pub fn fail(&mut self, database: u32, key: &[u8], why: &str) -> anyhow::Result<()> {
         self.totals.failed += 1;
-        Ok(name_failure(&format!("database {database}, key"), key, why)?)
+        Ok(name_key(database, key, why)?)
     }
 
     /// Fails if the cluster has lost a shard's keys since the start (INV-7), or has evicted one without permission.

@@ -13,7 +13,9 @@ use redis::Value;
 
 use super::imported_key::ANY_SEED;
 use super::key_reader::KeyReader;
-use super::server_connection::{RedisConnection, UNEXPECTED, array, bulk, command, field, integer};
+use crate::redis_server::connection::{
+    RedisConnection, UNEXPECTED, array, bulk, command, field, integer,
+};
 
 const PAGE_ENTRIES: usize = 2048;
 

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use redis::Value;
 
 use super::key_reader::KeyReader;
-use super::server_connection::{array, command, integer, is_unknown_command, lacks_command};
+use crate::redis_server::connection::{array, command, integer, is_unknown_command, lacks_command};
 
 /// The best command that the source has not refused yet.
 #[derive(Clone, Copy, Debug)]

@@ -1,41 +1,17 @@
 //! Copies function libraries.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_client::CallReply;
 use raftcache_core::types::Level;
 
 use super::batch_writer::BatchWriter;
 use super::imported_key::NEEDS_UPGRADE;
-use super::server_connection::{RedisConnection, UNEXPECTED, array, bulk, command, field};
-use super::totals::name_failure;
-
-/// The code of each library, by name. The masters of a cluster can disagree.
-pub(crate) type SourceLibraries = BTreeMap<Bytes, BTreeSet<Bytes>>;
-
-impl RedisConnection {
-    pub async fn add_libraries(&mut self, libraries: &mut SourceLibraries) -> anyhow::Result<()> {
-        // A source without libraries need not allow `FUNCTION`.
-        let info = self.info("memory").await?;
-        let has_some = match info.lines().find_map(|line| line.strip_prefix("number_of_libraries:"))
-        {
-            Some(count) => count != "0",
-            None => self.knows(command!["FUNCTION", "LIST"]).await?,
-        };
-        if has_some {
-            for library in array(&self.ask(command!["FUNCTION", "LIST", "WITHCODE"]).await?)? {
-                let text = |name| bulk(field(array(library)?, name).context(UNEXPECTED)?);
-                libraries.entry(text("library_name")?).or_default().insert(text("library_code")?);
-            }
-        }
-        Ok(())
-    }
-}
+use crate::key_report::name_library;
+use crate::redis_server::connection::command;
+use crate::redis_server::libraries::ServerLibraries;
 
 impl BatchWriter {
-    pub async fn copy_libraries(&mut self, libraries: SourceLibraries) -> anyhow::Result<()> {
+    pub async fn copy_libraries(&mut self, libraries: ServerLibraries) -> anyhow::Result<()> {
         for (name, mut codes) in libraries {
             match codes.pop_first().filter(|_| codes.is_empty()) {
                 Some(code) => self.copy_library(&name, code).await?,
@@ -72,6 +48,6 @@ impl BatchWriter {
 
     fn fail_library(&mut self, name: &[u8], why: &str) -> anyhow::Result<()> {
         self.totals.libraries_failed += 1;
-        Ok(name_failure("function library", name, why)?)
+        Ok(name_library(name, why)?)
     }
 }

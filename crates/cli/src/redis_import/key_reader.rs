@@ -14,10 +14,10 @@ use redis::{Pipeline, Value};
 use super::RETRY_TIME_MAX;
 use super::field_ttls::FieldTtlCommand;
 use super::imported_key::ImportedValue;
-use super::server_connection::{
+use crate::exit;
+use crate::redis_server::connection::{
     RedisConnection, SlotsMoved, UNEXPECTED, array, bulk, command, integer, lacks_command,
 };
-use crate::exit;
 
 /// The source's memory for the keys of one pipeline of `DUMP`s.
 const DUMP_BYTES_MAX: i64 = 4 << 20;

@@ -4,17 +4,14 @@ mod batch_upload;
 mod batch_writer;
 mod consumer_groups;
 mod field_ttls;
-pub(crate) mod function_libraries;
+mod function_libraries;
 mod import_session;
 mod imported_key;
 mod key_reader;
 mod rdb_file;
 mod replication;
 mod scan_import;
-pub(crate) mod server_connection;
-mod server_tls;
-pub(crate) mod server_url;
-pub(crate) mod totals;
+mod totals;
 mod value_pages;
 mod verify;
 
@@ -25,8 +22,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use raftcache_base::runtime::secret::Secret;
 
-use self::server_url::ServerFlags;
 use crate::block_on;
+use crate::redis_server::url::ServerFlags;
 use crate::target::{Target, TargetArgs};
 
 /// The import gives up when the source or the cluster has been unavailable for this long.

@@ -9,14 +9,14 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
 
 use super::batch_writer::{BatchWriter, ImportedKey};
-use super::function_libraries::SourceLibraries;
 use super::key_reader::{KeyRead, KeyReader};
-use super::server_connection::{RedisConnection, SlotsMoved, bulk, command};
-use super::server_url::RedisServer;
 use super::totals::ImportTotals;
 use super::{ImportOptions, PROGRESS_INTERVAL, RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
+use crate::redis_server::connection::{RedisConnection, SlotsMoved, bulk, command};
+use crate::redis_server::libraries::ServerLibraries;
+use crate::redis_server::url::RedisServer;
 use crate::target::Target;
 
 /// How often the scan of one database begins again.
@@ -124,7 +124,7 @@ impl ScanImport<'_> {
         if !self.options.copies_functions {
             return Ok(());
         }
-        let mut libraries = SourceLibraries::new();
+        let mut libraries = ServerLibraries::new();
         for address in masters.keys() {
             let list =
                 async || source.connect(address, 0).await?.add_libraries(&mut libraries).await;

@@ -1,7 +1,5 @@
 //! The result of an import.
 
-use std::io::{self, Write as _, stderr};
-
 use serde::Serialize;
 
 /// Numbers of keys, and of function libraries.
@@ -45,10 +43,4 @@ impl ImportTotals {
     pub fn is_complete(&self) -> bool {
         self.failed + self.libraries_failed == 0
     }
-}
-
-pub(crate) fn name_failure(what: &str, name: &[u8], why: &str) -> io::Result<()> {
-    let (name, why) = (name.escape_ascii(), why.replace(char::is_control, " "));
-    // Hides `BrokenPipe`, which would end the unfinished command with exit code 0.
-    writeln!(stderr(), "{what} \"{name}\": {why}").map_err(io::Error::other)
 }

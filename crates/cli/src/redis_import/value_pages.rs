@@ -11,7 +11,7 @@ use redis::Value;
 use super::consumer_groups::{SourceGroups, count, stream_id};
 use super::imported_key::{ANY_SEED, ImportedValue, check_size};
 use super::key_reader::{KeyRead, KeyReader};
-use super::server_connection::{
+use crate::redis_server::connection::{
     UNEXPECTED, array, bulk, bulks, command, field, integer, scan_step,
 };
 

@@ -16,6 +16,7 @@ mod error;
 mod footer;
 mod load;
 mod lzf;
+pub mod opcode;
 mod packed_list;
 mod parts;
 mod primitives;
@@ -31,9 +32,6 @@ pub use parts::RdbClock;
 pub use primitives::{RdbReader, put_string};
 pub use save::{RdbDialect, RdbWriter};
 pub use value_type::RdbType;
-
-/// Precedes the source of a function library.
-pub const OPCODE_FUNCTION: u8 = 245;
 
 #[cfg(test)]
 mod tests;

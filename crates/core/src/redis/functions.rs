@@ -181,7 +181,7 @@ impl QueuedFunctions {
 pub fn encode_payload(libraries: &Libraries) -> Bytes {
     let mut out = Vec::new();
     for library in libraries.iter() {
-        out.push(rdb::OPCODE_FUNCTION);
+        out.push(rdb::opcode::FUNCTION);
         rdb::put_string(&mut out, &library.source.text);
     }
     rdb::seal(&mut out, PAYLOAD_VERSION);
@@ -206,7 +206,7 @@ pub fn decode_payload(payload: &[u8]) -> Result<Vec<Bytes>, String> {
     let (mut reader, mut codes, mut bytes) =
         (RdbReader::new(body, LIBRARIES_BYTES_MAX), Vec::new(), 0);
     while !reader.is_empty() {
-        if reader.byte().map_err(problem)? != rdb::OPCODE_FUNCTION {
+        if reader.byte().map_err(problem)? != rdb::opcode::FUNCTION {
             return Err("given type is not a function".to_owned());
         }
         let code = reader.string().map_err(problem)?.into_owned();

@@ -11,9 +11,10 @@ use raftcache_core::text::glob;
 
 use super::{RdbFile, RdbItem};
 use crate::exit::{Error, after_output};
+use crate::key_report::name_failure;
 use crate::progress::Progress;
 use crate::redis_import::batch_writer::BatchWriter;
-use crate::redis_import::totals::{ImportTotals, name_failure};
+use crate::redis_import::totals::ImportTotals;
 use crate::redis_import::{ImportOptions, PROGRESS_INTERVAL};
 use crate::target::Target;
 

@@ -9,26 +9,13 @@ use std::io::{Read, Seek as _};
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
-use raftcache_core::rdb::{self, OPCODE_FUNCTION, RdbType};
+use raftcache_core::rdb::{self, RdbType, opcode};
 
 use self::cursor::FileCursor;
 use super::batch_writer::{BatchWriter, ImportedKey, ImportedValue};
 
 /// A value with more bytes in the file is passed over, and named.
 const RECORD_BYTES_MAX: usize = 2 << 30;
-
-/// In Redis, a module's data about the next key. In Valkey, a slot migration.
-const OPCODE_DIALECT: u8 = 243;
-const OPCODE_SLOT_SIZES: u8 = 244;
-const OPCODE_MODULE_DATA: u8 = 247;
-const OPCODE_IDLE_TIME: u8 = 248;
-const OPCODE_FREQUENCY: u8 = 249;
-const OPCODE_PROPERTY: u8 = 250;
-const OPCODE_DATABASE_SIZES: u8 = 251;
-const OPCODE_DEADLINE_MS: u8 = 252;
-const OPCODE_DEADLINE_SECONDS: u8 = 253;
-const OPCODE_DATABASE: u8 = 254;
-const OPCODE_END: u8 = 255;
 
 #[derive(Debug)]
 pub(super) struct RdbKey {
@@ -116,25 +103,25 @@ impl<R: Read> RdbFile<R> {
         let (cursor, mut expire_at_ms) = (&mut self.cursor, None);
         Ok(Some(loop {
             match cursor.byte()? {
-                OPCODE_END => return self.check_end().map(|()| None),
-                OPCODE_DATABASE => {
+                opcode::END => return self.check_end().map(|()| None),
+                opcode::DATABASE => {
                     self.database = cursor.number()?.try_into().context("a database's number")?;
                 }
-                OPCODE_DEADLINE_MS => {
+                opcode::DEADLINE_MS => {
                     expire_at_ms = Some(i64::from_le_bytes(cursor.array()?).max(0).cast_unsigned());
                 }
-                OPCODE_DEADLINE_SECONDS => {
+                opcode::DEADLINE_SECONDS => {
                     expire_at_ms = Some(u64::from(u32::from_le_bytes(cursor.array()?)) * 1_000);
                 }
-                OPCODE_FREQUENCY => cursor.skip(1)?,
-                OPCODE_IDLE_TIME => cursor.skip_numbers(1)?,
-                OPCODE_DATABASE_SIZES => cursor.skip_numbers(2)?,
-                OPCODE_SLOT_SIZES => cursor.skip_numbers(3)?,
-                OPCODE_PROPERTY => break RdbItem::Property(cursor.string()?, cursor.string()?),
-                OPCODE_FUNCTION => break RdbItem::Library(cursor.string()?),
-                OPCODE_MODULE_DATA => break RdbItem::ModuleData(cursor.skip_module_data()?),
-                OPCODE_DIALECT if self.is_valkey => bail!("it was saved during a slot migration"),
-                OPCODE_DIALECT => bail!("keys with the metadata of a module are not supported"),
+                opcode::FREQUENCY => cursor.skip(1)?,
+                opcode::IDLE_TIME => cursor.skip_numbers(1)?,
+                opcode::DATABASE_SIZES => cursor.skip_numbers(2)?,
+                opcode::SLOT_SIZES => cursor.skip_numbers(3)?,
+                opcode::PROPERTY => break RdbItem::Property(cursor.string()?, cursor.string()?),
+                opcode::FUNCTION => break RdbItem::Library(cursor.string()?),
+                opcode::MODULE_DATA => break RdbItem::ModuleData(cursor.skip_module_data()?),
+                opcode::DIALECT if self.is_valkey => bail!("it was saved during a slot migration"),
+                opcode::DIALECT => bail!("keys with the metadata of a module are not supported"),
                 type_byte => break RdbItem::Key(self.read_key(type_byte, expire_at_ms)?),
             }
         }))

@@ -7,11 +7,11 @@ use raftcache_client::CallReply;
 
 use super::LiveImport;
 use super::replay_target::{ReplayTarget, UNEXPECTED_REPLY};
-use crate::redis_import::function_libraries::SourceLibraries;
-use crate::redis_import::server_connection::command;
+use crate::redis_server::connection::command;
+use crate::redis_server::libraries::ServerLibraries;
 
 impl ReplayTarget {
-    pub async fn libraries(&self) -> anyhow::Result<SourceLibraries> {
+    pub async fn libraries(&self) -> anyhow::Result<ServerLibraries> {
         let reply = self.call(command!["FUNCTION", "LIST", "WITHCODE"]).await?;
         let CallReply::Array(libraries) = reply else { bail!(UNEXPECTED_REPLY) };
         let entry = |library| {
@@ -32,7 +32,7 @@ fn text_of(library: &CallReply, wanted: &str) -> Option<Bytes> {
 impl LiveImport<'_> {
     /// Afterwards the totals count the libraries of this run alone.
     pub(super) async fn mirror_libraries(&self) -> anyhow::Result<()> {
-        let mut theirs = SourceLibraries::new();
+        let mut theirs = ServerLibraries::new();
         for link in self.links.iter() {
             let listed =
                 self.source.connect(&link.address(), 0).await?.add_libraries(&mut theirs).await;

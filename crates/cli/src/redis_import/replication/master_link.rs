@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::spool::Spool;
-use crate::redis_import::server_connection::UNEXPECTED;
+use crate::redis_server::connection::UNEXPECTED;
 
 /// A place in a master's stream. Offsets compare only within one history, which Redis calls the replication id.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -46,12 +46,12 @@ use self::source_command::SourceKeyRanges;
 use self::supervisor::{ImportSupervisor, master_of};
 use super::batch_writer::BatchWriter;
 use super::key_reader::KeyReader;
-use super::server_connection::{RedisConnection, array, bulk, bulks, command, integer};
-use super::server_url::RedisServer;
 use super::totals::ImportTotals;
 use super::{ImportOptions, RETRY_PAUSE};
 use crate::exit::{self, Error, after_output};
 use crate::progress::Progress;
+use crate::redis_server::connection::{RedisConnection, array, bulk, bulks, command, integer};
+use crate::redis_server::url::RedisServer;
 use crate::target::Target;
 
 /// How long either side may be away. A shard remembers a request id for twice as long.

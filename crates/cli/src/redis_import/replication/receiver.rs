@@ -14,8 +14,8 @@ use super::master_link::{MasterLink, ReplicationPoint};
 use super::spool::{Spool, disk_error};
 use super::{Outage, RETRY_PAUSE, is_unavailable};
 use crate::exit::Error;
-use crate::redis_import::server_connection::{RedisStream, UNEXPECTED};
-use crate::redis_import::server_url::RedisServer;
+use crate::redis_server::connection::{RedisStream, UNEXPECTED};
+use crate::redis_server::url::RedisServer;
 
 /// Redis's default `repl-timeout`. A master sends a ping every 10 s.
 const SILENCE_MAX: Duration = Duration::from_secs(60);

@@ -13,7 +13,7 @@ use super::OUTAGE_MAX;
 use super::followed_keys::{FollowedKeys, SourceKey};
 use super::replay_plan::GuardedWrite;
 use super::source_command::SourceWrite;
-use crate::redis_import::server_connection::command;
+use crate::redis_server::connection::command;
 use crate::target::Target;
 
 const REPLAY_SCRIPT: &str = include_str!("replay.lua");

@@ -20,8 +20,8 @@ use super::volatile_keys::{VolatileKeys, Volatility};
 use super::{LiveImport, Outage, RETRY_PAUSE, is_unavailable};
 use crate::redis_import::rdb_file::file_import::name_module_data;
 use crate::redis_import::rdb_file::{RdbFile, RdbItem};
-use crate::redis_import::server_connection::RedisConnection;
 use crate::redis_import::{RETRY_TIME_MAX, parse_number};
+use crate::redis_server::connection::RedisConnection;
 
 /// Bytes of the stream for one batch, and for a transaction that stays atomic.
 const BATCH_BYTES_MIN: u64 = 8 << 10;

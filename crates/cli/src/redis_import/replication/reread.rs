@@ -10,7 +10,7 @@ use super::master_link::{ReplicationPoint, info_field};
 use crate::exit::Error;
 use crate::redis_import::parse_number;
 use crate::redis_import::rdb_file::RdbKey;
-use crate::redis_import::server_connection::{
+use crate::redis_server::connection::{
     RedisConnection, UNEXPECTED, array, bulk, command, error_text, integer,
 };
 

@@ -13,7 +13,7 @@ use super::{LiveImport, Outage, RETRY_PAUSE, SLOTS_MOVE, is_unavailable};
 use crate::exit::Error;
 use crate::progress::Progress;
 use crate::redis_import::PROGRESS_INTERVAL;
-use crate::redis_import::server_connection::RedisConnection;
+use crate::redis_server::connection::RedisConnection;
 
 const SLOTS_INTERVAL: Duration = Duration::from_secs(5);
 const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(5);

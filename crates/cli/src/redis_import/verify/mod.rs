@@ -21,15 +21,15 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use self::compare::{ComparedValue, ONLY_IN_CLUSTER, ONLY_IN_SOURCE, ValueComparer};
 use super::ImportOptions;
-use super::function_libraries::SourceLibraries;
 use super::imported_key::{ANY_SEED, ImportedValue};
 use super::key_reader::{KeyRead, KeyReader};
-use super::server_url::RedisServer;
-use super::totals::name_failure;
 use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey, unless_interrupted};
 use crate::exit::after_output;
+use crate::key_report::{name_key, name_library};
 use crate::progress::Progress;
-use crate::redis_masters::RedisMasters;
+use crate::redis_server::libraries::ServerLibraries;
+use crate::redis_server::masters::RedisMasters;
+use crate::redis_server::url::RedisServer;
 use crate::target::Target;
 
 /// A collection of the source is read up to this size, or to twice that of the cluster's value (INV-8).
@@ -89,7 +89,7 @@ impl VerifyTotals {
             KeyVerdict::Different(how) => {
                 self.compared += 1;
                 self.different += 1;
-                name_failure(&format!("database {database}, key"), key, &how)?;
+                name_key(database, key, &how)?;
             }
         }
         Ok(())
@@ -163,7 +163,7 @@ fn name_hash(database: u32, key: &[u8]) -> u128 {
 
 impl SourceVerifier<'_> {
     async fn compare_libraries(&mut self, cluster: BTreeMap<Bytes, Bytes>) -> anyhow::Result<()> {
-        let mut by_master = vec![SourceLibraries::new(); self.masters.all().len()];
+        let mut by_master = vec![ServerLibraries::new(); self.masters.all().len()];
         for (master, libraries) in by_master.iter_mut().enumerate() {
             let listed = self.masters.connection(master, 0).await?.add_libraries(libraries).await;
             listed
@@ -182,7 +182,7 @@ impl SourceVerifier<'_> {
                 Some(_) => continue,
             };
             self.totals.libraries_different += 1;
-            name_failure("function library", name, &format!("it {difference}"))?;
+            name_library(name, &format!("it {difference}"))?;
         }
         Ok(())
     }

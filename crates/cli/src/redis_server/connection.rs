@@ -17,8 +17,8 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::server_tls::tls_problem;
-use super::server_url::RedisServer;
+use super::tls::tls_problem;
+use super::url::RedisServer;
 use crate::exit::Error;
 
 const NO_REPLY: &str = "no reply within --timeout-ms";

@@ -9,7 +9,7 @@ use raftcache_base::runtime::secret::Secret;
 use raftcache_client::{Security, SecurityBuilder};
 use rustls::ClientConfig;
 
-use super::server_tls::TlsFiles;
+use super::tls::TlsFiles;
 use crate::exit::Error;
 use crate::security_args::warn_of_password;
 
