@@ -25,16 +25,89 @@ const DEFAULT_TTL_SCRIPT: &str = "redis.call('SET', KEYS[1], '') \
     local ttl = redis.call('PTTL', KEYS[1]) redis.call('DEL', KEYS[1]) return ttl";
 /// Enough to name a batch's shards in most cases. The script runs again for each that it misses.
 const DECLARED_KEYS_MAX: usize = 64;
+const SLOW_RUNS_MAX: usize = 4;
 pub(super) const UNEXPECTED_REPLY: &str = "the cluster's reply has an unexpected form";
 
 pub(super) struct ReplayTarget {
     client: Client,
 }
 
+type CallResult = Result<CallReply, client::Error>;
+
+/// The limit at which a shard stopped the script, also if the error begins with an earlier, lost attempt.
+///
+/// The client calls that outcome `Unknown`, but no attempt is applied: a shard runs a script only under a new request id,
+/// and remembers the stop as the reply for that id (INV-6). A failed interpreter proves neither, and names no limit.
+fn stopping_limit(error: &client::Error) -> Option<&str> {
+    let (_, cause) = error.message.rsplit_once("the script had no effect: ")?;
+    Some(cause.split_once("(limits.")?.1.split_once(')')?.0)
+}
+
 /// Whether the request had no effect, and a smaller one may succeed.
 fn met_a_limit(error: &client::Error) -> bool {
-    error.outcome == Outcome::Rejected
-        && ["script_stopped", "too_large", "invalid_argument"].contains(&error.reason.as_str())
+    let is_of_size =
+        ["script_stopped", "too_large", "invalid_argument"].contains(&error.reason.as_str());
+    (is_of_size && error.outcome == Outcome::Rejected) || stopping_limit(error).is_some()
+}
+
+/// `None` if the script exceeds a limit. It then had no effect.
+fn within_limits(result: CallResult) -> anyhow::Result<Option<CallReply>> {
+    const OF_LIMITS: [&str; 6] =
+        ["key", "value", "command", "reply", "work", "the script had no effect"];
+    match result {
+        Err(error) if met_a_limit(&error) => Ok(None),
+        Ok(CallReply::Error(error)) => {
+            let is_of_limit =
+                OF_LIMITS.iter().any(|what| error.starts_with(&format!("ERR {what}:")));
+            ensure!(is_of_limit, "the cluster answers {error}");
+            Ok(None)
+        }
+        reply => Ok(Some(reply?)),
+    }
+}
+
+/// For a script that cannot be split. On a busy node, even a short one can run out of time.
+async fn repeat_if_slow(
+    args: Vec<Bytes>,
+    send: &impl AsyncFn(Vec<Bytes>) -> CallResult,
+) -> CallResult {
+    for _ in 1..SLOW_RUNS_MAX {
+        match send(args.clone()).await {
+            Err(error) if stopping_limit(&error) == Some("script_time_max") => {}
+            result => return result,
+        }
+    }
+    send(args).await
+}
+
+async fn replay_in_parts(
+    batch: &[GuardedWrite],
+    send: impl AsyncFn(Vec<Bytes>) -> CallResult,
+) -> anyhow::Result<BTreeSet<usize>> {
+    let (mut failed, mut parts) = (BTreeSet::new(), vec![(0, batch)]);
+    while let Some((first, part)) = parts.pop().filter(|(_, part)| !part.is_empty()) {
+        let args = replay_call(part)?;
+        let result = match part {
+            [_] => repeat_if_slow(args, &send).await,
+            _ => send(args).await,
+        };
+        match within_limits(result)? {
+            Some(CallReply::Array(places)) => {
+                for place in places {
+                    let CallReply::Integer(place) = place else { bail!(UNEXPECTED_REPLY) };
+                    failed.insert(first + usize::try_from(place)?);
+                }
+            }
+            Some(_) => bail!(UNEXPECTED_REPLY),
+            None if part.len() == 1 => failed.extend([first]),
+            None => {
+                let cost = |at: &usize| (part[*at].continues, at.abs_diff(part.len() / 2));
+                let middle = (1..part.len()).min_by_key(cost).unwrap_or(1);
+                parts.extend([(first + middle, &part[middle..]), (first, &part[..middle])]);
+            }
+        }
+    }
+    Ok(failed)
 }
 
 impl ReplayTarget {
@@ -50,26 +123,15 @@ impl ReplayTarget {
         Ok(ReplayTarget { client: client.within(OUTAGE_MAX) })
     }
 
-    pub async fn call(&self, args: Vec<Bytes>) -> anyhow::Result<CallReply> {
-        match Box::pin(self.client.call(args)).await? {
-            CallReply::Error(error) => bail!("the cluster answers {error}"),
-            reply => Ok(reply),
-        }
+    /// Each call has a new request id.
+    async fn send(&self, args: Vec<Bytes>) -> CallResult {
+        Box::pin(self.client.call(args)).await
     }
 
-    /// `None` if the script exceeds a limit. It then had no effect.
-    async fn run_within_limits(&self, args: Vec<Bytes>) -> anyhow::Result<Option<CallReply>> {
-        const OF_LIMITS: [&str; 6] =
-            ["key", "value", "command", "reply", "work", "the script had no effect"];
-        match Box::pin(self.client.call(args)).await {
-            Err(error) if met_a_limit(&error) => Ok(None),
-            Ok(CallReply::Error(error)) => {
-                let is_of_limit =
-                    OF_LIMITS.iter().any(|what| error.starts_with(&format!("ERR {what}:")));
-                ensure!(is_of_limit, "the cluster answers {error}");
-                Ok(None)
-            }
-            reply => Ok(Some(reply?)),
+    pub async fn call(&self, args: Vec<Bytes>) -> anyhow::Result<CallReply> {
+        match repeat_if_slow(args, &async |args| self.send(args).await).await? {
+            CallReply::Error(error) => bail!("the cluster answers {error}"),
+            reply => Ok(reply),
         }
     }
 
@@ -81,25 +143,7 @@ impl ReplayTarget {
 
     /// Returns the places of the writes that failed. A batch over a limit is split, between transactions if possible.
     pub async fn replay(&self, batch: &[GuardedWrite]) -> anyhow::Result<BTreeSet<usize>> {
-        let (mut failed, mut parts) = (BTreeSet::new(), vec![(0, batch)]);
-        while let Some((first, part)) = parts.pop().filter(|(_, part)| !part.is_empty()) {
-            match self.run_within_limits(replay_call(part)?).await? {
-                Some(CallReply::Array(places)) => {
-                    for place in places {
-                        let CallReply::Integer(place) = place else { bail!(UNEXPECTED_REPLY) };
-                        failed.insert(first + usize::try_from(place)?);
-                    }
-                }
-                Some(_) => bail!(UNEXPECTED_REPLY),
-                None if part.len() == 1 => failed.extend([first]),
-                None => {
-                    let cost = |at: &usize| (part[*at].continues, at.abs_diff(part.len() / 2));
-                    let middle = (1..part.len()).min_by_key(cost).unwrap_or(1);
-                    parts.extend([(first + middle, &part[middle..]), (first, &part[..middle])]);
-                }
-            }
-        }
-        Ok(failed)
+        replay_in_parts(batch, async |args| self.send(args).await).await
     }
 
     /// Returns the keys that the cluster refuses to delete.
@@ -117,7 +161,7 @@ impl ReplayTarget {
     pub async fn swap(&self, a: u32, b: u32) -> anyhow::Result<bool> {
         let swap =
             command!["EVAL", IN_DATABASE_SCRIPT, "0", "0", "SWAPDB", a.to_string(), b.to_string()];
-        Ok(self.run_within_limits(swap).await?.is_some())
+        Ok(within_limits(self.send(swap).await)?.is_some())
     }
 
     /// Calls `visit` with pages of the cluster's keys that are `followed`.
@@ -188,4 +232,62 @@ fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
     let mut call = command!["EVAL", REPLAY_SCRIPT, declared.len().to_string()];
     call.extend(declared.into_iter().cloned().chain([counts.into()]).chain(words));
     Ok(call)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use raftcache_core::types::commands::StopCause;
+    use raftcache_core::types::{Error, Reason, Refusal};
+
+    use super::*;
+
+    /// Replays writes to the keys `a` to `d`. The first three calls fail. Returns the keys of the other calls.
+    async fn applied_after(message: String) -> anyhow::Result<Vec<Bytes>> {
+        let error = client::Error {
+            outcome: Outcome::Unknown,
+            reason: "lost".to_owned(),
+            message,
+            field: String::new(),
+            retry_after: None,
+            attempts: 2,
+        };
+        let batch = ["a", "b", "c", "d"].map(|name| GuardedWrite {
+            write: SourceWrite::delete(SourceKey::new(0, &name.into())),
+            required: Vec::new(),
+            continues: false,
+        });
+        let (errors, applied) = (RefCell::new(vec![error; 3]), RefCell::new(Vec::new()));
+        let send = async |args: Vec<Bytes>| {
+            if let Some(error) = errors.borrow_mut().pop() {
+                return Err(error);
+            }
+            let keys: usize = crate::redis_import::parse_number(&args[2]).unwrap();
+            assert!(keys < batch.len());
+            applied.borrow_mut().extend_from_slice(&args[3..3 + keys]);
+            Ok(CallReply::Array(Vec::new()))
+        };
+        assert!(replay_in_parts(&batch, send).await?.is_empty());
+        Ok(applied.take())
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_is_stopped_after_a_lost_attempt_is_applied_once_in_parts() {
+        let stop = Error::from(Refusal::ScriptStopped { cause: StopCause::Time, limit: 5_000 });
+        let of_node = Error::from(Reason::Lost { detail: format!("no answer; then {stop}") });
+        for message in [format!("no answer; then script_stopped: {stop}"), of_node.to_string()] {
+            assert_eq!(applied_after(message).await.unwrap(), ["a", "b", "c", "d"]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_batch_that_may_have_been_applied_is_not_sent_again() {
+        let fault =
+            Error::from(Reason::ScriptStopped { detail: "the interpreter failed".to_owned() });
+        for message in ["no answer".to_owned(), format!("no answer; then script_stopped: {fault}")]
+        {
+            assert!(applied_after(message).await.is_err());
+        }
+    }
 }

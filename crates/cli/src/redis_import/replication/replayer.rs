@@ -27,7 +27,7 @@ use crate::redis_server::connection::RedisConnection;
 const BATCH_BYTES_MIN: u64 = 8 << 10;
 const BATCH_BYTES_MAX: u64 = 128 << 10;
 const ATOMIC_BYTES_MAX: u64 = 16 << 20;
-/// Slower batches shrink. One that meets the time limit of scripts after a lost attempt has an unknown outcome.
+/// Slower batches shrink, to stay below the time limit of scripts.
 const BATCH_MS: u64 = 1_000;
 /// Items of a snapshot between two turns of the other masters.
 const ITEMS_PER_TURN: usize = 2_048;
