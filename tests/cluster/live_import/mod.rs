@@ -5,3 +5,4 @@ mod files;
 mod rig;
 mod round_trip;
 mod source_faults;
+mod tls;

@@ -93,6 +93,8 @@ async fn a_server_that_is_full_or_refuses_fails_the_export() {
     let (cluster, mut ours) = six_shards().await;
     ask::<()>(&mut ours, &set_keys(2_000, 2_000));
     let export = format!("export --replace --to {}", server.url);
+    run(&cluster, &format!("{export}/16"), 2, &["no database 16, only 0 to 15"]);
+    run(&cluster, &format!("{export}/15"), 0, &["exported 0 keys"]);
     run(&cluster, &export, 1, &["the export stopped after", "OOM"]);
     server.ask::<()>("CONFIG SET maxmemory-policy allkeys-lru");
     run(&cluster, &export, 1, &["EVICTED"]);

@@ -1,4 +1,4 @@
-//! Imports through lost connections and nodes, and from sources that differ from Redis.
+//! Imports, comparisons and exports through lost connections and nodes, and with servers that differ from Redis.
 
 use std::io::{BufReader, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -25,7 +25,14 @@ fn proxy(
             scope.spawn(|| std::io::copy(&mut &server, &mut &client));
             let (mut parser, mut input) = (redis::Parser::new(), BufReader::new(&client));
             while let Ok(command) = parser.parse_value(&mut input) {
-                let mut words = Vec::from_redis_value(command).unwrap();
+                let Ok(mut words) = Vec::from_redis_value_ref(&command) else {
+                    // A command with binary data passes unedited.
+                    let words = Vec::<Vec<u8>>::from_redis_value(command).unwrap();
+                    (&server)
+                        .write_all(&redis::Cmd::new().arg(words).get_packed_command())
+                        .unwrap();
+                    continue;
+                };
                 if !edit.lock()(&mut words) {
                     break;
                 }
@@ -122,6 +129,58 @@ async fn a_restart_a_wrong_clock_and_the_ttls_of_dragonfly_lose_nothing() {
     assert!(said.contains("restarted, and may have lost keys"), "{said}");
     let ttls: ((i64, i64), i64) = (ask(&mut ours, "HTTL h FIELDS 2 a b"), ask(&mut ours, "TTL k"));
     assert!(matches!(ttls, ((-1, 700..=920), 700..=920)), "{ttls:?}");
+}
+
+#[tokio::test]
+async fn a_restart_fails_a_comparison_and_the_copy_of_libraries() {
+    let _turn = crate::half_a_turn().await;
+    let Some(source) = SourceProcess::start("no").await else { return };
+    let (cluster, _) = target(&[]).await;
+    lua(&mut connect(&source.url).unwrap(), "r('SET', 'k', 1)");
+    // The run id changes at the first command with this word. Behind a proxy, the connection can survive a restart.
+    for (flag, word, cuts) in [
+        ("--replace", "memory", true),
+        ("--verify", "PING", true),
+        ("--verify", "SCAN", true),
+        ("--verify", "SCAN", false),
+    ] {
+        let mut has_restarted = false;
+        let url = proxy(&source, move |words| {
+            if *words == ["INFO", "server"] {
+                run_instead(words, &format!("return 'run_id:{has_restarted}'"));
+            }
+            let restarts = !has_restarted && words.iter().any(|found| found == word);
+            has_restarted |= restarts;
+            !(restarts && cuts)
+        });
+        let (code, said) = import(&cluster, &url, &[flag]);
+        assert!(code == 1 && said.contains("restarted, and may have"), "{word}, {cuts}: {said}");
+    }
+}
+
+#[tokio::test]
+async fn an_export_refuses_only_a_clock_that_is_known_to_be_ahead() {
+    let _turn = crate::half_a_turn().await;
+    let Some(server) = SourceProcess::start("no").await else { return };
+    let ((cluster, mut ours), mut theirs) = (target(&[]).await, connect(&server.url).unwrap());
+    ask::<()>(&mut ours, "SET k v EX 9000");
+    for (time, code, keys, text) in [
+        ("return {redis.call('TIME')[1] + 60, 0}", 2, 0, "ms ahead of the cluster, at most 5000"),
+        ("return {redis.call('TIME')[1] + 4, 0}", 0, 1, ""),
+        ("return {redis.call('TIME')[1] - 60, 0}", 0, 1, ""),
+        ("return {err = 'NOPERM no permissions to run the command'}", 0, 1, ""),
+    ] {
+        let url = proxy(&server, move |words| {
+            if words[0] == "TIME" {
+                run_instead(words, time);
+            }
+            true
+        });
+        let output = crate::orders::ask(&cluster, 0, &["export", "--to", &url]);
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && said.contains(text), "{time}: {said}");
+        assert_eq!(ask::<u64>(&mut theirs, "DEL k"), keys, "{time}");
+    }
 }
 
 #[tokio::test]

@@ -1,6 +1,7 @@
 //! `raftcache export`: writes one instant of the cluster to an RDB file, or into a running Redis or Valkey
 //! (docs/guide/export.md).
 
+mod clock_check;
 mod encoding;
 mod file_output;
 mod server_output;
@@ -115,7 +116,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
     block_on(async {
         let mut totals = ExportTotals::default();
         if let Some(server) = &server {
-            let output = Box::pin(ServerOutput::connect(server, replace)).await?;
+            let output = Box::pin(ServerOutput::connect(server, &target, replace)).await?;
             let work = Box::pin(export(&target, &contents, server.database, output, &mut totals));
             let result = unless_interrupted(work).await;
             result.with_context(|| format!("the export stopped after {} keys", totals.exported))?;

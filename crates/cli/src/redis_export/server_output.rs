@@ -7,11 +7,12 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::rdb::RdbDialect;
-use raftcache_core::types::database::key_in_slot;
+use raftcache_core::types::database::{DATABASES, Database, key_in_slot};
 use raftcache_core::types::slot::slot_of;
 use redis::Value;
 
 use super::ExportOutput;
+use super::clock_check::check_clocks;
 use super::encoding::{
     ValueCommands, field_ttl_commands, loses_field_ttls, pages, payload, ttl_command,
 };
@@ -22,6 +23,7 @@ use crate::redis_server::connection::{RedisConnection, command, error_text};
 use crate::redis_server::libraries::ServerLibraries;
 use crate::redis_server::masters::RedisMasters;
 use crate::redis_server::url::RedisServer;
+use crate::target::Target;
 
 /// The largest value that goes in one command.
 const RESTORE_BYTES_MAX: u64 = 4 << 20;
@@ -31,8 +33,6 @@ const STAGING_TTL_S: &str = "600";
 /// The properties of one master at the start.
 struct MasterProfile {
     dialect: RdbDialect,
-    /// Another one at the end shows a restart.
-    run_id: Option<String>,
     evicted: u64,
 }
 
@@ -52,7 +52,7 @@ impl MasterProfile {
             (true, None) => RdbDialect::Redis,
         };
         let evicted = field("evicted_keys:").and_then(|count| count.parse().ok()).unwrap_or(0);
-        Ok(MasterProfile { dialect, run_id: field("run_id:").map(str::to_owned), evicted })
+        Ok(MasterProfile { dialect, evicted })
     }
 }
 
@@ -65,11 +65,22 @@ pub(super) struct ServerOutput<'a> {
 }
 
 impl<'a> ServerOutput<'a> {
-    pub async fn connect(server: &'a RedisServer, replaces: bool) -> anyhow::Result<Self> {
+    pub async fn connect(
+        server: &'a RedisServer,
+        target: &Target,
+        replaces: bool,
+    ) -> anyhow::Result<Self> {
+        if let Some(number) = server.database.filter(|number| Database::new(*number).is_none()) {
+            let last = DATABASES - 1;
+            bail!(Error::Usage(format!(
+                "--to: the cluster has no database {number}, only 0 to {last}"
+            )));
+        }
         let (masters, mut profiles) = (RedisMasters::discover(server).await?, Vec::new());
         for master in masters.all() {
             profiles.push(MasterProfile::read(&mut masters.connect(master).await?).await?);
         }
+        Box::pin(check_clocks(&masters, target)).await?;
         Ok(ServerOutput { masters, profiles, refusals: BTreeMap::new(), replaces })
     }
 
@@ -126,10 +137,6 @@ impl ExportOutput for ServerOutput<'_> {
     async fn finish(self, totals: &mut ExportTotals) -> anyhow::Result<()> {
         for (master, before) in self.profiles.iter().enumerate() {
             let after = MasterProfile::read(&mut self.masters.connect(master).await?).await?;
-            ensure!(
-                after.run_id == before.run_id,
-                "the server restarted meanwhile; run the export again with --replace"
-            );
             totals.evicted += after.evicted.saturating_sub(before.evicted);
         }
         self.masters.check_unchanged().await

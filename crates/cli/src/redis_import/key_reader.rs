@@ -77,12 +77,7 @@ impl KeyReader {
         mut connection: RedisConnection,
         collection_bytes_max: u64,
     ) -> anyhow::Result<Self> {
-        let time = connection.pipeline(&[command!["TIME"]]).await?.remove(0);
-        let offset_ms =
-            redis::from_redis_value::<(i64, i64)>(time).ok().map(|(seconds, micros)| {
-                let source_ms = seconds.saturating_mul(1_000).saturating_add(micros / 1_000);
-                source_ms.saturating_sub_unsigned(SystemClock.wall_ms())
-            });
+        let offset_ms = connection.clock_offset_ms().await?;
         Ok(KeyReader {
             has_member_expiry: connection.knows(command!["FIELDTTL"]).await?,
             connection,

@@ -14,7 +14,7 @@ use super::totals::ImportTotals;
 use super::{ImportOptions, PROGRESS_INTERVAL, RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
-use crate::redis_server::connection::{RedisConnection, SlotsMoved, bulk, command};
+use crate::redis_server::connection::{ServerRestarted, SlotsMoved};
 use crate::redis_server::libraries::ServerLibraries;
 use crate::redis_server::url::RedisServer;
 use crate::target::Target;
@@ -62,17 +62,10 @@ struct DatabaseScan {
     processes: usize,
 }
 
-async fn run_id(connection: &mut RedisConnection) -> anyhow::Result<Option<String>> {
-    let info =
-        bulk(&connection.pipeline(&[command!["INFO", "server"]]).await?[0]).unwrap_or_default();
-    let info = String::from_utf8_lossy(&info);
-    Ok(info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned))
-}
-
 impl DatabaseScan {
     async fn connect(&mut self, source: &RedisServer, bytes_max: u64) -> anyhow::Result<KeyReader> {
         let mut connection = source.connect(&self.address, self.database).await?;
-        let run_id = run_id(&mut connection).await?;
+        let run_id = connection.run_id().await?;
         let reader = KeyReader::new(connection, bytes_max).await?;
         self.processes += usize::from(run_id.is_none() || run_id != self.run_id);
         self.run_id = run_id;
@@ -92,12 +85,12 @@ impl ScanImport<'_> {
             for address in masters.keys() {
                 let list = async || {
                     let mut master = source.connect(address, 0).await?;
-                    Ok((run_id(&mut master).await?, master.databases(source.database).await?))
+                    Ok((master.run_id().await?, master.databases(source.database).await?))
                 };
                 let (run_id, databases) = self.retry(list).await?;
                 ensure!(
                     *run_ids.entry(address).or_insert_with(|| run_id.clone()) == run_id,
-                    "{address} restarted, and may have lost keys; check it, and run the import again"
+                    ServerRestarted(address.clone())
                 );
                 for (database, keys) in databases {
                     if listed.insert((address, database)) {
@@ -126,11 +119,16 @@ impl ScanImport<'_> {
         }
         let mut libraries = ServerLibraries::new();
         for address in masters.keys() {
-            let list =
-                async || source.connect(address, 0).await?.add_libraries(&mut libraries).await;
-            self.retry(list)
+            let list = async || {
+                let mut master = source.connect(address, 0).await?;
+                master.add_libraries(&mut libraries).await?;
+                Ok(master.run_id().await?)
+            };
+            let run_id = self
+                .retry(list)
                 .await
                 .context("cannot read the function libraries; --skip-functions leaves them out")?;
+            ensure!(run_id == run_ids[address], ServerRestarted(address.clone()));
         }
         self.writer.copy_libraries(libraries).await
     }

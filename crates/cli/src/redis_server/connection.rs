@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::types::ids::SLOTS;
 use redis::aio::MultiplexedConnection;
@@ -33,6 +34,11 @@ pub(crate) type RedisStream = Box<dyn RedisSocket>;
 #[derive(Debug, thiserror::Error)]
 #[error("the slots of the Redis cluster moved meanwhile; run the command again")]
 pub(crate) struct SlotsMoved;
+
+/// With the server's address.
+#[derive(Debug, thiserror::Error)]
+#[error("{0} restarted, and may have lost keys; check it, and run the command again")]
+pub(crate) struct ServerRestarted(pub String);
 
 /// Builds a command from texts and bytes.
 macro_rules! command {
@@ -227,6 +233,23 @@ impl RedisConnection {
 
     pub async fn info(&mut self, section: &str) -> anyhow::Result<String> {
         self.text(command!["INFO", section]).await
+    }
+
+    /// Identifies the server's process, if the server tells it. A cursor of `SCAN` is valid in only one process.
+    pub async fn run_id(&mut self) -> Result<Option<String>, Error> {
+        let info =
+            bulk(&self.pipeline(&[command!["INFO", "server"]]).await?[0]).unwrap_or_default();
+        let info = String::from_utf8_lossy(&info);
+        Ok(info.lines().find_map(|line| line.strip_prefix("run_id:")).map(str::to_owned))
+    }
+
+    /// The server's clock minus this machine's; a slow reply lowers it. `None` if the server refuses `TIME`.
+    pub async fn clock_offset_ms(&mut self) -> Result<Option<i64>, Error> {
+        let time = self.pipeline(&[command!["TIME"]]).await?.remove(0);
+        Ok(redis::from_redis_value::<(i64, i64)>(time).ok().map(|(seconds, micros)| {
+            let server_ms = seconds.saturating_mul(1_000).saturating_add(micros / 1_000);
+            server_ms.saturating_sub_unsigned(SystemClock.wall_ms())
+        }))
     }
 
     async fn text(&mut self, command: Vec<Bytes>) -> anyhow::Result<String> {

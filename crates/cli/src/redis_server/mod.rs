@@ -5,3 +5,7 @@ pub(crate) mod libraries;
 pub(crate) mod masters;
 mod tls;
 pub(crate) mod url;
+mod x509_v1;
+
+/// Deadlines are copied as they are, so this bounds the error of a TTL.
+pub(crate) const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;

@@ -50,14 +50,13 @@ use super::totals::ImportTotals;
 use super::{ImportOptions, RETRY_PAUSE};
 use crate::exit::{self, Error, after_output};
 use crate::progress::Progress;
+use crate::redis_server::CLOCK_DIFFERENCE_MS_MAX;
 use crate::redis_server::connection::{RedisConnection, array, bulk, bulks, command, integer};
 use crate::redis_server::url::RedisServer;
 use crate::target::Target;
 
 /// How long either side may be away. A shard remembers a request id for twice as long.
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
-/// Deadlines are copied as they are, so this bounds the error of a TTL.
-const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
 /// The streams of two masters have no common order.
 const SLOTS_MOVE: &str = "the source moves slots, which cannot be followed; \
     when that has ended, run the import again with --delete-existing";

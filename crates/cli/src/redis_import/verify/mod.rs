@@ -123,29 +123,15 @@ async fn compare_all(
     let mut progress = Progress::new(&mut errors);
     let masters = RedisMasters::discover(source).await?;
     let temp_dir = args.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
-    let mut snapshot = ClusterSnapshot::take(target, &temp_dir, &mut progress).await?;
-    let mut databases = BTreeSet::new();
-    for master in masters.all() {
-        let listed = masters.connect(master).await?.databases(source.database).await?;
-        databases.extend(listed.into_keys().map(|database| (master, database)));
-    }
+    let snapshot = ClusterSnapshot::take(target, &temp_dir, &mut progress).await?;
     let totals =
         VerifyTotals { ttl_tolerance_ms: args.ttl_tolerance_ms, ..VerifyTotals::default() };
-    let mut verifier = SourceVerifier { masters, databases, seen: HashSet::new(), totals };
-    if options.copies_functions {
-        verifier.compare_libraries(snapshot.libraries()?).await?;
+    let mut verifier =
+        SourceVerifier { masters, databases: BTreeSet::new(), seen: HashSet::new(), totals };
+    match Box::pin(verifier.verify(snapshot, source, options, &mut progress)).await {
+        Ok(()) => Ok(verifier.totals),
+        Err(error) => Err(verifier.masters.diagnose(error).await),
     }
-    let selection = KeySelection { pattern: &options.pattern, database: source.database };
-    while let Some(mut keys) = snapshot.next_batch(selection, &mut progress).await? {
-        keys.retain(|key| !key.entry.view().is_lock());
-        verifier.compare_keys(keys).await?;
-    }
-    progress.show(0, "scanning the source".to_owned())?;
-    for (master, database) in verifier.databases.clone() {
-        verifier.find_missing(master, database, &options.pattern).await?;
-    }
-    verifier.masters.check_unchanged().await?;
-    Ok(verifier.totals)
 }
 
 struct SourceVerifier<'a> {
@@ -162,6 +148,32 @@ fn name_hash(database: u32, key: &[u8]) -> u128 {
 }
 
 impl SourceVerifier<'_> {
+    async fn verify(
+        &mut self,
+        mut snapshot: ClusterSnapshot,
+        source: &RedisServer,
+        options: &ImportOptions,
+        progress: &mut Progress<'_>,
+    ) -> anyhow::Result<()> {
+        for master in self.masters.all() {
+            let listed = self.masters.connect(master).await?.databases(source.database).await?;
+            self.databases.extend(listed.into_keys().map(|database| (master, database)));
+        }
+        if options.copies_functions {
+            self.compare_libraries(snapshot.libraries()?).await?;
+        }
+        let selection = KeySelection { pattern: &options.pattern, database: source.database };
+        while let Some(mut keys) = snapshot.next_batch(selection, progress).await? {
+            keys.retain(|key| !key.entry.view().is_lock());
+            self.compare_keys(keys).await?;
+        }
+        progress.show(0, "scanning the source".to_owned())?;
+        for (master, database) in self.databases.clone() {
+            self.find_missing(master, database, &options.pattern).await?;
+        }
+        self.masters.check_unchanged().await
+    }
+
     async fn compare_libraries(&mut self, cluster: BTreeMap<Bytes, Bytes>) -> anyhow::Result<()> {
         let mut by_master = vec![ServerLibraries::new(); self.masters.all().len()];
         for (master, libraries) in by_master.iter_mut().enumerate() {
@@ -202,11 +214,12 @@ impl SourceVerifier<'_> {
         database: u32,
         pattern: &str,
     ) -> anyhow::Result<()> {
+        // The cursor stays on one connection: without a run id, a new one could reach another process unnoticed.
+        let mut connection = self.masters.connection(master, database).await?.clone();
         let mut cursor = Some(Bytes::from("0"));
         while let Some(at) = cursor {
             let mut names;
-            (cursor, names) =
-                self.masters.connection(master, database).await?.scan(&at, pattern).await?;
+            (cursor, names) = connection.scan(&at, pattern).await?;
             names.retain(|name| self.seen.insert(name_hash(database, name)));
             self.compare((master, database), &names, &[]).await?;
         }
