@@ -2,6 +2,8 @@
 
 use std::process::Output;
 
+use raftcache_client::pb::RestoreReserveRequest;
+use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use redis::{Connection, FromRedisValue, RedisResult, Value};
@@ -253,6 +255,24 @@ async fn a_full_cache_fits_a_cluster_of_its_size() {
             .await;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_renewal_reports_a_lost_reservation() {
+    let _turn = half_a_turn().await;
+    let cluster = start(2, FULL).await;
+    cluster.converged().await;
+    let mut admin =
+        AdminServiceClient::connect(format!("http://{}", cluster.members[1].grpc)).await.unwrap();
+    let mut reserve = async |slot_bytes, renew| {
+        let mut request = tonic::Request::new(RestoreReserveRequest { slot_bytes, renew });
+        request.set_timeout(FORMS);
+        admin.restore_reserve(request).await.unwrap().into_inner().reserved
+    };
+    assert!(reserve(vec![1024; 16_384], false).await);
+    assert!(reserve(Vec::new(), true).await);
+    assert!(!reserve(Vec::new(), false).await);
+    assert!(!reserve(Vec::new(), true).await);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,7 +22,7 @@ async fn reserve(
     Ok(connections.order(message, "reserved", call).await?.reserved)
 }
 
-/// Runs `work` with `slot_bytes` reserved. `recheck` runs first if the cluster has changed, and reserves nothing.
+/// Runs `work` with `slot_bytes` reserved. If the cluster does not reserve all of them, `recheck` runs first.
 pub(super) async fn with_reserved(
     connections: &Connections<'_>,
     slot_bytes: Vec<u64>,
@@ -36,15 +36,24 @@ pub(super) async fn with_reserved(
     let renew = async {
         loop {
             tokio::time::sleep(RENEW_EVERY).await;
-            if let Err(error) = reserve(connections, Vec::new(), true).await {
-                eprintln!("warning: cannot renew the reservation of memory; will retry: {error}");
+            match reserve(connections, Vec::new(), true).await {
+                Ok(true) => {}
+                Ok(false) => break,
+                Err(error) => eprintln!(
+                    "warning: cannot renew the reservation of memory; will retry: {error}"
+                ),
             }
         }
     };
+    let mut work = std::pin::pin!(work);
     let result = tokio::select! {
         biased;
-        result = work => result,
-        never = renew => never,
+        result = &mut work => result,
+        () = renew => {
+            eprintln!("warning: another restore has ended the reservation of memory; keys may not fit");
+            // No release: a later reservation is another restore's.
+            return work.await;
+        }
     };
     if let Err(error) = reserve(connections, Vec::new(), false).await {
         eprintln!("warning: memory may stay reserved for {} s: {error}", RESERVATION_MS / 1000);

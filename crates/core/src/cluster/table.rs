@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::backup_state::BackupState;
+use super::backup_state::BackupRestoreState;
 use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
@@ -107,7 +107,7 @@ pub struct RoutingTable {
     pub libraries_in_force: RoutingEpoch,
     /// Invariant: the default below level 3.
     #[serde(skip)]
-    pub backups: BackupState,
+    pub backups: BackupRestoreState,
 }
 
 /// The replicated state of automatic splits and leader moves (docs/adr/0040-automatic-shards.md).

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::backup_state::BackupState;
+use super::backup_state::BackupRestoreState;
 use super::eviction_config::{EvictionConfig, LostLimits};
 use super::follow_config::{AppliedRole, FollowConfig};
 use super::hot_key_config::HotKeyConfig;
@@ -198,8 +198,8 @@ fn decode_libraries<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
     (table.level >= Level::THREE && is_ordered).then_some(rest)
 }
 
-fn encode_backups(state: &BackupState, out: &mut Vec<u8>) {
-    if *state != BackupState::default() {
+fn encode_backups(state: &BackupRestoreState, out: &mut Vec<u8>) {
+    if *state != BackupRestoreState::default() {
         out.extend(BACKUPS_TAG);
         out.extend(postcard::to_stdvec(state).expect("plain data into a vector cannot fail"));
     }
@@ -209,7 +209,7 @@ fn encode_backups(state: &BackupState, out: &mut Vec<u8>) {
 fn decode_backups<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&BACKUPS_TAG) else { return Some(input) };
     (table.backups, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level >= Level::THREE && table.backups != BackupState::default()).then_some(rest)
+    (table.level >= Level::THREE && table.backups != BackupRestoreState::default()).then_some(rest)
 }
 
 /// Encodes a record and the extension of the table within it.

@@ -13,6 +13,7 @@ use raftcache_client::pb;
 use raftcache_core::acl::{CopyRight, Rights};
 use raftcache_core::cluster::backup_state::BackupCommand;
 use raftcache_core::cluster::machine::Order;
+use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, Level, Reason};
 use raftcache_service::ControllerContents;
 use tonic::{Request, Response, Status};
@@ -116,10 +117,10 @@ impl AdminGrpc {
         &self,
         command: BackupCommand,
         deadline: Instant,
-    ) -> Result<(), Status> {
+    ) -> Result<Arc<RoutingTable>, Status> {
         // An older build could not read the entry.
         self.admin.table().level.allows(Level::THREE).map_err(|error| self.refused(&error))?;
         let ordered = self.admin.order(Order::Backup(command), deadline).await;
-        ordered.map(drop).map_err(|error| self.refused(&error))
+        ordered.map_err(|error| self.refused(&error))
     }
 }

@@ -149,27 +149,34 @@ impl AdminGrpc {
         }
         let renewal =
             BackupCommand::Renew { until_unix_ms: SystemClock.wall_ms() + RESERVATION_MS };
-        self.order_backup(if renew { renewal } else { BackupCommand::Release }, deadline).await?;
+        let answer = |reserved| self.answer(pb::RestoreReserveResponse { reserved });
+        let first = if renew { renewal } else { BackupCommand::Release };
+        let table = self.order_backup(first, deadline).await?;
         if renew || slot_bytes.is_empty() {
-            return Ok(self.answer(pb::RestoreReserveResponse { reserved: renew }));
+            return Ok(answer(renew && table.backups.reservation(SystemClock.wall_ms()).is_some()));
         }
         let held = self.admin.usage().await.bytes();
         let Some(limits) = restore_limits(&self.admin.table(), &held, &slot_bytes) else {
-            return Ok(self.answer(pb::RestoreReserveResponse { reserved: false }));
+            return Ok(answer(false));
         };
+        self.order_backup(BackupCommand::Begin { shards: limits.len() }, deadline).await?;
         for (&shard, &bytes) in &limits {
             self.order_backup(BackupCommand::Reserve { shard, bytes }, deadline).await?;
         }
-        self.order_backup(renewal, deadline).await?;
+        let table = self.order_backup(renewal, deadline).await?;
+        if !table.backups.covers(&limits, SystemClock.wall_ms()) {
+            return Ok(answer(false));
+        }
         while now() < deadline {
             let (usage, table) = (self.admin.usage().await, self.admin.table());
-            let mut shards = table.shards.iter();
-            // A shard whose nodes are short of memory does not raise its limit.
-            if shards.all(|(shard, of)| {
-                table.usable_quota(*shard) < of.quota.bytes_max
-                    || limits.get(shard).is_none_or(|bytes| usage.has_limit(*shard, *bytes))
+            if table.pressure_prevents(&limits) {
+                self.order_backup(BackupCommand::Release, deadline).await?;
+                return Ok(answer(false));
+            }
+            if limits.iter().all(|(shard, bytes)| {
+                !table.shards.contains_key(shard) || usage.has_limit(*shard, *bytes)
             }) {
-                return Ok(self.answer(pb::RestoreReserveResponse { reserved: true }));
+                return Ok(answer(true));
             }
             tokio::time::sleep(LIMIT_POLL_INTERVAL).await;
         }

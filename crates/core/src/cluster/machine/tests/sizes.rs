@@ -181,5 +181,8 @@ fn pressure_lowers_quotas_by_half_at_most_and_spares_the_largest_key() {
     for (pressure, usable) in [(2, [14, 14]), (200, [8, 10]), (0, [16, 16])] {
         cluster.done(offer(1, 600, pressure));
         assert_eq!([0, 1].map(|shard| usable_mib(&cluster, shard)), usable);
+        let prevents =
+            |mib: u64| cluster.machine.table().pressure_prevents(&[(ShardId(0), mib << 20)].into());
+        assert_eq!([8, 17].map(prevents), [false, pressure > 0], "a restore's reservation");
     }
 }
