@@ -222,6 +222,7 @@ def a_resize_is_shown_until_it_ends(ui):
     resize = ui.card("Resize to 3 replicas")
     expect(resize).to_contain_text(re.compile("[0-3] of 4.*Add nodes [1-3] and 4Waits for node 4"))
     expect(ui.page.locator("nav a", has_text="Moves")).to_contain_text("active")
+    expect(resize).not_to_contain_text("Copying")
     ui.screenshot("moves-resize")
     ui.cluster.launch(ui.cluster.nodes[3])
     ui.shows("No replica is moving")

@@ -28,6 +28,7 @@ const resizes = (status, { replicas, groups, left, running, blocked_by }) => {
     const down = status.nodes.filter((it) => add.includes(it.node) && it.error !== null).map((it) => it.node);
     const change = [add.length > 0 && `Add ${named("node", add)}`, remove.length > 0 && `Remove ${named("node", remove)}`];
     const state = down.length > 0 ? badge("warn", `Waits for ${named("node", down)}`)
+      : (group || status.controller).leader === null ? badge("warn", "Waits for a leader")
       : blocked_by ? badge("warn", "Blocked") : badge("info", add.length > 0 ? "Copying" : "Removing");
     return { key, cells: [groupName(shard), change.filter(Boolean).join(". "), state, bytes(group ? group.bytes : null)] };
   });
