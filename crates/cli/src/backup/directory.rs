@@ -194,6 +194,12 @@ impl BackupDirectory {
         self.manifest.attachments.get(name).map(|digest| self.read_file(name, digest)).transpose()
     }
 
+    /// Whether the manifest names this attachment, and its file is certainly gone.
+    pub(super) fn has_lost(&self, name: &str) -> bool {
+        self.manifest.attachments.contains_key(name)
+            && matches!(self.store.read(name, FILE_BYTES_MAX), Ok(None))
+    }
+
     fn read_file(&self, name: &str, digest: &str) -> anyhow::Result<Vec<u8>> {
         anyhow::ensure!(!name.contains('/'), "{MANIFEST} names a file outside the backup");
         let content = self.store.read(name, FILE_BYTES_MAX);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn_blocking;
@@ -41,14 +41,19 @@ impl PartBatches {
     pub async fn sort(
         mut scanner: Box<PartScanner>,
         limits: SortLimits,
-        temp_dir: PathBuf,
+        temp_dir: Option<PathBuf>,
     ) -> anyhow::Result<Self> {
         let (clock, hash_seed) = (scanner.clock(), scanner.header().hash_seed);
         let sort = move || {
             let mut sorter = RecordSorter::new(limits, temp_dir);
             while let Some((rest, entries)) = scanner.advance_blocking()? {
                 scanner = rest;
-                for scanned in entries.iter().filter(|scanned| !scanned.entry.view().is_lock()) {
+                let now_ms = clock.log_time_at(SystemClock.wall_ms());
+                for scanned in &entries {
+                    let entry = scanned.entry.view();
+                    if entry.is_lock() || !entry.is_alive(now_ms) {
+                        continue;
+                    }
                     for record in scanned.records() {
                         sorter.push(scanned.tick(), record).map_err(temporary_error)?;
                     }
@@ -129,20 +134,30 @@ pub(super) fn request_kind(entry: &ExportedEntry) -> (Database, bool) {
     )
 }
 
-/// Where to sort: in `preferred`, or else beside a local backup, because the container image has no `/tmp`. Fails if a part
-/// needs a file, and neither can be written.
+/// Where to sort: in `preferred`, or else beside a local backup, because the container image has no `/tmp`. `None`, for
+/// memory, if no part needs a file or neither directory has room.
 pub(super) fn choose_temp_dir(
-    preferred: PathBuf,
+    preferred: &Path,
     backup: &BackupDirectory,
     limits: SortLimits,
-) -> Result<PathBuf, Error> {
-    let Err(error) = tempfile::tempfile_in(&preferred) else { return Ok(preferred) };
-    let is_needed = backup.manifest().parts.iter().any(|part| limits.spills(part.keys, part.bytes));
-    match backup.location().directory().filter(|dir| tempfile::tempfile_in(dir).is_ok()) {
-        Some(dir) => Ok(dir.to_owned()),
-        None if is_needed => Err(temporary_error(error)),
-        None => Ok(preferred),
+) -> Option<PathBuf> {
+    let large = backup.manifest().parts.iter().filter(|part| limits.spills(part.keys, part.bytes));
+    let bytes = large.map(|part| part.bytes).max()?;
+    let location = backup.location();
+    let mut candidates = [preferred].into_iter().chain(location.directory());
+    let chosen = candidates.find(|dir| has_room(dir, bytes));
+    if chosen.is_none() {
+        eprintln!(
+            "warning: cannot write {bytes} bytes to {}, so each shard is sorted in memory; set TMPDIR to avoid that",
+            preferred.display()
+        );
     }
+    chosen.map(Path::to_owned)
+}
+
+pub(super) fn has_room(dir: &Path, bytes: u64) -> bool {
+    let disk = tempfile::tempfile_in(dir).and_then(|file| Ok(rustix::fs::fstatvfs(file)?));
+    disk.is_ok_and(|disk| disk.f_bavail.saturating_mul(disk.f_frsize) >= bytes)
 }
 
 fn temporary_error(error: io::Error) -> Error {

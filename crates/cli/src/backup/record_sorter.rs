@@ -42,14 +42,15 @@ impl SortLimits {
 
 pub(super) struct RecordSorter {
     limits: SortLimits,
-    temp_dir: PathBuf,
+    /// Without one, all records stay in memory.
+    temp_dir: Option<PathBuf>,
     buffer: Vec<KeyedRecord>,
     buffer_bytes: u64,
     file: Option<RunFile>,
 }
 
 impl RecordSorter {
-    pub fn new(limits: SortLimits, temp_dir: PathBuf) -> Self {
+    pub fn new(limits: SortLimits, temp_dir: Option<PathBuf>) -> Self {
         assert!(limits.runs_max >= 2, "a merge reduces the number of runs");
         RecordSorter { limits, temp_dir, buffer: Vec::new(), buffer_bytes: 0, file: None }
     }
@@ -57,8 +58,10 @@ impl RecordSorter {
     pub fn push(&mut self, key: u64, record: Bytes) -> io::Result<()> {
         self.buffer_bytes += record.len() as u64;
         self.buffer.push((key, record));
-        if self.limits.spills(self.buffer.len() as u64, self.buffer_bytes) {
-            let mut file = self.file.take().map_or_else(|| RunFile::create(&self.temp_dir), Ok)?;
+        if let Some(dir) = &self.temp_dir
+            && self.limits.spills(self.buffer.len() as u64, self.buffer_bytes)
+        {
+            let mut file = self.file.take().map_or_else(|| RunFile::create(dir), Ok)?;
             file.append_run(self.take_buffer())?;
             self.file = Some(file);
         }
@@ -68,10 +71,10 @@ impl RecordSorter {
     /// The records by ascending key. Those of one key keep their order.
     pub fn finish(mut self) -> io::Result<SortedRecords> {
         let last = self.take_buffer();
-        let Some(mut file) = self.file else { return Ok(last) };
+        let Some((mut file, dir)) = self.file.zip(self.temp_dir) else { return Ok(last) };
         file.append_run(last)?;
         while file.runs.len() > self.limits.runs_max {
-            let mut merged = RunFile::create(&self.temp_dir)?;
+            let mut merged = RunFile::create(&dir)?;
             for runs in file.runs.chunks(self.limits.runs_max) {
                 merged.append_run(file.merge(runs)?)?;
             }
@@ -192,7 +195,7 @@ mod tests {
         expected.sort_by_key(|(key, _)| *key);
         for (run_bytes, runs_max) in [(1 << 20, 2), (50_000, 99), (2_000, 3), (0, 2)] {
             let mut sorter =
-                RecordSorter::new(SortLimits { run_bytes, runs_max }, std::env::temp_dir());
+                RecordSorter::new(SortLimits { run_bytes, runs_max }, Some(std::env::temp_dir()));
             for (key, record) in input.iter().cloned() {
                 sorter.push(key, record).unwrap();
                 assert!(
@@ -207,8 +210,10 @@ mod tests {
     #[test]
     fn a_changed_or_truncated_file_is_an_error() {
         for (offset, is_cut) in (0..HEAD_BYTES + 5).flat_map(|at| [(at, false), (at, true)]) {
-            let mut sorter =
-                RecordSorter::new(SortLimits { run_bytes: 0, runs_max: 2 }, std::env::temp_dir());
+            let mut sorter = RecordSorter::new(
+                SortLimits { run_bytes: 0, runs_max: 2 },
+                Some(std::env::temp_dir()),
+            );
             sorter.push(1, "value".into()).unwrap();
             let (file, mut byte) = (&sorter.file.as_ref().unwrap().file, [0]);
             file.read_exact_at(&mut byte, offset).unwrap();

@@ -185,7 +185,7 @@ pub async fn run_restore(
     out: &mut impl Write,
 ) -> anyhow::Result<ExitCode> {
     let directory = BackupDirectory::open(dir)?;
-    let temp_dir = choose_temp_dir(std::env::temp_dir(), &directory, SORT_LIMITS)?;
+    let temp_dir = choose_temp_dir(&std::env::temp_dir(), &directory, SORT_LIMITS);
     let connections = Connections::discover(target).await?;
     let inventory = Inventory::verify(&directory, &mut progress).await?;
     let with_level = async |node: NodeConnection, page: StatusPage| {
@@ -214,7 +214,7 @@ pub async fn run_restore(
     let restored = Restored { locks: inventory.counts.locks, ..Restored::default() };
     let mut importer =
         Importer { connections: &connections, node: node.clone(), progress, restored };
-    let work = Box::pin(importer.import_all(&directory, &inventory, &temp_dir));
+    let work = Box::pin(importer.import_all(&directory, &inventory, temp_dir.as_deref()));
     match reserved {
         Some(bytes) => {
             let recheck = async { fit::refuse_shortage(&fit::check(&node, bytes.clone()).await?) };
@@ -255,7 +255,7 @@ impl Importer<'_, '_> {
         &mut self,
         directory: &BackupDirectory,
         inventory: &Inventory,
-        temp_dir: &Path,
+        temp_dir: Option<&Path>,
     ) -> anyhow::Result<()> {
         let parts = &directory.manifest().parts;
         for code in &inventory.libraries {
@@ -265,7 +265,7 @@ impl Importer<'_, '_> {
             let left = parts.len() + 1 - at;
             self.progress.show(left, format!("part {at} of {}", parts.len()))?;
             let scanner = directory.scan(part).await.with_context(|| self.stopped())?;
-            let sorted = PartBatches::sort(scanner, SORT_LIMITS, temp_dir.to_owned());
+            let sorted = PartBatches::sort(scanner, SORT_LIMITS, temp_dir.map(Path::to_owned));
             let batches = sorted.await.with_context(|| self.stopped())?;
             self.import_part(batches, left).await?;
         }

@@ -18,7 +18,7 @@ use crate::target::Admin;
 
 pub(super) const SETTINGS_FILE: &str = "settings.json";
 /// Each text behind its length as a varint, oldest first.
-const SCRIPTS_FILE: &str = "scripts.dump";
+pub(super) const SCRIPTS_FILE: &str = "scripts.dump";
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

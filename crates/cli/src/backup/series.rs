@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::directory::BackupDirectory;
 use super::list::BackupState;
 use super::manifest::MANIFEST;
-use super::save_settings::SettingsCopy;
+use super::save_settings::{SCRIPTS_FILE, SETTINGS_FILE, SettingsCopy};
 use super::store::{BackupStore, Location};
 use crate::exit::Error;
 use crate::render::utc;
@@ -114,6 +114,10 @@ fn take_held(
         Ok(None) => return Ok(Vec::new()),
         // The store has failed.
         Err(error) if error.is::<Error>() => return Err(error),
+        // An interrupted removal leaves such a backup.
+        Err(_) if backup.has_lost(SETTINGS_FILE) || backup.has_lost(SCRIPTS_FILE) => {
+            return Ok(Vec::new());
+        }
         // The file may only be private.
         Err(_) => return Ok(lacking.clone()),
     };
@@ -143,7 +147,6 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::backup::save_settings::SETTINGS_FILE;
 
     fn series(dir: &Path, keep: usize) -> BackupSeries {
         BackupSeries::open(&dir.into(), keep.try_into().unwrap()).unwrap()
@@ -187,6 +190,17 @@ mod tests {
             fs::remove_file(backup.location().join("data")).unwrap();
         }
         assert_eq!(series.prune(&new).unwrap().pruned, [half_removed.location().to_string()]);
+    }
+
+    #[test]
+    fn a_backup_whose_settings_are_gone_is_no_last_copy() {
+        let dir = tempfile::tempdir().unwrap();
+        let series = series(dir.path(), 1);
+        let mut half_removed = complete(&series, "ours", 1);
+        half_removed.attach(SETTINGS_FILE, b"{}").unwrap();
+        fs::remove_file(half_removed.location().join(SETTINGS_FILE)).unwrap();
+        let report = series.prune(&complete(&series, "ours", 2)).unwrap();
+        assert_eq!((report.pruned.len(), report.kept.len()), (1, 0));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 
 use super::directory::{BackupDirectory, BackupPart};
-use super::part_batches::{PartBatches, SORT_LIMITS, choose_temp_dir};
+use super::part_batches::{PartBatches, SORT_LIMITS, choose_temp_dir, has_room};
 use super::record_sorter::SortLimits;
 use super::verify::{Inventory, read_back};
 use super::{KeyCounts, run_verify};
@@ -217,9 +217,12 @@ async fn a_part_streams_in_eviction_order_without_locks_and_expired_keys() {
     add_part(&mut directory, 0, source);
     let part = &directory.manifest().parts[0];
     expected.retain(|entry| part.slots.contains(slot_of(&entry.key)));
-    for limits in [SORT_LIMITS, SortLimits { run_bytes: 20_000, runs_max: 3 }] {
+    let small = SortLimits { run_bytes: 20_000, runs_max: 3 };
+    for (limits, temp_dir) in
+        [(SORT_LIMITS, None), (small, None), (small, Some(dir.path().to_owned()))]
+    {
         let scanner = directory.scan(part).await.unwrap();
-        let mut batches = PartBatches::sort(scanner, limits, dir.path().to_owned()).await.unwrap();
+        let mut batches = PartBatches::sort(scanner, limits, temp_dir).await.unwrap();
         let restored = Vec::from_iter(std::iter::from_fn(|| batches.next_batch()));
         assert!(batches.next_tree().await.unwrap().is_none() && batches.is_done());
         assert!(restored.len() == 2 && restored.concat() == expected, "{limits:?}");
@@ -227,19 +230,20 @@ async fn a_part_streams_in_eviction_order_without_locks_and_expired_keys() {
 }
 
 #[test]
-fn without_a_temporary_directory_a_restore_sorts_beside_the_backup() {
+fn without_a_temporary_directory_a_restore_sorts_beside_the_backup_or_in_memory() {
     let dir = tempfile::tempdir().unwrap();
     let (path, absent) = (dir.path().join("backup"), dir.path().join("absent"));
     backup(&path, &[0], &SlotSet::all());
     let directory = BackupDirectory::open(&path).unwrap();
     let choose = |preferred: &Path, run_bytes| {
-        choose_temp_dir(preferred.to_owned(), &directory, SortLimits { run_bytes, runs_max: 2 })
+        choose_temp_dir(preferred, &directory, SortLimits { run_bytes, runs_max: 2 })
     };
     assert_eq!(choose(dir.path(), 1).unwrap(), dir.path());
     assert_eq!(choose(&absent, 1).unwrap(), path);
     fs::remove_dir_all(&path).unwrap();
-    assert!(choose(&absent, 1).unwrap_err().to_string().contains("set TMPDIR"));
-    assert!(choose(&absent, 1 << 20).is_ok(), "a small part needs no file");
+    assert_eq!(choose(&absent, 1), None);
+    assert!(!has_room(dir.path(), u64::MAX));
+    assert!(choose(dir.path(), 1 << 20).is_none(), "a small part needs no file");
 }
 
 #[test]
