@@ -159,18 +159,24 @@ impl AdminGrpc {
         let Some(limits) = restore_limits(&self.admin.table(), &held, &slot_bytes) else {
             return Ok(answer(false));
         };
-        self.order_backup(BackupCommand::Begin { shards: limits.len() }, deadline).await?;
+        // The release is applied, so no later failure is a rejection (INV-5).
+        let order = async |command: BackupCommand| {
+            let ordered = self.admin.order(Order::Backup(command), deadline).await;
+            ordered
+                .map_err(|error| self.refused(&Reason::Lost { detail: error.to_string() }.into()))
+        };
+        order(BackupCommand::Begin { shards: limits.len() }).await?;
         for (&shard, &bytes) in &limits {
-            self.order_backup(BackupCommand::Reserve { shard, bytes }, deadline).await?;
+            order(BackupCommand::Reserve { shard, bytes }).await?;
         }
-        let table = self.order_backup(renewal, deadline).await?;
+        let table = order(renewal).await?;
         if !table.backups.covers(&limits, SystemClock.wall_ms()) {
             return Ok(answer(false));
         }
         while now() < deadline {
             let (usage, table) = (self.admin.usage().await, self.admin.table());
             if table.pressure_prevents(&limits) {
-                self.order_backup(BackupCommand::Release, deadline).await?;
+                order(BackupCommand::Release).await?;
                 return Ok(answer(false));
             }
             if limits.iter().all(|(shard, bytes)| {
