@@ -213,6 +213,7 @@ def a_resize_is_shown_until_it_ends(ui):
         command = [ui.cluster.binary, "replicas", "set", *args, "--addr", ui.cluster.entry.address["grpc"]]
         return subprocess.run(command, env={}, check=False, stdout=subprocess.DEVNULL).returncode
 
+    ui.cluster.wait("node 4 to get its replicas", lambda: not ui.get("/admin/placement")["moves"])
     assert set_replicas("5") != 0
     assert set_replicas("1") == 0
     # The growth cannot end without node 4.
