@@ -81,8 +81,13 @@ proptest! {
     #[test]
     fn commands_answer_as_for_a_flat_string(lines in prop::collection::vec(any_line(), 60..120)) {
         let (mut flat, mut paged) = (level_three(), level_three());
+        let mut flat_max = 24;
         for line in &lines {
             let expected = redis(&mut flat, line);
+            // A sum is always stored flat. It can exceed only the tiny limit.
+            if let RespValue::Bulk(sum) = &expected && line.starts_with("incrbyfloat") {
+                flat_max = flat_max.max(sum.len());
+            }
             let _tiny = tiny::enable();
             prop_assert_eq!(paged.as_long(|paged| redis(paged, line)), expected, "{}", line);
             for key in ["0", "1", "2"] {
@@ -90,7 +95,7 @@ proptest! {
             }
             prop_assert_eq!(paged.bytes(), flat.bytes());
             let mut strings = paged.entries().filter(|entry| entry.is_string());
-            prop_assert!(strings.all(|entry| entry.is_paged() || entry.value_len() < 64));
+            prop_assert!(strings.all(|entry| entry.is_paged() || entry.value_len() <= flat_max));
         }
         prop_assert_eq!(restore(chunks_of(&mut paged, 100)).unwrap().digest(), paged.digest());
     }
