@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use raftcache_admin_model::{
-    Change, EvictionOrder, EvictionPage, LeaderOrder, MoveSummary, MovesPage, NodeOrder, NodesPage,
-    RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, ReplicasPlan, ShardOrder,
+    Ack, Change, EvictionOrder, EvictionPage, LeaderOrder, MoveSummary, MovesPage, NodeOrder,
+    NodesPage, RebalanceOrder, RecoverOrder, ReplicasOrder, ReplicasPage, ReplicasPlan, ShardOrder,
     ShardRecovery, ShardsPage, SlotsOrder, SlotsPage, capacity_error, staying_shards,
 };
 use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots, table_after};
 use raftcache_core::cluster::machine::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
@@ -49,6 +50,15 @@ pub(crate) async fn perform_listed<O: Perform>(
 ) -> Result<O::Answer, Error> {
     let event = origin.begin(order.summary());
     event.end_with(order.perform(service, deadline).await, O::shortfall)
+}
+
+impl Perform for Ack {
+    /// The alarms that stay active.
+    type Answer = Vec<Alarm>;
+
+    async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
+        service.acknowledge(self.checked()?, deadline).await
+    }
 }
 
 /// The response to a `NodeOrder`.

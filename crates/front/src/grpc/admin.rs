@@ -119,9 +119,8 @@ impl pb::admin_service_server::AdminService for AdminGrpc {
         let (_, extensions, message) = request.into_parts();
         let deadline = deadline(&self.front, &extensions);
         let ack = Ack { ids: message.ids, all: message.all };
-        let event = origin.begin(ack.summary());
-        let acknowledge = async { self.admin.acknowledge(ack.checked()?, deadline).await };
-        let active = event.end(acknowledge.await).map_err(|error| self.refused(&error))?;
+        let acknowledged = perform_listed(ack, origin, &*self.admin, deadline).await;
+        let active = acknowledged.map_err(|error| self.refused(&error))?;
         let alarms = active.iter().map(alarm).collect();
         let move_stalled = self.admin.status().move_stalled.unwrap_or_default();
         Ok(self.answer(pb::AlarmAckResponse { alarms, move_stalled }))

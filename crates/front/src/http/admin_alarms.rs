@@ -6,7 +6,7 @@ use raftcache_admin_model::{Ack, AlarmsPage};
 
 use super::handler::{Http, Shared, respond};
 use super::problem::Problem;
-use crate::order_wording::Summarize as _;
+use crate::orders::perform_listed;
 
 pub(super) async fn list(State(http): Shared) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
@@ -20,9 +20,8 @@ pub(super) async fn ack(State(http): Shared, request: Request) -> Response {
 impl Http {
     async fn ack(&self, request: Request) -> Result<Response, Problem> {
         let (ack, origin, deadline) = self.read_order::<Ack>(request).await?;
-        let event = origin.begin(ack.summary());
-        let acknowledge = async { self.admin.acknowledge(ack.checked()?, deadline).await };
-        let alarms = event.end(acknowledge.await).map_err(|error| self.problem(&error))?;
+        let acknowledged = perform_listed(ack, origin, &*self.admin, deadline).await;
+        let alarms = acknowledged.map_err(|error| self.problem(&error))?;
         Ok(axum::Json(AlarmsPage::new(alarms, self.admin.status())).into_response())
     }
 }
