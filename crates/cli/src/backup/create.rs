@@ -106,7 +106,8 @@ pub struct CreateOptions {
     /// Copy each shard at its own time, and resume an unfinished backup. It may hold half a transaction
     #[arg(long)]
     per_shard: bool,
-    /// Create the backup under a new name below DIR, verify it, then prune this cluster's backups there to the newest N
+    /// Create the backup under a new name below DIR, verify it, then prune this cluster's backups there to the newest N, except
+    /// the last copy of the settings, users or scripts
     #[arg(long, value_name = "N", value_parser = parse_keep)]
     keep: Option<NonZeroUsize>,
 }
