@@ -28,6 +28,7 @@ use tracing::{Instrument as _, Span};
 use crate::access::{Authorization, Sender};
 use crate::epilogue::Epilogue;
 use crate::metrics::FrontMetrics;
+use crate::retry_hint::{RetryHint, keeps_short_hint};
 use crate::socket::activity::Activity;
 use crate::{FrontLimits, heavy_polls};
 
@@ -49,6 +50,7 @@ pub struct FrontEnd {
     pub tracer: Arc<Tracer>,
     pub(crate) oversized: Arc<OversizedRequests>,
     pub(crate) spare: SpareMemory,
+    pub(crate) retry_hint: RetryHint,
     /// A Redis connection reserves its own memory, and counts its errors as it renders them.
     is_resp: bool,
     shedder: Option<Arc<Shedder>>,
@@ -118,16 +120,16 @@ struct Running<'a> {
 impl Drop for Running<'_> {
     fn drop(&mut self) {
         if !self.has_ended {
-            self.end(None);
+            self.end(None, now());
         }
     }
 }
 
 impl Running<'_> {
     /// `result` is `None` if the caller went away.
-    fn end(&mut self, result: Option<&Result<Response, Error>>) {
+    fn end(&mut self, result: Option<&Result<Response, Error>>, ended: Instant) {
         self.has_ended = true;
-        let (front, ended) = (self.front, now());
+        let front = self.front;
         front.in_flight.dec();
         let outcome = match result {
             None => CANCELLED,
@@ -201,6 +203,7 @@ impl FrontEnd {
         let in_flight = metrics.of::<FrontMetrics>().in_flight.clone();
         FrontEnd {
             shedder: service.shedder(),
+            retry_hint: RetryHint::new(now()),
             tracer: service.tracer(),
             oversized: Arc::clone(&metrics.oversized),
             spare: metrics.budgets.spare.clone(),
@@ -266,6 +269,8 @@ impl FrontEnd {
     ) -> Result<Response, Error> {
         self.in_flight.inc();
         let (started, operation) = (now(), checked.as_ref().ok().map(|(operation, _)| operation));
+        // An error of Redis carries no hint.
+        let adapts_hint = !self.is_resp && !operation.is_some_and(keeps_short_hint);
         let mut running = Running {
             front: self,
             call: &call,
@@ -292,10 +297,14 @@ impl FrontEnd {
             // A panic must cost neither the other streams of the connection nor the caller its answer.
             task::guarded("request", running.timeline.follow(execute)).await
         };
-        let result = result.unwrap_or_else(|| {
+        let mut result = result.unwrap_or_else(|| {
             Err(Reason::Internal { detail: "the request's task panicked".to_owned() }.into())
         });
-        running.end(Some(&result));
+        let ended = now();
+        if adapts_hint {
+            self.retry_hint.on_result(&mut result, ended, call.deadline);
+        }
+        running.end(Some(&result), ended);
         result
     }
 

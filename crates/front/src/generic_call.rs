@@ -125,14 +125,10 @@ pub async fn run(
             Err(reply) => return Ok(counted(reply)),
         };
         let id = request.request_id.map(|caller| caller.id);
-        return Box::pin(publishing::publish_once(
-            &*front.service,
-            message,
-            id,
-            user.as_deref(),
-            call,
-        ))
-        .await;
+        let publish = publishing::publish_once(&*front.service, message, id, user.as_deref(), call);
+        let mut result = Box::pin(publish).await;
+        front.retry_hint.on_end(result.as_mut().err(), now(), call.deadline);
+        return result;
     }
     let call = RequestContext { command: row.as_ref().ok().map(|row| row.name), ..call };
     let planned = match planned(front, &limits, row.clone(), &request) {

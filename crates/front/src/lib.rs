@@ -28,6 +28,7 @@ pub mod order_wording;
 pub mod orders;
 mod publishing;
 pub mod resp;
+mod retry_hint;
 pub mod script_commands;
 pub mod socket;
 #[cfg(any(test, feature = "testing"))]

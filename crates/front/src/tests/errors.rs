@@ -11,12 +11,14 @@ use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, NodeId, OperationKind, Outcome, Reason, RoutingEpoch, ShardId};
+use raftcache_core::types::{
+    Command, Error, NodeId, Outcome, Reason, Renew, RoutingEpoch, ShardId, Version,
+};
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request, Status};
 
 use crate::FrontLimits;
-use crate::front_end::{FrontEnd, RequestContext};
+use crate::front_end::{Checked, FrontEnd, RequestContext};
 use crate::grpc::commands::ShardRequest as _;
 use crate::grpc::error_status;
 use crate::grpc::service::head;
@@ -215,15 +217,15 @@ async fn a_caller_that_does_not_wait_is_refused_before_its_message_is_read() {
     assert!(asking("1n").is_ok());
 }
 
-#[tokio::test]
-async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_service() {
-    let (fake, metrics) = (Fake::new(), Metrics::new());
-    let limits = FrontLimits::default();
-    let front = FrontEnd::new("grpc", fake.clone(), limits, &metrics);
-    let checked = set("k").check(&limits).map(|(operation, id)| (operation.into(), id));
+async fn failed_set(front: &FrontEnd, timeout: Duration) -> Error {
+    let checked = set("k").check(&front.limits).map(|(operation, id)| (operation.into(), id));
+    failed(front, checked.unwrap(), timeout).await
+}
+
+async fn failed(front: &FrontEnd, checked: Checked, timeout: Duration) -> Error {
     let call = RequestContext {
         arrived: now(),
-        deadline: now(),
+        deadline: now() + timeout,
         trace: None,
         command: None,
         client: None,
@@ -233,10 +235,34 @@ async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_servic
         activity: None,
         authorization: Default::default(),
     };
-    let error =
-        front.run(OperationKind::Set, checked, call, &ReplyBudget::default()).await.unwrap_err();
-    assert_eq!(error.reason, Reason::DeadlineBeforePropose);
+    front.run(checked.0.kind(), Ok(checked), call, &ReplyBudget::default()).await.unwrap_err()
+}
+
+#[tokio::test]
+async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_service() {
+    let fake = Fake::new();
+    let front = FrontEnd::new("grpc", fake.clone(), FrontLimits::default(), &Metrics::new());
+    assert_eq!(failed_set(&front, Duration::ZERO).await.reason, Reason::DeadlineBeforePropose);
     assert!(fake.seen.lock().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn callers_that_are_refused_again_and_again_are_asked_to_wait_longer() {
+    for protocol in ["grpc", "http"] {
+        let (fake, full) = (Fake::new(), Error::exhausted("queue", 1));
+        fake.fail("k", full.clone());
+        let front = FrontEnd::new(protocol, fake, FrontLimits::default(), &Metrics::new());
+        for hint in [100, 200, 400].map(Duration::from_millis) {
+            for _ in 0..100 {
+                let error = failed_set(&front, Duration::from_secs(5)).await;
+                assert_eq!(error, full.clone().retry_after(hint), "{protocol}");
+            }
+            tokio::time::advance(hint).await;
+        }
+        let renew = Renew { key: "k".into(), owner: "me".into(), token: Version(1), ttl_ms: 1 };
+        let renew = (Command::Renew(renew).into(), None);
+        assert_eq!(failed(&front, renew, Duration::from_secs(5)).await, full, "a holder");
+    }
 }
 
 #[tokio::test]
