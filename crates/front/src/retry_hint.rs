@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::{Command, Error, Reason, ShardOp, TransactionStep};
-use raftcache_service::{Operation, Response};
+use raftcache_service::{Operation, Response, is_by_holder};
 
 /// Also bounds how long callers stay away after an overload has ended.
 const HINT_MAX: Duration = Duration::from_secs(1);
@@ -104,14 +104,13 @@ fn has_default_hint(error: &Error) -> bool {
 
 /// The load of other clients must not cost a holder its lock or fill token. A holder may also extend a lock by `Lock`.
 pub(crate) fn keeps_short_hint(operation: &Operation) -> bool {
-    use Command::{Fill, Lock, Renew, Unlock};
-    let is_urgent = |command: &Command| matches!(command, Lock(_) | Renew(_) | Unlock(_) | Fill(_));
+    let is_urgent =
+        |command: &Command| is_by_holder(command) || matches!(command, Command::Lock(_));
     match operation {
         Operation::Shard(ShardOp::Write(write)) => is_urgent(&write.command),
-        Operation::Multi(multi) => multi
-            .steps
-            .iter()
-            .any(|step| matches!(step, TransactionStep::Write(command) if is_urgent(command))),
+        Operation::Multi(multi) => {
+            multi.steps.iter().filter_map(TransactionStep::write).any(is_urgent)
+        }
         _ => false,
     }
 }

@@ -71,6 +71,7 @@ pub use cluster_control::{ClusterControl, ControllerContents, NoController, Scri
 pub use cross_shard::Coordinator;
 pub use eviction_forecast::EvictionChanged;
 pub use execute::{Service, ServiceParts};
+pub use hot_keys::mitigator::is_by_holder;
 pub use import::{Import, Imported};
 pub use import_keys::{ImportBatch, ImportEffect, ImportForm, ImportWrite};
 pub use local_group::LocalGroup;

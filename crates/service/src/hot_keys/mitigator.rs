@@ -112,7 +112,7 @@ pub(crate) fn is_shared(hot: &HotSet, query: &Query, consistency: Consistency) -
 }
 
 /// The callers that wait for a lock or a fill must not use up the rate of its holder.
-pub(crate) fn is_by_holder(command: &Command) -> bool {
+pub fn is_by_holder(command: &Command) -> bool {
     matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_))
 }
 
