@@ -67,7 +67,11 @@ impl OneNode {
         let replica = ReplicaPlacement { replica: ReplicaId(77), node: NodeId(1) };
         let raise = RaiseAlarm { kind, shard: ShardId(shard), replica };
         let deadline = now() + Duration::from_secs(20);
-        self.served.node().controller().raise_alarm(raise, deadline).await
+        let controller = self.served.node().controller();
+        controller.raise_alarm(raise, deadline).await?;
+        // The node publishes its table after the commit.
+        controller.current_table(deadline).await.unwrap();
+        Ok(())
     }
 
     pub fn shed_for_cpu(&self, share: f64) {
