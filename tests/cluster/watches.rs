@@ -102,6 +102,44 @@ async fn a_cursor_of_another_cluster_gets_one_resync_and_a_listing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_resumed_listing_is_synced_only_after_the_missed_changes_of_all_shards() {
+    let _turn = half_a_turn().await;
+    let (_cluster, client) = start(3, 6).await;
+    let listing = WatchOptions::all().with_values().with_listing();
+    let mut first = client.watch(listing.clone()).await.unwrap();
+    expect(&mut first, "Synced").await;
+    let resume = listing.after(first.cursor());
+    drop(first);
+    // Each shard needs several updates for its part.
+    for key in 0..200 {
+        client.set(format!("k{key}"), "v".repeat(8 << 10)).await.unwrap();
+    }
+    let (mut resumed, mut changes) = (client.watch(resume).await.unwrap(), 0);
+    loop {
+        match next(&mut resumed).await.unwrap() {
+            WatchUpdate::Events(events) => changes += events.len(),
+            other => break assert_eq!((other, changes), (WatchUpdate::Synced, 200)),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_listing_that_resumes_without_a_quorum_is_silent() {
+    let _turn = half_a_turn().await;
+    let (mut cluster, client) = start(3, 6).await;
+    let listing = WatchOptions::all().with_listing();
+    let mut first = client.watch(listing.clone()).await.unwrap();
+    expect(&mut first, "Synced").await;
+    let hasty = client.within(Duration::from_secs(2));
+    cluster.kill(1);
+    cluster.kill(2);
+    until("the end of the lease", FORMS, async || hasty.get("k").await.err()).await;
+    let mut resumed = client.watch(listing.after(first.cursor())).await.unwrap();
+    // Three intervals of progress.
+    tokio::time::timeout(Duration::from_secs(3), resumed.message()).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_resumes_without_a_gap_when_its_node_is_killed() {
     let _turn = half_a_turn().await;
     let (mut cluster, client) = start(3, 3).await;

@@ -19,7 +19,7 @@ pub enum WatchUpdate {
     Events(Vec<WatchEvent>),
     /// The cursor has advanced without events.
     Progress,
-    /// The listing is complete. It is repeated when the watch resumes.
+    /// The listing is complete. A resumed watch repeats it once it has caught up with all watched shards.
     Synced,
     /// Changes were missed. The watch continues.
     Resync(Resync),

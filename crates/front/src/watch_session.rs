@@ -230,7 +230,7 @@ pub(crate) async fn open(
         owes_synced: parameters.list,
         progress_interval,
         bookmark_at: now() + progress_interval,
-        bookmarked: None,
+        bookmarked: unfinished_listing(&feed.cursor()),
         arrived: call.arrived,
         restart_timeout: front.limits.timeout(None),
         queue: VecDeque::new(),
@@ -266,8 +266,12 @@ struct WatchSession {
     owes_synced: bool,
     progress_interval: Duration,
     bookmark_at: Instant,
-    /// The unfinished part of the listing at the last bookmark.
-    bookmarked: Option<Cursor>,
+    /// The unfinished part of the listing at the start or the last bookmark.
+    bookmarked: Cursor,
+}
+
+fn unfinished_listing(cursor: &Cursor) -> Cursor {
+    cursor.restrict(&cursor.listing_slots())
 }
 
 impl WatchSession {
@@ -313,7 +317,7 @@ impl WatchSession {
     /// that for a failure, and start again from its old cursor.
     fn bookmark_listing(&mut self) {
         (self.cursor, self.bookmark_at) = (self.feed.cursor(), now() + self.progress_interval);
-        let unfinished = Some(self.cursor.restrict(&self.cursor.listing_slots()));
+        let unfinished = unfinished_listing(&self.cursor);
         if unfinished != self.bookmarked {
             self.bookmarked = unfinished;
             self.push(WatchMessage::Progress { complete_until: None });
@@ -347,7 +351,7 @@ impl WatchSession {
         if let Some(last) = last {
             self.push(last);
         }
-        if self.owes_synced && !self.feed.is_listing() {
+        if self.owes_synced && self.feed.is_synced() {
             self.owes_synced = false;
             self.push(WatchMessage::Synced);
         }

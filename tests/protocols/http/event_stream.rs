@@ -95,6 +95,7 @@ pub async fn lists_follows_and_resumes(http: &Caller) {
     let mut resumed =
         EventSource::start(http, &format!("{path}&cursor={old}"), &source.last_id).await;
     resumed.expect(json!({ "kind": "delete", "key": "sse:a", "value": null })).await;
+    assert_eq!(resumed.after_progress().await["type"], "synced");
     assert_eq!(http.call("HEAD", "/watch", &[], "").await.status, 200);
 
     for (query, field) in [

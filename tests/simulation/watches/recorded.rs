@@ -124,7 +124,15 @@ impl WatchRun {
 
     /// A watcher that connects to `node` at its first read.
     pub fn watcher(&self, number: u32, node: u64, lists: bool) -> SimWatcher<'_> {
-        SimWatcher { run: self, number, node, lists, stream: None, saved_cursor: None }
+        SimWatcher {
+            run: self,
+            number,
+            node,
+            lists,
+            stream: None,
+            unsynced_since: None,
+            saved_cursor: None,
+        }
     }
 }
 
@@ -147,6 +155,8 @@ pub struct SimWatcher<'a> {
     node: u64,
     lists: bool,
     stream: Option<(Arc<Life>, FeedWatch)>,
+    /// When a stream that lists was requested, until it is synced.
+    unsynced_since: Option<Instant>,
     /// As text, like a client's.
     saved_cursor: Option<String>,
 }
@@ -186,6 +196,7 @@ impl SimWatcher<'_> {
         let watch =
             life.serve(life.service.watch(options, called, called + PATIENCE)).await?.ok()?;
         self.stream = Some((life, watch));
+        self.unsynced_since = self.lists.then_some(called);
         self.record(called, vec![observation]);
         self.save();
         Some(())
@@ -207,12 +218,17 @@ impl SimWatcher<'_> {
                 sleep(RETRY_PAUSE).await;
                 continue;
             };
-            let seen = match &update {
+            let mut seen = match &update {
                 WatchUpdate::Changes(events) => observations(events),
                 WatchUpdate::Progress { as_of } => {
                     vec![Observation::Progress(Some(self.run.time(*as_of)))]
                 }
             };
+            // A synced stream claims as much as a progress mark with the time of its request.
+            let is_synced = self.stream.as_ref().is_some_and(|(_, watch)| watch.is_synced());
+            if let Some(called) = self.unsynced_since.take_if(|_| is_synced) {
+                seen.push(Observation::Progress(Some(self.run.time(called))));
+            }
             self.record(now(), seen);
             return Some(update);
         }

@@ -17,6 +17,7 @@ use tokio::time::{sleep_until, timeout_at};
 
 use super::hub::FeedHub;
 use super::shard_watch::{ShardEvents, ShardWatch};
+use super::tail::CONFIRM_INTERVAL;
 use super::tail_state::WatchInterest;
 use super::watch_options::{WatchOptions, WatchStart};
 
@@ -57,6 +58,9 @@ pub struct FeedWatch {
     is_progress_due: bool,
     /// The last reported progress. Invariant: only grows.
     as_of: Option<Instant>,
+    /// When a watch that lists resumed, until its progress has passed that instant. Older progress is withheld. A new
+    /// listing needs no such wait, because it starts at the leaders' positions.
+    resumed_at: Option<Instant>,
     permit: Arc<OwnedSemaphorePermit>,
 }
 
@@ -110,6 +114,7 @@ impl FeedWatch {
                 Reader::resume(table.cluster_id, slots.clone(), cursor, reader_options.clone())
             }
         };
+        let resumes_listing = options.list && matches!(options.start, WatchStart::Cursor(_));
         hub.metrics.watchers.inc();
         FeedWatch {
             hub: Arc::clone(hub),
@@ -129,6 +134,7 @@ impl FeedWatch {
             progress_at: now(),
             is_progress_due: false,
             as_of: None,
+            resumed_at: resumes_listing.then(now),
             permit,
         }
     }
@@ -159,10 +165,12 @@ impl FeedWatch {
         self.reader.cursor()
     }
 
-    /// Whether the listing of any slot is unfinished.
-    pub fn is_listing(&self) -> bool {
-        self.reader_options.list
-            && !(self.reader.is_started() && self.cursor().listing_slots().is_empty())
+    /// Whether a watch that lists has listed every slot, and has returned every write that was acknowledged before it
+    /// opened.
+    pub fn is_synced(&self) -> bool {
+        self.resumed_at.is_none()
+            && self.reader.is_started()
+            && self.cursor().listing_slots().is_empty()
     }
 
     /// Reads a page of a large collection in the last `Changes`.
@@ -228,7 +236,9 @@ impl FeedWatch {
         let asks_progress = self.is_last_round || at >= self.progress_at;
         if asks_progress {
             self.is_progress_due = true;
-            self.progress_at = at + self.progress_interval / PROGRESS_ATTEMPTS;
+            let pause = self.progress_interval / PROGRESS_ATTEMPTS;
+            // A resumed listing waits for the tails' next confirmations, so it asks as often as they confirm.
+            self.progress_at = at + self.resumed_at.map_or(pause, |_| pause.min(CONFIRM_INTERVAL));
         }
         self.round = self.reader.shards(&*table);
         self.round.sort_unstable();
@@ -284,7 +294,7 @@ impl FeedWatch {
         }
         let delivered = || self.shards.values().filter_map(|shard| shard.delivered.as_ref());
         let as_of = delivered().map(|(_, as_of)| *as_of).min()?;
-        if Some(as_of) <= self.as_of && !self.is_last_round {
+        if Some(as_of) <= self.as_of.max(self.resumed_at) && !self.is_last_round {
             return None;
         }
         let mut missing = self.interest.slots.clone();
@@ -293,6 +303,7 @@ impl FeedWatch {
             return None;
         }
         (self.is_progress_due, self.progress_at) = (false, now() + self.progress_interval);
+        self.resumed_at.take_if(|resumed_at| *resumed_at < as_of);
         self.as_of = self.as_of.max(Some(as_of));
         self.as_of
     }

@@ -18,7 +18,7 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::shard_feeds::{POLL_TIMEOUT, ShardFeeds};
 use super::tail_state::{ConfirmedPoint, TailState};
 
-const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 /// Pauses after a failed read.
 pub(super) const RETRY_PAUSES: Backoff = Backoff::new(Duration::from_millis(5), CONFIRM_INTERVAL);
 /// Pauses between the reads of a busy shard. They grow while no record is watched.

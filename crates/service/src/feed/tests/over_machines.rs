@@ -119,9 +119,9 @@ async fn a_listing_joins_the_feed_and_follows_its_slot_to_another_shard() {
     put(&pair, "{b}", "0").await;
     let filter = prefix("{b}", Detail::Values);
     let mut watch = open(&pair.nodes[0], filter.clone(), WatchStart::Listing).await;
-    assert!(watch.is_listing());
+    assert!(!watch.is_synced());
     assert_eq!(drain(&mut watch).await, ["listed {b}=0"]);
-    assert!(!watch.is_listing());
+    assert!(watch.is_synced());
     let cursor = watch.cursor();
     put(&pair, "{b}", "1").await;
     pair.give(0, &filter.slots());
@@ -132,6 +132,47 @@ async fn a_listing_joins_the_feed_and_follows_its_slot_to_another_shard() {
     assert_eq!(drain(&mut watch).await, expected);
     let mut resumed = open(&pair.nodes[1], filter, WatchStart::Cursor(cursor)).await;
     assert_eq!(drain(&mut resumed).await, expected);
+}
+
+async fn resume_listing(pair: &Pair, after: &FeedWatch) -> FeedWatch {
+    let options = WatchOptions {
+        list: true,
+        progress_interval: Duration::from_secs(60),
+        ..WatchOptions::new(prefix("", Detail::Keys), WatchStart::Cursor(after.cursor()))
+    };
+    pair.nodes[0].watch(options, now(), soon()).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_progress_at_a_stop_does_not_sync_a_resumed_listing() {
+    let pair = pair(FeedLimits::default());
+    let other = live(&pair, "", Detail::Keys).await;
+    pair.groups[1].state.lock().apply(vec![set("{a}", "1", Expiry::Never)]);
+    let mut watch = resume_listing(&pair, &other).await;
+    pair.nodes[0].shutdown().await;
+    assert!(matches!(watch.next().await, Ok(WatchUpdate::Progress { .. })));
+    assert!(!watch.is_synced());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_resumed_listing_is_synced_soon_after_the_writes_that_preceded_it() {
+    for keys in [&[][..], &["{b}"], &["{a}"], &["{a}", "{b}"]] {
+        let pair = pair(FeedLimits::default());
+        // It keeps the tails running, so their confirmations are older than the writes.
+        let other = live(&pair, "", Detail::Keys).await;
+        for key in keys {
+            put(&pair, key, "1").await;
+        }
+        let mut watch = resume_listing(&pair, &other).await;
+        let (deadline, mut changes) = (now() + Duration::from_millis(500), 0);
+        while !watch.is_synced() {
+            let update = timeout_at(deadline, watch.next()).await.expect("synced").unwrap();
+            if let WatchUpdate::Changes(events) = update {
+                changes += events.len();
+            }
+        }
+        assert_eq!(changes, keys.len(), "{keys:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
