@@ -79,6 +79,12 @@ impl Redis {
     }
 }
 
+/// Whether later versions refuse an argument that Redis 7.0 takes: a timeout that overflows their clock. A case of the
+/// family of streams compares it with 7.0.
+pub fn is_refused_after_7_0(command: &[Vec<u8>]) -> bool {
+    command.windows(2).any(|pair| pair[0] == b"BLOCK" && pair[1] == b"9223372036854775807")
+}
+
 /// Whether Redis 7.0 refuses an optional argument that later versions take. `families::newer_options` compares those.
 pub fn is_newer_than_7_0(command: &[Vec<u8>]) -> bool {
     matches!(

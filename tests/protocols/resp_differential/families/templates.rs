@@ -7,7 +7,7 @@ use raftcache_base::runtime::random::Random;
 
 use super::Family;
 use crate::resp_differential::client::Words;
-use crate::resp_differential::redis::{Oracle, is_newer_than_7_0};
+use crate::resp_differential::redis::{Oracle, is_newer_than_7_0, is_refused_after_7_0};
 
 /// Three keys of the family's type, then one that is absent at first.
 pub const KEYS: [&str; 4] = ["f:a", "f:b", "f:c", "f:absent"];
@@ -90,8 +90,10 @@ impl Templates {
             let template = self.pick(self.family.generic);
             commands.push(self.expand(template));
         }
-        commands
-            .retain(|command| self.family.oracle != Oracle::Redis7 || !is_newer_than_7_0(command));
+        commands.retain(|command| match self.family.oracle {
+            Oracle::Redis7 => !is_newer_than_7_0(command),
+            _ => !is_refused_after_7_0(command),
+        });
         commands.sort_by_cached_key(|_| self.random.bits());
         commands
     }
