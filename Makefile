@@ -44,7 +44,7 @@ BINARY ?=
 # The raftcache-jepsen of test-partition, test-campaign, test-upgrade and demo-membership (empty: build one).
 JEPSEN ?=
 # The releases that make test-upgrade starts from, or their servers (empty: build each once, into a cache).
-OLD_COMMIT ?= c01588b 0fc70c6e
+OLD_COMMIT ?= c01588b 0fc70c6e f2fd0264
 OLD_BINARY ?=
 # The Compose that is there: v2, else v1.
 COMPOSE ?= $(shell if docker compose version > /dev/null 2>&1; then echo docker compose; else echo docker-compose; fi)

@@ -27,7 +27,7 @@ use crate::run::{
 use crate::scripts::{Scripted, reply};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-const RELEASED: [Level; 2] = [Level::ONE, Level::TWO];
+const RELEASED: [Level; 3] = [Level::ONE, Level::TWO, Level::THREE];
 
 fn quiet(first_build: Level) -> Plan {
     Plan { durable: true, drop_probability: 0.0, first_build, ..Plan::new(2, Bug::None) }
@@ -40,7 +40,7 @@ pub fn assert_readable(build: Level, kind: FrameKind, payload: &Bytes) {
             let frame = forward::Request::decode(payload.clone());
             assert!(!frame.is_ok_and(|frame| frame.timing.is_some()), "level 1 has no timing");
         }
-        (_, FrameKind::Suspicion | FrameKind::EarlyVote) => {
+        (Level::ONE | Level::TWO, FrameKind::Suspicion | FrameKind::EarlyVote) => {
             panic!("a build of {build} gets {kind:?}")
         }
         (_, FrameKind::Control) => {
@@ -126,7 +126,7 @@ async fn upgrade_under_faults(seed: u64) -> (Vec<String>, bool) {
 
 #[test]
 fn the_level_rises_under_faults() {
-    let (seeds, early) = (first_seeds("UPGRADE_SEEDS", 8), parking_lot::Mutex::new(0));
+    let (seeds, early) = (first_seeds("UPGRADE_SEEDS", 9), parking_lot::Mutex::new(0));
     try_all(&seeds, |seed| {
         let ((violations, is_early), panics) =
             with_seeded_sizes(seed, Box::pin(upgrade_under_faults(seed)));
@@ -138,9 +138,12 @@ fn the_level_rises_under_faults() {
 
 #[test]
 fn finish_changes_nothing_while_a_node_is_older_or_down() {
-    for (level, old_build) in
-        [(Level::ONE, Level::ONE), (Level::ONE, Level::TWO), (Level::TWO, Level::TWO)]
-    {
+    for (level, old_build) in [
+        (Level::ONE, Level::ONE),
+        (Level::ONE, Level::TWO),
+        (Level::TWO, Level::TWO),
+        (Level::THREE, Level::THREE),
+    ] {
         simulate(quiet(level), async |cluster| {
             roll(&cluster, &[3], old_build).await;
             let pending =
@@ -247,7 +250,9 @@ fn a_directory_that_an_interrupted_finish_raised_registers_with_older_builds() {
 
 #[test]
 fn a_forced_controller_returns_to_the_level_of_the_shards_and_no_further() {
-    for (from, to) in [(Level::ONE, Level::TWO), (Level::TWO, Level::MAX)] {
+    for (from, to) in
+        [(Level::ONE, Level::TWO), (Level::TWO, Level::THREE), (Level::THREE, Level::MAX)]
+    {
         simulate(Plan { nodes: 6, founders_max: 3, shards: 6, ..quiet(from) }, async |cluster| {
             roll(&cluster, &cluster.ids(), to).await;
             // Node 1 raises its directory, but its table misses the upgrade.

@@ -125,7 +125,12 @@ impl LedShard<'_> {
         let LedShard { controller, table, shard, placement, group } = self;
         let level = table.level;
         if placement.level < level {
-            log_command(group, Command::SetLevel(SetLevel { level })).await?;
+            // One level at a time: the first step tells `shard recover` which rules the entries before it had.
+            group.replica().machine_free().await;
+            let applied = group.replica().with_machine(Machine::level);
+            for step in (applied.0 + 1..=level.0).map(Level) {
+                log_command(group, Command::SetLevel(SetLevel { level: step })).await?;
+            }
             let report = ReportLevel { shard, generation: placement.generation, level };
             controller
                 .propose_for_epoch(ClusterCommand::ReportLevel(report), now() + REPORT_TIMEOUT)

@@ -27,7 +27,8 @@ impl LevelBounds {
         }
     }
 
-    /// An upgrade may skip level 2, which gives the clients' commands of level 1 the same results.
+    /// A leader raises its group one level at a time. Only builds of level 3 skipped level 2, which gives the clients'
+    /// commands of level 1 the same results.
     fn first_level(&self, newest_genesis: Level) -> Level {
         let before = self.raised_to.map_or(Level::MAX, |level| Level(level.0 - 1));
         newest_genesis.min(before).max(self.needed)

@@ -117,7 +117,7 @@ fn no_page_names_a_commit() {
         let mut ids = commit_ids(&text);
         // The releases that users upgrade from have no other name.
         if document == "docs/operate/upgrade.md" {
-            ids.retain(|id| !["0fc70c6e", "c01588b", "4a3c642"].contains(id));
+            ids.retain(|id| !["f2fd0264", "0fc70c6e", "c01588b", "4a3c642"].contains(id));
         }
         assert_eq!(ids, [""; 0], "{document}");
     }

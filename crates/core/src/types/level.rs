@@ -18,10 +18,12 @@ impl Level {
     pub const ONE: Level = Level(1);
     /// Released and pinned, as level 1 is.
     pub const TWO: Level = Level(2);
-    /// The open level: new commands, rules and formats belong to it.
+    /// Released and pinned, as level 1 is.
     pub const THREE: Level = Level(3);
+    /// The open level: new commands, rules and formats belong to it.
+    pub const FOUR: Level = Level(4);
     /// The highest level of this build.
-    pub const MAX: Level = Level::THREE;
+    pub const MAX: Level = Level::FOUR;
 
     /// Reads the level of a record.
     ///
