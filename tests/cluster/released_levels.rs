@@ -19,8 +19,8 @@ use crate::orders::raftcache;
 use crate::pages::total;
 use crate::{following, half_a_turn};
 
-const RELEASED: [u8; 2] = [1, 2];
-/// Level 2 wrote its data before the snapshot, and again in the log's tail.
+pub const RELEASED: [u8; 3] = [1, 2, 3];
+/// Levels 2 and 3 wrote their data before the snapshot, and again in the log's tail.
 const PARTS: [&str; 2] = ["early", "late"];
 const KEYS: usize = 100;
 /// Locks, and counters that were incremented under an idempotency key.
@@ -41,7 +41,8 @@ fn unpack(level: u8, name: &str, to: &Path) {
 /// Starts on a copy of a stored directory, and waits for the end of its interrupted migration.
 pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
     let flags = match name {
-        "sled" => &["--set", "wal.engine=sled"],
+        "sled" => &["--set", "wal.engine=sled"][..],
+        "prepared" => &["--set", "wal.engine=raft-engine", "--set", "cluster.shards=auto"][..],
         _ => &["--set", "wal.engine=raft-engine"],
     };
     let mut cluster = ProcessCluster::prepare(one_node(flags));
@@ -99,6 +100,29 @@ fn check_types(cluster: &ProcessCluster) {
     }
 }
 
+fn check_level_3(cluster: &ProcessCluster) {
+    let large = format!("{}7", "0".repeat(1_599_999));
+    assert!(redis::<String>(cluster, &["GET", "largeearly"]).unwrap() == large);
+    assert!(redis::<String>(cluster, &["LINDEX", "large-elementearly", "0"]).unwrap() == large);
+    for part in PARTS {
+        for count in [3, 150] {
+            let pending = ["XPENDING", &format!("stream{count}{part}"), "group", "-", "+", "9"];
+            let pending: Vec<(String, String, u64, u64)> = redis(cluster, &pending).unwrap();
+            let [(id, consumer, _, 1)] = &pending[..] else { panic!("{pending:?}") };
+            assert_eq!([id, consumer], ["2-1", "consumer"]);
+            let [first, second] = [1, 2].map(|n| format!("{n:060}"));
+            let times =
+                ["HPEXPIRETIME", &format!("hash{count}{part}"), "FIELDS", "2", &first, &second];
+            let (never, deadline_ms): (i64, u64) = redis(cluster, &times).unwrap();
+            assert!(never == -1 && deadline_ms.abs_diff(YEAR_2100_MS) < 60_000, "{deadline_ms}");
+        }
+        assert_eq!(redis::<u8>(cluster, &["PFCOUNT", &format!("visitors{part}")]).unwrap(), 3);
+        let place = ["GEOHASH", &format!("places{part}"), "Palermo"];
+        assert_eq!(redis::<Vec<String>>(cluster, &place).unwrap(), ["sqc8b49rny0"]);
+        assert_eq!(redis::<String>(cluster, &["FCALL", part, "0"]).unwrap(), part);
+    }
+}
+
 /// Users, scripts and the policy. Backups and followers lack them.
 fn check_controller_state(cluster: &ProcessCluster) {
     for part in PARTS {
@@ -136,6 +160,9 @@ async fn check_keys(level: u8, cluster: &ProcessCluster) {
         } else {
             assert_eq!(deadline_ms, -1, "{key}");
         }
+    }
+    if level >= 3 {
+        check_level_3(cluster);
     }
     for n in 0..LOCKS {
         assert_eq!(redis::<i64>(cluster, &["GET", &format!("counter{n}")]).unwrap(), 1);
@@ -268,13 +295,39 @@ async fn a_log_of_both_levels_is_replayed_after_the_upgrade() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_of_level_2_resumes_at_its_upgraded_source() {
+async fn a_prepared_batch_of_level_3_commits_and_shards_stay_automatic() {
     let _turn = half_a_turn().await;
-    let (mut source, follower) = tokio::join!(start_on(2, "raft-engine"), start_on(2, "follower"));
-    check_keys(2, &follower).await;
+    let mut cluster = start_on(3, "prepared").await;
+    raftcache(&cluster, 0, &["upgrade", "finish", "--yes"]);
+    cluster.kill(0);
+    cluster.launch(0);
+    cluster.ready(0).await;
+    for n in 1..=16 {
+        assert_eq!(redis::<u8>(&cluster, &["GET", &format!("key{n}")]).unwrap(), n);
+    }
+    assert_eq!(redis::<usize>(&cluster, &["STRLEN", "large"]).unwrap(), 6_000_000);
+    assert!(key_counts(&cluster).await.iter().all(|keys| *keys > 1));
+    assert!(cluster.status(0).await.status.auto_shards);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_level_2_resumes_at_its_upgraded_source() {
+    resume_at_upgraded_source(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_of_level_3_resumes_at_its_upgraded_source() {
+    resume_at_upgraded_source(3).await;
+}
+
+async fn resume_at_upgraded_source(level: u8) {
+    let _turn = half_a_turn().await;
+    let (mut source, follower) =
+        tokio::join!(start_on(level, "raft-engine"), start_on(level, "follower"));
+    check_keys(level, &follower).await;
     let set = ["SET", "upgraded", "yes"];
     assert_eq!(redis::<()>(&follower, &set).unwrap_err().code(), Some("READONLY"));
-    finish_and_replay(2, &mut source, &set).await;
+    finish_and_replay(level, &mut source, &set).await;
 
     raftcache(&follower, 0, &["follow", "start", "--from", &source.members[0].grpc]);
     // The later ones are small changes of a large value.
@@ -286,7 +339,7 @@ async fn a_follower_of_level_2_resumes_at_its_upgraded_source() {
     }
     raftcache(&follower, 0, &["follow", "promote", "--yes"]);
     redis::<()>(&follower, &set).unwrap();
-    check_keys(2, &follower).await;
+    check_keys(level, &follower).await;
 }
 
 /// Raises the level, runs `set`, and restarts on a log that has entries of both levels.

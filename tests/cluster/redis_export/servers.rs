@@ -115,7 +115,7 @@ async fn a_server_that_is_full_or_refuses_fails_the_export() {
 #[tokio::test]
 async fn clusters_at_the_released_levels_are_exported() {
     let _turn = crate::half_a_turn().await;
-    for level in [1, 2] {
+    for level in crate::released_levels::RELEASED {
         let Some(mut server) = RealServer::start(OLD_REDIS, None, &[]).await else { return };
         let cluster = crate::released_levels::start_on(level, "raft-engine").await;
         ask::<()>(&mut super::connect(&cluster), "SET added v EX 9000");

@@ -1,4 +1,4 @@
-//! Levels 1 and 2 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
+//! Levels 1 to 3 are pinned: logs that their releases applied give the same digests, replies and snapshots today (INV-3).
 //!
 //! A failure means that replicas of two releases would differ. Put the change behind a level; do not write the files
 //! again. `tests/fixtures/seeded_logs/` wrote them.
@@ -26,7 +26,7 @@ use raftcache_core::codec::cluster_record::{
 use raftcache_core::codec::feed_frames::{
     FeedAnswer, FeedCall, decode_call, encode_answer, encode_call,
 };
-use raftcache_core::codec::log_record::{decode_batch, encode_batch};
+use raftcache_core::codec::part_record::ShardEntry;
 use raftcache_core::redis::command_table::row_of;
 use raftcache_core::redis::row::Run;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
@@ -56,7 +56,7 @@ fn chunk_records(chunks: impl Iterator<Item = Bytes>) -> Bytes {
     Vec::from_iter(chunks.map(record)).concat().into()
 }
 
-/// The logs of a level whose names start with `prefix`. Those of level 2 are compressed.
+/// The logs of a level whose names start with `prefix`. From level 2 on, they are compressed.
 fn stored(level: Level, prefix: &str) -> impl Iterator<Item = (String, Vec<(u8, Bytes)>)> {
     let directory = format!("{}/../../tests/fixtures/level{}", env!("CARGO_MANIFEST_DIR"), level.0);
     let files = std::fs::read_dir(&directory).expect(&directory);
@@ -154,10 +154,10 @@ impl Pinned for Machine {
     }
 
     fn replay(&mut self, index: u64, entry: Bytes) -> (u64, u64) {
-        let batch = decode_batch(entry.clone()).unwrap();
-        assert_eq!(encode_batch(&batch), entry, "encoding of entry {index}");
+        let decoded = ShardEntry::decode(entry.clone()).unwrap();
+        assert!(decoded.encode() == entry, "encoding of entry {index}");
         let (mut replies, mut encoded) = (Vec::new(), BytesMut::new());
-        self.apply_at(index, &batch, &mut replies);
+        self.apply_entry(index, decoded, &mut replies).unwrap();
         replies.iter().for_each(|reply| put_reply(&mut encoded, reply));
         (self.digest(), xxh3_64(&encoded))
     }
@@ -258,36 +258,66 @@ fn shards_apply_level_2_as_released() {
 }
 
 #[test]
+fn shards_apply_level_3_as_released() {
+    assert_eq!(replay_shards(Level::THREE), 40);
+}
+
+#[test]
 fn the_controller_applies_each_level_as_released() {
-    for level in [Level::ONE, Level::TWO] {
+    for level in [Level::ONE, Level::TWO, Level::THREE] {
         let snapshots = stored(level, "controller-")
             .map(|(name, records)| replay_log(&name, ClusterMachine::default(), &records));
         assert_eq!(Vec::from_iter(snapshots), [0, 1, 0, 1], "snapshots of {level}");
     }
 }
 
+/// The commands of a level's logs, with those inside the results of scripts and inside prepared batches.
+fn logged_commands(level: Level) -> Vec<Command> {
+    let entries = entries(level, "shard-").map(|entry| ShardEntry::decode(entry).unwrap());
+    let writes = entries.flat_map(|entry| entry.batch().cloned().unwrap_or_default().writes);
+    let with_inner = |command: Command| {
+        let mut all = match &command {
+            Command::ScriptResult(result) => result.writes.clone(),
+            Command::CrossShard(record) => {
+                let writes = record.body().into_iter().flat_map(|body| body.writes());
+                writes.map(|write| write.command.clone()).collect()
+            }
+            _ => Vec::new(),
+        };
+        all.push(command);
+        all
+    };
+    writes.flat_map(|write| with_inner(write.command)).collect()
+}
+
 #[test]
 fn the_stored_logs_have_every_command_of_their_level() {
-    for (level, last_tag, cluster_commands) in [(Level::ONE, 31, 20), (Level::TWO, 43, 27)] {
+    for (level, last_tag, later_tags, cluster_commands) in [
+        (Level::ONE, 31, &[][..], 20),
+        (Level::TWO, 43, &[], 27),
+        (Level::THREE, 43, &[50, 51, 56, 57], 28),
+    ] {
         let (mut tags, mut steps, mut calls) = (BTreeSet::new(), Vec::new(), BTreeSet::new());
-        for write in entries(level, "shard-").flat_map(|entry| decode_batch(entry).unwrap().writes)
-        {
+        for command in logged_commands(level) {
             let mut encoded = BytesMut::new();
-            write.command.encode(&mut encoded);
+            command.encode(&mut encoded);
             tags.insert(encoded[0]);
-            match &write.command {
+            match &command {
                 Command::Migrate(migrate) => steps.push(std::mem::discriminant(&migrate.step)),
+                Command::Call(call) => calls.extend([call.id]),
                 Command::Transaction(of) => {
                     calls.extend(of.steps.iter().filter_map(|step| Some(step.call()?.id)))
                 }
                 _ => {}
             }
         }
-        assert_eq!(tags, (1..=18).chain(24..=last_tag).collect());
+        let expected = (1..=18).chain(24..=last_tag).chain(later_tags.iter().copied());
+        assert_eq!(tags, expected.collect());
         assert_eq!(distinct(steps), 8, "steps of a migration");
         let has_row = |id: &u16| {
-            row_of(*id)
-                .is_some_and(|row| matches!(&row.run, Run::Call(call) if call.level <= level))
+            // Nodes send the read `group readiness` to a leader, and never log it.
+            let row = row_of(*id).filter(|row| row.name != "group readiness");
+            row.is_some_and(|row| matches!(&row.run, Run::Call(call) if call.level <= level))
         };
         assert_eq!(calls, (0..=u16::MAX).filter(has_row).collect(), "call rows");
         let commands = entries(level, "controller-").map(|entry| decode_entry(entry).unwrap().1);

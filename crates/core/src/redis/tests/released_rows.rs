@@ -1,13 +1,13 @@
-//! Pins the declarations of the rows of levels 1 and 2. Logs and feeds hold them, so these lists never change.
+//! Pins the declarations of the rows of the released levels. Logs and feeds hold them, so these lists never change.
 
 use crate::redis::call::CallRow;
 use crate::redis::cause::Cause;
-use crate::redis::command_table::{commands, find, subcommands};
+use crate::redis::command_table::{commands, find, row_of, subcommands};
 use crate::redis::pops::{IfAbandoned, may_pop};
 use crate::redis::row::ChangeProof;
 use crate::types::{CallEffect, Level};
 
-/// The descriptions of the released calls that have one, sorted and joined.
+/// The descriptions of the calls of level 2 that have one, sorted and joined.
 fn calls(describe: impl Fn(&str, &CallRow) -> Option<String>) -> String {
     let rows = commands().iter().copied().chain(subcommands());
     let mut found: Vec<String> = rows
@@ -91,6 +91,46 @@ fn causes_keep_their_tags() {
          zremrangebyscore/zremrangebyscore+del xadd/del xadd+xtrim/del xtrim/del xdel/del xsetid/del"
     );
     assert_eq!((Cause::default(), Cause::from_tag(u8::MAX)), (Cause::SET, None));
+}
+
+#[test]
+fn calls_of_level_3_keep_their_ids_effects_and_causes() {
+    let describe = |id: u16| {
+        let row = row_of(id)?;
+        let call = row.as_call().filter(|call| call.level == Level::THREE)?;
+        let cause = call.cause.map_or(String::new(), |cause| format!(",{}", events(cause, false)));
+        Some(format!("{}={id},{:?}{cause}", row.name, call.effect))
+    };
+    assert_eq!(
+        Vec::from_iter((0..=u16::MAX).filter_map(describe)).join(" "),
+        "hgetdel=116,Pops,hdel hexpire=117,Expires hpexpire=118,Expires hexpireat=119,Expires hpexpireat=120,Expires \
+         httl=121,Reads hpttl=122,Reads hexpiretime=123,Reads hpexpiretime=124,Reads hpersist=125,Expires \
+         hgetex=126,Expires hsetex=127,Expires xreadgroup=510,Delivers, group readiness=511,Reads \
+         xautoclaim=512,Delivers, xclaim=513,Delivers, xack=514,Removes, xackdel=515,Pops, xdelex=516,Pops, \
+         xgroup|create=517,Adds,xgroup-create xgroup|createconsumer=518,Adds,xgroup-createconsumer \
+         xgroup|delconsumer=519,Removes,xgroup-delconsumer xgroup|destroy=520,Removes,xgroup-destroy \
+         xgroup|setid=521,Removes,xgroup-setid xpending=522,Reads xinfo|consumers=523,Reads xinfo|groups=524,Reads \
+         pfadd=600,Strings,pfadd pfcount=601,Dumps pfmerge=602,Strings,pfadd lcs=610,Dumps geoadd=620,Adds,zadd \
+         geodist=621,Reads geohash=622,Reads geopos=623,Reads georadius=624,Stores,georadiusstore \
+         georadius_ro=625,Reads georadiusbymember=626,Stores,georadiusstore georadiusbymember_ro=627,Reads \
+         geosearch=628,Reads geosearchstore=629,Stores,geosearchstore sort=650,Reads sort=651,Adds,sortstore \
+         dump=680,Dumps restore=681,Loads,restore"
+    );
+}
+
+#[test]
+fn causes_of_level_3_keep_their_tags() {
+    let tags = [60, 61, 62, 63, 80, 81, 82, 83, 84, 85, 100, 101, 102, 110, 111];
+    let found = tags.map(|tag| {
+        let cause = Cause::from_tag(tag).unwrap();
+        format!("{tag}={}/{}", events(cause, false), events(cause, true))
+    });
+    assert_eq!(
+        found.join(" "),
+        "60=hexpire/del 61=hpersist/del 62=hexpired/hexpired+del 63=hset+hexpire/del 80=xgroup-create/del \
+         81=xgroup-createconsumer/del 82=xgroup-delconsumer/del 83=xgroup-destroy/del 84=xgroup-setid/del 85=/del \
+         100=pfadd/del 101=georadiusstore/del 102=geosearchstore/del 110=sortstore/del 111=/"
+    );
 }
 
 #[test]
