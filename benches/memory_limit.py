@@ -14,6 +14,8 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
@@ -63,12 +65,27 @@ def has_equal_replicas(cluster: LocalCluster) -> bool:
     return digests.count(digests[0]) == len(digests)
 
 
+@contextmanager
+def containers(image: str, limit_mib: int, durability: str) -> Iterator[Containers]:
+    """Three ready nodes with default settings."""
+    directory, ports = Path(tempfile.mkdtemp(prefix="raftcache-limit-")), unused_ports()
+    nodes: list[Node] = [Container(number, ports, directory, LISTENERS) for number in (1, 2, 3)]
+    cluster = Containers(image, nodes, [f"--durability={durability}"], isolated=True)
+    cluster.limit_mib, cluster.defaults = limit_mib, {}
+    print(f"after a failure, logs and data stay in {directory}")
+    try:
+        for node in nodes:
+            cluster.launch(node)
+        for node in nodes:
+            cluster.wait(f"node {node.number}", partial(node.request, "/ready"), READY_S)
+        yield cluster
+    finally:
+        cluster.stop()
+    shutil.rmtree(directory)
+
+
 def check(cluster: Containers) -> bool:
     entry, _, returning = cluster.nodes
-    for node in cluster.nodes:
-        cluster.launch(node)
-    for node in cluster.nodes:
-        cluster.wait(f"node {node.number}", partial(node.request, "/ready"), READY_S)
     capacity = int(resp(entry.port["resp"], "CONFIG GET maxmemory")[1])
     client, chance, replies = RawClient(entry.port["resp"]), random.Random(1), Counter[bytes]()
 
@@ -103,17 +120,9 @@ def main() -> None:
     parser.add_argument("--limit-mib", type=int, default=1024)
     parser.add_argument("--durability", choices=("wal", "memory"), default="wal")
     options = parser.parse_args()
-    directory, ports = Path(tempfile.mkdtemp(prefix="raftcache-limit-")), unused_ports()
-    nodes: list[Node] = [Container(number, ports, directory, LISTENERS) for number in (1, 2, 3)]
-    cluster = Containers(options.image, nodes, [f"--durability={options.durability}"], isolated=True)
-    cluster.limit_mib, cluster.defaults = options.limit_mib, {}
-    print(f"after a failure, logs and data stay in {directory}")
-    try:
+    with containers(options.image, options.limit_mib, options.durability) as cluster:
         if not check(cluster):
             sys.exit(1)
-    finally:
-        cluster.stop()
-    shutil.rmtree(directory)
 
 
 if __name__ == "__main__":

@@ -24,6 +24,8 @@ struct Shared {
     /// Tokio locks: each is held while a thread works. Reads have their own, so that they never delay a log.
     applying: Arc<tokio::sync::Mutex<()>>,
     reading: Arc<tokio::sync::Mutex<()>>,
+    /// Held by the one shard whose scripts may allocate more than an ordinary entry does.
+    large_overlay: Arc<tokio::sync::Mutex<()>>,
     /// For each group, its live guards, and since when it has had any. Held for moments.
     running: Mutex<BTreeMap<GroupId, (usize, Instant)>>,
     begun: Notify,
@@ -81,6 +83,11 @@ impl LongWork {
     /// A node applies one long entry at a time, which bounds their memory and processors.
     pub(crate) async fn turn_to_apply(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.0.applying).lock_owned().await
+    }
+
+    /// The same for a large overlay of scripts. It does not wait, because the caller's shard would wait with it.
+    pub(crate) fn try_turn_for_overlay(&self) -> Option<OwnedMutexGuard<()>> {
+        Arc::clone(&self.0.large_overlay).try_lock_owned().ok()
     }
 
     /// The same for building the reply of a large read.

@@ -49,6 +49,8 @@ impl KillSwitch {
 #[derive(Debug, Default)]
 pub(crate) struct ScriptControl {
     pub(crate) kill_switch: KillSwitch,
+    /// The node's turn for a large overlay, until the current scripts end. parking_lot: only their thread takes it.
+    pub(crate) overlay_turn: Mutex<Option<tokio::sync::OwnedMutexGuard<()>>>,
     /// Without it, no message has receivers.
     pub(crate) broker: OnceLock<Weak<Broker>>,
     /// Without it, no function runs.

@@ -99,7 +99,10 @@ impl ScriptRunner {
 impl Shell {
     /// `None` after a panic.
     fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<ScriptsRun> {
-        self.with_interpreter(|interpreter| scripts.run_after(earlier, self, interpreter))
+        let run =
+            self.with_interpreter(|interpreter| scripts.run_after(earlier, self, interpreter));
+        *self.control.overlay_turn.lock() = None;
+        run
     }
 }
 
@@ -110,5 +113,11 @@ impl ShardSource for Shell {
 
     fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
         self.source.tier().load_blocking(value)
+    }
+
+    fn reserve_memory(&self) -> bool {
+        let mut turn = self.control.overlay_turn.lock();
+        *turn = turn.take().or_else(|| self.source.long_work().try_turn_for_overlay());
+        turn.is_some()
     }
 }

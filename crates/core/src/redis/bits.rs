@@ -218,6 +218,7 @@ fn bit_op(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, 
     let length = values.iter().map(StringValue::len).max().unwrap_or(0);
     if length > 0 {
         db.check_length(destination, length as u64)?;
+        db.charge_scratch(length)?;
         let mut result = vec![initial; length];
         values.iter().for_each(|value| add(&mut result, value));
         db.set_string(destination, &result, Ttl::Reset)?;

@@ -79,6 +79,20 @@ pub trait View {
     /// As `charge_scan`.
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue>;
 
+    /// Counts bytes that a write is about to allocate for stored data that its arguments do not hold. `set_string` and
+    /// `edit_string` do that themselves.
+    ///
+    /// # Errors
+    /// The request would exceed its limit on memory. The call must end with this error.
+    fn charge_memory(&self, bytes: usize) -> Result<(), RespValue>;
+
+    /// Counts bytes that the call is about to allocate until it ends. They are a rule of apply, so they must not depend on
+    /// the sizes of types.
+    ///
+    /// # Errors
+    /// As `charge_memory`.
+    fn charge_scratch(&self, bytes: usize) -> Result<(), RespValue>;
+
     /// A number in `0..bound`, or 0. For a logged call it is the same on every replica and on a script's overlay.
     fn random_below(&self, bound: usize) -> usize;
 
@@ -169,7 +183,8 @@ pub trait Db: View {
         change: &mut dyn FnMut(&mut Collection) -> bool,
     ) -> Result<(), RespValue>;
 
-    /// Replaces a value of any type and resets its deadline. An empty collection deletes the key.
+    /// Replaces a value of any type and resets its deadline. An empty collection deletes the key. The caller has charged
+    /// the collection's memory.
     ///
     /// # Errors
     /// The collection exceeds its share of the shard; `WRONGTYPE` for a lock. Nothing has changed.

@@ -120,7 +120,9 @@ fn restore(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue,
     let parsed = parsed.map_err(payload_error)?;
     db.charge_lookups(size.elements, size.bytes)?;
     if parsed.encoded.layout != RdbType::String {
-        db.check_collection_bytes(key, size.logical_bytes(parsed.encoded.layout))?;
+        let bytes = size.logical_bytes(parsed.encoded.layout);
+        db.check_collection_bytes(key, bytes)?;
+        db.charge_memory((bytes as usize).saturating_sub(args[1].len()))?;
     }
     let value = parsed.load(clock(db, size.has_times)?).map_err(payload_error)?;
     match (value, ttl) {

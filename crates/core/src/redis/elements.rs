@@ -4,7 +4,11 @@ use bytes::Bytes;
 
 use super::arguments::{MATCH_NOT_TRIED, ScanOptions};
 use super::call::View;
-use crate::types::{FlatBuilder, FlatShape, RespValue};
+use crate::collection::elements_bytes;
+use crate::types::{CollectionType, FlatBuilder, FlatShape, RespValue};
+
+/// A union removes repeated members once it has so many.
+const UNMERGED_MEMBERS_MIN: usize = 32 * 1024;
 
 /// A number of elements, or a rank.
 pub(super) fn number(count: usize) -> RespValue {
@@ -37,6 +41,41 @@ pub(super) fn aggregate(
         reply.bulk(element);
     }
     Ok(reply.finish())
+}
+
+/// Charges the memory of an element that is about to be added to a computed collection.
+pub(super) fn charge_element(
+    view: &dyn View,
+    of: CollectionType,
+    bytes: usize,
+) -> Result<(), RespValue> {
+    view.charge_memory(elements_bytes(of, 1, bytes as u64) as usize)
+}
+
+/// Collects the members of a union, each of which takes `member_bytes` of scratch memory. `merge` sorts them and removes
+/// repeated ones. It also runs on the way, so that memory follows the result and not the operands.
+pub(super) fn merged<T>(
+    view: &dyn View,
+    all: impl Iterator<Item = Result<T, RespValue>>,
+    member_bytes: usize,
+    merge: impl Fn(&mut Vec<T>),
+) -> Result<Vec<T>, RespValue> {
+    let mut members = Vec::new();
+    let mut charged = 0;
+    let mut merge_at = UNMERGED_MEMBERS_MIN;
+    for member in all {
+        if members.len() == merge_at {
+            merge(&mut members);
+            merge_at = merge_at.max(2 * members.len());
+        }
+        if members.len() == charged {
+            view.charge_scratch(member_bytes)?;
+            charged += 1;
+        }
+        members.push(member?);
+    }
+    merge(&mut members);
+    Ok(members)
 }
 
 /// Whether a scan returns this field or member. Charges the match.

@@ -286,6 +286,7 @@ fn hrandfield(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue
     }
     let (count, with_values) = picks::parse(args, "withvalues")?;
     let hash = read_ranked(db, &keys[0])?;
+    picks::charge(db, hash.len(), count)?;
     let pairs = picks::ranks(picks::seed(db), hash.len(), count).map_while(hash.by_rank());
     if with_values {
         aggregate(db, FlatShape::Pairs, &mut pairs.flat_map(|(field, value)| [field, value]))

@@ -71,6 +71,8 @@ fn lcs(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
         return Err(RespValue::error(text));
     }
     view.charge_scan(0, table_bytes)?;
+    // The positions of each byte value take as much as a row of the table.
+    view.charge_scratch(table_bytes + table_bytes.min(b.len().div_ceil(64) * 8 * 256))?;
     let runs = if table_bytes == 0 { Vec::new() } else { common_runs(&flat(&a), &flat(&b)) };
     let len = number(runs.iter().map(|run| run.len).sum());
     if options.len {

@@ -29,6 +29,14 @@ pub(super) fn seed(db: &dyn View) -> u64 {
     db.random_below(u32::MAX as usize) as u64
 }
 
+/// Charges the scratch memory of `ranks`.
+pub(super) fn charge(view: &dyn View, len: usize, count: i64) -> Result<(), RespValue> {
+    /// One entry of the shuffle's map.
+    const SWAP_BYTES: usize = 32;
+    let swaps = usize::try_from(count).ok().filter(|count| *count < len).unwrap_or(0);
+    view.charge_scratch(swaps * SWAP_BYTES)
+}
+
 /// Uniform ranks below `len`. A positive `count` gives distinct ranks, and all in order if it is `len` or more. A
 /// negative one allows repeats and is not bounded by `len`, so the caller charges the reply for each rank.
 pub(super) fn ranks(seed: u64, len: usize, count: i64) -> impl ExactSizeIterator<Item = usize> {

@@ -7,7 +7,9 @@ use super::arguments::{
 };
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
-use super::elements::{aggregate, flag, is_scanned, number, optional, total_bytes};
+use super::elements::{
+    aggregate, charge_element, flag, is_scanned, merged, number, optional, total_bytes,
+};
 use super::key_calls::{RunOnKey, on_key};
 use super::parse::{is, syntax_error};
 use super::picks;
@@ -164,6 +166,7 @@ fn spop(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
     {
         db.charge_lookups(1, 0)?;
         db.charge_reply(1, member.len())?;
+        db.charge_scratch(POPPED_BYTES)?;
         members.push(Bytes::copy_from_slice(member));
     }
     srem(db, keys, &members)?;
@@ -205,6 +208,7 @@ fn srandmember(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
         _ => return Err(syntax_error()),
     };
     let set = read(db, &keys[0])?;
+    picks::charge(db, set.len(), count.unwrap_or(1))?;
     let ranks = picks::ranks(picks::seed(db), set.len(), count.unwrap_or(1));
     let mut members = ranks.map_while(|rank| set.at(rank));
     if count.is_some() {
@@ -232,6 +236,11 @@ fn sscan(db: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Res
     Ok(scan_reply(next, items))
 }
 
+/// Scratch memory of a member in a computed result.
+const MEMBER_BYTES: usize = 16;
+/// Scratch memory of a popped member besides its bytes: its rank, its copy, and its value in the reply.
+const POPPED_BYTES: usize = 128;
+
 /// A set that is searched many times. A small set only has a linear search, so its members are sorted first.
 enum MemberIndex<'a> {
     Sorted(Vec<&'a [u8]>),
@@ -244,6 +253,7 @@ impl<'a> MemberIndex<'a> {
             return Ok(MemberIndex::Large(set));
         }
         db.charge_lookups(set.len(), 0)?;
+        db.charge_scratch(set.len() * MEMBER_BYTES)?;
         let mut members: Vec<&[u8]> = set.iter().collect();
         members.sort_unstable();
         Ok(MemberIndex::Sorted(members))
@@ -286,6 +296,7 @@ fn filter_first<'a>(
                 continue 'members;
             }
         }
+        db.charge_scratch(MEMBER_BYTES)?;
         members.push(member);
         if members.len() == limit {
             break;
@@ -314,15 +325,13 @@ fn difference<'a>(db: &'a dyn View, keys: &[Bytes]) -> Result<Vec<&'a [u8]>, Res
 }
 
 fn union<'a>(db: &'a dyn View, keys: &[Bytes]) -> Result<Vec<&'a [u8]>, RespValue> {
-    let mut members = Vec::new();
-    for member in read_all(db, keys)?.into_iter().flat_map(SetRef::iter) {
-        db.charge_lookups(1, member.len())?;
-        members.push(member);
-    }
-    // Shorter members first, so that natural numbers ascend, as they do in Redis.
-    members.sort_unstable_by_key(|member| (member.len(), *member));
-    members.dedup();
-    Ok(members)
+    let all = read_all(db, keys)?.into_iter().flat_map(SetRef::iter);
+    let charged = all.map(|member| db.charge_lookups(1, member.len()).map(|()| member));
+    merged(db, charged, MEMBER_BYTES, |members| {
+        // Shorter members first, so that natural numbers ascend, as they do in Redis.
+        members.sort_unstable_by_key(|member| (member.len(), *member));
+        members.dedup();
+    })
 }
 
 /// `SINTER key [key ...]`, `SUNION`, `SDIFF`.
@@ -335,6 +344,7 @@ fn store(db: &mut dyn Db, keys: &[Bytes], operation: SetOperation) -> Result<Res
     let members = operation(db, &keys[1..])?;
     let count = members.len();
     db.charge_lookups(count, members.iter().map(|member| member.len()).sum())?;
+    members.iter().try_for_each(|member| charge_element(db, CollectionType::Set, member.len()))?;
     let mut result = Collection::new(CollectionType::Set, db.seed());
     if let Some(mut set) = result.set_mut() {
         for member in members {

@@ -16,7 +16,7 @@ use super::plan::{Context, Plan};
 use super::row::access::{OVERWRITE, READ};
 use super::row::{Row, StoreOption};
 use super::scripts;
-use crate::collection::{Collection, CollectionRef, ElementIter};
+use crate::collection::{Collection, CollectionRef, ElementIter, elements_bytes};
 use crate::types::double::parse_double;
 use crate::types::limits::REPLY_ELEMENT_BYTES;
 use crate::types::{CallEffect, CollectionType, FlatBuilder, FlatShape, Level, RespValue};
@@ -299,6 +299,9 @@ fn read_source(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespVa
     select(view, &options, source, |ranks| set.range(ranks))
 }
 
+/// Scratch memory of an element that is sorted: its place, its weight and its index.
+const SORTED_BYTES: usize = 32;
+
 fn select<'a, I: ElementIter<&'a [u8]>>(
     view: &dyn View,
     options: &SortOptions<'_>,
@@ -316,6 +319,7 @@ fn select<'a, I: ElementIter<&'a [u8]>>(
         reply(&mut range(window))
     } else {
         view.charge_lookups(len, source.logical_bytes() as usize)?;
+        view.charge_scratch(len * SORTED_BYTES)?;
         let elements = Vec::from_iter(range(0..len));
         let order = options.order(&elements, &|at| Some(elements[at]))?;
         reply(&mut order.into_iter().map(|at| elements[at]))
@@ -325,6 +329,7 @@ fn select<'a, I: ElementIter<&'a [u8]>>(
 /// Replaces the key by a list of the arguments.
 fn store(db: &mut dyn Db, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, RespValue> {
     db.charge_lookups(args.len(), total_bytes(args))?;
+    db.charge_memory(elements_bytes(CollectionType::List, args.len() as u64, 0) as usize)?;
     let mut stored = Collection::new(CollectionType::List, db.seed());
     let mut list = stored.list_mut().expect("it was created as a list");
     args.iter().for_each(|element| list.push_back(element));

@@ -13,6 +13,8 @@ use crate::types::RespValue;
 
 /// A pending entry and a consumer each have two records in the side tree.
 pub(super) const RECORDS_EACH: usize = 2;
+/// The memory of the records of one pending entry.
+const PENDING_BYTES: usize = 128;
 
 /// A pending entry that the consumer gets.
 pub(super) struct AssignedEntry {
@@ -70,7 +72,8 @@ impl<'a> GroupDelivery<'a> {
             return Ok(());
         }
         let records = RECORDS_EACH * (earlier + self.added + consumers);
-        db.check_growth(key, records, RECORDS_EACH * consumers * self.consumer_name.len())
+        db.check_growth(key, records, RECORDS_EACH * consumers * self.consumer_name.len())?;
+        db.charge_memory(self.added * PENDING_BYTES)
     }
 
     pub(super) fn commit(&self, db: &mut dyn Db, key: &[u8]) -> Result<(), RespValue> {

@@ -32,6 +32,7 @@ mod prefetch;
 mod protected_keys;
 mod read;
 mod refill;
+mod request_memory;
 mod request_steps;
 mod retry_horizon;
 mod scan;
@@ -354,6 +355,7 @@ impl Machine {
             self.reap_fields(&batch.writes);
         }
         self.budget.entry_work = 0;
+        self.budget.entry_memory = 0;
         for write in &batch.writes[scripts..] {
             let version = self.version + 1;
             self.version += write.command.positions() as u64;

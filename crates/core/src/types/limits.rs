@@ -142,6 +142,10 @@ pub const BATCH_WORK_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Bytes of large values that one transaction may touch. A transaction is never split, so a larger one is refused; a
 /// non-atomic request is split into smaller parts.
 pub const TRANSACTION_WORK_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes that a request may allocate in an ordinary entry or read. A node has memory for that on all its shards at once.
+pub const ORDINARY_MEMORY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Once the requests of a log entry have allocated more than this, further ones wait for the next entry.
+pub const BATCH_MEMORY_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The field that the error names when `TRANSACTION_WORK_BYTES_MAX` is exceeded.
 pub const FIELD_WORK: &str = "large values";
 /// Raft entries a group's batcher keeps in flight.

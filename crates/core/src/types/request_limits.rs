@@ -5,14 +5,16 @@
 
 use super::Level;
 use super::limits::{
-    TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
-    TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
+    ORDINARY_MEMORY_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
 };
 
 /// A request may have one step for this many bytes of its limit.
 const BYTES_PER_STEP: usize = 128;
 /// A request may touch this many times its limit.
 const WORK_FACTOR: usize = 16;
+/// A request may allocate this many times its limit: a value is built beside its operands, or beside its log record.
+const MEMORY_FACTOR: usize = 2;
 
 /// The limits on one command, transaction or script.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,6 +29,8 @@ pub struct RequestLimits {
     pub steps: usize,
     /// Stored bytes that the request touches.
     pub work_bytes: usize,
+    /// Bytes that the request allocates besides its arguments and replies, over all its steps and shards.
+    pub memory_bytes: usize,
 }
 
 impl RequestLimits {
@@ -37,11 +41,13 @@ impl RequestLimits {
         reply_bytes: TRANSACTION_REPLY_BYTES_MAX,
         steps: TRANSACTION_OPERATIONS_MAX,
         work_bytes: TRANSACTION_WORK_BYTES_MAX,
+        // No limit. Sums cannot overflow.
+        memory_bytes: usize::MAX / 4,
     };
     pub const DEFAULT: Self = Self::new(64 << 20, 128 << 20);
     pub const CEILING: Self = Self::new(512 << 20, 1 << 30);
 
-    /// The limits that follow from two sizes. None is below its value in `SMALL`.
+    /// The limits that follow from two sizes. None that `SMALL` has is below its value there.
     pub const fn new(value_bytes: usize, request_bytes: usize) -> Self {
         let request_bytes = larger(request_bytes, Self::SMALL.request_bytes);
         RequestLimits {
@@ -50,6 +56,9 @@ impl RequestLimits {
             reply_bytes: larger(request_bytes, Self::SMALL.reply_bytes),
             steps: request_bytes / BYTES_PER_STEP,
             work_bytes: larger(request_bytes.saturating_mul(WORK_FACTOR), Self::SMALL.work_bytes),
+            memory_bytes: request_bytes
+                .saturating_mul(MEMORY_FACTOR)
+                .saturating_add(ORDINARY_MEMORY_BYTES_MAX),
         }
     }
 

@@ -120,6 +120,13 @@ impl BatchQueue {
                 if !needs_long(&replies[at]) || matches!(write.command, Command::ScriptResult(_)) {
                     continue;
                 }
+                // Its first attempt had no effect, so the refusal needs no entry.
+                if let Ok(Err(refusal)) =
+                    timeout_at(deadline, self.parts.check_before_long(&write)).await
+                {
+                    replies[at] = Reply::Refused(refusal);
+                    continue;
+                }
                 replies[at] =
                     match self.enqueue(vec![write], false, EntryForm::Long, deadline).await {
                         Ok(mut again) => again.pop().expect("one reply for each write"),

@@ -16,6 +16,8 @@ use crate::types::RespValue;
 
 /// A set with at most this many members is scanned whole, which is faster than a search for each range.
 const SCANNED_MEMBERS_MAX: usize = 128;
+/// Scratch memory of a `GeoMatch`.
+const MATCH_BYTES: usize = 40;
 
 struct GeoMatch<'a> {
     member: &'a [u8],
@@ -49,6 +51,7 @@ fn members_inside<'a>(
             let is_near = bounds.contains(score);
             view.charge_scan(1, if is_near { area.work_bytes() } else { 0 })?;
             if is_near && let Some(distance_m) = area.distance_inside_m(GeoPoint::of_score(score)) {
+                view.charge_scratch(MATCH_BYTES)?;
                 matches.push(GeoMatch { member, score, distance_m, sequence: matches.len() });
                 if matches.len() == limit {
                     return Ok(matches);
@@ -110,6 +113,7 @@ fn with_details(
 ) -> Result<RespValue, RespValue> {
     let numbers = usize::from(options.with_hash) + 2 * usize::from(options.with_point);
     view.charge_reply(1 + numbers, numbers * size_of::<f64>())?;
+    view.charge_scratch((1 + numbers) * MATCH_BYTES)?;
     let mut fields = Vec::with_capacity(4);
     fields.push(view.bulk(found.member)?);
     if options.with_distance {

@@ -8,10 +8,13 @@ use super::scored_members::{Scored, build, members_reply, store_result, stored_s
 use crate::collection::{SetRef, SortedSetRef};
 use crate::redis::arguments::at_least;
 use crate::redis::call::{Db, View, wrong_type};
-use crate::redis::elements::number;
+use crate::redis::elements::{merged, number};
 use crate::redis::parse::{is, syntax_error};
 use crate::types::RespValue;
 use crate::types::double::parse_double;
+
+/// Scratch memory of a member and its score.
+const SCORED_BYTES: usize = 24;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Combination {
@@ -187,18 +190,19 @@ fn union<'a>(
 ) -> Result<Vec<Scored<'a>>, RespValue> {
     smallest_first(&mut operands);
     view.charge_lookups(operands.iter().map(|operand| operand.len).sum(), 0)?;
-    let mut members: Vec<Scored<'a>> = operands.iter().flat_map(WeightedOperand::iter).collect();
-    view.charge_lookups(0, members.iter().map(|(member, _)| member.len()).sum())?;
-    // A stable sort keeps each member's scores in the order of the operands.
-    members.sort_by_key(|(member, _)| *member);
-    members.dedup_by(|(member, score), (kept, total)| {
-        let is_same = member == kept;
-        if is_same {
-            *total = aggregate.apply(*total, *score);
-        }
-        is_same
-    });
-    Ok(members)
+    let all = || operands.iter().flat_map(WeightedOperand::iter);
+    view.charge_lookups(0, all().map(|(member, _)| member.len()).sum())?;
+    merged(view, all().map(Ok), SCORED_BYTES, |members| {
+        // A stable sort keeps each member's scores in the order of the operands.
+        members.sort_by_key(|(member, _)| *member);
+        members.dedup_by(|(member, score), (kept, total)| {
+            let is_same = member == kept;
+            if is_same {
+                *total = aggregate.apply(*total, *score);
+            }
+            is_same
+        });
+    })
 }
 
 /// Stops after `limit` members, unless it is 0.
@@ -217,6 +221,7 @@ fn intersection<'a>(
             total = aggregate.apply(total, score);
         }
         view.charge_lookups(1, member.len())?;
+        view.charge_scratch(SCORED_BYTES)?;
         members.push((member, total));
         if members.len() == limit {
             break;
@@ -238,6 +243,7 @@ fn difference<'a>(
             }
         }
         view.charge_lookups(1, member.len())?;
+        view.charge_scratch(SCORED_BYTES)?;
         members.push((member, score));
     }
     Ok(members)

@@ -391,6 +391,7 @@ fn random_members(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<Res
     if set.is_empty() || count >= set.len() as i64 {
         return members_reply(view, &mut set.iter().rev(), with_scores);
     }
+    picks::charge(view, set.len(), count)?;
     let ranks = picks::ranks(picks::seed(view), set.len(), count);
     view.charge_lookups(ranks.len(), 0)?;
     members_reply(view, &mut ranks.filter_map(|rank| set.at(rank)), with_scores)

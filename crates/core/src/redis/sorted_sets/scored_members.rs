@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::collection::{Collection, CollectionRef, SortedSetMut, SortedSetRef};
 use crate::redis::call::{Db, View, wrong_type};
-use crate::redis::elements::number;
+use crate::redis::elements::{charge_element, number};
 use crate::types::limits::WORK_LOOKUP_BYTES;
 use crate::types::{CollectionType, FlatBuilder, FlatShape, RespValue};
 
@@ -112,6 +112,7 @@ pub(in crate::redis) fn build(
     let mut set = collection.sorted_set_mut().ok_or_else(wrong_type)?;
     for (member, score) in members {
         view.charge_lookups(0, member.len())?;
+        charge_element(view, CollectionType::SortedSet, member.len() + size_of::<f64>())?;
         set.insert(member, stored_score(score));
     }
     Ok(collection)

@@ -1,16 +1,18 @@
-//! The limits on the work and the reply of calls (INV-8).
+//! The limits on the work, the memory and the reply of calls (INV-8).
 //!
-//! A call counts both as it runs, and is refused before it writes. The counts follow from the log alone, so every replica
+//! A call counts them as it runs, and is refused before it writes. The counts follow from the log alone, so every replica
 //! refuses the same calls.
 
 use std::cell::Cell;
 use std::sync::atomic::AtomicU64;
 
+use super::request_memory::check_memory;
 use crate::collection::CollectionRef;
 use crate::redis::error_reply::error_reply;
 use crate::types::database::client_key;
 use crate::types::limits::{
-    BATCH_WORK_BYTES_MAX, REPLY_ELEMENT_BYTES, WORK_SCAN_BYTES, logical_bytes,
+    BATCH_MEMORY_BYTES_MAX, BATCH_WORK_BYTES_MAX, REPLY_ELEMENT_BYTES, WORK_SCAN_BYTES,
+    logical_bytes,
 };
 use crate::types::{CollectionType, Level, Refusal, RequestLimits, RespValue};
 
@@ -25,6 +27,10 @@ pub(super) struct CallBudget {
     pub(super) entry_work: usize,
     /// Work of the calls of the current command, transaction or script.
     pub(super) request_work: usize,
+    /// Bytes that the requests of the current log entry have allocated; 0 below level 4.
+    pub(super) entry_memory: usize,
+    /// Bytes that the current request has allocated: see `request_memory`.
+    pub(super) request_memory: usize,
     /// Set in a long entry, and in the overlay of scripts from level 3 on.
     pub(super) long_limits: Option<RequestLimits>,
     /// Set in the overlay of scripts, which has other limits than its shard.
@@ -41,6 +47,12 @@ impl CallBudget {
     /// Whether further requests with calls must wait for another log entry.
     pub(super) fn is_entry_full(&self) -> bool {
         self.entry_work > self.long_limits.map_or(BATCH_WORK_BYTES_MAX, |limits| limits.work_bytes)
+            || self.is_memory_full()
+    }
+
+    /// Whether further requests that allocate must wait for another log entry.
+    pub(super) fn is_memory_full(&self) -> bool {
+        self.entry_memory > BATCH_MEMORY_BYTES_MAX
     }
 }
 
@@ -49,6 +61,11 @@ pub(super) struct CallMeter {
     work: Cell<usize>,
     reply_bytes: Cell<usize>,
     trim_work: Cell<usize>,
+    /// Allocated bytes that outlast the call.
+    memory: Cell<usize>,
+    /// Allocated bytes that the call frees when it ends.
+    scratch: Cell<usize>,
+    memory_max: usize,
     work_max: usize,
     reply_bytes_max: usize,
     refusal: Cell<Option<Refusal>>,
@@ -69,6 +86,9 @@ impl CallMeter {
             work,
             reply_bytes,
             trim_work: Cell::new(0),
+            memory: Cell::new(0),
+            scratch: Cell::new(0),
+            memory_max: limits.memory_bytes,
             work_max: limits.work_bytes,
             reply_bytes_max: limits.reply_bytes,
             refusal: Cell::new(None),
@@ -79,6 +99,36 @@ impl CallMeter {
     /// The work so far. A charge beyond the limit was not carried out.
     pub(super) fn work(&self) -> usize {
         self.work.get().min(self.work_max)
+    }
+
+    /// The meter of a call whose request has allocated `bytes` in earlier steps.
+    pub(super) fn after_memory(self, bytes: usize) -> Self {
+        CallMeter { memory: bytes.into(), ..self }
+    }
+
+    /// The bytes that the request has allocated so far, without scratch memory.
+    pub(super) fn memory(&self) -> usize {
+        self.memory.get()
+    }
+
+    #[inline]
+    pub(super) fn charge_memory(&self, bytes: usize) -> Result<(), RespValue> {
+        self.check_more_memory(bytes)?;
+        self.memory.set(self.memory.get() + bytes);
+        Ok(())
+    }
+
+    #[inline]
+    pub(super) fn charge_scratch(&self, bytes: usize) -> Result<(), RespValue> {
+        self.check_more_memory(bytes)?;
+        self.scratch.set(self.scratch.get() + bytes);
+        Ok(())
+    }
+
+    #[inline]
+    fn check_more_memory(&self, bytes: usize) -> Result<(), RespValue> {
+        let total = (self.memory.get() + self.scratch.get()).saturating_add(bytes);
+        check_memory(total, self.memory_max).map_err(|refusal| self.refuse(refusal))
     }
 
     /// Notes why the call cannot go on, and returns the error that ends its function.

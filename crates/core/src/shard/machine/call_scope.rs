@@ -7,6 +7,7 @@ use bytes::BytesMut;
 
 use super::Machine;
 use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
+use super::request_memory::freed_at_once;
 use crate::collection::{Collection, CollectionRef, Form, StringValue};
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};
@@ -21,6 +22,8 @@ use crate::types::{
 
 /// The elements of a reply share buffers of this size.
 const REPLY_BUFFER_BYTES: usize = 1024;
+/// Scratch memory of one element in a reply that is a tree of values, with its part of the arrays.
+const REPLY_VALUE_BYTES: usize = 64;
 
 pub(super) struct CallScope<'a, M> {
     machine: M,
@@ -61,6 +64,7 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
 
     fn bulk(&self, element: &[u8]) -> Result<RespValue, RespValue> {
         self.meter.charge_reply(1, element.len())?;
+        self.meter.charge_scratch(REPLY_VALUE_BYTES)?;
         let mut buffer = self.reply_buffer.borrow_mut();
         if buffer.capacity() < element.len() {
             *buffer = BytesMut::with_capacity(element.len().max(REPLY_BUFFER_BYTES));
@@ -75,6 +79,14 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
 
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue> {
         self.meter.charge_work(elements, WORK_LOOKUP_BYTES, bytes)
+    }
+
+    fn charge_memory(&self, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_memory(bytes)
+    }
+
+    fn charge_scratch(&self, bytes: usize) -> Result<(), RespValue> {
+        self.meter.charge_scratch(bytes)
     }
 
     fn random_below(&self, bound: usize) -> usize {
@@ -281,6 +293,8 @@ impl Db for CallScope<'_, &mut Machine> {
         if self.machine.wrong_kind(kept) {
             return Err(wrong_type());
         }
+        let freed = freed_at_once(found.map(|id| self.machine.keyspace.get(id)));
+        self.meter.charge_memory(value.len().saturating_sub(freed))?;
         let (kind, deadline_ms, version) =
             (ValueKind::Bytes, self.deadline_by(ttl, found), self.take_version());
         let parts = EntryParts { key, value, kind, deadline_ms, version };
@@ -307,6 +321,8 @@ impl Db for CallScope<'_, &mut Machine> {
             bytes.iter().for_each(|(at, byte)| value[*at] = *byte);
             return self.set_string(key, &value, Ttl::Keep);
         }
+        let kept = if matches!(old, StringValue::Paged(_)) { old.len() } else { 0 };
+        self.meter.charge_memory(length.saturating_sub(kept))?;
         // While a clone exists, a write copies its path through the tree.
         drop(old);
         let found = self.find(key)?;

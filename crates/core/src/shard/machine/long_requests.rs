@@ -6,13 +6,14 @@
 use super::Machine;
 use super::work::ApplyWork;
 use crate::testing::tiny;
-use crate::types::limits::BATCH_WORK_BYTES_MAX;
+use crate::types::limits::{BATCH_WORK_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX};
 use crate::types::{Call, Command, Level, Refusal, RequestLimits};
 
 /// For a call that apply must not refuse. Sums of work cannot overflow.
 pub(super) const UNLIMITED: RequestLimits = RequestLimits {
     reply_bytes: usize::MAX / 4,
     work_bytes: usize::MAX / 4,
+    memory_bytes: usize::MAX / 4,
     ..RequestLimits::CEILING
 };
 
@@ -20,12 +21,22 @@ const TINY: RequestLimits =
     RequestLimits { reply_bytes: 64, work_bytes: 512, ..RequestLimits::SMALL };
 
 impl Machine {
-    /// The limits on the work and the reply of the current request.
+    /// The limits on the work, the memory and the reply of the current request.
     #[inline]
     pub fn budget_limits(&self) -> RequestLimits {
-        self.budget
-            .long_limits
-            .unwrap_or_else(|| tiny::or(RequestLimits::SMALL, TINY.at(self.level)))
+        self.budget.long_limits.unwrap_or_else(|| {
+            let small = tiny::or(RequestLimits::SMALL, TINY.at(self.level));
+            self.at_apply(RequestLimits { memory_bytes: ORDINARY_MEMORY_BYTES_MAX, ..small })
+        })
+    }
+
+    /// Apply limits memory from level 4 on.
+    #[inline]
+    fn at_apply(&self, limits: RequestLimits) -> RequestLimits {
+        match self.level < Level::FOUR {
+            true => RequestLimits { memory_bytes: UNLIMITED.memory_bytes, ..limits },
+            false => limits,
+        }
     }
 
     /// Whether a long entry is being applied.
@@ -36,7 +47,7 @@ impl Machine {
 
     /// Runs `apply` under the shard's request limits.
     pub fn as_long<R>(&mut self, apply: impl FnOnce(&mut Self) -> R) -> R {
-        self.with_limits(self.request_limits(), apply)
+        self.with_limits(self.at_apply(self.long_limits()), apply)
     }
 
     /// Levels 1 and 2 keep their limits.
@@ -65,7 +76,7 @@ impl Machine {
 
     /// Refuses a write that is too large for the level or for an ordinary entry, where that is known before it runs.
     #[inline]
-    pub(super) fn check_budget(&self, command: &Command) -> Option<Refusal> {
+    pub(super) fn check_budget(&mut self, command: &Command) -> Option<Refusal> {
         match command {
             Command::Set(set) if !set.condition.reads_value() => None,
             _ => self.check_budget_of_any(command),
@@ -73,12 +84,15 @@ impl Machine {
     }
 
     #[inline(never)]
-    fn check_budget_of_any(&self, command: &Command) -> Option<Refusal> {
+    fn check_budget_of_any(&mut self, command: &Command) -> Option<Refusal> {
         if self.level < Level::THREE {
             let refusal = Refusal::LevelTooLow { needed: Level::THREE, level: self.level };
             return command.has_large_shape().then_some(refusal);
         }
-        (!self.is_long() && self.is_predicted_long(command)).then_some(Refusal::NeedsLong)
+        if !self.is_long() && self.is_predicted_long(command) {
+            return Some(Refusal::NeedsLong);
+        }
+        self.charge_alone(command).err()
     }
 
     fn is_predicted_long(&self, command: &Command) -> bool {
@@ -112,9 +126,11 @@ impl Machine {
 
     /// The limits of a call outside the log. It may return its whole collection.
     pub(super) fn read_limits(&self, call: &Call) -> RequestLimits {
-        let limits = self.request_limits();
+        let limits = self.long_limits();
         // A reply frames short elements with more bytes than a page does.
         let whole = self.held_bytes(call).saturating_mul(4).min(RequestLimits::CEILING.reply_bytes);
-        RequestLimits::new(limits.value_bytes, limits.request_bytes.max(whole)).at(self.level)
+        let raised = RequestLimits::new(limits.value_bytes, limits.request_bytes.max(whole));
+        let memory_bytes = raised.memory_bytes.max(limits.memory_bytes);
+        RequestLimits { memory_bytes, ..raised }.at(self.level)
     }
 }

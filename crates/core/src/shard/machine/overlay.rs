@@ -34,6 +34,12 @@ pub trait ShardSource {
     fn load_value(&self, value: &TieredValue) -> Option<Bytes> {
         Some(value.read_record())
     }
+
+    /// Sets memory aside for an overlay beyond an ordinary entry's budget, until the overlay is dropped. With false, the
+    /// script is run again later.
+    fn reserve_memory(&self) -> bool {
+        true
+    }
 }
 
 pub(super) struct Overlay {
@@ -74,7 +80,7 @@ impl Overlay {
             .configure(SetEviction { sizes: shard.eviction().sizes, ..SetEviction::default() });
         machine.advance_log_time(batch);
         // Scripts have their own thread, so they need no first attempt.
-        machine.budget.long_limits = shard.may_go_long().then(|| shard.request_limits());
+        machine.budget.long_limits = shard.may_go_long().then(|| shard.long_limits());
         Overlay {
             machine,
             epoch: shard.eviction().epoch,
@@ -101,6 +107,7 @@ impl Overlay {
         trial.machine.bytes_max = shard.bytes_max;
         trial.machine.budget.shard_collection_bytes_max = shard.budget.shard_collection_bytes_max;
         trial.machine.budget.entry_work = shard.budget.entry_work;
+        trial.machine.budget.entry_memory = shard.budget.entry_memory;
         trial.machine.budget.long_limits = shard.budget.long_limits;
         for key in keys {
             if let (Some(entry), None) = (shard.entry(key), trial.machine.entry(key)) {
@@ -356,6 +363,8 @@ impl Overlay {
         while let Some((key, old)) = self.undo.pop_first() {
             self.machine.reset_key(&key, old.as_ref());
         }
+        // INV-8: the next request has the whole limit on memory again.
+        drop(self.machine.take_garbage());
     }
 }
 

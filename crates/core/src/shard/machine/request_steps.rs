@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::Machine;
 use super::overlay::{Overlay, ShardSource};
+use super::request_memory::OverlayMemory;
 use super::step_runner::AtLimit;
 use super::work::ApplyWork;
 use crate::shard::digest::fold;
@@ -13,6 +14,9 @@ use crate::types::{
     CallOrigin, Command, Level, Refusal, Reply, RequestLimits, Transaction, TransactionStep,
     Version,
 };
+
+/// A logged write takes at least this much memory, however short its record is.
+const WRITE_BYTES_MIN: usize = 128;
 
 pub(super) fn stopped(cause: StopCause, limit: usize) -> Refusal {
     Refusal::ScriptStopped { cause, limit: limit as u64 }
@@ -45,6 +49,7 @@ pub(super) struct RequestSteps {
     pub(super) work: usize,
     /// Work that apply does not repeat, bytes. Time bounds a script, so there it is that of the last step.
     pub(super) read_work: usize,
+    pub(super) memory: OverlayMemory,
 }
 
 impl RequestSteps {
@@ -60,6 +65,7 @@ impl RequestSteps {
             bytes: 0,
             work: 0,
             read_work: 0,
+            memory: OverlayMemory::new(budget.memory_bytes),
         }
     }
 
@@ -113,8 +119,8 @@ impl RequestSteps {
             call.origin = CallOrigin::Script { seed };
         }
         match step {
-            TransactionStep::Write(command) => self.write(overlay, command, reply_bytes),
-            read => self.unlogged(&mut overlay.machine, &read, 0, reply_bytes),
+            TransactionStep::Write(command) => self.write(overlay, source, command, reply_bytes),
+            read => self.unlogged(&mut overlay.machine, source, &read, 0, reply_bytes),
         }
     }
 
@@ -122,12 +128,16 @@ impl RequestSteps {
     pub(super) fn unlogged(
         &mut self,
         machine: &mut Machine,
+        source: &impl ShardSource,
         step: &TransactionStep,
         version: u64,
         reply_bytes: &mut usize,
     ) -> Result<Reply, Refusal> {
         machine.budget.request_work = if self.script.is_some() { 0 } else { self.read_work };
-        let reply = self.run(machine, step, version, reply_bytes);
+        let allocated = self.memory.allocated;
+        let reply = self.run(machine, source, step, version, reply_bytes);
+        // Only the write that stores a result keeps its memory.
+        self.memory.allocated = allocated;
         self.read_work = machine.budget.request_work;
         reply
     }
@@ -135,6 +145,7 @@ impl RequestSteps {
     fn write(
         &mut self,
         overlay: &mut Overlay,
+        source: &impl ShardSource,
         mut command: Command,
         reply_bytes: &mut usize,
     ) -> Result<Reply, Refusal> {
@@ -150,12 +161,19 @@ impl RequestSteps {
             let (bytes, bytes_max) = (self.work as u64, self.budget.work_bytes as u64);
             return Err(self.at_limit(Refusal::TooMuchWork { bytes, bytes_max }));
         }
+        // Data that the request did not bring is held twice: in the overlay, and for the log.
+        let held_bytes = 2 * plain_bytes.max(WRITE_BYTES_MIN);
+        let is_computed = matches!(command, Command::PutValue(_));
+        if is_computed {
+            self.memory.allocated += held_bytes;
+            self.check_memory(source)?;
+        }
         command.keys().for_each(|key| overlay.before_write(key));
         let (machine, step) = (&mut overlay.machine, TransactionStep::Write(command));
         let version = machine.extra_version();
         let before = (machine.content_digest, machine.removals.digest());
         machine.budget.request_work = self.work;
-        let reply = self.run(machine, &step, version, reply_bytes)?;
+        let reply = self.run(machine, source, &step, version, reply_bytes)?;
         self.work = machine.budget.request_work;
         let has_effect = match reply {
             Reply::Refused(_) | Reply::ConditionFailed { .. } | Reply::NotSwapped { .. } => false,
@@ -166,10 +184,22 @@ impl RequestSteps {
             _ => true,
         };
         if let (TransactionStep::Write(command), true) = (step, has_effect) {
+            if self.script.is_some() && !is_computed {
+                self.memory.allocated += held_bytes;
+            }
             self.bytes += plain_bytes;
             self.writes.push(PreparedWrite { version, command });
         }
-        self.check_writes().map(|()| reply)
+        self.check_writes()?;
+        self.check_memory(source).map(|()| reply)
+    }
+
+    /// Checks what the request has allocated, here and on its other shards.
+    pub(super) fn check_memory(&mut self, source: &impl ShardSource) -> Result<(), Refusal> {
+        if self.memory.check().is_err() {
+            self.memory.reserve(|| source.reserve_memory())?;
+        }
+        self.memory.check().map_err(|refusal| self.at_limit(refusal))
     }
 
     fn check_writes(&self) -> Result<(), Refusal> {
@@ -185,17 +215,40 @@ impl RequestSteps {
         }
     }
 
-    fn run(
-        &self,
+    /// Runs a step within the memory that the request has now.
+    fn attempt(
+        &mut self,
         machine: &mut Machine,
         step: &TransactionStep,
         version: u64,
         reply_bytes: &mut usize,
-    ) -> Result<Reply, Refusal> {
+    ) -> Reply {
+        let taken = self.memory.taken();
+        machine.budget.request_memory = taken;
         let reply = match self.checks_edits {
             true => machine.atomic_step(step, version, reply_bytes),
             false => machine.step(step, version, reply_bytes),
         };
+        self.memory.allocated += machine.budget.request_memory - taken;
+        reply
+    }
+
+    fn run(
+        &mut self,
+        machine: &mut Machine,
+        source: &impl ShardSource,
+        step: &TransactionStep,
+        version: u64,
+        reply_bytes: &mut usize,
+    ) -> Result<Reply, Refusal> {
+        let work = machine.budget.request_work;
+        let mut reply = self.attempt(machine, step, version, reply_bytes);
+        if matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. }))
+            && self.memory.reserve(|| source.reserve_memory())?
+        {
+            machine.budget.request_work = work;
+            reply = self.attempt(machine, step, version, reply_bytes);
+        }
         let Reply::Refused(refusal) = reply else { return Ok(reply) };
         let is_script = self.script.is_some();
         let is_edit = self.checks_edits && step.is_edit() && machine.level >= Level::THREE;
@@ -219,7 +272,7 @@ impl RequestSteps {
     fn at_limit(&self, refusal: Refusal) -> Refusal {
         match refusal {
             _ if self.script.is_none() => refusal,
-            Refusal::TooMuchWork { .. } => stopped(StopCause::Work, self.budget.work_bytes),
+            Refusal::TooMuchWork { bytes_max, .. } => stopped(StopCause::Work, bytes_max as usize),
             Refusal::ReplyTooLarge { .. } => stopped(StopCause::ReplySize, self.budget.reply_bytes),
             other => other,
         }

@@ -196,7 +196,7 @@ impl Attempt<'_> {
         let mut run = ScriptRun::new(&mut keys, shell, rules, settings, self.began_us);
         let reply = run.command(command, interpreter)?;
         let flags = run.into_flags();
-        let RequestSteps { writes, bytes, work, .. } = keys.request;
+        let RequestSteps { writes, bytes, work, memory, .. } = keys.request;
         let writes: Vec<Command> = writes.into_iter().map(|write| write.command).collect();
         shell.with_machine(|shard| shard.admit_script(self.origin, &writes, &reply))?;
         let expected = match command.scripts().any(|script| script.growth > 0) {
@@ -205,6 +205,7 @@ impl Attempt<'_> {
         };
         self.budget.charge_growth(self.overlay, expected, false)?;
         self.budget.charge_entry(writes.len(), bytes + reply.payload_bytes(), work);
+        self.budget.charge_memory(memory.allocated);
         self.overlay.commit();
         (self.failed, self.has_attached) = flags;
         *logged = writes;

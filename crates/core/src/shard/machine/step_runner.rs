@@ -90,7 +90,7 @@ impl Machine {
         reply
     }
 
-    /// Runs one step, or refuses it if its reply would exceed the transaction's reply limit.
+    /// Runs one step, or refuses it if its reply or its allocation would exceed the transaction's limit.
     pub(super) fn step(
         &mut self,
         step: &TransactionStep,
@@ -114,7 +114,10 @@ impl Machine {
             });
         }
         let mut reply = match step {
-            TransactionStep::Write(command) => self.execute(command, version),
+            TransactionStep::Write(command) => match self.charge_step(command) {
+                Ok(()) => self.execute(command, version),
+                Err(refusal) => Reply::Refused(refusal),
+            },
             TransactionStep::Read(query) => match self.read(query, 0) {
                 Ok(answer) => Reply::Read(Box::new(answer)),
                 Err(Due(_)) => unreachable!("nothing is due before log time 0"),

@@ -46,8 +46,18 @@ impl Machine {
         verdict.map(|()| work).inspect_err(|_| self.budget.entry_work += work)
     }
 
-    /// Whether the replies of steps without calls fit, whatever their conditions decide.
-    pub(super) fn replies_surely_fit(&self, steps: &[TransactionStep]) -> bool {
+    /// Whether steps without calls meet no limit, whatever their conditions decide.
+    #[inline]
+    pub(super) fn steps_surely_fit(&self, steps: &[TransactionStep]) -> bool {
+        let is_plain = |step: &TransactionStep| {
+            matches!(step, TransactionStep::Write(Command::Set(_)))
+                || (step.returned_key().is_none() && !step.is_edit())
+        };
+        steps.iter().all(is_plain)
+            || (self.replies_surely_fit(steps) && self.allocations_surely_fit(steps))
+    }
+
+    fn replies_surely_fit(&self, steps: &[TransactionStep]) -> bool {
         if steps.iter().all(|step| step.returned_key().is_none()) {
             return true;
         }

@@ -30,6 +30,7 @@ impl Machine {
             return Reply::Refused(Refusal::EntryFull);
         }
         self.budget.request_work = 0;
+        self.budget.request_memory = 0;
         let run = |machine: &mut Machine| machine.call_step(call, true, version, &mut 0);
         // A refusal would leave half a script, or lose the elements of a pop.
         let reply = if is_decided { self.with_limits(UNLIMITED, run) } else { run(self) };
@@ -57,7 +58,8 @@ impl Machine {
         if let Some(refusal) = refusal.or_else(|| self.too_much_work(call, limits.work_bytes)) {
             return Reply::Refused(refusal);
         }
-        let meter = CallMeter::new(limits, self.budget.request_work, *reply_bytes);
+        let meter = CallMeter::new(limits, self.budget.request_work, *reply_bytes)
+            .after_memory(self.budget.request_memory);
         let packed = match command_table::function_of(call) {
             Ok(CallFn::Write(run)) if may_write => match self.run_write(run, call, &meter, version)
             {
@@ -71,6 +73,10 @@ impl Machine {
         };
         self.budget.entry_work += meter.work().saturating_sub(self.budget.request_work);
         self.budget.request_work = meter.work();
+        // A refused call has dropped what it built.
+        if packed.is_ok() {
+            self.count_memory(meter.memory());
+        }
         *reply_bytes += packed.as_ref().map_or(0, PackedResp::heap_bytes);
         match packed {
             Ok(packed) if may_write => Reply::Resp(packed),
@@ -157,8 +163,10 @@ impl Machine {
     ) -> PackedResp {
         let limits = self.read_limits(call);
         let reply_bytes = bytes_max.max(self.request_limits().reply_bytes).min(limits.reply_bytes);
+        // The node has memory for the reply three times: packed, and twice that to build it.
+        let memory_bytes = self.long_limits().memory_bytes.max(2 * reply_bytes);
         let error = match self.read_within(
-            RequestLimits { reply_bytes, ..limits },
+            RequestLimits { reply_bytes, memory_bytes, ..limits },
             call,
             seed,
             &mut 0,

@@ -37,6 +37,9 @@ impl Machine {
             true if self.budget.is_entry_full() => return Reply::Refused(Refusal::EntryFull),
             true if calls.all(|call| call.origin == CallOrigin::Pipeline) => AtLimit::Pause,
             true => AtLimit::Refuse,
+            false if self.budget.is_memory_full() && steps.iter().any(TransactionStep::is_edit) => {
+                return Reply::Refused(Refusal::EntryFull);
+            }
             false if self.level < Level::THREE => AtLimit::RefuseFirst(0),
             false if self.may_go_long() => AtLimit::RefuseFirst(steps.len()),
             false if transaction.mode == TransactionMode::Batch => AtLimit::RefuseFirst(0),
@@ -55,7 +58,7 @@ impl Machine {
         let needs_trial = match at_limit {
             _ if fit == Fit::Uncertain || (checks_edits && steps.len() > 1) => true,
             AtLimit::Refuse => steps.len() > 1 && !self.is_far_from_limits(steps),
-            AtLimit::RefuseFirst(count) => !self.replies_surely_fit(&steps[..count]),
+            AtLimit::RefuseFirst(count) => !self.steps_surely_fit(&steps[..count]),
             AtLimit::Pause => false,
         };
         let mut trial_work = 0;
@@ -93,6 +96,7 @@ impl Machine {
         checks_edits: bool,
     ) -> StepsRun {
         self.budget.request_work = 0;
+        self.budget.request_memory = 0;
         let mut next_version = first_version;
         // The sizes of all `Set`s were checked. Only a new lock leaves less room for a value.
         let lock_bytes = self.keyspace.locks().1;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::held_keys::HeldKeys;
-use super::overlay_links::{HeldShards, OverlayLinks, RequestUse};
+use super::overlay_links::{HeldShards, OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
 use crate::redis::pops::is_revocable;
 use crate::redis::pubsub::without_messages;
@@ -22,8 +22,8 @@ use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
 use crate::types::{
-    CallEffect, Command, Database, FlushTarget, Origin, PackedResp, Refusal, Reply, ShardId, Slot,
-    TransactionStep, Write,
+    CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Refusal, Reply, ShardId,
+    Slot, Transaction, TransactionStep, Write,
 };
 
 /// The slot that remembers a request's reply.
@@ -188,9 +188,9 @@ impl RequestTurn<'_, '_> {
         let result = match (stop, self.links.current.script.is_some()) {
             (Some(refusal), _) => Err(refusal.clone()),
             (None, true) => self.run_scripts(rules, interpreter),
-            (None, false) => {
-                self.run_steps(rules).and_then(|reply| self.admit(Some(&reply)).map(|()| reply))
-            }
+            (None, false) => self
+                .run_within_limits(rules)
+                .and_then(|reply| self.admit(Some(&reply)).map(|()| reply)),
         };
         let refusal = match result {
             Err(refusal) if postponed(self.links, &refusal).is_none() => refusal,
@@ -257,6 +257,32 @@ impl RequestTurn<'_, '_> {
             remembered = *reply;
         }
         self.admit(None).map(|()| remembered)
+    }
+
+    /// INV-8: shards that run in parallel must not each use the limits of the whole request.
+    fn run_within_limits(&mut self, rules: ShardRules) -> Result<Reply, Refusal> {
+        if rules.level < Level::FOUR {
+            return self.run_steps(rules);
+        }
+        self.links.current.sharing = Sharing::Equal;
+        match self.run_steps(rules) {
+            Err(refusal)
+                if refusal.is_over_budget()
+                    && matches!(self.request.write.command, Command::Transaction(_)) =>
+            {
+                self.links.end_request(false);
+                self.links.current.has_popped = false;
+                self.links.current.copied_bytes = 0;
+                // An overlay rolls back, and frees its share, only with its next message.
+                let idle =
+                    || OverlayTask::Steps { transaction: Transaction::default(), reply_bytes: 0 };
+                let tasks = self.links.current.slots.keys().map(|shard| (*shard, idle())).collect();
+                self.links.ask(tasks)?;
+                self.links.current.sharing = Sharing::InTurn;
+                self.run_steps(rules)
+            }
+            result => result,
+        }
     }
 
     fn run_steps(&mut self, rules: ShardRules) -> Result<Reply, Refusal> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::overlay_links::OverlayLinks;
+use super::overlay_links::{OverlayLinks, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use crate::shard::keyspace::slot_of_position;
 use crate::shard::machine::script_keys::ScriptKeys;
@@ -82,10 +82,26 @@ impl HeldKeys<'_, '_> {
     fn run_parts(
         &mut self,
         parts: BTreeMap<ShardId, Transaction>,
-        reply_bytes: usize,
+        mut reply_bytes: usize,
     ) -> Result<Vec<(ShardId, Reply)>, Refusal> {
-        let task = |(shard, transaction)| (shard, OverlayTask::Steps { transaction, reply_bytes });
-        self.links.replies(parts.into_iter().map(task).collect())
+        if self.links.current.sharing != Sharing::InTurn {
+            // The shares of the other shards count as used.
+            let left = self.budget.reply_bytes.saturating_sub(reply_bytes);
+            reply_bytes += left - left / (self.links.parallel_shards(parts.len()) + 1);
+            let task =
+                |(shard, transaction)| (shard, OverlayTask::Steps { transaction, reply_bytes });
+            return self.links.replies(parts.into_iter().map(task).collect());
+        }
+        let mut replies = Vec::with_capacity(parts.len());
+        for (shard, transaction) in parts {
+            let task = OverlayTask::Steps { transaction, reply_bytes };
+            let (_, reply) = self.links.replies(vec![(shard, task)])?.pop().ok_or(BROKEN)?;
+            if let Reply::Transaction(own) = &reply {
+                reply_bytes += own.iter().map(Reply::payload_bytes).sum::<usize>();
+            }
+            replies.push((shard, reply));
+        }
+        Ok(replies)
     }
 
     fn change_all_slots(&mut self, task: &OverlayTask) -> Result<bool, Refusal> {

@@ -20,8 +20,8 @@ use crate::shard::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite};
 use crate::types::{
-    Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Lock, Refusal, Reply, Scan,
-    SlotSet, Transaction, TransactionStep,
+    Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Level, Lock, Refusal, Reply,
+    Scan, SlotSet, Transaction, TransactionStep,
 };
 
 /// Answers the coordinator during one hold. Drop it before `Finish`, which would otherwise copy the pages that they share.
@@ -60,12 +60,12 @@ impl HeldOverlay {
 
     /// `source` must have applied the held index.
     pub fn answer(&mut self, source: &impl ShardSource, request: OverlayRequest) -> OverlayAnswer {
-        let OverlayRequest { run, sequence, start, task, .. } = request;
+        let OverlayRequest { run, sequence, start, elsewhere, task, .. } = request;
         if run > self.next.0 {
             (self.next, self.state) = ((run, 0), None);
         }
         if (run, sequence) != self.next {
-            return OverlayAnswer(Err(BROKEN));
+            return OverlayAnswer { result: Err(BROKEN), allocated: 0 };
         }
         self.next.1 += 1;
         let state = self.state.get_or_insert_with(|| {
@@ -75,7 +75,11 @@ impl HeldOverlay {
         if let Some(start) = start {
             state.start(start);
         }
-        OverlayAnswer(state.perform(source, task))
+        state.request.memory.share_with(elsewhere);
+        let result = state.perform(source, task);
+        let is_reported = state.overlay.machine.level >= Level::FOUR;
+        let allocated = if is_reported { state.request.memory.allocated } else { 0 };
+        OverlayAnswer { result, allocated }
     }
 }
 
@@ -162,6 +166,7 @@ impl OverlayState {
             }
             OverlayTask::Admit { reply, expected_growth, drains } => {
                 let reply = reply.map(|reply| *reply);
+                self.request.check_memory(source)?;
                 source.with_machine(|shard| self.check_admitted(shard, reply.as_ref()))?;
                 self.totals.budget.charge_growth(&self.overlay, expected_growth, drains)?;
                 Ok(self.effects(reply))
@@ -262,7 +267,8 @@ impl OverlayState {
         let mut written: BTreeMap<&Bytes, _> =
             step.keys().map(|key| (key, version_in(&scratch, key))).collect();
         let version = scratch.extra_version();
-        let mut reply = self.request.unlogged(&mut scratch, step, version, &mut reply_bytes)?;
+        let mut reply =
+            self.request.unlogged(&mut scratch, source, step, version, &mut reply_bytes)?;
         written.retain(|key, before| version_in(&scratch, key) != *before);
         let mut changed = Vec::new();
         for key in written.into_keys() {
@@ -317,6 +323,7 @@ impl OverlayState {
         let reply_bytes =
             reply.as_ref().map_or(0, |of| of.reply.payload_bytes() + 2 * of.slots.len());
         totals.budget.charge_entry(writes.len(), request.bytes + reply_bytes, request.work);
+        totals.budget.charge_memory(request.memory.allocated);
         let created = overlay.changes().filter(|[old, new]| old.is_none() && new.is_some());
         totals.new_keys += created.count() as u64;
         if reply.is_some() {

@@ -32,7 +32,9 @@ impl OperandValue {
         match self {
             OperandValue::Copied(value) => value.clone(),
             OperandValue::Shared(tree) => {
-                WholeValue::Pages(tree.pages(TRANSFER_PAGE_BYTES).collect())
+                // A page's buffer may have twice its length, and a request holds all of them.
+                let pages = tree.pages(TRANSFER_PAGE_BYTES);
+                WholeValue::Pages(pages.map(|page| Bytes::copy_from_slice(&page)).collect())
             }
         }
     }

@@ -6,6 +6,7 @@ use super::operand::{KeyOperand, OperandValue};
 use super::overlay_message::{
     OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, ShardEffects, TaskResult,
 };
+use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_keys::ShardRules;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, get_option, put_key, put_option,
@@ -22,6 +23,9 @@ use crate::types::{
 
 const WHAT: &str = "message of an overlay";
 const MALFORMED: Error = Error::Malformed { what: WHAT };
+
+/// Before the tag of a task or an answer, if counts of memory follow. Level 4.
+const MEMORY_TAG: u8 = 128;
 
 type Decoder<T> = fn(&mut Bytes) -> Result<T, Error>;
 
@@ -52,6 +56,25 @@ fn get_size(input: &mut Bytes) -> Result<usize, Error> {
     get_count(input, WHAT, RequestLimits::CEILING.work_bytes)
 }
 
+/// Writes nothing if all counts are 0.
+fn put_memory<const N: usize>(out: &mut BytesMut, counts: [usize; N]) {
+    if counts != [0; N] {
+        out.put_u8(MEMORY_TAG);
+        counts.into_iter().for_each(|count| put_varint(out, count as u64));
+    }
+}
+
+fn get_memory<const N: usize>(input: &mut Bytes) -> Result<[usize; N], Error> {
+    let mut counts = [0; N];
+    if input.first() == Some(&MEMORY_TAG) {
+        get_u8(input, WHAT)?;
+        for count in &mut counts {
+            *count = get_count(input, WHAT, RequestLimits::SMALL.memory_bytes)?;
+        }
+    }
+    Ok(counts)
+}
+
 fn get_database(input: &mut Bytes) -> Result<Database, Error> {
     Database::new(get_u8(input, WHAT)?).ok_or(MALFORMED)
 }
@@ -67,6 +90,7 @@ impl OverlayRequest {
             put_varint(out, start.seed);
         });
         put_varint(out, self.written_bytes);
+        put_memory(out, [self.elsewhere.bytes, self.elsewhere.parallel_shards]);
         put_task(out, &self.task);
     }
 
@@ -85,6 +109,8 @@ impl OverlayRequest {
                 })
             })?,
             written_bytes: get_varint(input, WHAT)?,
+            elsewhere: get_memory(input)
+                .map(|[bytes, parallel_shards]| MemoryElsewhere { bytes, parallel_shards })?,
             task: get_task(input)?,
         })
     }
@@ -186,7 +212,8 @@ fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
 
 impl OverlayAnswer {
     pub fn encode(&self, out: &mut BytesMut) {
-        match &self.0 {
+        put_memory(out, [self.allocated]);
+        match &self.result {
             Err(refusal) => {
                 out.put_u8(0);
                 put_reply(out, &Reply::Refused(refusal.clone()));
@@ -228,10 +255,11 @@ impl OverlayAnswer {
     /// # Errors
     /// If the input is malformed.
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
-        Ok(OverlayAnswer(Ok(match get_u8(input, WHAT)? {
+        let [allocated] = get_memory(input)?;
+        let result = Ok(match get_u8(input, WHAT)? {
             0 => {
                 let Reply::Refused(refusal) = get_reply(input)? else { return Err(MALFORMED) };
-                return Ok(OverlayAnswer(Err(refusal)));
+                return Ok(OverlayAnswer { result: Err(refusal), allocated });
             }
             1 => TaskResult::Opened {
                 rules: get_rules(input)?,
@@ -255,13 +283,15 @@ impl OverlayAnswer {
             },
             7 => TaskResult::Values(get_list(input, get_optional_text)?),
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
-        })))
+        });
+        Ok(OverlayAnswer { result, allocated })
     }
 }
 
 fn put_rules(out: &mut BytesMut, rules: &ShardRules) {
     put_varint(out, rules.level.0.into());
-    let RequestLimits { value_bytes, request_bytes, reply_bytes, steps, work_bytes } = rules.budget;
+    let RequestLimits { value_bytes, request_bytes, reply_bytes, steps, work_bytes, .. } =
+        rules.budget;
     for size in [value_bytes, request_bytes, reply_bytes, steps, work_bytes] {
         put_varint(out, size as u64);
     }
@@ -278,6 +308,8 @@ fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
             reply_bytes: get_size(input)?,
             steps: get_size(input)?,
             work_bytes: get_size(input)?,
+            // Each overlay checks that itself.
+            memory_bytes: RequestLimits::SMALL.memory_bytes,
         },
         wall_ms: get_option(input, WHAT)?,
         epoch: RoutingEpoch(get_varint(input, WHAT)?),

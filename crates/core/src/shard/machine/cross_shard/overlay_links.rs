@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
 };
+use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_host::ScriptShell;
 use crate::types::commands::ScriptSettings;
 use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
@@ -31,6 +32,8 @@ struct OverlayLink {
     has_started: bool,
     keeps_previous: bool,
     written_bytes: u64,
+    /// Bytes that the current request has allocated there.
+    allocated: usize,
     /// The overlay's state is unknown. Its admitted requests can still be prepared.
     is_broken: bool,
     /// When its first answer came, by the shell's clock.
@@ -62,6 +65,19 @@ pub(super) struct RequestUse {
     /// Of the operands of its spanning steps.
     pub(super) copied_bytes: usize,
     pub(super) silent: Option<ShardId>,
+    pub(super) sharing: Sharing,
+}
+
+/// How the shards that run steps of one request divide its limits on memory and replies.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) enum Sharing {
+    /// They run in parallel, each with all that is left. For the single commands of a script, and at level 3.
+    #[default]
+    Whole,
+    /// They run in parallel, each with an equal share.
+    Equal,
+    /// They run one after the other, because an equal share was too small.
+    InTurn,
 }
 
 impl<'a> OverlayLinks<'a> {
@@ -91,6 +107,7 @@ impl<'a> OverlayLinks<'a> {
     pub(super) fn end_request(&mut self, keeps: bool) {
         for link in self.links.values_mut().filter(|link| link.has_started) {
             (link.has_started, link.keeps_previous, link.written_bytes) = (false, keeps, 0);
+            link.allocated = 0;
         }
     }
 
@@ -109,8 +126,9 @@ impl<'a> OverlayLinks<'a> {
             return Ok(Vec::new());
         }
         let holds = shards.iter().any(|shard| !self.is_held(*shard));
-        let requests =
-            tasks.into_iter().map(|(shard, task)| (shard, self.message(shard, task))).collect();
+        let parallel_shards = self.parallel_shards(shards.len());
+        let message = |(shard, task)| (shard, self.message(shard, task, parallel_shards));
+        let requests = tasks.into_iter().map(message).collect();
         let asked_us = if holds { self.shell.now_us() } else { 0 };
         let mut answers = self.shell.ask(requests).into_iter();
         let answered_us = if holds { self.shell.now_us() } else { 0 };
@@ -121,7 +139,8 @@ impl<'a> OverlayLinks<'a> {
             if link.sequence == 1 {
                 link.held_us = answered_us;
             }
-            match answers.next().flatten().map_or(Err(BROKEN), |answer| answer.0) {
+            let answer = answers.next().flatten().inspect(|of| link.allocated = of.allocated);
+            match answer.map_or(Err(BROKEN), |answer| answer.result) {
                 Ok(result) => results.push((shard, result)),
                 Err(Refusal::RunAgain { growth: 0 } | Refusal::SlotLocked) => {
                     (link.is_broken, self.current.silent, refused) =
@@ -151,8 +170,20 @@ impl<'a> OverlayLinks<'a> {
         replies.collect()
     }
 
-    fn message(&mut self, shard: ShardId, task: OverlayTask) -> OverlayRequest {
+    /// With how many others each of `count` shards that are asked together shares the limits.
+    pub(super) fn parallel_shards(&self, count: usize) -> usize {
+        if self.current.sharing == Sharing::Equal { count.saturating_sub(1) } else { 0 }
+    }
+
+    fn message(
+        &mut self,
+        shard: ShardId,
+        task: OverlayTask,
+        parallel_shards: usize,
+    ) -> OverlayRequest {
+        let allocated: usize = self.links.values().map(|link| link.allocated).sum();
         let link = self.links.entry(shard).or_default();
+        let elsewhere = MemoryElsewhere { bytes: allocated - link.allocated, parallel_shards };
         let start = (!link.has_started).then(|| RequestStart {
             keeps_previous: link.keeps_previous,
             script: self.current.script.map(Box::new),
@@ -162,6 +193,7 @@ impl<'a> OverlayLinks<'a> {
         let sequence = link.sequence;
         (link.has_started, link.sequence) = (true, sequence + 1);
         link.written_bytes = link.written_bytes.saturating_add(task.written_bytes_max());
-        OverlayRequest { run: self.run, sequence, start, written_bytes: link.written_bytes, task }
+        let written_bytes = link.written_bytes;
+        OverlayRequest { run: self.run, sequence, start, written_bytes, elsewhere, task }
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::operand::KeyOperand;
 use crate::redis::command_table;
+use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_keys::ShardRules;
 use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings, SwapDatabases};
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
@@ -20,6 +21,8 @@ pub struct OverlayRequest {
     pub(super) start: Option<RequestStart>,
     /// Bytes that the request may have written to this shard so far. `Admit` returns them.
     pub(super) written_bytes: u64,
+    /// The default below level 4.
+    pub(super) elsewhere: MemoryElsewhere,
     pub(super) task: OverlayTask,
 }
 
@@ -78,7 +81,11 @@ pub(super) enum OverlayTask {
 
 /// The answer to an [`OverlayRequest`].
 #[derive(Clone, Debug)]
-pub struct OverlayAnswer(pub(super) Result<TaskResult, Refusal>);
+pub struct OverlayAnswer {
+    pub(super) result: Result<TaskResult, Refusal>,
+    /// Bytes that the current request has allocated on this overlay; 0 below level 4.
+    pub(super) allocated: usize,
+}
 
 #[derive(Clone, Debug)]
 pub(super) enum TaskResult {
@@ -134,7 +141,7 @@ impl OverlayTask {
 impl OverlayAnswer {
     /// False if it is known to be no larger than an ordinary log entry.
     pub fn may_be_large(&self) -> bool {
-        match &self.0 {
+        match &self.result {
             Ok(TaskResult::Replied { reply: Reply::Transaction(replies), .. }) => {
                 replies.len() > BATCH_WRITES_MAX
                     || replies.iter().map(Reply::payload_bytes).sum::<usize>() > BATCH_BYTES_MAX

@@ -1,0 +1,146 @@
+//! INV-8: a request of a few bytes takes a bounded part of the heap, on a full cache.
+//!
+//! The allocator counts the whole process, so each test takes the lock `alone`.
+
+#![allow(clippy::unwrap_used, reason = "a test may panic")]
+
+mod every_row;
+mod lines;
+mod node;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use node::{Line, MIB, Node, REQUEST_BYTES, TAGS, has_succeeded, line, script, transaction};
+use peak_alloc::PeakAlloc;
+use raftcache_core::types::commands::StopCause;
+use raftcache_core::types::commands::TransactionMode::{Atomic, Pipeline};
+use raftcache_core::types::{Level, Refusal, Reply, RequestLimits};
+
+#[global_allocator]
+static ALLOCATOR: PeakAlloc = PeakAlloc;
+
+const MEMORY_BYTES: usize = RequestLimits::new(REQUEST_BYTES, REQUEST_BYTES).memory_bytes;
+/// What a request may allocate, and its reply: built, packed, and sent between nodes. That is an eighth of the node.
+const PEAK_BYTES_MAX: usize = MEMORY_BYTES + 3 * REQUEST_BYTES;
+
+fn alone() -> MutexGuard<'static, ()> {
+    static ALONE: Mutex<()> = Mutex::new(());
+    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// How far the heap grows during `run`, bytes.
+fn peak_of<T>(run: impl FnOnce() -> T) -> (usize, T) {
+    ALLOCATOR.reset_peak_usage();
+    let before = ALLOCATOR.current_usage();
+    let result = run();
+    (ALLOCATOR.peak_usage().saturating_sub(before), result)
+}
+
+fn full_node(level: Level) -> Node {
+    let mut node = Node::empty(level);
+    (0..TAGS.len()).for_each(|shard| node.fill(shard));
+    node
+}
+
+/// Each command makes a string of 4 MB, on so many shards in turn.
+fn bitmaps(count: usize, shards: usize) -> Vec<Line> {
+    let set_bit = |n| line(&format!("setbit {{{}}}day{n} 32000000 1", TAGS[n % shards]));
+    (0..count).map(set_bit).collect()
+}
+
+fn is_over_limit(reply: &Reply) -> bool {
+    let limit = MEMORY_BYTES as u64;
+    matches!(reply, Reply::Refused(Refusal::TooMuchWork { bytes_max, .. }) if *bytes_max == limit)
+        || *reply == Reply::Refused(Refusal::ScriptStopped { cause: StopCause::Work, limit })
+}
+
+#[test]
+fn a_request_fits_whole_or_changes_nothing() {
+    let _alone = alone();
+    type Way = fn(&mut Node, usize) -> Reply;
+    let ways: [Way; 4] = [
+        |node, count| node.write(transaction(&bitmaps(count, 1), Atomic)),
+        |node, count| node.span(transaction(&bitmaps(count, 3), Atomic)),
+        |node, count| {
+            node.script = bitmaps(count, 1);
+            node.write(script())
+        },
+        |node, count| {
+            node.script = bitmaps(count, 3);
+            node.span(script())
+        },
+    ];
+    for (at, way) in ways.into_iter().enumerate() {
+        let mut node = full_node(Level::FOUR);
+        let before = node.contents();
+        for count in [4, 18] {
+            let (peak, reply) = peak_of(|| way(&mut node, count));
+            assert!(is_over_limit(&reply), "way {at}: {reply:?}");
+            assert!(peak <= MEMORY_BYTES + MIB, "way {at}: {peak}");
+            assert_eq!(node.contents(), before);
+        }
+        assert!(has_succeeded(&way(&mut node, 3)), "way {at}");
+    }
+}
+
+#[test]
+fn one_shard_may_use_the_whole_limit_of_a_request_over_shards() {
+    let _alone = alone();
+    let mut lines = bitmaps(3, 1);
+    lines.extend(["incr {c}n", "incr {a}n"].map(line));
+    let Reply::Transaction(replies) = full_node(Level::FOUR).span(transaction(&lines, Atomic))
+    else {
+        panic!("it fits")
+    };
+    assert!(replies[3..].iter().all(|reply| matches!(reply, Reply::Integer { value: 1, .. })));
+}
+
+#[test]
+fn refused_scripts_of_one_entry_free_their_memory() {
+    let _alone = alone();
+    let mut node = full_node(Level::FOUR);
+    node.script = bitmaps(4, 1);
+    let (peak, replies) = peak_of(|| node.write_all(&vec![script(); 6]));
+    assert!(replies.iter().all(is_over_limit) && peak <= MEMORY_BYTES + MIB, "{peak}");
+}
+
+#[test]
+fn freed_values_give_nothing_back() {
+    let _alone = alone();
+    let lines = [["setrange {b}k 4000000 x", "del {b}k"]; 18].concat();
+    let lines = Vec::from_iter(lines.into_iter().map(line));
+    for mode in [Atomic, Pipeline] {
+        assert!(is_over_limit(&full_node(Level::FOUR).write(transaction(&lines, mode))));
+    }
+}
+
+#[test]
+fn edits_of_an_existing_bitmap_allocate_nothing() {
+    let _alone = alone();
+    let set_bit = |n| line(&format!("setbit {{b}}k {} 1", 32_000_000 - 1_000 * n));
+    let multi = transaction(&Vec::from_iter((0..2_000).map(set_bit)), Atomic);
+    assert!(has_succeeded(&full_node(Level::FOUR).write(multi)));
+}
+
+#[test]
+fn a_large_script_waits_for_that_of_another_shard() {
+    let _alone = alone();
+    let mut node = full_node(Level::FOUR);
+    (node.script, node.is_overlay_taken) = (bitmaps(2, 1), true);
+    assert_eq!(node.write(script()), Reply::Refused(Refusal::RunAgain { growth: 0 }));
+    node.script = bitmaps(1, 1);
+    assert!(has_succeeded(&node.write(script())), "an ordinary one does not");
+}
+
+/// A replica replays entries of level 3 as they were applied. Its leader refuses before the log.
+#[test]
+fn apply_has_no_limit_at_level_three() {
+    let _alone = alone();
+    let mut node = full_node(Level::THREE);
+    let multi = transaction(&bitmaps(18, 1), Atomic);
+    assert!(is_over_limit(&node.write(multi.clone())));
+    node.script = bitmaps(18, 1);
+    assert!(is_over_limit(&node.write(script())));
+    let (peak, replies) = peak_of(|| node.apply(0, vec![multi.into()], true));
+    assert!(has_succeeded(&replies[0]) && peak > 2 * PEAK_BYTES_MAX, "{peak}");
+}
