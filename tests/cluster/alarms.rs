@@ -96,6 +96,7 @@ async fn a_lost_majority_is_told_on_every_node_until_it_is_acknowledged() {
     every_node_shows(&cluster, SHARDS).await;
     assert_eq!(before, (Some(0), "no alarm is active\n".to_owned()));
     everybody_is_told(&mut cluster).await;
+    copies_name_the_loss(&cluster.members[0].grpc);
 
     let new = change_the_controllers_leader(&mut cluster).await;
     every_node_shows(&cluster, SHARDS).await;
@@ -144,6 +145,25 @@ async fn everybody_is_told(cluster: &mut ProcessCluster) {
         let listed: Value = serde_json::from_slice(&listed.stdout).unwrap();
         assert_eq!(listed["alarms"].as_array().unwrap().len(), SHARDS);
     }
+}
+
+/// An export fails and replaces no file. A backup warns.
+fn copies_name_the_loss(addr: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, backup] = ["dump.rdb", "backup"].map(|name| dir.path().join(name));
+    let export = ["export", "--replace", "--file", file.to_str().unwrap()];
+    let run = |args: &[&str], code| {
+        let output = raftcache(&[args, &["--addr", addr]].concat());
+        let said = shown(&output);
+        assert_eq!(output.status.code(), Some(code), "{said}");
+        assert_eq!(said.matches("lost its majority").count(), SHARDS, "{said}");
+        said
+    };
+    assert!(run(&export, 1).contains("4 shards LOST THEIR KEYS") && file.exists());
+    std::fs::write(&file, "earlier").unwrap();
+    run(&export, 1);
+    assert_eq!(std::fs::read(&file).unwrap(), b"earlier");
+    run(&["backup", "create", backup.to_str().unwrap()], 0);
 }
 
 /// One by its id, then the others.

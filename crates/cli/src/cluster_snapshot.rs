@@ -8,7 +8,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_core::rdb::RdbClock;
 use raftcache_core::shard::keyspace::{Entry, NEVER};
@@ -16,7 +16,6 @@ use raftcache_core::shard::restore::ScannedEntry;
 use raftcache_core::text::glob;
 use raftcache_core::types::database::client_key;
 use tempfile::TempDir;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::backup::directory::{BackupDirectory, PartScanner};
 use crate::backup::{Location, copy_cluster};
@@ -75,6 +74,8 @@ impl SnapshotKey {
 }
 
 pub struct ClusterSnapshot {
+    /// Shards with an unacknowledged alarm of a lost majority. Their earlier keys are missing.
+    pub lost_shards: usize,
     directory: BackupDirectory,
     /// The part that is being read, and its index.
     current: Option<PartKeys>,
@@ -97,8 +98,9 @@ impl ClusterSnapshot {
             .tempdir_in(parent)
             .map_err(|error| Error::Usage(format!("--temp-dir: {error}")))?;
         let location = Location::from(scratch.path());
-        let directory = Box::pin(copy_cluster(target, &location, progress)).await?;
+        let (directory, lost_shards) = Box::pin(copy_cluster(target, &location, progress)).await?;
         Ok(ClusterSnapshot {
+            lost_shards,
             directory,
             current: None,
             parts_done: 0,
@@ -157,7 +159,7 @@ impl ClusterSnapshot {
 }
 
 /// The first line of a library is `#!lua name=NAME`, perhaps with quotes.
-fn library_name(code: &[u8]) -> Bytes {
+pub fn library_name(code: &[u8]) -> Bytes {
     let line = code.iter().copied().take_while(|byte| *byte != b'\n');
     let name = line.skip_while(|byte| *byte != b'=');
     name.filter(|byte| byte.is_ascii_alphanumeric() || *byte == b'_').collect()
@@ -189,18 +191,5 @@ impl PartKeys {
             .unread
             .next()
             .map(|scanned| SnapshotKey { entry: scanned.entry, clock: self.clock }))
-    }
-}
-
-/// Drops `work` at SIGINT or SIGTERM, which removes its temporary files.
-pub async fn unless_interrupted<T>(
-    work: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<T> {
-    let (mut interrupt, mut terminate) =
-        (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    tokio::select! {
-        result = work => result,
-        _ = interrupt.recv() => bail!("interrupted"),
-        _ = terminate.recv() => bail!("terminated"),
     }
 }

@@ -22,6 +22,7 @@ pub mod format3;
 pub mod hot_keys_command;
 mod http_addr;
 pub mod http_client;
+mod interrupt;
 mod key_report;
 pub mod keys;
 pub mod kubernetes;

@@ -168,3 +168,34 @@ async fn when_the_server_dies_half_way_the_command_fails_and_earlier_backups_sta
     assert!(!exits(0, &mut resume).contains("shard 0 is next"));
     exits(0, &mut s3.backup(&format!("verify {unfinished}")));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_signal_releases_the_lock_and_the_advice_of_verify_works() {
+    const LOCATION: &str = "s3://backups/monday";
+    let _turn = half_a_turn().await;
+    let Some(s3) = S3Server::start().await else { return };
+    let mut cluster = ProcessCluster::start(Shape { shards: 1, ..Shape::new("memory") }).await;
+    let line = format!("create {LOCATION} --addr {}", cluster.members[0].grpc);
+    // Without a majority, each run waits with its lock.
+    (1..3).for_each(|at| cluster.process(at).signal("STOP"));
+    for (signal, code) in [("INT", Some(1)), ("TERM", Some(1)), ("KILL", None)] {
+        let mut create = s3.backup(&line).spawn().unwrap();
+        let has_begun = async || {
+            ["lock", "backup.json"]
+                .iter()
+                .all(|name| s3.request("GET", &format!("monday/{name}"), ""))
+                .then_some(())
+        };
+        until("the run has its lock", FORMS, has_begun).await;
+        let kill = format!("kill -s {signal} {}", create.id());
+        exits(0, Command::new("sh").args(["-c", &kill]));
+        assert_eq!(create.wait().unwrap().code(), code);
+        let advice = exits(2, &mut s3.backup(&format!("verify {LOCATION}")));
+        assert!(advice.contains(&format!("raftcache backup create {LOCATION}")), "{advice}");
+        assert_eq!(advice.contains(&format!("delete {LOCATION}/lock")), code.is_none(), "{advice}");
+    }
+    (1..3).for_each(|at| cluster.process(at).signal("CONT"));
+    assert!(s3.request("DELETE", "monday/lock", ""));
+    exits(0, &mut s3.backup(&line));
+    exits(0, &mut s3.backup(&format!("verify {LOCATION}")));
+}

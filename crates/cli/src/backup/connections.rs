@@ -13,9 +13,9 @@ use raftcache_client::pb;
 use raftcache_client::pb::admin_service_client::AdminServiceClient;
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::shared::channel::Channel;
-use raftcache_core::cluster::machine::alarms::AlarmKind;
-use raftcache_core::types::Level;
+use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
+use raftcache_core::types::{Level, ShardId};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
@@ -59,7 +59,8 @@ pub(super) struct Connections<'a> {
     /// The newest routing epoch that a node has shown.
     epoch_seen: Cell<u64>,
     level_seen: Cell<Level>,
-    loss_seen: Cell<bool>,
+    /// The unacknowledged alarms of a lost majority that any node has shown.
+    losses_seen: RefCell<BTreeMap<ShardId, Alarm>>,
     /// The node that took the last order.
     order_node: RefCell<Option<NodeConnection>>,
 }
@@ -80,7 +81,7 @@ impl<'a> Connections<'a> {
             advertised,
             epoch_seen,
             level_seen,
-            loss_seen: Cell::new(false),
+            losses_seen: RefCell::default(),
             order_node: RefCell::default(),
         })
     }
@@ -94,9 +95,11 @@ impl<'a> Connections<'a> {
         self.level_seen.get()
     }
 
-    /// Whether a node has shown an unacknowledged alarm of a lost majority.
-    pub fn has_seen_loss(&self) -> bool {
-        self.loss_seen.get()
+    /// Warns of each shard that has lost its majority, until an operator acknowledges that. Returns their number.
+    pub fn report_losses(&self) -> usize {
+        let losses = self.losses_seen.borrow();
+        losses.values().for_each(|alarm| eprintln!("warning: {alarm}"));
+        losses.len()
     }
 
     /// The addresses of `--addr`, and the advertised ones of these nodes.
@@ -228,9 +231,8 @@ impl<'a> Connections<'a> {
         }
         self.epoch_seen.set(self.epoch_seen.get().max(page.table.epoch.0));
         self.level_seen.set(self.level().max(page.status.levels.level));
-        if page.table.alarms.iter().any(|alarm| alarm.kind == AlarmKind::MajorityLost) {
-            self.loss_seen.set(true);
-        }
+        let losses = page.table.alarms.iter().filter(|alarm| alarm.kind == AlarmKind::MajorityLost);
+        self.losses_seen.borrow_mut().extend(losses.map(|alarm| (alarm.shard, alarm.clone())));
         Ok((node, page))
     }
 }

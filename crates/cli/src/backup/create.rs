@@ -30,6 +30,7 @@ use super::series::{BackupSeries, KeptBackup, PruneReport};
 use super::store::Location;
 use super::verify::read_back;
 use crate::exit::Error;
+use crate::interrupt::{self, unless_interrupted};
 use crate::poll::poll_until;
 use crate::progress::Progress;
 use crate::target::{Target, denial};
@@ -161,7 +162,7 @@ struct Backup<'a, 'b, 'p> {
 /// Backs up the cluster, reads the backup back, prunes older ones and writes a summary.
 ///
 /// # Errors
-/// If the location holds something else or cannot be written; if no node answers, or a shard has no leader for long.
+/// If the location holds something else or cannot be written; if no node answers, or a shard has no leader for long; at a signal.
 /// With `per_shard` and without `keep`, finished parts stay, and the next call resumes the backup.
 pub async fn run_create(
     target: &Target,
@@ -173,15 +174,18 @@ pub async fn run_create(
     let series = keep.map(|keep| BackupSeries::open(location, keep)).transpose()?;
     let connections = Connections::discover(target).await?;
     let (cluster_id, unix_ms) = (connections.cluster_id(), SystemClock.wall_ms());
+    // From here on, a signal must release the lock.
+    interrupt::listen()?;
     let directory = match &series {
         Some(series) => series.begin(cluster_id, unix_ms)?,
         None => BackupDirectory::begin(location, cluster_id, unix_ms)?,
     };
     let mut backup = Backup { per_shard, ..Backup::new(connections, directory, &mut progress) };
-    let mut copied = backup.copy_all(PER_SHARD_HINT).await;
+    let mut copied = unless_interrupted(Box::pin(backup.copy_all(PER_SHARD_HINT))).await;
     let Backup { mut directory, connections, .. } = backup;
     if copied.is_ok() {
-        copied = save_settings::save(&connections, &mut directory).await;
+        let save = Box::pin(save_settings::save(&connections, &mut directory));
+        copied = unless_interrupted(save).await;
     }
     let location = directory.location().to_string();
     if let Err(error) = copied.and_then(|()| read_back(&directory, &mut progress)) {
@@ -195,9 +199,10 @@ pub async fn run_create(
     directory.end(SystemClock.wall_ms())?;
     save_settings::report_complete(&connections, directory.manifest().begun_unix_ms).await;
     let manifest = directory.manifest();
+    let lost_shards = connections.report_losses();
     let prune = |series: BackupSeries| {
         // Older backups may hold the only copy of the lost keys.
-        if connections.has_seen_loss() {
+        if lost_shards > 0 {
             eprintln!(
                 "warning: a shard has lost its majority, so no backup is pruned until raftcache alarm ack"
             );
@@ -211,7 +216,8 @@ pub async fn run_create(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Copies the keys and libraries of one instant for a command that reads them. This does not count as a backup.
+/// Copies the keys and libraries of one instant for a command that reads them. This does not count as a backup. Also
+/// returns the number of shards that have lost their majority, each of which gets a warning.
 ///
 /// # Errors
 /// As `run_create`.
@@ -219,14 +225,14 @@ pub async fn copy_cluster(
     target: &Target,
     location: &Location,
     progress: &mut Progress<'_>,
-) -> anyhow::Result<BackupDirectory> {
+) -> anyhow::Result<(BackupDirectory, usize)> {
     let connections = Connections::discover(target).await?;
     let directory =
         BackupDirectory::begin(location, connections.cluster_id(), SystemClock.wall_ms())?;
     let mut backup = Backup::new(connections, directory, progress);
     backup.copy_all("").await?;
     backup.directory.end(SystemClock.wall_ms())?;
-    Ok(backup.directory)
+    Ok((backup.directory, backup.connections.report_losses()))
 }
 
 impl<'a, 'b, 'p> Backup<'a, 'b, 'p> {

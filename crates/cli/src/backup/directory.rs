@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::redis::functions::decode_payload;
 use raftcache_core::types::script::ScriptSha;
@@ -16,6 +17,7 @@ pub use super::part_file::{PartFileReader, PartFileWriter};
 pub use super::part_scanner::PartScanner;
 use super::store::{BackupStore, LOCK, Location, StoreLock};
 use crate::exit::Error;
+use crate::interrupt;
 use crate::render::utc;
 
 /// Entries that file systems create on an empty volume, apart from hidden files; and our lock.
@@ -25,6 +27,7 @@ const IGNORED_NAMES: [&str; 6] =
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// An older backup is not resumed: its first parts would be much older than the rest.
 const RESUME_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+const START_AGAIN: &str = "delete it, or create the backup at an empty location";
 
 #[derive(Debug)]
 pub struct BackupDirectory {
@@ -60,7 +63,9 @@ impl BackupDirectory {
         let manifest = manifest.unwrap_or_else(|| BackupManifest::new(cluster_id, unix_ms));
         let directory = BackupDirectory { store, manifest, lock: Some(lock) };
         for part in &directory.manifest.parts {
-            directory.part_file(part).and_then(PartFileReader::check).map_err(|error| {
+            let checked = directory.part_file(part).and_then(PartFileReader::check);
+            interrupt::check()?;
+            checked.map_err(|error| {
                 error.downcast::<Error>().unwrap_or_else(|error| {
                     let dir = directory.location();
                     Error::Usage(format!("{dir}: cannot resume, use an empty directory: {error:#}"))
@@ -82,8 +87,9 @@ impl BackupDirectory {
                 return Ok(Self::with_manifest(store, manifest));
             }
             Some(manifest) => format!(
-                "unfinished, {} slots are missing: raftcache backup create resumes the backup",
-                manifest.missing().len()
+                "unfinished, {} slots are missing; {}",
+                manifest.missing().len(),
+                completion_advice(&store, &manifest)?
             ),
             None if store.names()?.directories.is_empty() => format!("there is no {MANIFEST}"),
             None => {
@@ -263,6 +269,29 @@ fn remove_file(store: &Arc<dyn BackupStore>, name: &str) -> anyhow::Result<()> {
     store.remove(name).map_err(|error| store.failure("remove", name, &error))
 }
 
+fn is_too_old(manifest: &BackupManifest, unix_ms: u64) -> bool {
+    unix_ms.saturating_sub(manifest.begun_unix_ms) > RESUME_AGE_MS_MAX
+}
+
+/// Tells the steps after which `create` accepts the location of an unfinished backup.
+fn completion_advice(
+    store: &Arc<dyn BackupStore>,
+    manifest: &BackupManifest,
+) -> anyhow::Result<String> {
+    if is_too_old(manifest, SystemClock.wall_ms()) {
+        return Ok(format!("it is too old to resume: {START_AGAIN}"));
+    }
+    let (location, cluster_id) = (store.location(), &manifest.cluster_id);
+    let create =
+        format!("raftcache backup create {location} completes it from cluster {cluster_id}");
+    // The kernel releases the lock of a directory, although its file stays.
+    if store.is_remote() && store.names()?.files.contains(LOCK) {
+        let unlock = store.unlock_advice();
+        return Ok(format!("a run still writes there, or was killed; {unlock}, and then {create}"));
+    }
+    Ok(create)
+}
+
 /// The manifest of the unfinished backup in the store; `None` if the store is empty.
 fn resumable(
     store: &Arc<dyn BackupStore>,
@@ -275,11 +304,14 @@ fn resumable(
             "it already holds a complete backup".to_owned()
         }
         Some(manifest) if manifest.cluster_id != cluster_id => {
-            format!("it holds an unfinished backup of cluster {}", manifest.cluster_id)
-        }
-        Some(manifest) if unix_ms.saturating_sub(manifest.begun_unix_ms) > RESUME_AGE_MS_MAX => {
             format!(
-                "its unfinished backup from {} is too old to resume",
+                "it holds an unfinished backup of cluster {}; {START_AGAIN}",
+                manifest.cluster_id
+            )
+        }
+        Some(manifest) if is_too_old(&manifest, unix_ms) => {
+            format!(
+                "its unfinished backup from {} is too old to resume; {START_AGAIN}",
                 utc(manifest.begun_unix_ms)
             )
         }

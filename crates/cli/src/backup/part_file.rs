@@ -13,6 +13,7 @@ use raftcache_storage::snapshot_files::{Error, SnapshotFile};
 use super::counts::KeyCounts;
 use super::manifest::{BackupPart, MANIFEST, part_file_name};
 use super::store::{BackupStore, NewFile};
+use crate::interrupt;
 
 /// Dropped without a commit, it leaves nothing.
 #[derive(Debug)]
@@ -88,6 +89,7 @@ impl PartFileReader {
         let damaged = || format!("{name} is damaged");
         let (mut sequence, mut is_complete) = (0, false);
         while let Some(bytes) = self.next_chunk()? {
+            interrupt::check()?;
             let mut chunk = Chunk::open(bytes).with_context(damaged)?;
             ensure!(chunk.sequence == sequence && !is_complete, "{name} has chunks out of order");
             if sequence == 0 {

@@ -247,6 +247,14 @@ fn without_a_temporary_directory_a_restore_sorts_beside_the_backup_or_in_memory(
 }
 
 #[test]
+fn verify_does_not_advise_a_create_that_would_refuse() {
+    let dir = tempfile::tempdir().unwrap();
+    drop(BackupDirectory::begin(dir.path(), "cluster", 1).unwrap());
+    let advice = BackupDirectory::open(dir.path()).unwrap_err().to_string();
+    assert!(advice.contains("too old to resume") && advice.contains("empty location"), "{advice}");
+}
+
+#[test]
 fn reading_back_finds_a_changed_byte_in_any_file() {
     let (dir, mut lines) = (tempfile::tempdir().unwrap(), Vec::new());
     let mut progress = Progress::Lines { out: &mut lines, last_line: String::new() };

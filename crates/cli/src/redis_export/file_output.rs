@@ -179,6 +179,10 @@ impl FileOutput {
 }
 
 impl ExportOutput for FileOutput {
+    fn replaces_earlier(&self) -> bool {
+        self.rdb.path.exists()
+    }
+
     async fn write_libraries(
         &mut self,
         libraries: BTreeMap<Bytes, Bytes>,

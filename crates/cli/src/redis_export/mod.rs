@@ -12,7 +12,7 @@ use std::io::{stderr, stdout};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use raftcache_base::runtime::secret::Secret;
 
@@ -20,8 +20,9 @@ use self::file_output::{FileFormat, FileOutput};
 use self::server_output::ServerOutput;
 use self::totals::ExportTotals;
 use crate::block_on;
-use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey, unless_interrupted};
+use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey};
 use crate::exit::after_output;
+use crate::interrupt::unless_interrupted;
 use crate::progress::Progress;
 use crate::redis_server::url::ServerFlags;
 use crate::target::{Target, TargetArgs};
@@ -96,6 +97,11 @@ struct ContentArgs {
 
 /// A file or a server. Each method counts in `totals`, and fails only if the export cannot go on.
 trait ExportOutput {
+    /// Whether `finish` would replace an earlier export as a whole.
+    fn replaces_earlier(&self) -> bool {
+        false
+    }
+
     async fn write_libraries(
         &mut self,
         libraries: BTreeMap<Bytes, Bytes>,
@@ -141,6 +147,13 @@ async fn export(
     let mut progress = Progress::new(&mut errors);
     let temp_dir = contents.temp_dir.clone().unwrap_or_else(std::env::temp_dir);
     let mut snapshot = ClusterSnapshot::take(target, &temp_dir, &mut progress).await?;
+    totals.lost_shards = snapshot.lost_shards;
+    ensure!(
+        snapshot.lost_shards == 0 || !output.replaces_earlier(),
+        "{} shards lost their majority, and the earlier file may have the only copy of their keys; \
+         write another file, or accept the loss with raftcache alarm ack",
+        snapshot.lost_shards
+    );
     if !contents.skip_functions && contents.pattern == "*" {
         output.write_libraries(snapshot.libraries()?, totals).await?;
     }

@@ -26,6 +26,8 @@ pub(super) struct ExportTotals {
     soft_ttls: u64,
     /// Exported keys, or the server's own.
     pub evicted: u64,
+    /// Shards with an unacknowledged alarm of a lost majority.
+    pub lost_shards: usize,
     libraries_exported: u64,
     libraries_failed: u64,
     /// The file of commands that completes the RDB file.
@@ -73,6 +75,7 @@ impl ExportTotals {
     /// A key that the server keeps may be older than ours, so it counts as a failure.
     pub fn is_complete(&self) -> bool {
         self.present + self.failed + self.locks + self.evicted + self.libraries_failed == 0
+            && self.lost_shards == 0
     }
 
     pub fn text(&self) -> String {
@@ -82,6 +85,10 @@ impl ExportTotals {
             (self.failed, "keys were NOT EXPORTED whole"),
             (self.locks, "locks were NOT EXPORTED; --skip-locks accepts that"),
             (self.evicted, "keys were EVICTED by the server meanwhile"),
+            (
+                self.lost_shards as u64,
+                "shards LOST THEIR KEYS before the export; raftcache alarm ack accepts that",
+            ),
             (self.libraries_exported, "function libraries were exported"),
             (self.libraries_failed, "function libraries were NOT EXPORTED"),
         ];

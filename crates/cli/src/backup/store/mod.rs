@@ -3,6 +3,7 @@
 mod local;
 mod s3;
 mod s3_client;
+mod s3_retry;
 mod s3_transfer;
 
 use std::collections::BTreeSet;
@@ -125,6 +126,12 @@ impl dyn BackupStore {
             file.commit()
         });
         written.map_err(|error| self.failure("write", name, &error))
+    }
+
+    /// Tells how to remove the lock of a remote store, which outlives a killed writer.
+    pub(super) fn unlock_advice(&self) -> String {
+        let lock = self.location().join(LOCK);
+        format!("if none runs, delete {0} (aws s3 rm {0})", lock.display())
     }
 
     pub(super) fn names(&self) -> anyhow::Result<StoreListing> {

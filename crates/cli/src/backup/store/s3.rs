@@ -110,8 +110,8 @@ impl BackupStore for S3Store {
             }
         }
         Err(io::Error::other(format!(
-            "another run writes there, or was interrupted; use another name, or delete {} if none runs",
-            self.location().join(LOCK).display()
+            "another run writes there, or was killed; use another name or, {}",
+            (self as &dyn BackupStore).unlock_advice()
         )))
     }
 
@@ -138,8 +138,10 @@ struct S3Lock(S3Store);
 
 impl Drop for S3Lock {
     fn drop(&mut self) {
-        // The credentials may lack the right to delete. A lock that stays hinders no reader, and a writer names it.
-        _ = self.0.remove(LOCK);
+        // The credentials may lack the right to delete. A lock that stays hinders no reader.
+        if let Err(error) = self.0.remove(LOCK) {
+            eprintln!("warning: {} stays: {error}", self.0.location().join(LOCK).display());
+        }
     }
 }
 

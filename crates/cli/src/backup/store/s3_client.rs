@@ -5,10 +5,12 @@ use std::sync::{Arc, LazyLock, OnceLock, mpsc};
 use std::time::Duration;
 use std::{fmt, io};
 
-use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig};
+use http::StatusCode;
+use object_store::aws::{AmazonS3, AmazonS3Builder, Checksum};
+use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig, RetryError};
 use tokio::runtime::Runtime;
 
+use super::s3_retry::{TransientFaultConnector, xml_element};
 use crate::exit::Error;
 
 /// Of one request, unless `AWS_TIMEOUT` is set.
@@ -25,6 +27,9 @@ const RETRY: RetryConfig = RetryConfig {
 };
 /// The first that is set counts.
 const ENDPOINT_VARIABLES: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+
+/// As for the AWS CLI, `when_required` leaves out the checksums of uploads. Some servers refuse them.
+const CHECKSUM_VARIABLE: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
 
 /// Runs the requests. Their callers block, also on the thread of the command's own runtime.
 static RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
@@ -55,11 +60,15 @@ impl S3Client {
         let variables = std::env::vars_os()
             .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
             .filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty());
+        Self::new(bucket, &variables.collect())
+    }
+
+    fn new(bucket: &str, variables: &BTreeMap<String, String>) -> Result<Self, Error> {
         #[allow(deprecated, reason = "ring has no post-quantum key exchange, but needs no cmake")]
         let provider = rustls::crypto::ring::default_provider();
         // Fails only if a provider is installed already.
         _ = provider.install_default();
-        let builder = configure(&variables.collect()).map_err(Error::Usage)?;
+        let builder = configure(variables).map_err(Error::Usage)?;
         let bucket = builder.with_bucket_name(bucket).build().map_err(|error| {
             Error::Usage(format!("cannot use S3 with these AWS_* variables: {}", to_io(&error)))
         })?;
@@ -79,13 +88,14 @@ impl S3Client {
         self.runtime.spawn(async move {
             let result = match outage.get() {
                 Some(problem) => Err(io::Error::other(problem.clone())),
-                None => request.await.map_err(|error| to_io(&error)),
+                None => request.await.map_err(|error| {
+                    let failure = to_io(&error);
+                    if failure.kind() == io::ErrorKind::Other && !is_refusal(&error) {
+                        outage.get_or_init(|| failure.to_string());
+                    }
+                    failure
+                }),
             };
-            if let Err(error) = &result
-                && error.kind() == io::ErrorKind::Other
-            {
-                outage.get_or_init(|| error.to_string());
-            }
             // Nobody waits for a read ahead that was not needed.
             _ = sender.send(result);
         });
@@ -130,6 +140,17 @@ fn configure(variables: &BTreeMap<String, String>) -> Result<AmazonS3Builder, St
         options = roots.into_iter().fold(options, ClientOptions::with_root_certificate);
     }
     let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(RETRY);
+    builder = builder.with_http_connector(TransientFaultConnector);
+    match variables.get(CHECKSUM_VARIABLE).map(|value| value.to_ascii_lowercase()).as_deref() {
+        // A bucket with Object Lock refuses an upload without a checksum. The signature needs this one anyway.
+        None | Some("when_supported") => {
+            builder = builder.with_checksum_algorithm(Checksum::SHA256)
+        }
+        Some("when_required") => {}
+        Some(_) => {
+            return Err(format!("{CHECKSUM_VARIABLE} must be when_supported or when_required"));
+        }
+    }
     for (name, value) in variables {
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);
@@ -138,16 +159,22 @@ fn configure(variables: &BTreeMap<String, String>) -> Result<AmazonS3Builder, St
     Ok(builder)
 }
 
+/// Whether the server has answered that it will never run the request.
+fn is_refusal(error: &object_store::Error) -> bool {
+    let mut causes =
+        std::iter::successors(std::error::Error::source(error), |cause| cause.source());
+    let status = causes.find_map(|cause| cause.downcast_ref::<RetryError>()?.status());
+    let retried = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
+    status.is_some_and(|status| status.is_client_error() && !retried.contains(&status))
+}
+
 /// Keeps only the code and the message of a server's reply: the rest may repeat the session token.
 fn to_io(error: &object_store::Error) -> io::Error {
     use io::ErrorKind as Kind;
     use object_store::Error as S3;
 
     let text = error.to_string();
-    let element = |name: &str| {
-        let (_, rest) = text.split_once(&format!("<{name}>"))?;
-        rest.split('<').next()
-    };
+    let element = |name: &str| xml_element(&text, name);
     // The library has no variant for the status of a listing or a bulk delete.
     let kind = match (error, element("Code")) {
         (_, Some("NoSuchBucket" | "PermanentRedirect" | "AuthorizationHeaderMalformed")) => {
@@ -174,7 +201,62 @@ fn to_io(error: &object_store::Error) -> io::Error {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+    use std::net::TcpListener;
+
+    use object_store::ObjectStoreExt as _;
+
     use super::*;
+
+    /// Uploads `abc` to a server on loopback that answers with these error codes, and with success for an empty one.
+    /// Returns the result, whether the client still sends requests, and the head of each request.
+    fn upload(checksums: &str, codes: &'static [&str]) -> (io::Result<()>, bool, Vec<String>) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let (sender, heads) = mpsc::channel();
+        std::thread::spawn(move || {
+            for code in codes {
+                let (mut socket, mut head) =
+                    (BufReader::new(listener.accept().unwrap().0), String::new());
+                while socket.read_line(&mut head).unwrap() > 2 {}
+                socket.read_exact(&mut [0; 3]).unwrap();
+                sender.send(head).unwrap();
+                let status = if code.is_empty() { 200 } else { 400 };
+                let head = format!("HTTP/1.1 {status} -\r\netag: 1\r\nconnection: close\r\n\r\n");
+                let reply = format!("{head}<Error><Code>{code}</Code></Error>");
+                socket.get_mut().write_all(reply.as_bytes()).unwrap();
+            }
+        });
+        let variables = [
+            ("AWS_ACCESS_KEY_ID", "id"),
+            ("AWS_SECRET_ACCESS_KEY", "secret"),
+            ("AWS_ENDPOINT", &endpoint),
+            (CHECKSUM_VARIABLE, checksums),
+        ];
+        let variables = variables.into_iter().filter(|(_, value)| !value.is_empty());
+        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let client = S3Client::new("bucket", &variables.collect()).unwrap();
+        let put = client.start(|s3| async move { s3.put(&"object".into(), "abc".into()).await });
+        (put.wait().map(drop), client.outage.get().is_none(), heads.try_iter().collect())
+    }
+
+    #[test]
+    fn an_upload_has_a_checksum_unless_the_user_declines() {
+        const OF_ABC: &str = "x-amz-checksum-sha256: ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0=";
+        for (checksums, has_checksum) in [("", true), ("WHEN_REQUIRED", false)] {
+            let (result, _, heads) = upload(checksums, &[""]);
+            assert!(result.is_ok() && heads[0].contains(OF_ABC) == has_checksum, "{heads:?}");
+        }
+    }
+
+    #[test]
+    fn a_passing_fault_with_status_400_is_retried_and_a_refusal_is_no_outage() {
+        let (result, _, heads) = upload("", &["RequestTimeout", ""]);
+        assert!(result.is_ok() && heads.len() == 2, "{result:?}");
+        let (result, is_usable, heads) = upload("", &["InvalidRequest"]);
+        assert!(result.unwrap_err().to_string().starts_with("InvalidRequest"));
+        assert!(is_usable && heads.len() == 1);
+    }
 
     #[test]
     fn a_bad_variable_is_named_without_its_secret() {
@@ -183,6 +265,7 @@ mod tests {
             ("AWS_ENDPOINT_URL_S3", "http://me:hidden@127.0.0.1:9"),
             ("AWS_SESSION_TOKEN", "hidden\n"),
             ("AWS_CA_BUNDLE", "/dev/null"),
+            (CHECKSUM_VARIABLE, "never"),
         ] {
             let variables = [
                 ("AWS_ACCESS_KEY_ID", "id"),

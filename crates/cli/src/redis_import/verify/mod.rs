@@ -23,8 +23,9 @@ use self::compare::{ComparedValue, ONLY_IN_CLUSTER, ONLY_IN_SOURCE, ValueCompare
 use super::ImportOptions;
 use super::imported_key::{ANY_SEED, ImportedValue};
 use super::key_reader::{KeyRead, KeyReader};
-use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey, unless_interrupted};
+use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey};
 use crate::exit::after_output;
+use crate::interrupt::unless_interrupted;
 use crate::key_report::{name_key, name_library};
 use crate::progress::Progress;
 use crate::redis_server::libraries::ServerLibraries;
