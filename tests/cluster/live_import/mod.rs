@@ -1,5 +1,6 @@
 //! `raftcache import --follow` and `--from-file`, with real servers.
 
+mod append_only;
 mod commands;
 mod files;
 mod rig;

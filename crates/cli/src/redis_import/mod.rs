@@ -4,6 +4,7 @@ mod batch_upload;
 mod batch_writer;
 mod consumer_groups;
 mod field_ttls;
+mod from_file;
 mod function_libraries;
 mod import_session;
 mod imported_key;
@@ -36,7 +37,7 @@ pub struct Args {
     /// The server, or any node of a cluster: redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]; rediss:// for TLS
     #[arg(long, value_name = "URL", required_unless_present = "from_file")]
     from: Option<Secret>,
-    /// Read an RDB file of Redis 6 to 8 or Valkey instead of a server
+    /// Read an RDB file, or an append-only file or directory, instead of a server. It may be gzip; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "follow", "verify", "delete_existing"])]
     from_file: Option<PathBuf>,
     /// Stay a replica of the source. Ctrl-C or SIGTERM ends it once it has caught up
@@ -97,7 +98,7 @@ pub fn run(args: Args) -> anyhow::Result<ExitCode> {
         allow_eviction: args.allow_eviction,
     };
     if let Some(path) = &args.from_file {
-        return block_on(rdb_file::file_import::run(path, &target, &options));
+        return block_on(from_file::run(path, &target, &options));
     }
     let flags = ServerFlags {
         flag: "--from",

@@ -1,11 +1,11 @@
 //! Reads an RDB file of Redis 6 to 8 or Valkey, one key at a time. `raftcache_core::rdb` decodes the values.
 
 mod cursor;
-pub(super) mod file_import;
 mod value_extent;
 
 use std::fs::File;
 use std::io::{Read, Seek as _};
+use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
 use bytes::Bytes;
@@ -13,9 +13,43 @@ use raftcache_core::rdb::{self, RdbType, opcode};
 
 use self::cursor::FileCursor;
 use super::batch_writer::{BatchWriter, ImportedKey, ImportedValue};
+use crate::key_report::name_failure;
 
 /// A value with more bytes in the file is passed over, and named.
 const RECORD_BYTES_MAX: usize = 2 << 30;
+/// Files of earlier versions end without a checksum.
+const CHECKSUM_VERSION_MIN: u16 = 5;
+/// The versions of Redis and of Valkey whose types are all known.
+const KNOWN_VERSIONS: [RangeInclusive<u16>; 2] = [1..=14, 80..=80];
+/// The versions of Redis that have compact hashes, and the opcode of their templates, and their types.
+const COMPACT_HASH_VERSIONS: RangeInclusive<u16> = 15..=79;
+const COMPACT_HASH_TYPES: [u8; 5] = [242, 29, 30, 31, 32];
+
+/// Tells a type of a later server from damage.
+pub(super) fn check_type_known(type_byte: u8, version: u16) -> anyhow::Result<()> {
+    const WAY_OUT: &str = "the plain import from a running server, with --from, reads";
+    if RdbType::new(type_byte, version) != Err(rdb::Error::Damaged) {
+        return Ok(());
+    }
+    if COMPACT_HASH_VERSIONS.contains(&version) && COMPACT_HASH_TYPES.contains(&type_byte) {
+        bail!(
+            "the compact hashes of Redis 8.10 (RDB version {version}) are not supported; {WAY_OUT} them"
+        );
+    }
+    ensure!(
+        KNOWN_VERSIONS.iter().any(|known| known.contains(&version)),
+        "RDB version {version} is newer than this release, which lacks its type {type_byte}; {WAY_OUT} all common types"
+    );
+    bail!(
+        "RDB version {version} has no type {type_byte}: the data is damaged, or of another server"
+    )
+}
+
+/// Only a warning: a module can store such data even if nobody has used it.
+pub(super) fn name_module_data(name: &str) -> anyhow::Result<()> {
+    let why = "its data outside of keys is not copied";
+    Ok(name_failure("warning: module type", name.as_bytes(), why)?)
+}
 
 #[derive(Debug)]
 pub(super) struct RdbKey {
@@ -65,6 +99,7 @@ impl RdbFile<File> {
             rewind(&mut file)?;
             let mut trial = RdbFile::open(&file)?;
             while trial.next_item()?.is_some() {}
+            ensure!(!trial.cursor.has_more()?, "data follows the end");
         }
         rewind(&mut file)?;
         RdbFile::open(file)
@@ -80,7 +115,7 @@ fn ends_with_its_checksum(file: &File) -> anyhow::Result<bool> {
 
 impl<R: Read> RdbFile<R> {
     /// Any version passes, because a changed layout gets a new type.
-    fn open(input: R) -> anyhow::Result<Self> {
+    pub fn open(input: R) -> anyhow::Result<Self> {
         const NO_HEADER: &str = "it does not begin as an RDB file does";
         let mut cursor = FileCursor::new(input, RECORD_BYTES_MAX);
         let header: [u8; 9] = cursor.array().context(NO_HEADER)?;
@@ -94,7 +129,7 @@ impl<R: Read> RdbFile<R> {
         self.cursor.position()
     }
 
-    /// `None` at the end of an intact file.
+    /// `None` at the end of an intact snapshot. Other data may follow it.
     pub fn next_item(&mut self) -> anyhow::Result<Option<RdbItem>> {
         self.read_item().with_context(|| format!("at byte {}", self.position()))
     }
@@ -129,11 +164,8 @@ impl<R: Read> RdbFile<R> {
 
     fn read_key(&mut self, type_byte: u8, expire_at_ms: Option<u64>) -> anyhow::Result<RdbKey> {
         let (cursor, version) = (&mut self.cursor, self.version);
+        check_type_known(type_byte, version)?;
         let layout = RdbType::new(type_byte, version);
-        ensure!(
-            layout != Err(rdb::Error::Damaged),
-            "type {type_byte} of RDB version {version} is unknown"
-        );
         let key = cursor.string()?;
         let value = match layout {
             Ok(layout) => {
@@ -149,13 +181,12 @@ impl<R: Read> RdbFile<R> {
     }
 
     fn check_end(&mut self) -> anyhow::Result<()> {
+        if self.version < CHECKSUM_VERSION_MIN {
+            return Ok(());
+        }
         let (computed, stored) = (self.cursor.checksum(), u64::from_le_bytes(self.cursor.array()?));
         // A server with `rdbchecksum no` stores 0.
         ensure!(stored == computed || stored == 0, "the checksum is wrong");
-        ensure!(
-            !self.cursor.has_more()?,
-            "data follows the end; append-only files are not supported"
-        );
         Ok(())
     }
 }
@@ -184,6 +215,7 @@ mod tests {
                 keys.push(key);
             }
         }
+        ensure!(file.position() == bytes.len() as u64, "data follows the end");
         Ok(keys)
     }
 
@@ -198,6 +230,27 @@ mod tests {
                 Vec::from_iter(found),
                 [(3, &b"a"[..], Some(2_000), fits), (3, &b"7"[..], None, true)]
             );
+        }
+    }
+
+    #[test]
+    fn a_file_from_before_checksums_is_read() {
+        let keys = keys_of(b"REDIS0004\xfe\x00\x00\x01a\x01b\xff").unwrap();
+        assert_eq!(keys[0].value, Ok((RdbType::String, Bytes::from("\x01b"))));
+    }
+
+    #[test]
+    fn an_unreadable_type_is_told_from_damage() {
+        for (file, cause) in [
+            (&b"REDIS0015\xf2\x01"[..], "compact hashes of Redis 8.10"),
+            (b"REDIS0015\x1e\x01a", "compact hashes of Redis 8.10"),
+            (b"REDIS0017\x22\x01a", "version 17 is newer than this release"),
+            (b"VALKEY081\x1e\x01a", "version 81 is newer than this release"),
+            (b"REDIS0003\x09\x01a", "from before Redis 4"),
+            (b"REDIS0011\x63\x01a", "the data is damaged"),
+        ] {
+            let error = format!("{:#}", keys_of(file).unwrap_err());
+            assert!(error.contains(cause), "{error}");
         }
     }
 

@@ -11,7 +11,7 @@ const HEADER_BYTES_MAX: usize = 32;
 const DAMAGED: &str = "the replication stream is damaged";
 
 #[derive(Default)]
-pub(super) struct CommandStream {
+pub(in crate::redis_import) struct CommandStream {
     pub input: BytesMut,
     /// The source's offset behind the last whole command.
     pub offset: u64,

@@ -9,7 +9,7 @@ use raftcache_core::types::slot::slot_of;
 
 /// Ordered so that keys which one transaction of a cluster can read are neighbours.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) struct SourceKey {
+pub(in crate::redis_import) struct SourceKey {
     pub database: u32,
     pub slot: u16,
     pub name: Bytes,

@@ -9,8 +9,8 @@
 //! receiver, master_link, spool     from the socket to temporary files, on a thread of their own
 //! ```
 
-mod command_stream;
-mod followed_keys;
+pub(super) mod command_stream;
+pub(super) mod followed_keys;
 mod library_mirror;
 mod master_link;
 mod receiver;
@@ -18,7 +18,7 @@ mod replay_plan;
 mod replay_target;
 mod replayer;
 mod reread;
-mod source_command;
+pub(super) mod source_command;
 mod spool;
 mod supervisor;
 mod volatile_keys;

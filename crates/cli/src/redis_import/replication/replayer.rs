@@ -18,8 +18,7 @@ use super::source_command::{DatabaseChange, SourceCommand};
 use super::spool::disk_error;
 use super::volatile_keys::{VolatileKeys, Volatility};
 use super::{LiveImport, Outage, RETRY_PAUSE, is_unavailable};
-use crate::redis_import::rdb_file::file_import::name_module_data;
-use crate::redis_import::rdb_file::{RdbFile, RdbItem};
+use crate::redis_import::rdb_file::{RdbFile, RdbItem, name_module_data};
 use crate::redis_import::{RETRY_TIME_MAX, parse_number};
 use crate::redis_server::connection::RedisConnection;
 

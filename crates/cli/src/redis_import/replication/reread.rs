@@ -9,7 +9,7 @@ use super::followed_keys::SourceKey;
 use super::master_link::{ReplicationPoint, info_field};
 use crate::exit::Error;
 use crate::redis_import::parse_number;
-use crate::redis_import::rdb_file::RdbKey;
+use crate::redis_import::rdb_file::{RdbKey, check_type_known};
 use crate::redis_server::connection::{
     RedisConnection, UNEXPECTED, array, bulk, command, error_text, integer,
 };
@@ -98,12 +98,13 @@ fn key_of(key: &SourceKey, replies: &[Value]) -> anyhow::Result<Option<RdbKey>> 
     let number = |reply| parse_number::<u64>(&bulk(reply)?).context(UNEXPECTED);
     let now_ms = number(seconds)?.saturating_mul(1_000).saturating_add(number(micros)? / 1_000);
     let expire_at_ms = u64::try_from(integer(ttl_ms)?).ok().map(|ms| now_ms.saturating_add(ms));
-    let value = value_of(&bulk(payload)?).map_err(|error| error.to_string());
+    let value = value_of(&bulk(payload)?).map_err(|error| format!("{error:#}"));
     Ok(Some(RdbKey { database: key.database, key: key.name.clone(), expire_at_ms, value }))
 }
 
-fn value_of(payload: &Bytes) -> Result<(RdbType, Bytes), rdb::Error> {
+fn value_of(payload: &Bytes) -> anyhow::Result<(RdbType, Bytes)> {
     let (body, version) = rdb::unseal(payload)?;
     let (layout, value) = body.split_first().ok_or(rdb::Error::Damaged)?;
+    check_type_known(*layout, version)?;
     Ok((RdbType::new(*layout, version)?, payload.slice_ref(value)))
 }

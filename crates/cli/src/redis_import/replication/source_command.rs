@@ -21,10 +21,10 @@ const REPLAYED_ARGS_MAX: usize = 7_000;
 const REPLAYED_BYTES_MAX: usize = 16 << 20;
 
 /// For each command in lower case: the first key, the last key and the step, as the source's `COMMAND` names them.
-pub(super) type SourceKeyRanges = HashMap<Vec<u8>, [i64; 3]>;
+pub(in crate::redis_import) type SourceKeyRanges = HashMap<Vec<u8>, [i64; 3]>;
 
 #[derive(Debug)]
-pub(super) enum SourceCommand {
+pub(in crate::redis_import) enum SourceCommand {
     /// It changes no data.
     Ignored,
     Select(u32),
@@ -36,14 +36,14 @@ pub(super) enum SourceCommand {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum DatabaseChange {
+pub(in crate::redis_import) enum DatabaseChange {
     /// `None` for all.
     Flush(Option<u32>),
     Swap(u32, u32),
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
-pub(super) enum WriteKind {
+pub(in crate::redis_import) enum WriteKind {
     /// The result depends on the old values.
     #[default]
     Changes,
@@ -56,7 +56,7 @@ pub(super) enum WriteKind {
 }
 
 #[derive(Default, Debug)]
-pub(super) struct SourceWrite {
+pub(in crate::redis_import) struct SourceWrite {
     pub database: u32,
     pub args: Vec<Bytes>,
     pub kind: WriteKind,

@@ -12,7 +12,7 @@ use crate::redis_import::rdb_file::RdbKey;
 const MARKS_MAX: usize = 14_000_000;
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(super) enum Volatility {
+pub(in crate::redis_import) enum Volatility {
     #[default]
     None,
     Key,
