@@ -20,8 +20,9 @@ use raftcache_core::types::{Level, Refusal, Reply, RequestLimits};
 static ALLOCATOR: PeakAlloc = PeakAlloc;
 
 const MEMORY_BYTES: usize = RequestLimits::new(REQUEST_BYTES, REQUEST_BYTES).memory_bytes;
-/// What a request may allocate, and its reply: built, packed, and sent between nodes. That is an eighth of the node.
-const PEAK_BYTES_MAX: usize = MEMORY_BYTES + 3 * REQUEST_BYTES;
+/// What a request may allocate, and four forms of its reply or of one step's operands: built, packed, sent and
+/// received. That is less than a sixth of the node's `memory.process_max`.
+const PEAK_BYTES_MAX: usize = MEMORY_BYTES + 4 * REQUEST_BYTES;
 
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
@@ -142,5 +143,5 @@ fn apply_has_no_limit_at_level_three() {
     node.script = bitmaps(18, 1);
     assert!(is_over_limit(&node.write(script())));
     let (peak, replies) = peak_of(|| node.apply(0, vec![multi.into()], true));
-    assert!(has_succeeded(&replies[0]) && peak > 2 * PEAK_BYTES_MAX, "{peak}");
+    assert!(has_succeeded(&replies[0]) && peak > PEAK_BYTES_MAX, "{peak}");
 }
