@@ -35,6 +35,7 @@ mod message_record;
 pub mod metrics;
 mod network;
 mod ordered_watch;
+mod overlay_memory;
 pub mod promises;
 pub mod quorum;
 pub mod replica;

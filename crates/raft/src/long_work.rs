@@ -10,6 +10,8 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::GroupId;
 use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 
+use crate::overlay_memory::NodeOverlayMemory;
+
 /// 1 MiB, so that heartbeats and small entries never queue behind much more.
 pub(crate) const PARTS_IN_FLIGHT_MAX: usize = 4;
 /// A batch at the request limit takes all of these.
@@ -24,8 +26,7 @@ struct Shared {
     /// Tokio locks: each is held while a thread works. Reads have their own, so that they never delay a log.
     applying: Arc<tokio::sync::Mutex<()>>,
     reading: Arc<tokio::sync::Mutex<()>>,
-    /// Held by the one shard whose scripts may allocate more than an ordinary entry does.
-    large_overlay: Arc<tokio::sync::Mutex<()>>,
+    overlays: NodeOverlayMemory,
     /// For each group, its live guards, and since when it has had any. Held for moments.
     running: Mutex<BTreeMap<GroupId, (usize, Instant)>>,
     begun: Notify,
@@ -85,9 +86,8 @@ impl LongWork {
         Arc::clone(&self.0.applying).lock_owned().await
     }
 
-    /// The same for a large overlay of scripts. It does not wait, because the caller's shard would wait with it.
-    pub(crate) fn try_turn_for_overlay(&self) -> Option<OwnedMutexGuard<()>> {
-        Arc::clone(&self.0.large_overlay).try_lock_owned().ok()
+    pub(crate) fn overlays(&self) -> &NodeOverlayMemory {
+        &self.0.overlays
     }
 
     /// The same for building the reply of a large read.

@@ -24,6 +24,7 @@ use raftcache_core::types::{Error, GroupId, Reason};
 use raftcache_script::{LuaVm, STACK_BYTES};
 
 use crate::metrics::RaftMetrics;
+use crate::overlay_memory::OverlayReservation;
 use crate::script_receivers::ScriptReceivers;
 
 /// An entry's scripts run again at most this often: with other counts of receivers, they may publish on other channels.
@@ -49,8 +50,8 @@ impl KillSwitch {
 #[derive(Debug, Default)]
 pub(crate) struct ScriptControl {
     pub(crate) kill_switch: KillSwitch,
-    /// The node's turn for a large overlay, until the current scripts end. parking_lot: only their thread takes it.
-    pub(crate) overlay_turn: Mutex<Option<tokio::sync::OwnedMutexGuard<()>>>,
+    /// Held until the current scripts end. parking_lot: only their thread takes it.
+    pub(crate) overlay_memory: Mutex<OverlayReservation>,
     /// Without it, no message has receivers.
     pub(crate) broker: OnceLock<Weak<Broker>>,
     /// Without it, no function runs.

@@ -101,7 +101,7 @@ impl Shell {
     fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<ScriptsRun> {
         let run =
             self.with_interpreter(|interpreter| scripts.run_after(earlier, self, interpreter));
-        *self.control.overlay_turn.lock() = None;
+        drop(std::mem::take(&mut *self.control.overlay_memory.lock()));
         run
     }
 }
@@ -115,9 +115,11 @@ impl ShardSource for Shell {
         self.source.tier().load_blocking(value)
     }
 
-    fn reserve_memory(&self) -> bool {
-        let mut turn = self.control.overlay_turn.lock();
-        *turn = turn.take().or_else(|| self.source.long_work().try_turn_for_overlay());
-        turn.is_some()
+    fn reserve_memory(&self, bytes: usize, bytes_max: usize) -> bool {
+        self.control.overlay_memory.lock().grow(
+            self.source.long_work().overlays(),
+            bytes,
+            bytes_max,
+        )
     }
 }

@@ -37,6 +37,9 @@ pub(super) fn id_reply(id: StreamId) -> RespValue {
     RespValue::text(id.to_string())
 }
 
+/// Scratch memory of an id in a reply. An entry has three such values.
+const REPLY_ID_BYTES: usize = 56;
+
 pub(super) fn entry_reply(
     view: &dyn View,
     (id, fields): StreamItem<'_>,
@@ -44,6 +47,7 @@ pub(super) fn entry_reply(
     let (id, bytes) = (id.to_string(), fields.clone().map(<[u8]>::len).sum::<usize>());
     // The id and the two arrays count as elements too.
     view.charge_reply(3 + fields.len(), id.len() + bytes)?;
+    view.charge_scratch(3 * REPLY_ID_BYTES)?;
     let mut flat = FlatBuilder::with_capacity(FlatShape::Array, fields.len() + bytes);
     fields.for_each(|field| flat.bulk(field));
     Ok(RespValue::Array(vec![RespValue::text(id), flat.finish()]))
@@ -60,6 +64,7 @@ pub(super) fn entries_reply(
 
 pub(super) fn charged_id(view: &dyn View, id: StreamId) -> Result<RespValue, RespValue> {
     let text = id.to_string();
+    view.charge_scratch(REPLY_ID_BYTES)?;
     view.charge_reply(1, text.len())?;
     Ok(RespValue::text(text))
 }

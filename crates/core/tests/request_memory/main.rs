@@ -14,7 +14,7 @@ use node::{Line, MIB, Node, REQUEST_BYTES, TAGS, has_succeeded, line, script, tr
 use peak_alloc::PeakAlloc;
 use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::TransactionMode::{Atomic, Pipeline};
-use raftcache_core::types::{Level, Refusal, Reply, RequestLimits};
+use raftcache_core::types::{Command, Level, Refusal, Reply, RequestLimits, SetLimit};
 
 #[global_allocator]
 static ALLOCATOR: PeakAlloc = PeakAlloc;
@@ -123,6 +123,53 @@ fn edits_of_an_existing_bitmap_allocate_nothing() {
     assert!(has_succeeded(&full_node(Level::FOUR).write(multi)));
 }
 
+/// The shard keeps each old value until the script or the trial has ended.
+#[test]
+fn edits_of_flat_values_count_once_for_each_key() {
+    let _alone = alone();
+    let mut node = Node::empty(Level::FOUR);
+    node.write(Command::SetLimit(SetLimit { bytes_max: 40 << 20 }));
+    let on_all = |command: &str, rest: &str| {
+        Vec::from_iter((0..30).map(|n| line(&format!("{command} {{b}}{n} {rest}"))))
+    };
+    on_all("setrange", "1000000 x").iter().for_each(|line| assert!(node.alone(line)));
+    for lines in [on_all("setbit", "0 1"), on_all("append", "x")] {
+        assert!(is_over_limit(&node.write(transaction(&lines, Atomic))));
+        node.script = lines;
+        let (peak, reply) = peak_of(|| node.write(script()));
+        assert!(is_over_limit(&reply) && peak <= MEMORY_BYTES + 2 * MIB, "{peak}");
+    }
+    node.script = vec![line("append {b}0 x"); 30];
+    assert!(has_succeeded(&node.write(script())));
+}
+
+/// A short element takes many times its size while it is sorted, popped or returned.
+#[test]
+fn scratch_memory_of_short_elements_counts() {
+    let _alone = alone();
+    type Case = (&'static str, fn(usize) -> String, usize, &'static str);
+    let cases: [Case; 4] = [
+        ("rpush {b}k", |n| n.to_string(), 500, "sort {b}k limit 0 1"),
+        ("sadd {b}k", |n| n.to_string(), 150, "spop {b}k 149000"),
+        ("geoadd {b}k", |n| format!("1 1 {n}"), 80, "georadius {b}k 1 1 1 km withhash withcoord"),
+        ("xadd {b}k", |n| format!("{n}-1 f v"), 100, "xrange {b}k - +"),
+    ];
+    for (add, element, thousands, greedy) in cases {
+        let mut node = Node::empty(Level::FOUR);
+        for thousand in 0..thousands {
+            let mut elements = Vec::from_iter((1_000 * thousand..).take(1_000).map(element));
+            if !add.starts_with("xadd") {
+                elements = vec![elements.join(" ")];
+            }
+            for words in elements {
+                assert!(node.alone(&line(&format!("{add} {words}"))));
+            }
+        }
+        let (peak, has_succeeded) = peak_of(|| node.alone(&line(greedy)));
+        assert!(!has_succeeded && peak <= PEAK_BYTES_MAX, "{greedy}: {peak}");
+    }
+}
+
 #[test]
 fn a_large_script_waits_for_that_of_another_shard() {
     let _alone = alone();
@@ -140,6 +187,9 @@ fn apply_has_no_limit_at_level_three() {
     let mut node = full_node(Level::THREE);
     let multi = transaction(&bitmaps(18, 1), Atomic);
     assert!(is_over_limit(&node.write(multi.clone())));
+    let rebuilt = [["setbit {b}k 32000000 1", "del {b}k"]; 18].concat();
+    let rebuilt = transaction(&Vec::from_iter(rebuilt.into_iter().map(line)), Atomic);
+    assert!(is_over_limit(&node.write(rebuilt)));
     node.script = bitmaps(18, 1);
     assert!(is_over_limit(&node.write(script())));
     let (peak, replies) = peak_of(|| node.apply(0, vec![multi.into()], true));

@@ -125,7 +125,7 @@ impl ShardSource for Shard<'_> {
         read(self.0)
     }
 
-    fn reserve_memory(&self) -> bool {
+    fn reserve_memory(&self, _: usize, _: usize) -> bool {
         self.1
     }
 }
@@ -257,7 +257,7 @@ impl Node {
         let replies = self.apply(shard, writes, is_long);
         let finish = |(reply, command): (Reply, &Command)| match reply {
             Reply::Refused(Refusal::NeedsLong) => {
-                match self.machines[shard].check_before_long(command) {
+                match self.machines[shard].check_before_long(&command.clone().into()) {
                     Ok(()) => self.apply(shard, vec![command.clone().into()], true).remove(0),
                     Err(refusal) => Reply::Refused(refusal),
                 }

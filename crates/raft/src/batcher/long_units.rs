@@ -94,6 +94,12 @@ impl BatchQueue {
                     Err(Reason::UpgradeWaits { detail }.into())
                 }
                 Some(limits) if !has_scripts && needs_parts(bytes, count) => {
+                    if let [write] = &writes[..] {
+                        let checked = timeout_at(deadline, self.parts.check_before_long(write));
+                        if let Err(refusal) = checked.await.map_err(late)? {
+                            return Ok(vec![Reply::Refused(refusal)]);
+                        }
+                    }
                     let written = timeout_at(deadline, self.parts.write(writes, bytes, limits));
                     let (writes, parts) = written.await.map_err(late)??;
                     let growth =

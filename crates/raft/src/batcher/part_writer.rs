@@ -84,7 +84,7 @@ impl PartWriter {
     /// As `Machine::check_before_long`.
     pub(super) async fn check_before_long(&self, write: &Write) -> Result<(), Refusal> {
         self.replica.machine_free().await;
-        self.replica.with_machine(|machine| machine.check_before_long(&write.command))
+        self.replica.with_machine(|machine| machine.check_before_long(write))
     }
 
     /// Logs the commands of `writes`, which take about `bytes`, and waits until the parts are applied. The assembly must

@@ -35,9 +35,9 @@ pub trait ShardSource {
         Some(value.read_record())
     }
 
-    /// Sets memory aside for an overlay beyond an ordinary entry's budget, until the overlay is dropped. With false, the
-    /// script is run again later.
-    fn reserve_memory(&self) -> bool {
+    /// Sets `bytes` in all aside for an overlay whose request may allocate `bytes_max`, until the overlay is dropped. With
+    /// false, the script is run again later.
+    fn reserve_memory(&self, _bytes: usize, _bytes_max: usize) -> bool {
         true
     }
 }
@@ -333,6 +333,11 @@ impl Overlay {
         let [first, second] = swap.databases();
         self.origins.extend([(first, self.origin(second)), (second, self.origin(first))]);
         Ok(())
+    }
+
+    /// Whether the current script has written the key.
+    pub(super) fn has_written(&self, key: &Bytes) -> bool {
+        self.undo.contains_key(key)
     }
 
     /// Records the state of a loaded key before a write.

@@ -6,14 +6,16 @@
 //!
 //! Apply enforces the limit from level 4 on. Overlays and unlogged reads are no part of apply, and do so from level 3 on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
 
 use super::Machine;
+use super::overlay::ShardSource;
 use crate::shard::keyspace::EntryRef;
+use crate::shard::session::Slots;
 use crate::types::limits::{ORDINARY_MEMORY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::types::{
-    CallEffect, Command, Level, Refusal, RequestLimits, Transaction, TransactionStep,
-};
+use crate::types::{CallEffect, Command, Level, Refusal, RequestLimits, TransactionStep, Write};
 
 /// On a node with much memory, a request may allocate one part in this many of the node's data.
 const NODE_DATA_SHARE: u64 = 4;
@@ -130,30 +132,77 @@ impl Machine {
         total <= self.budget_limits().memory_bytes as u64
     }
 
+    /// The logical bytes of the flat value that a write copies. Under an overlay or a trial, the shard keeps the old one.
+    pub(super) fn rewritten_bytes(&self, key: &[u8]) -> usize {
+        freed_at_once(self.live_entry(key))
+    }
+
+    /// On the copy of a trial, charges what these steps allocate beyond their real run.
+    pub(super) fn charge_trial(&mut self, steps: &[TransactionStep]) -> Result<(), Refusal> {
+        if self.level < Level::FOUR {
+            return Ok(());
+        }
+        let writes = steps.iter().filter_map(TransactionStep::write);
+        let keys = BTreeSet::from_iter(writes.filter_map(rewritten_key));
+        self.budget.trial_memory = keys.into_iter().map(|key| self.rewritten_bytes(key)).sum();
+        check_memory(self.budget.trial_memory, self.budget_limits().memory_bytes)
+    }
+
     /// The leader's check at level 3, where apply has no limit: the padding of a transaction's strings must fit.
     ///
     /// # Errors
     /// `TooMuchWork`. The write must not be proposed as a long entry.
-    pub fn check_before_long(&self, command: &Command) -> Result<(), Refusal> {
-        let (Command::Transaction(Transaction { steps, .. }), Level::THREE) = (command, self.level)
-        else {
+    pub fn check_before_long(&self, write: &Write) -> Result<(), Refusal> {
+        let (Command::Transaction(transaction), Level::THREE) = (&write.command, self.level) else {
             return Ok(());
         };
-        let mut padded = BTreeMap::new();
-        for command in steps.iter().filter_map(TransactionStep::write) {
-            let (key, length) = match command {
-                Command::SetRange(range) => (&range.key, range.offset),
-                Command::Call(call)
-                    if call.effect == CallEffect::Strings && call.keys.len() == 1 =>
-                {
-                    (&call.keys[0], call.length_max as u64)
-                }
-                _ => continue,
-            };
-            let bytes: &mut usize = padded.entry(key).or_default();
-            *bytes = self.padding(key, length).max(*bytes);
+        // INV-6: a retry gets its first reply.
+        if write.request_id.is_some_and(|id| !self.retries.is_new(&id, &Slots::of(&write.command)))
+        {
+            return Ok(());
         }
-        check_memory(padded.into_values().sum(), self.long_limits().memory_bytes)
+        let (mut lengths, mut total) = (BTreeMap::<&Bytes, u64>::new(), 0);
+        for command in transaction.steps.iter().filter_map(TransactionStep::write) {
+            let Some((key, length)) = padded_length(command) else {
+                // A later step may build the key anew.
+                if !matches!(command, Command::Expire(_) | Command::Append(_)) {
+                    lengths.extend(command.keys().map(|key| (key, 0)));
+                }
+                continue;
+            };
+            if usize::try_from(length).is_ok_and(|length| self.may_have_length(key, length)) {
+                let known = lengths.entry(key).or_insert_with(|| self.string_bytes(key) as u64);
+                total += length.saturating_sub(*known) as usize;
+                *known = length.max(*known);
+            }
+        }
+        check_memory(total, self.long_limits().memory_bytes)
+    }
+}
+
+/// The string that a command pads, and the length that it gets at least.
+fn padded_length(command: &Command) -> Option<(&Bytes, u64)> {
+    match command {
+        Command::SetRange(range) => Some((&range.key, range.offset)),
+        Command::Call(call) if call.effect == CallEffect::Strings && call.keys.len() == 1 => {
+            Some((&call.keys[0], call.length_max as u64))
+        }
+        _ => None,
+    }
+}
+
+/// The key whose value a write builds anew from stored data.
+pub(super) fn rewritten_key(command: &Command) -> Option<&Bytes> {
+    match command {
+        Command::Set(_)
+        | Command::GetSet(_)
+        | Command::Fill(_)
+        | Command::Delete(_)
+        | Command::GetDelete(_)
+        | Command::PutValue(_) => None,
+        Command::Copy(copy) => Some(&copy.to),
+        Command::Call(call) => call.target().or(call.keys.first()),
+        other => other.key(),
     }
 }
 
@@ -177,14 +226,15 @@ pub(super) struct OverlayMemory {
     /// The most that `allocated` may reach beside the other shards.
     allowed: usize,
     bytes_max: usize,
-    /// The node has set memory aside. Until then, the request has the budget of an ordinary entry.
-    is_reserved: bool,
+    /// What the node has set aside. The budget of an ordinary entry needs no reservation.
+    reserved: usize,
 }
 
 impl OverlayMemory {
     pub(super) fn new(bytes_max: usize) -> Self {
-        let is_reserved = bytes_max == RequestLimits::SMALL.memory_bytes;
-        OverlayMemory { allocated: 0, allowed: bytes_max, bytes_max, is_reserved }
+        let is_unlimited = bytes_max == RequestLimits::SMALL.memory_bytes;
+        let reserved = if is_unlimited { bytes_max } else { ORDINARY_MEMORY_BYTES_MAX };
+        OverlayMemory { allocated: 0, allowed: bytes_max, bytes_max, reserved }
     }
 
     pub(super) fn share_with(&mut self, others: MemoryElsewhere) {
@@ -195,26 +245,34 @@ impl OverlayMemory {
 
     /// The part of the limit that is used or not available. A step's count starts here.
     pub(super) fn taken(&self) -> usize {
-        let allowed = match self.is_reserved {
-            true => self.allowed,
-            false => self.allowed.min(ORDINARY_MEMORY_BYTES_MAX),
-        };
-        self.bytes_max - allowed + self.allocated
+        self.bytes_max - self.allowed.min(self.reserved) + self.allocated
     }
 
     pub(super) fn check(&self) -> Result<(), Refusal> {
         check_memory(self.taken(), self.bytes_max)
     }
 
-    /// Asks the node for the whole limit. Returns whether that has raised the budget.
+    /// After a refusal, asks the node for at least twice the memory, if that may help. Returns whether it has.
     ///
     /// # Errors
-    /// `RunAgain`: another request has that memory.
-    pub(super) fn reserve(&mut self, reserve: impl FnOnce() -> bool) -> Result<bool, Refusal> {
-        if self.is_reserved {
+    /// `RunAgain`: other requests have that memory.
+    pub(super) fn reserve_for(
+        &mut self,
+        refusal: &Refusal,
+        source: &impl ShardSource,
+    ) -> Result<bool, Refusal> {
+        let Refusal::TooMuchWork { bytes, bytes_max } = *refusal else { return Ok(false) };
+        if bytes_max != self.bytes_max as u64 {
             return Ok(false);
         }
-        self.is_reserved = reserve();
-        if self.is_reserved { Ok(true) } else { Err(Refusal::RunAgain { growth: 0 }) }
+        let needed = self.reserved.saturating_add((bytes - bytes_max) as usize);
+        if needed > self.allowed {
+            return Ok(false);
+        }
+        self.reserved = needed.max(2 * self.reserved).min(self.bytes_max);
+        match source.reserve_memory(self.reserved, self.bytes_max) {
+            true => Ok(true),
+            false => Err(Refusal::RunAgain { growth: 0 }),
+        }
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::Machine;
 use super::overlay::{Overlay, ShardSource};
-use super::request_memory::OverlayMemory;
+use super::request_memory::{OverlayMemory, rewritten_key};
 use super::step_runner::AtLimit;
 use super::work::ApplyWork;
 use crate::shard::digest::fold;
@@ -167,6 +167,8 @@ impl RequestSteps {
         if is_computed {
             self.memory.allocated += held_bytes;
             self.check_memory(source)?;
+        } else if let Some(key) = rewritten_key(&command).filter(|key| !overlay.has_written(key)) {
+            self.memory.allocated += overlay.machine.rewritten_bytes(key);
         }
         command.keys().for_each(|key| overlay.before_write(key));
         let (machine, step) = (&mut overlay.machine, TransactionStep::Write(command));
@@ -196,10 +198,12 @@ impl RequestSteps {
 
     /// Checks what the request has allocated, here and on its other shards.
     pub(super) fn check_memory(&mut self, source: &impl ShardSource) -> Result<(), Refusal> {
-        if self.memory.check().is_err() {
-            self.memory.reserve(|| source.reserve_memory())?;
+        match self.memory.check() {
+            Err(refusal) if !self.memory.reserve_for(&refusal, source)? => {
+                Err(self.at_limit(refusal))
+            }
+            _ => Ok(()),
         }
-        self.memory.check().map_err(|refusal| self.at_limit(refusal))
     }
 
     fn check_writes(&self) -> Result<(), Refusal> {
@@ -243,8 +247,8 @@ impl RequestSteps {
     ) -> Result<Reply, Refusal> {
         let work = machine.budget.request_work;
         let mut reply = self.attempt(machine, step, version, reply_bytes);
-        if matches!(reply, Reply::Refused(Refusal::TooMuchWork { .. }))
-            && self.memory.reserve(|| source.reserve_memory())?
+        while let Reply::Refused(refusal) = &reply
+            && self.memory.reserve_for(refusal, source)?
         {
             machine.budget.request_work = work;
             reply = self.attempt(machine, step, version, reply_bytes);

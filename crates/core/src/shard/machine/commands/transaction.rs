@@ -63,9 +63,11 @@ impl Machine {
         };
         let mut trial_work = 0;
         if needs_trial {
-            match self
-                .trial(transaction.keys(), fit, |copy| run(copy).stopped.filter(|_| is_atomic))
-            {
+            let attempt = |copy: &mut Machine| match is_atomic {
+                true => copy.charge_trial(steps).err().or_else(|| run(copy).stopped),
+                false => run(copy).stopped.and(None),
+            };
+            match self.trial(transaction.keys(), fit, attempt) {
                 Ok(work) => trial_work = work,
                 Err(refusal) => return Reply::Refused(self.or_needs_long(refusal)),
             }
@@ -96,7 +98,7 @@ impl Machine {
         checks_edits: bool,
     ) -> StepsRun {
         self.budget.request_work = 0;
-        self.budget.request_memory = 0;
+        self.budget.request_memory = self.budget.trial_memory;
         let mut next_version = first_version;
         // The sizes of all `Set`s were checked. Only a new lock leaves less room for a value.
         let lock_bytes = self.keyspace.locks().1;
