@@ -120,6 +120,66 @@ async fn what_raftcache_lacks_is_read_again_or_named() {
     assert_same(&ours.contents(1), &theirs.contents(1));
 }
 
+/// Creates the user that the guide prints, and returns the source's address with that login.
+fn as_user_of_the_guide(source: &ReplicatingServer) -> String {
+    let guide = include_str!("../../../docs/guide/live-migration.md");
+    source.session().run(guide.lines().find(|line| line.starts_with("ACL SETUSER")).unwrap());
+    format!("mover:PASSWORD@{}", source.address)
+}
+
+#[tokio::test]
+async fn the_user_of_the_guide_follows_and_verifies_beside_an_idle_worker() {
+    let _turn = crate::half_a_turn().await;
+    let (cluster, _) = six_shards().await;
+    for (program, flags) in [
+        ("redis-server", ""),
+        ("redis-server-8", ""),
+        ("valkey-server", ""),
+        ("valkey-server", "--cluster-enabled yes"),
+    ] {
+        let Some(source) = ReplicatingServer::start(program, flags).await else { continue };
+        let mut theirs = source.session();
+        if !flags.is_empty() {
+            theirs.run("CLUSTER ADDSLOTSRANGE 0 16383");
+            theirs.until_says("CLUSTER INFO", "cluster_state:ok").await;
+        }
+        let from = as_user_of_the_guide(&source);
+        let import = RunningCommand::follow(&cluster, &from, "--delete-existing").await;
+        theirs.load_library("library");
+        // The long string is read in pages, under `WATCH`.
+        theirs.run(
+            "SET string 1 EX 900, HSET hash a 1, RPUSH list b a, SADD set a, ZADD zset 1 a, SETRANGE long 5000000 x,
+            XGROUP CREATE jobs g $ MKSTREAM, XREADGROUP GROUP g idle STREAMS jobs >, XADD jobs 1 a 1,
+            XREADGROUP GROUP g busy STREAMS jobs >, XAUTOCLAIM jobs g sweeper 900000 0",
+        );
+        import.finish("caught up").await;
+        let verify = format!("import --verify --from {from}");
+        RunningCommand::start(&cluster, &verify).expect(0, "verified 7 keys").await;
+        theirs.run("XCLAIM jobs g idle 0 1 JUSTID");
+        RunningCommand::start(&cluster, &verify).expect(1, "the owner differs").await;
+    }
+}
+
+#[tokio::test]
+async fn a_result_that_redis_leaves_open_is_read_again() {
+    let _turn = crate::half_a_turn().await;
+    let (cluster, mut ours) = six_shards().await;
+    for program in ["redis-server", "redis-server-8", "valkey-server"] {
+        let Some(source) = ReplicatingServer::start(program, "").await else { continue };
+        let mut theirs = source.session();
+        let import = RunningCommand::follow(&cluster, &source.address, "--delete-existing").await;
+        theirs.run(
+            "ZADD equal 0 a 0 b 0 c, ZRANGESTORE part equal [a [b BYLEX, ZREMRANGEBYLEX equal [b [b,
+            ZADD mixed 1 b 2 z 3 c 4 a 5 y 6 d 7 e, ZRANGESTORE range mixed [b [d BYLEX, ZREMRANGEBYLEX mixed [b [d,
+            ZADD x 0.1 m, ZADD y 0.2 m, ZADD z 0.3 m, ZUNIONSTORE sum 3 z y x, ZINTERSTORE most 3 x y z AGGREGATE MAX,
+            SET last yes",
+        );
+        ours.until_says("GET last", "yes").await;
+        import.finish("read 3 keys again").await;
+        assert_same(&ours.contents(1), &theirs.contents(1));
+    }
+}
+
 /// `&@` is a key, `^` a field or database, and `%` a TTL of about the lag.
 const RANDOM_WRITES: &str = "INCR s@, APPEND s@ 1, SET s@ 1 PX %, RENAME s@ s@, COPY s@ s@ REPLACE, RPUSH l@ %,
     LMOVE l@ l@ LEFT RIGHT, HINCRBY h@ ^ 1, HSET h@ ^ 1, HPEXPIRE h@ % FIELDS 1 ^, HPERSIST h@ FIELDS 1 ^, RENAME h@ h@,
@@ -130,11 +190,7 @@ async fn random_writes_with_short_ttls_end_equal_for_the_user_of_the_guide() {
     let _turn = crate::half_a_turn().await;
     let Some(source) = ReplicatingServer::start("valkey-server", "").await else { return };
     let ((cluster, mut ours), mut theirs) = (six_shards().await, source.session());
-    let guide = include_str!("../../../docs/guide/live-migration.md");
-    let rights = guide.split('`').find(|code| code.contains("+psync")).unwrap();
-    theirs.run(&format!("ACL SETUSER mover on >secret {}", rights.replace('\\', "")));
-    let import =
-        RunningCommand::follow(&cluster, &format!("mover:secret@{}", source.address), "").await;
+    let import = RunningCommand::follow(&cluster, &as_user_of_the_guide(&source), "").await;
     let (writes, mut draws) = (Vec::from_iter(RANDOM_WRITES.split(',')), 0_u64);
     let mut below = |end: usize| {
         draws += 1;

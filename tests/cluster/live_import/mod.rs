@@ -5,5 +5,6 @@ mod commands;
 mod files;
 mod rig;
 mod round_trip;
+mod source_duties;
 mod source_faults;
 mod tls;

@@ -20,6 +20,54 @@ pub(super) fn info_field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
     info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
 }
 
+pub(super) fn address_of(host: &str, port: &str) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+/// A line of a master's `INFO replication`.
+pub(super) struct ListedReplica {
+    /// `None` if it names no port, as an import does. Nobody can promote such a replica.
+    pub address: Option<String>,
+    pub is_online: bool,
+    pub offset: u64,
+    /// The age of its last acknowledgement.
+    pub lag_s: u64,
+}
+
+pub(super) fn listed_replicas(info: &str) -> impl Iterator<Item = ListedReplica> {
+    info.lines().filter_map(|line| {
+        let (_, fields) = line.strip_prefix("slave")?.split_once(':')?;
+        let field = |name: &str| {
+            fields.split(',').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+        };
+        let (host, port) = (field("ip")?, field("port")?);
+        Some(ListedReplica {
+            address: (port != "0").then(|| address_of(host, port)),
+            is_online: field("state")? == "online",
+            offset: field("offset")?.parse().ok()?,
+            lag_s: field("lag")?.parse().ok()?,
+        })
+    })
+}
+
+/// Why the import stays disconnected from a master that would take it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Absence {
+    /// The master pauses its writes until every replica has acknowledged all of them.
+    Shutdown,
+    /// The master would count the import for `min-replicas-to-write`, and take writes that no replica has.
+    TooFewReplicas,
+}
+
+impl Absence {
+    pub fn reason(self) -> &'static str {
+        match self {
+            Absence::Shutdown => "it shuts down",
+            Absence::TooFewReplicas => "it has fewer replicas than its min-replicas-to-write",
+        }
+    }
+}
+
 impl ReplicationPoint {
     pub fn of_info(info: &str) -> anyhow::Result<Self> {
         let field = |name| info_field(info, name).context(UNEXPECTED);
@@ -43,6 +91,7 @@ pub(super) struct MasterState {
     pub spool: Spool,
     /// Why the link is down.
     pub problem: Option<String>,
+    pub absence: Option<Absence>,
     /// The step of a full copy that is under way.
     pub copy_step: Option<String>,
     pub applied: Option<ReplicationPoint>,
@@ -53,6 +102,14 @@ pub(super) struct MasterState {
     /// The goal at which it has stopped, with no stale key.
     pub reached: Option<ReplicationPoint>,
     pub partial_resyncs: u64,
+}
+
+impl MasterState {
+    /// Whether the import is ending, and has not received all that it needs for that.
+    pub fn lacks_goal(&self) -> bool {
+        let has_received = |goal| self.received.as_ref().is_some_and(|at| at.has_reached(goal));
+        self.goal.as_ref().is_some_and(|goal| !has_received(goal))
+    }
 }
 
 #[derive(Default)]

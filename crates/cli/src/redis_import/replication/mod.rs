@@ -7,12 +7,16 @@
 //! replay_plan, volatile_keys       which writes are replayed, with which checks
 //! source_command, command_stream   commands to writes; bytes to commands
 //! receiver, master_link, spool     from the socket to temporary files, on a thread of their own
+//! online_replica, master_watch     what is acknowledged; when the import disconnects for its master's sake
 //! ```
 
 pub(super) mod command_stream;
 pub(super) mod followed_keys;
 mod library_mirror;
 mod master_link;
+mod master_socket;
+mod master_watch;
+mod online_replica;
 mod receiver;
 mod replay_plan;
 mod replay_target;
@@ -29,8 +33,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail, ensure};
-use futures_util::future::select_all;
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures_util::future::{join_all, select_all};
 use indicatif::ProgressBar;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn_blocking;
@@ -261,25 +265,35 @@ impl<'a> LiveImport<'a> {
         let (end, stop) = (CancellationToken::new(), CancellationToken::new());
         let _stops_receivers = stop.clone().drop_guard();
         let (source, links) = (self.source.clone(), Arc::clone(&self.links));
+        let is_cluster = !self.followed[0].slots.is_empty();
+        let stopped = stop.clone();
         // Building a large value blocks this thread, and must not hold up the source.
-        let receivers = spawn_blocking(move || {
-            let all =
-                select_all(links.iter().map(|link| Box::pin(receiver::receive(&source, link))));
+        let mut receivers = spawn_blocking(move || {
+            let all = join_all(links.iter().map(async |link| {
+                let _stops_the_others = stopped.clone().drop_guard();
+                Box::pin(receiver::receive(&source, link, is_cluster, &stopped)).await
+            }));
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(stop.run_until_cancelled(all)).context("the import has ended")?.0
+            runtime.block_on(all).into_iter().collect::<anyhow::Result<()>>()
         });
         let masters = self.links.iter().zip(&self.followed);
         let replayers = select_all(
             masters.map(|(link, followed)| Box::pin(replayer::replay(self, link, followed))),
         );
         let mut supervisor = ImportSupervisor::new(self);
-        tokio::select! {
+        let result = tokio::select! {
             biased;
             aborted = self.await_signals(&end) => aborted,
-            failed = receivers => match failed?? {},
-            (failed, ..) = replayers => match failed? {},
+            failed = &mut receivers => return failed?.and(Err(anyhow!("the receivers have ended"))),
+            (failed, ..) = replayers => failed.map(|never| match never {}),
             result = supervisor.run(&end, progress) => result,
+        };
+        // A master may be waiting for an acknowledgement, so the receivers leave in good order.
+        stop.cancel();
+        if let Err(error) = receivers.await? {
+            self.note(&format!("while disconnecting: {error:#}"))?;
         }
+        result
     }
 
     /// The first signal asks for the end, and the second one aborts.

@@ -1,55 +1,104 @@
 //! Speaks `PSYNC` to one master, and stores what it sends. It never waits for the cluster.
 
-use std::convert::Infallible;
 use std::fs::File;
-use std::io::{self, Write as _};
-use std::time::Duration;
+use std::io::Write as _;
 
 use anyhow::{Context as _, bail, ensure};
-use raftcache_base::runtime::clock::now;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
+use super::command_stream::CommandStream;
 use super::master_link::{MasterLink, ReplicationPoint};
+use super::master_socket::{CLOSED, READ_BYTES, in_time, lost, send};
+use super::master_watch::MasterWatch;
+use super::online_replica::{DEPARTURE_TIME_MAX, OnlineReplica};
 use super::spool::{Spool, disk_error};
 use super::{Outage, RETRY_PAUSE, is_unavailable};
 use crate::exit::Error;
 use crate::redis_server::connection::{RedisStream, UNEXPECTED};
 use crate::redis_server::url::RedisServer;
 
-/// Redis's default `repl-timeout`. A master sends a ping every 10 s.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-const ACK_INTERVAL: Duration = Duration::from_millis(250);
-const SPOOL_BYTES_MAX: u64 = 16 << 30;
-const READ_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: u64 = 4 << 10;
 
-/// Reconnects until the source refuses replication, or stays away for too long.
-pub(super) async fn receive(source: &RedisServer, link: &MasterLink) -> anyhow::Result<Infallible> {
-    let mut outage = Outage::default();
-    loop {
+/// Reconnects until `stop`, or until the source refuses replication or stays away for too long.
+pub(super) async fn receive(
+    source: &RedisServer,
+    link: &MasterLink,
+    is_cluster: bool,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let mut receiver = StreamReceiver {
+        source,
+        link,
+        watch: MasterWatch::new(source, link),
+        commands: is_cluster.then(CommandStream::default),
+        outage: Outage::default(),
+    };
+    while !stop.is_cancelled() {
         let address = link.address();
-        let session = async {
-            let socket = BufReader::with_capacity(READ_BYTES, source.open_stream(&address).await?);
-            let mut session = PsyncSession { socket, address: &address, link };
-            session.synchronise().await?;
-            outage.end();
-            session.spool_commands().await
-        };
         let failover = async {
             while link.address() == address {
                 sleep(RETRY_PAUSE).await;
             }
         };
-        let Err(error) = tokio::select! {
-            result = session => result,
-            () = failover => continue,
+        let overdue = async {
+            stop.cancelled().await;
+            sleep(DEPARTURE_TIME_MAX).await;
         };
-        if !is_unavailable(&error) {
-            return Err(error);
+        let result = tokio::select! {
+            result = Box::pin(receiver.replicate(&address, stop)) => result,
+            () = failover => continue,
+            () = overdue => break,
+        };
+        match result {
+            Ok(()) => {}
+            Err(error) if is_unavailable(&error) => {
+                link.state.lock().problem = Some(receiver.outage.tolerate(error)?);
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => return Err(error),
         }
-        link.state.lock().problem = Some(outage.tolerate(error)?);
-        sleep(RETRY_PAUSE).await;
+    }
+    Ok(())
+}
+
+struct StreamReceiver<'a> {
+    source: &'a RedisServer,
+    link: &'a MasterLink,
+    watch: MasterWatch<'a>,
+    /// See `OnlineReplica::spool`. A partial resync can begin inside a command.
+    commands: Option<CommandStream>,
+    outage: Outage,
+}
+
+impl StreamReceiver<'_> {
+    /// Runs one connection. `Ok` if the import ended it.
+    async fn replicate(&mut self, address: &str, stop: &CancellationToken) -> anyhow::Result<()> {
+        let opened = stop.run_until_cancelled(Box::pin(self.open(address))).await;
+        let Some(socket) = opened.transpose()?.flatten() else { return Ok(()) };
+        self.outage.end();
+        let (input, output) = tokio::io::split(socket);
+        let replica = OnlineReplica::new(self.link);
+        tokio::select! {
+            failed = replica.spool(input, &mut self.commands) => match failed? {},
+            result = replica.acknowledge(output, &mut self.watch, stop) => result,
+        }
+    }
+
+    /// A socket at the start of the commands. `None` if the master began to shut down.
+    async fn open(&mut self, address: &str) -> anyhow::Result<Option<BufReader<RedisStream>>> {
+        self.watch.await_welcome().await?;
+        let socket = BufReader::with_capacity(READ_BYTES, self.source.open_stream(address).await?);
+        let mut session = PsyncSession { socket, address, link: self.link };
+        let snapshot_offset = tokio::select! {
+            result = session.synchronise() => result?,
+            result = self.watch.await_shutdown() => return result.map(|()| None),
+        };
+        if let (Some(commands), Some(offset)) = (&mut self.commands, snapshot_offset) {
+            *commands = CommandStream::at(offset);
+        }
+        Ok(Some(session.socket))
     }
 }
 
@@ -60,17 +109,6 @@ pub(super) fn replication_refused(address: &str, why: &str) -> Error {
     ))
 }
 
-fn lost(why: impl ToString) -> Error {
-    Error::Unavailable(why.to_string())
-}
-
-async fn in_time<T>(step: impl Future<Output = io::Result<T>>) -> Result<T, Error> {
-    timeout(SILENCE_MAX, step).await.map_err(|_| lost(SILENT))?.map_err(lost)
-}
-
-const SILENT: &str = "the source is silent";
-const CLOSED: &str = "the source closed the connection";
-
 struct PsyncSession<'a> {
     socket: BufReader<RedisStream>,
     address: &'a str,
@@ -78,12 +116,6 @@ struct PsyncSession<'a> {
 }
 
 impl PsyncSession<'_> {
-    async fn send(&mut self, words: &[&str]) -> Result<(), Error> {
-        let command = redis::cmd(words[0]).arg(&words[1..]).get_packed_command();
-        in_time(self.socket.write_all(&command)).await?;
-        in_time(self.socket.flush()).await
-    }
-
     /// Skips the empty lines with which a master keeps the link alive while it saves.
     async fn line(&mut self) -> anyhow::Result<String> {
         loop {
@@ -101,7 +133,7 @@ impl PsyncSession<'_> {
     async fn ask(&mut self, words: &[&str]) -> anyhow::Result<String> {
         const PASSING: [&str; 5] =
             ["LOADING", "BUSY", "NOMASTERLINK", "MASTERDOWN", "ERR max number"];
-        self.send(words).await?;
+        send(&mut self.socket, words).await?;
         let reply = self.line().await?;
         match reply.strip_prefix('-') {
             None => Ok(reply),
@@ -112,10 +144,12 @@ impl PsyncSession<'_> {
         }
     }
 
-    async fn synchronise(&mut self) -> anyhow::Result<()> {
+    /// Returns the offset of the snapshot, if the master sent one.
+    async fn synchronise(&mut self) -> anyhow::Result<Option<u64>> {
         self.ask(&["REPLCONF", "capa", "eof", "capa", "psync2"]).await?;
-        // Valkey chooses the format by the replica's version. Redis answers with an error.
-        self.send(&["REPLCONF", "version", "9.0.0"]).await?;
+        // With an older replica, Valkey sends no expiring fields and skips the failover of `SHUTDOWN FAILOVER`. Redis
+        // answers with an error.
+        send(&mut self.socket, &["REPLCONF", "version", "9.0.0"]).await?;
         self.line().await?;
         let received = self.link.state.lock().received.clone();
         let reply = match &received {
@@ -140,10 +174,11 @@ impl PsyncSession<'_> {
                     state.received = Some(ReplicationPoint { history: history.to_owned(), offset });
                     state.snapshot = Some((file, offset));
                 });
+                return Ok(Some(offset));
             }
             _ => bail!(replication_refused(self.address, &format!("it answers {reply}"))),
         }
-        Ok(())
+        Ok(None)
     }
 
     /// From disk, a snapshot comes with its length. Otherwise it ends with a mark, and nothing follows before our `ACK`.
@@ -176,40 +211,4 @@ impl PsyncSession<'_> {
         file.set_len(received - mark.len() as u64).map_err(disk_error)?;
         Ok(file)
     }
-
-    async fn spool_commands(&mut self) -> anyhow::Result<Infallible> {
-        let (mut acks, mut heard, link) = (interval(ACK_INTERVAL), now(), self.link);
-        acks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ensure!(link.state.lock().received.is_some(), lost("a new snapshot is needed"));
-            tokio::select! {
-                bytes = self.socket.fill_buf() => {
-                    let length = store(link, bytes.map_err(lost)?)?;
-                    self.socket.consume(length);
-                    heard = now();
-                }
-                _ = acks.tick() => {
-                    ensure!(now() - heard < SILENCE_MAX, lost(SILENT));
-                    // With the true offset, `WAIT` and `FAILOVER` would count on a replica that cannot be promoted.
-                    self.send(&["REPLCONF", "ACK", "0"]).await?;
-                }
-            }
-        }
-    }
-}
-
-fn store(link: &MasterLink, bytes: &[u8]) -> anyhow::Result<usize> {
-    ensure!(!bytes.is_empty(), lost(CLOSED));
-    link.update(|state| {
-        ensure!(
-            state.spool.bytes() < SPOOL_BYTES_MAX,
-            "the lag exceeds {} GiB: the source is written faster than the cluster follows",
-            SPOOL_BYTES_MAX >> 30
-        );
-        if let Some(received) = &mut state.received {
-            state.spool.push(bytes).map_err(disk_error)?;
-            received.offset += bytes.len() as u64;
-        }
-        Ok(bytes.len())
-    })
 }

@@ -1,7 +1,11 @@
 -- Replays writes in order, and returns the places of those that failed, from 0 on.
--- ARGV[1] has four numbers for each write: its database, and how many required keys, required fields and words follow in ARGV.
+-- ARGV[1] has five numbers for each write: its database; how many required keys, required fields and words follow in ARGV;
+-- and the place among the words of a sorted set whose scores must be equal, or 0.
+local function score(key, rank)
+  return redis.pcall('ZRANGE', key, rank, rank, 'WITHSCORES')[2]
+end
 local at, place, selected, failed = 2, 0, '0', {}
-for database, keys, fields, words in string.gmatch(ARGV[1], '(%d+) (%d+) (%d+) (%d+),') do
+for database, keys, fields, words, lexical in string.gmatch(ARGV[1], '(%d+) (%d+) (%d+) (%d+) (%d+),') do
   if database ~= selected then
     redis.call('SELECT', database)
     selected = database
@@ -12,6 +16,9 @@ for database, keys, fields, words in string.gmatch(ARGV[1], '(%d+) (%d+) (%d+) (
   end
   for field = at + keys, first - 1 do
     holds = holds and redis.pcall('HEXISTS', ARGV[first + 1], ARGV[field]) == 1
+  end
+  if holds and lexical ~= '0' then
+    holds = score(ARGV[first + lexical], '0') == score(ARGV[first + lexical], '-1')
   end
   at = first + words
   if holds then

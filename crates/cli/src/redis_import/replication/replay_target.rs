@@ -224,7 +224,8 @@ fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
     let (mut counts, mut declared, mut words) = (String::new(), BTreeSet::new(), Vec::new());
     for GuardedWrite { write, required, .. } in batch {
         let SourceWrite { database, fields, args, .. } = write;
-        write!(counts, "{database} {} {} {},", required.len(), fields.len(), args.len())?;
+        let lexical = write.lexical_set_at.unwrap_or(0);
+        write!(counts, "{database} {} {} {} {lexical},", required.len(), fields.len(), args.len())?;
         words.extend(required.iter().chain(fields).chain(args).cloned());
         let names = write.keys().map(|key| &key.name).filter(|name| name.len() <= KEY_BYTES_MAX);
         declared.extend(names.take(DECLARED_KEYS_MAX - declared.len()));

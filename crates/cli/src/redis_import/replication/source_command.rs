@@ -66,6 +66,8 @@ pub(in crate::redis_import) struct SourceWrite {
     pub fields: Vec<Bytes>,
     /// What it gives a deadline.
     pub volatility: Volatility,
+    /// The place in `args` of a sorted set that it selects from by name. Redis defines that only for equal scores.
+    pub lexical_set_at: Option<usize>,
 }
 
 fn is_any(arg: &[u8], words: &[&str]) -> bool {
@@ -115,6 +117,10 @@ impl SourceCommand {
             }
             b"restore-asking" | b"trimslots" => bail!(SLOTS_MOVE),
             b"cluster" if args.get(1).is_some_and(|arg| is(arg, "syncslots")) => bail!(SLOTS_MOVE),
+            // They change no key. The supervisor sees a slot that has another owner afterwards.
+            b"cluster" if args.get(1).is_some_and(|arg| is_any(arg, &["setslot", "failover"])) => {
+                Self::Ignored
+            }
             b"eval" | b"evalsha" => {
                 bail!("the source replicates whole scripts; set its lua-replicate-commands to yes")
             }
@@ -258,6 +264,18 @@ impl SourceWrite {
                 self.kind = WriteKind::Transfers;
             }
             b"xadd" | b"xtrim" => drop_spent_trim_options(args),
+            b"zremrangebylex" => self.lexical_set_at = Some(1),
+            b"zrangestore" if args[5..].iter().any(|arg| is(arg, "bylex")) => {
+                self.lexical_set_at = Some(2)
+            }
+            b"zunionstore" | b"zinterstore" => {
+                // Redis adds the scores of equally large inputs in any order, which changes the rounding from three on.
+                let inputs = counted(args, 2, 1)?;
+                let sums = !args[inputs.end..].iter().any(|arg| is_any(arg, &["min", "max"]));
+                if sums && inputs.len() > 2 {
+                    self.kind = WriteKind::Foreign;
+                }
+            }
             // They depend on undeclared keys and the locale, or on the last digits of trigonometry.
             b"sort" | b"georadius" | b"georadiusbymember" | b"geosearchstore" => {
                 self.kind = WriteKind::Foreign

@@ -8,7 +8,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::master_link::{ReplicationPoint, info_field};
+use super::master_link::{ReplicationPoint, address_of, info_field, listed_replicas};
 use super::{LiveImport, Outage, RETRY_PAUSE, SLOTS_MOVE, is_unavailable};
 use crate::exit::Error;
 use crate::progress::Progress;
@@ -22,8 +22,7 @@ const SAMPLES_MAX: usize = 3_600;
 
 /// The master's address, if this is the `INFO replication` of a replica.
 pub(super) fn master_of(info: &str) -> Option<String> {
-    let (host, port) = (info_field(info, "master_host")?, info_field(info, "master_port")?);
-    Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    Some(address_of(info_field(info, "master_host")?, info_field(info, "master_port")?))
 }
 
 #[derive(Default)]
@@ -31,6 +30,8 @@ struct SampledMaster {
     connection: Option<RedisConnection>,
     /// Where the master stood, and when.
     samples: VecDeque<(Instant, ReplicationPoint)>,
+    /// The addresses of its replicas. In a cluster, they know its successor.
+    replicas: Vec<String>,
 }
 
 pub(super) struct ImportSupervisor<'a> {
@@ -89,7 +90,9 @@ impl<'a> ImportSupervisor<'a> {
     async fn survey(&mut self, is_ending: bool) -> anyhow::Result<()> {
         let import = self.import;
         let is_cluster = !import.followed[0].slots.is_empty();
-        if is_cluster && (is_ending || now() - self.slots_checked >= SLOTS_INTERVAL) {
+        let has_lost_one = self.masters.iter().any(|master| master.connection.is_none());
+        let is_due = is_ending || has_lost_one || now() - self.slots_checked >= SLOTS_INTERVAL;
+        if is_cluster && is_due {
             self.find_masters().await?;
             self.slots_checked = now();
         }
@@ -124,6 +127,11 @@ impl<'a> ImportSupervisor<'a> {
             bail!(Error::Unavailable(format!("{address} has become a replica")));
         }
         self.masters[at].connection = Some(connection);
+        let replicas = Vec::from_iter(listed_replicas(&info).filter_map(|replica| replica.address));
+        // A replica disconnects just before its promotion.
+        if !replicas.is_empty() {
+            self.masters[at].replicas = replicas;
+        }
         ReplicationPoint::of_info(&info)
     }
 
@@ -137,11 +145,13 @@ impl<'a> ImportSupervisor<'a> {
         self.import.note(&format!("{address} has replaced the master {old}"))
     }
 
-    /// Asks the first master that can answer. A set of slots may get another master, but must stay the same set.
+    /// Asks the first node that can answer. A set of slots may get another master, but must stay the same set.
     async fn find_masters(&mut self) -> anyhow::Result<()> {
         let (import, mut problem) = (self.import, String::new());
         let mut seed = import.source.clone();
-        for address in import.links.iter().map(|link| link.address()) {
+        let replicas = self.masters.iter().flat_map(|master| master.replicas.clone());
+        let nodes = Vec::from_iter(import.links.iter().map(|link| link.address()).chain(replicas));
+        for address in nodes {
             seed.address = address;
             match seed.masters().await {
                 Ok(masters) => {
@@ -164,6 +174,10 @@ impl<'a> ImportSupervisor<'a> {
         for (link, SampledMaster { samples, .. }) in self.import.links.iter().zip(&mut self.masters)
         {
             let state = link.state.lock();
+            if let Some(absence) = state.absence {
+                others.push(format!("{}: paused: {}", state.address, absence.reason()));
+                continue;
+            }
             match (&state.problem, &state.applied) {
                 (Some(problem), _) => {
                     others.push(format!("{}: reconnecting: {problem}", state.address))

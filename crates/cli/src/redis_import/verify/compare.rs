@@ -200,17 +200,20 @@ fn streams(source: StreamRef<'_>, cluster: StreamRef<'_>) -> Option<String> {
         })
 }
 
+/// Accepts a consumer that only the source has, unless it owns an entry. A read that finds nothing creates one, and Redis
+/// does not replicate that.
 fn groups(source: GroupRef<'_>, cluster: GroupRef<'_>) -> Option<String> {
     let surplus = |one: GroupRef<'_>, other: GroupRef<'_>| {
         let entry =
             one.pending(StreamId::ALL).find(|entry| other.pending_entry(entry.id).is_none());
-        entry.map(|entry| format!("pending entry {}", entry.id)).or_else(|| {
-            let consumer = one.consumers().find(|consumer| other.consumer(consumer.name).is_none());
-            Some(named("consumer", consumer?.name))
-        })
+        entry.map(|entry| format!("pending entry {}", entry.id))
     };
     unequal("the last delivered id", source.position.last_id, cluster.position.last_id)
         .or_else(|| one_sided(source, cluster, surplus))
+        .or_else(|| {
+            let ours = cluster.consumers().find(|ours| source.consumer(ours.name).is_none())?;
+            Some(format!("{} {ONLY_IN_CLUSTER}", named("consumer", ours.name)))
+        })
         .or_else(|| {
             let mut pairs = source.pending(StreamId::ALL).zip(cluster.pending(StreamId::ALL));
             pairs.find_map(|(one, other)| {
