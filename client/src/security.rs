@@ -118,10 +118,7 @@ impl Source {
             return Ok(password.clone());
         }
         let bytes = self.read("password_file")?;
-        let mut password = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-        while let [rest @ .., b'\r' | b'\n'] = password {
-            password = rest;
-        }
+        let password = crate::shared::password_file::password_of(&bytes);
         if password.is_empty() {
             return Err(self.invalid("password_file", "is empty"));
         }
@@ -205,7 +202,7 @@ impl SecurityBuilder {
         Self { password: Some(Source::Value(password.into())), ..self }
     }
 
-    /// As [`Self::password`], from a file. Line ends after the password are ignored.
+    /// As [`Self::password`], from a file. Line ends and blank lines around the password are ignored.
     pub fn password_file(self, path: impl Into<PathBuf>) -> Self {
         Self { password: Some(Source::File(path.into())), ..self }
     }

@@ -9,6 +9,7 @@ pub mod codec;
 #[cfg(feature = "cork")]
 pub mod cork;
 pub mod error_detail;
+pub mod password_file;
 #[cfg(feature = "tls")]
 pub mod pem;
 pub mod random;

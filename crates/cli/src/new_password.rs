@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal as _, Read, stdin};
 use std::path::{Path, PathBuf};
 
 use raftcache_base::auth::password::{to_hex, warning_of};
+use raftcache_client::shared::password_file::password_of;
 use raftcache_core::types::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, tcgetattr, tcsetattr};
 
@@ -42,7 +43,7 @@ impl NewPasswordArgs {
         };
         let input = input
             .map_err(|error| Error::Usage(format!("cannot read the new password: {error}")))?;
-        let password = input.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+        let password = String::from_utf8_lossy(password_of(input.as_bytes())).into_owned();
         if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) || password.contains('\n') {
             return Err(Error::Usage(format!(
                 "the new password must be one line of 1 to {PASSWORD_BYTES_MAX} bytes; \
@@ -52,7 +53,7 @@ impl NewPasswordArgs {
         if let Some(warning) = warning_of("the input", password.as_bytes()) {
             eprintln!("warning: {warning}");
         }
-        Ok(Some(password.to_owned()))
+        Ok(Some(password))
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct SecurityArgs {
     /// That user's password. Other processes can see a flag [env: RAFTCACHE_PASSWORD]
     #[arg(long, allow_hyphen_values = true, help_heading = HEADING)]
     password: Option<Secret>,
-    /// Read that password from a file; line ends after it are ignored [env: RAFTCACHE_PASSWORD_FILE]
+    /// Read that password from a file; line ends and blank lines are ignored [env: RAFTCACHE_PASSWORD_FILE]
     #[arg(long, value_name = "FILE", conflicts_with = "password", help_heading = HEADING)]
     password_file: Option<PathBuf>,
 }

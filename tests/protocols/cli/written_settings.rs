@@ -203,6 +203,23 @@ fn a_node_serves_the_users_that_valkey_saved_and_warns_of_a_space_in_its_passwor
 }
 
 #[test]
+fn the_node_and_the_command_line_skip_the_same_blank_lines_of_a_password_file() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
+    std::fs::write(dir.path().join("password"), "hush\n   \n").unwrap();
+    std::fs::write(dir.path().join("padded"), "\u{feff}\r\n\t\r\nhush\r\n ").unwrap();
+    let _node = serve(dir.path(), &ports, &[("RAFTCACHE_AUTH__PASSWORD_FILE", "password")]);
+    let addr = format!("127.0.0.1:{}", ports[0]);
+    for line in [
+        "set k v --password-file password",
+        "user add app --preset read-write --new-password-file password --password-file padded",
+        "get k --user app --password hush",
+    ] {
+        let output = run_in(dir.path(), &format!("{line} --addr {addr} --timeout-ms 1m"), &[]);
+        assert!(output.status.success(), "{line}: {}", text(&output.stderr));
+    }
+}
+
+#[test]
 fn a_node_without_root_certificates_starts_and_warns_of_its_collector() {
     let (dir, ports) = (tempfile::tempdir().unwrap(), ports::free_ports(4, 1));
     let collector = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -84,13 +84,14 @@ impl AuthSettings {
         }
         let refused = |problem: &str| in_file("auth.password_file", &self.password_file, problem);
         let text = read(&self.password_file).map_err(|problem| refused(&problem))?;
-        let mut lines =
-            text.split(|byte| b"\r\n".contains(byte)).filter(|line| !line.trim_ascii().is_empty());
-        match (lines.next(), lines.next()) {
-            (Some(password), None) => Ok(Some(password.to_vec())),
-            (None, _) => Err(refused("the file is empty")),
-            (Some(_), Some(_)) => Err(refused("the file has more than one line")),
+        let password = raftcache_client::shared::password_file::password_of(&text);
+        if password.trim_ascii().is_empty() {
+            return Err(refused("the file is empty"));
         }
+        if password.iter().any(|byte| b"\r\n".contains(byte)) {
+            return Err(refused("the file has more than one line"));
+        }
+        Ok(Some(password.to_vec()))
     }
 }
 
