@@ -44,6 +44,34 @@ hand_over = "1s"
 TOML
 }
 
+# Refuses to start beside another server: the new nodes would call it as a seed, and it would answer for them.
+check_ports() {
+  local id address
+  for id in $NODES; do
+    set_addresses "$id"
+    for address in "$grpc" "$http" "$peer" "$resp" "$resp_cluster"; do
+      if (: < "/dev/tcp/${address/://}") 2> /dev/null; then
+        echo "$address is in use, and node $id needs it; no node was started." \
+          "Stop that server, or set GRPC_PORT, HTTP_PORT, PEER_PORT and RESP_PORT" >&2
+        exit 1
+      fi
+    done
+  done
+}
+
+# Fails if one of the new nodes has stopped. The others would wait for it.
+check_alive() {
+  local id
+  for id in $NODES; do
+    if ! kill -0 "$(cat "$RUN_DIR/node$id.pid")" 2> /dev/null; then
+      echo "node $id has stopped; the end of its log:" >&2
+      tail -n 20 "$RUN_DIR/node$id.log" >&2
+      (stop) >&2
+      exit 1
+    fi
+  done
+}
+
 start() {
   local binary="$1"
   mkdir -p "$RUN_DIR"
@@ -54,6 +82,7 @@ start() {
       exit 1
     fi
   done
+  check_ports
   for id in $NODES; do
     data="$RUN_DIR/node$id-$DURABILITY"
     # Nothing of a memory cluster survives its stop: what is left would only be told as lost.
@@ -67,18 +96,15 @@ start() {
   for id in $NODES; do
     set_addresses "$id"
     url="http://$http/ready"
-    until curl --silent --fail --max-time 2 --output /dev/null "$url"; do
-      if ! alive "$(cat "$RUN_DIR/node$id.pid")" "$id"; then
-        echo "node $id has stopped; the end of its log:" >&2
-        tail -n 20 "$RUN_DIR/node$id.log" >&2
-        exit 1
-      fi
+    until curl --silent --fail --noproxy '*' --max-time 2 --output /dev/null "$url"; do
+      check_alive
       if (( SECONDS >= deadline )); then
         echo "node $id is not ready after $WAIT_S s: $url, $RUN_DIR/node$id.log" >&2
         exit 1
       fi
       sleep 0.2
     done
+    check_alive
     echo "node $id is ready: gRPC $grpc, HTTP $http, Redis $resp, Redis Cluster $resp_cluster, log $RUN_DIR/node$id.log"
   done
 }
