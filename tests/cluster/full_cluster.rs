@@ -87,7 +87,7 @@ async fn lower_limits_are_announced_and_a_full_cache_is_not_healthy() {
     set(&["noeviction"]);
     status_says(&cluster, 1, "are refused, at the limit of entries").await;
     assert!(cluster.page(0, "/admin/cluster/status").await.1.contains(r#""healthy":false"#));
-    assert!((0..3).any(|at| ask(&cluster, at, &["alarm", "list"]).status.code() == Some(1)));
+    assert!((0..3).all(|at| ask(&cluster, at, &["alarm", "list"]).status.code() == Some(1)));
     raftcache(&cluster, 0, &["health"]);
     client.flush().await.unwrap();
     status_says(&cluster, 0, "").await;

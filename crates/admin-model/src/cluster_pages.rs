@@ -6,7 +6,7 @@ use raftcache_core::cluster::table::{Phase, ReplicaPlacement, RoutingTable};
 use raftcache_core::types::{Generation, MigrationId, NodeId, RoutingEpoch, ShardId};
 use serde::{Deserialize, Serialize};
 
-use crate::{EvictionPage, NodeStatus, Verified};
+use crate::{EvictionPage, NodeReport, NodeStatus, Verified};
 
 /// Answer of `GET /status`.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -65,16 +65,28 @@ pub struct AlarmsPage {
     /// See `NodeStatus::transactions_blocked`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions_blocked: Vec<String>,
+    /// Nodes that did not answer. Their own alarms are unknown.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub silent_nodes: Vec<NodeId>,
 }
 
 impl AlarmsPage {
-    /// The cluster's alarms, with those that one node raises by itself.
-    pub fn new(alarms: Vec<Alarm>, node: NodeStatus) -> Self {
+    /// The cluster's alarms, with those that each node raises by itself.
+    pub fn new(alarms: Vec<Alarm>, nodes: &[NodeReport]) -> Self {
+        let statuses = || nodes.iter().filter_map(|report| report.status.as_ref());
+        let of_nodes = |texts: fn(&NodeStatus) -> &[String]| {
+            let named = statuses().flat_map(|status| {
+                texts(status).iter().map(move |text| format!("node {}: {text}", status.node.0))
+            });
+            Vec::from_iter(named)
+        };
+        let silent = nodes.iter().filter(|report| report.status.is_none());
         AlarmsPage {
             alarms,
-            move_stalled: node.move_stalled,
-            writes_refused: node.refuses_writes,
-            transactions_blocked: node.transactions_blocked,
+            move_stalled: statuses().find_map(|status| status.move_stalled.clone()),
+            writes_refused: of_nodes(|status| &status.refuses_writes),
+            transactions_blocked: of_nodes(|status| &status.transactions_blocked),
+            silent_nodes: silent.map(|report| report.node).collect(),
         }
     }
 }

@@ -3,6 +3,7 @@
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
+use anyhow::Context as _;
 use raftcache_admin_model::{Ack, AlarmsPage};
 use raftcache_client::pb;
 use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
@@ -10,6 +11,7 @@ use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::limits::ALARMS_MAX;
 use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
 
+use crate::status::{cluster_status, status_by_any_port};
 use crate::target::{Target, TargetArgs, refused};
 use crate::{block_on, exit, http_addr, render};
 
@@ -44,20 +46,13 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
     }
 }
 
-/// Writes the alarms that are active. Exit code 1 if there is one.
+/// Writes the active alarms of the cluster and of each node. Exit code 1 if there is one.
 ///
 /// # Errors
 /// If no node answers.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let page = match target.diagnose(target.page()).await {
-        Ok(page) => page,
-        Err(error) => target
-            .http()
-            .fetch(http_addr::instead(target, error).await?)
-            .await
-            .map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?,
-    };
-    let page = AlarmsPage::new(page.table.alarms, page.status);
+    let status = status_by_any_port(target).await?;
+    let page = AlarmsPage::new(status.table.alarms, &status.nodes);
     let none = page.alarms.is_empty()
         && page.move_stalled.is_none()
         && page.writes_refused.is_empty()
@@ -87,21 +82,15 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
     let answer = answer.into_inner();
     let alarms: Option<Vec<Alarm>> = answer.alarms.into_iter().map(alarm).collect();
     let newer = || exit::Error::Unavailable("the node sent an unknown kind of alarm".into());
-    let move_stalled = Some(answer.move_stalled).filter(|text| !text.is_empty());
-    show(
-        target,
-        &AlarmsPage {
-            alarms: alarms.ok_or_else(newer)?,
-            move_stalled,
-            writes_refused: Vec::new(),
-            transactions_blocked: Vec::new(),
-        },
-        out,
-    )?;
+    let status = cluster_status(target).await.context("the alarms were acknowledged")?;
+    show(target, &AlarmsPage::new(alarms.ok_or_else(newer)?, &status.nodes), out)?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn show(target: &Target, page: &AlarmsPage, out: &mut impl Write) -> anyhow::Result<()> {
+    for node in &page.silent_nodes {
+        eprintln!("warning: node {} does not answer, so its own alarms are unknown", node.0);
+    }
     let text = |page: &AlarmsPage| {
         let stalled = page.move_stalled.iter().map(|why| format!("move_stalled: {why}\n"));
         let refused = page.writes_refused.iter().map(|why| format!("writes_refused: {why}\n"));

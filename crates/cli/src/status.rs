@@ -52,16 +52,22 @@ pub fn health(mut args: HealthArgs) -> anyhow::Result<ExitCode> {
 /// # Errors
 /// If no node answers.
 pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let status = match cluster_status(target).await {
-        Ok(status) => status,
-        Err(error) => {
-            let first = target.http().fetch(http_addr::instead(target, error).await?).await?;
-            let ask = |node: NodeSummary| async move { target.http().fetch(&node.http_addr).await };
-            gather_from(first, ask).await
-        }
-    };
+    let status = status_by_any_port(target).await?;
     target.show(&status, render::cluster, out)?;
     Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+}
+
+/// As `cluster_status`, but also takes the address of an HTTP port.
+pub(crate) async fn status_by_any_port(target: &Target) -> anyhow::Result<ClusterStatus> {
+    match cluster_status(target).await {
+        Ok(status) => Ok(status),
+        Err(error) => {
+            let first = target.http().fetch(http_addr::instead(target, error).await?).await;
+            let first = first.map_err(|error| exit::Error::Unavailable(format!("{error:#}")))?;
+            let ask = |node: NodeSummary| async move { target.http().fetch(&node.http_addr).await };
+            Ok(gather_from(first, ask).await)
+        }
+    }
 }
 
 /// Collects the status of all nodes.

@@ -166,6 +166,7 @@ async fn status_asks_every_node_and_reports_those_that_are_silent() {
 #[tokio::test]
 async fn alarms_are_listed_by_exit_code_and_a_refusal_is_told() {
     let fronts = FrontEnds::open().await;
+    Arc::make_mut(&mut fronts.fake.table.lock()).nodes.retain(|node, _| node.0 == 1);
     let options = |json| target(&fronts, json);
     let (text, none) = run!(run_list(&options(false)));
     assert_eq!((String::from_utf8(text).unwrap().as_str(), none), ("no alarm is active\n", true));

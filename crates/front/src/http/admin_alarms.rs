@@ -1,8 +1,11 @@
 //! `GET /admin/alarms` lists the active alarms. `POST /admin/alarms/ack` acknowledges them.
 
+use std::future::ready;
+
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
-use raftcache_admin_model::{Ack, AlarmsPage};
+use raftcache_admin_model::{Ack, AlarmsPage, StatusPage, gather_from};
+use raftcache_core::cluster::machine::alarms::Alarm;
 
 use super::handler::{Http, Shared, respond};
 use super::problem::Problem;
@@ -10,7 +13,7 @@ use crate::orders::perform_listed;
 
 pub(super) async fn list(State(http): Shared) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
-    axum::Json(AlarmsPage::new(alarms, http.admin.status())).into_response()
+    http.alarms_page(alarms).await
 }
 
 pub(super) async fn ack(State(http): Shared, request: Request) -> Response {
@@ -22,6 +25,19 @@ impl Http {
         let (ack, origin, deadline) = self.read_order::<Ack>(request).await?;
         let acknowledged = perform_listed(ack, origin, &*self.admin, deadline).await;
         let alarms = acknowledged.map_err(|error| self.problem(&error))?;
-        Ok(axum::Json(AlarmsPage::new(alarms, self.admin.status())).into_response())
+        Ok(self.alarms_page(alarms).await)
+    }
+
+    /// Under too many callers, it asks no other node and lists them as silent. An acknowledgement needs its answer.
+    async fn alarms_page(&self, alarms: Vec<Alarm>) -> Response {
+        let own = self.admin.status();
+        let status = match self.admit_gather() {
+            Ok(_permit) => self.gather(own).await,
+            Err(busy) => {
+                let own = StatusPage::new(own, &self.admin.table());
+                gather_from(own, |_| ready(Err(anyhow::anyhow!("{busy}")))).await
+            }
+        };
+        axum::Json(AlarmsPage::new(alarms, &status.nodes)).into_response()
     }
 }

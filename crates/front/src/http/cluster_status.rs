@@ -6,7 +6,8 @@ use std::time::Duration;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{
-    ClusterStatus, NodeReport, NodeSummary, ReplicaStatus, ShardSummary, StatusPage, gather_from,
+    ClusterStatus, NodeReport, NodeStatus, NodeSummary, ReplicaStatus, ShardSummary, StatusPage,
+    gather_from,
 };
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::clock::now;
@@ -55,6 +56,7 @@ struct Node {
     not_ready_because: Vec<String>,
     warnings: Vec<String>,
     refuses_writes: Vec<String>,
+    transactions_blocked: Vec<String>,
     version: Option<String>,
     error: Option<String>,
     /// Replicas it runs, the controller's included, and how many of them lead.
@@ -83,6 +85,7 @@ struct Group {
     keys: Option<u64>,
     bytes: Option<u64>,
     bytes_max: Option<u64>,
+    unspillable_bytes: Option<u64>,
     replicas: Vec<Replica>,
 }
 
@@ -124,9 +127,18 @@ impl Http {
     async fn cluster_status(&self) -> Result<ClusterStatusPage, Problem> {
         let _permit = self.admit_gather().map_err(|error| self.problem(&error))?;
         let service = &self.admin;
-        let mut own = StatusPage::new(service.status(), &service.table());
+        let own = service.status();
+        let answered_by = own.node;
+        let status = self.gather(own).await;
+        let page = ClusterStatusPage::new(answered_by, service.auth().has_users(), &status);
+        Ok(ClusterStatusPage { last_backup_unix_ms: service.table().backups.last_unix_ms, ..page })
+    }
+
+    /// Asks every other node for its status. The caller holds a permit of `admit_gather`.
+    pub(super) async fn gather(&self, own: NodeStatus) -> ClusterStatus {
+        let service = &self.admin;
+        let mut own = StatusPage::new(own, &service.table());
         own.status = own.status.with_counters(Some(self.scrape.counters()));
-        let answered_by = own.status.node;
         let (table, deadline) = (&own.table.clone(), now() + NODE_TIMEOUT);
         // Over the peer connections. The advertised HTTP addresses are for clients: from inside a container
         // they may lead nowhere, or back to this node.
@@ -134,9 +146,7 @@ impl Http {
             let status = service.peer_status_with_counters(node.node, deadline).await;
             Ok(StatusPage { status: status.map_err(anyhow::Error::msg)?, table: table.clone() })
         };
-        let status = gather_from(own, ask).await;
-        let page = ClusterStatusPage::new(answered_by, service.auth().has_users(), &status);
-        Ok(ClusterStatusPage { last_backup_unix_ms: service.table().backups.last_unix_ms, ..page })
+        gather_from(own, ask).await
     }
 }
 
@@ -183,6 +193,9 @@ impl Node {
             not_ready_because: status.map(|s| s.not_ready_because.clone()).unwrap_or_default(),
             warnings: status.map(|status| status.warnings.clone()).unwrap_or_default(),
             refuses_writes: status.map(|s| s.refuses_writes.clone()).unwrap_or_default(),
+            transactions_blocked: status
+                .map(|s| s.transactions_blocked.clone())
+                .unwrap_or_default(),
             version: status.map(|status| status.version.clone()),
             error: report.and_then(|report| report.error.clone()),
             replicas: replicas.len(),
@@ -225,6 +238,7 @@ impl Group {
             keys: leader.map(|(_, replica)| replica.keys),
             bytes: leader.map(|(_, replica)| replica.bytes),
             bytes_max: leader.map(|(_, replica)| replica.bytes_max),
+            unspillable_bytes: leader.map(|(_, replica)| replica.unspillable_bytes),
             replicas,
         }
     }

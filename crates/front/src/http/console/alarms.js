@@ -1,7 +1,7 @@
 // The page Alarms.
 
 import { h } from "./dom.js";
-import { ofAlarm, ofStalledMove } from "./findings.js";
+import { ofAlarm, ofNodeAlarms } from "./findings.js";
 import { count, dateTime } from "./format.js";
 import { acknowledge } from "./orders.js";
 import { button, card, empty, findingItem } from "./widgets.js";
@@ -12,8 +12,8 @@ export const alarmsPage = (status) => {
     ...status.alarms.map((alarm) => findingItem(ofAlarm(alarm), h("div.row", {},
       button("Acknowledge", () => acknowledge(alarm.id), `Acknowledge alarm ${alarm.id}`),
       h("small", {}, `Alarm ${alarm.id} · ${count(alarm.count, "event")} · ${dateTime(alarm.last_unix_ms)}`)))),
-    ...ofStalledMove(status).map((it) => findingItem(it)),
+    ...ofNodeAlarms(status).map((it) => findingItem(it)),
   ];
   return card("Active alarms", null,
-    items.length > 0 ? h("ul", {}, items) : empty("No alarm is active", "Alarms report lost data, corrupt replicas and stalled migrations."));
+    items.length > 0 ? h("ul", {}, items) : empty("No alarm is active", "Alarms report lost data, corrupt replicas, refused writes, and stalled migrations or transactions."));
 };

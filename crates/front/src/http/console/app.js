@@ -3,7 +3,7 @@
 import { alarmsPage } from "./alarms.js";
 import { focus, patch } from "./dom.js";
 import { eventsPage, loadEvents, loadRecentEvents } from "./events.js";
-import { ofStalledMove } from "./findings.js";
+import { ofNodeAlarms } from "./findings.js";
 import { hotKeysPage, loadHotKeys } from "./hot_keys.js";
 import { browsePage } from "./key_browser.js";
 import { keysPage } from "./keys.js";
@@ -27,7 +27,7 @@ const PAGES = [
   { id: "shards", title: "Shards", view: shardsPage, problems: ({ shards }) => shards.filter((it) => it.leader === null).length },
   { id: "metrics", title: "Metrics", view: metricsPage },
   { id: "moves", title: "Moves", view: movesPage },
-  { id: "alarms", title: "Alarms", view: alarmsPage, problems: (status) => status.alarms.length + ofStalledMove(status).length },
+  { id: "alarms", title: "Alarms", view: alarmsPage, problems: (status) => status.alarms.length + ofNodeAlarms(status).length },
   { id: "slowlog", title: "Slow log", view: slowLogPage, load: loadSlowLog },
   { id: "hotkeys", title: "Hot keys", view: hotKeysPage, load: loadHotKeys },
   { id: "browse", title: "Browse", view: browsePage },

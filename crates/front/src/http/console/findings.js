@@ -17,6 +17,7 @@ import { rate } from "./history.js";
  * @property {string} detail
  * @property {string} advice Commands are in backticks. It holds no text from the server.
  * @property {string} runbook A heading or a link of docs/operate/runbook.md.
+ * @property {boolean} [isAdvisory] The cluster serves, and survives failures, as it would without it.
  */
 
 /** Nodes answer at slightly different times, so a busy replica always seems a few entries behind. */
@@ -79,6 +80,8 @@ const summary = (messages) => messages.slice(0, 3).map(sentence).join(" ") + (me
 /** @type {(node: ClusterNode) => (Finding | false)[]} */
 const ofNode = (node) => {
   const id = node.node;
+  const alarms = [node.move_stalled, ...node.refuses_writes, ...node.transactions_blocked];
+  const warnings = node.warnings.filter((it) => !alarms.includes(it));
   return [
     node.error !== null && !isDrained(node) && node.state !== "maintenance" && {
       tone: "warn", title: `Node ${id} does not answer`, detail: sentence(node.error.replace(/^node \d+ is unreachable: /, "")),
@@ -88,8 +91,8 @@ const ofNode = (node) => {
       tone: "warn", title: `Node ${id} is not ready`, detail: summary(node.not_ready_because),
       advice: "A node that has just started needs a moment. Otherwise solve the problems above first, then read its log.", runbook: "Check health",
     },
-    node.warnings.length > 0 && {
-      tone: "warn", title: `Node ${id} has a warning`, detail: summary(node.warnings),
+    warnings.length > 0 && {
+      tone: "warn", isAdvisory: true, title: `Node ${id} has a warning`, detail: summary(warnings),
       advice: "Read its log, and run `raftcache doctor` on its machine.", runbook: "Look up a log message",
     },
     node.state === "maintenance" && {
@@ -142,6 +145,25 @@ export const ofStalledMove = (status) => status.nodes.filter((it) => it.move_sta
 }));
 
 /**
+ * The alarms that nodes raise and clear by themselves.
+ * @type {(status: Status) => Finding[]}
+ */
+export const ofNodeAlarms = (status) => {
+  /** @type {(Finding | false)[]} */
+  const all = status.nodes.flatMap(({ node, refuses_writes, transactions_blocked }) => [
+    refuses_writes.length > 0 && {
+      tone: "warn", title: `Node ${node} refuses writes`, detail: summary(refuses_writes),
+      advice: "Delete keys, or raise the limit. The alarm clears itself.", runbook: "Handle an alarm",
+    },
+    transactions_blocked.length > 0 && {
+      tone: "warn", title: `Transactions are blocked on node ${node}`, detail: summary(transactions_blocked),
+      advice: "Restore or recover the shard that they wait for. The alarm clears itself.", runbook: "Handle an alarm",
+    },
+  ]);
+  return [...ofStalledMove(status), ...all.flatMap((it) => (it ? [it] : []))];
+};
+
+/**
  * The worst first.
  * @type {(status: Status, readings: import("./history.js").Reading[]) => Finding[]}
  */
@@ -153,7 +175,7 @@ export const findings = (status, readings) => {
     ...status.nodes.filter((it) => it.error !== null).flatMap(ofNode),
     ...ofShards(status),
     ...status.alarms.map(ofAlarm),
-    ...ofStalledMove(status),
+    ...ofNodeAlarms(status),
     ...status.nodes.filter((it) => it.error === null).flatMap(ofNode),
     failed >= 2 && share > FAILED_SHARE_HIGH && {
       tone: "warn", title: "Requests fail", detail: `${percent(share)} of the requests end in an error, ${compact(failed)} per second.`,
@@ -181,6 +203,8 @@ export const verdict = ({ shards }, found) => {
   if (led === 0) return { tone: "bad", word: "Unavailable", detail: "No shard has a leader." };
   if (led < shards.length) return { tone: "bad", word: "Partly unavailable", detail: `Shards with a leader: ${led} of ${shards.length}.` };
   if (found.some((it) => it.tone === "bad")) return { tone: "bad", word: "Alarm", detail: "Every shard is served, but data was lost or damaged." };
-  if (found.some((it) => it.tone === "warn")) return { tone: "warn", word: "Degraded", detail: "Every shard is served, but the cluster needs attention." };
+  const warnings = found.filter((it) => it.tone === "warn");
+  if (warnings.some((it) => !it.isAdvisory)) return { tone: "warn", word: "Degraded", detail: "Every shard is served, but the cluster needs attention." };
+  if (warnings.length > 0) return { tone: "good", word: "Healthy, with warnings", detail: "Every shard has a leader and all its replicas. No alarm is active." };
   return { tone: "good", word: "Healthy", detail: "Every shard has a leader and all its replicas. No alarm is active." };
 };

@@ -26,6 +26,8 @@
  * @property {boolean} ready
  * @property {string[]} not_ready_because
  * @property {string[]} warnings
+ * @property {string[]} refuses_writes
+ * @property {string[]} transactions_blocked
  * @property {?string} version
  * @property {?string} error
  * @property {?string} move_stalled
