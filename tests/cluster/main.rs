@@ -31,6 +31,7 @@ mod logs;
 mod move_steps;
 mod moves;
 mod nodes;
+mod operator_tools;
 mod orders;
 mod otlp;
 mod overload;

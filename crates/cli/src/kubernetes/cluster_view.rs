@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache_admin_model::{Change, NodeState};
+use raftcache_core::cluster::eviction_config::SHARD_MEMORY_MIN;
 use raftcache_core::text::units::size;
 use raftcache_core::types::{GroupId, ShardId};
 use serde::Deserialize;
@@ -30,6 +31,8 @@ struct GroupView {
     /// `None` for the controller.
     shard: Option<ShardId>,
     bytes_max: Option<u64>,
+    /// `None` without a leader, or from an older build.
+    unspillable_bytes: Option<u64>,
     replicas: Vec<ReplicaView>,
 }
 
@@ -120,13 +123,54 @@ impl ClusterView {
         Ok(())
     }
 
+    /// Checks that `pods` nodes can hold the controller, which begins with a replica on each founder. During a drain, the
+    /// page may count a joining replica too, so a repeated scale-down passes.
+    pub(super) fn check_controller(&self, pods: u64) -> Result<(), String> {
+        let (width, needed) = (self.width(&self.controller), self.replicas_per_shard());
+        let has_begun = self.nodes.iter().any(|node| node.state == NodeState::Draining);
+        if width as u64 > pods && !has_begun {
+            return Err(format!(
+                "the controller has {width} replicas, and {pods} nodes would remain: first run raftcache replicas set {needed}"
+            ));
+        }
+        Ok(())
+    }
+
     /// Checks that the shards' quotas fit on `pods` nodes.
     pub(super) fn check_size(&self, pods: u64, node_size_max: u64) -> Result<(), String> {
         self.check_share(pods, self.quotas()?, node_size_max, "memory, or tier.size with a tier")
     }
 
-    /// The same for the data that cannot spill to the tier. A `shard_memory_max` of 0 is no limit.
-    pub(super) fn check_memory(
+    /// The lower shard memory that `pods` nodes need, if they need one. The present value suits the nodes that founded the
+    /// cluster, so only the data that the shards hold now is a reason to refuse.
+    pub(super) fn fit_memory(
+        &self,
+        pods: u64,
+        shard_memory_max: u64,
+        node_memory_max: u64,
+    ) -> Result<Option<u64>, String> {
+        let Err(problem) = self.check_memory(pods, shard_memory_max, node_memory_max) else {
+            return Ok(None);
+        };
+        let replicas = (self.shards.len() * self.replicas_per_shard()).max(1) as u64;
+        let share = node_memory_max.saturating_mul(pods) / replicas;
+        let fitting = share - share % SHARD_MEMORY_MIN;
+        let fits = |shard: &GroupView| shard.unspillable_bytes.is_some_and(|held| held <= fitting);
+        // Without a shard memory, the nodes have no tier yet, and nothing spills.
+        if fitting == 0 || shard_memory_max == 0 {
+            return Err(problem);
+        }
+        if !self.shards.iter().all(fits) {
+            let fitting = size::print(fitting);
+            return Err(format!(
+                "{problem}, or evict with raftcache eviction set --shard-memory {fitting}"
+            ));
+        }
+        Ok(Some(fitting))
+    }
+
+    /// As `check_size`, for the data that cannot spill to the tier. A `shard_memory_max` of 0 is no limit.
+    fn check_memory(
         &self,
         pods: u64,
         shard_memory_max: u64,
@@ -187,7 +231,12 @@ mod tests {
     fn view(nodes: u64) -> ClusterView {
         let replica = |node| ReplicaView { node, role: "follower".into(), applied_index: Some(9) };
         let replicas = || (1..=3).map(replica).collect();
-        let group = |shard| GroupView { shard, bytes_max: Some(100), replicas: replicas() };
+        let group = |shard| GroupView {
+            shard,
+            bytes_max: Some(100),
+            unspillable_bytes: Some(0),
+            replicas: replicas(),
+        };
         let node = |node| {
             let (controller, holds) = (node <= 3, usize::from(node <= 3));
             NodeView { node, ready: true, controller, holds, ..NodeView::default() }
@@ -224,6 +273,19 @@ mod tests {
         assert_eq!(view.drain_orders(3), (vec![], 1));
         view.nodes[4].controller = false;
         assert_eq!(view.drain_orders(3), (vec![(5, Change::Remove)], 0));
+    }
+
+    #[test]
+    fn the_shard_memory_shrinks_with_the_cluster_unless_that_evicts() {
+        let mut view = view(4);
+        view.shards[0].bytes_max = Some(341 << 20);
+        view.shards = vec![view.shards[0].clone(); 6];
+        let fit = |view: &ClusterView, mib: u64| view.fit_memory(3, mib << 20, 682 << 20);
+        assert_eq!([fit(&view, 96), fit(&view, 116)], [Ok(None), Ok(Some(227 << 19))]);
+        for held in [Some(114 << 20), None] {
+            view.shards[5].unspillable_bytes = held;
+            assert!(fit(&view, 116).unwrap_err().contains("eviction set --shard-memory"));
+        }
     }
 
     #[test]

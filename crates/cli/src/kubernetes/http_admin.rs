@@ -51,6 +51,12 @@ impl HttpAdmin {
         json(&self.call(Method::GET, "/admin/eviction", Bytes::new()).await?)
     }
 
+    pub(super) async fn set_shard_memory(&self, bytes: u64) -> anyhow::Result<()> {
+        let order = serde_json::json!({ "shard_memory": format!("{bytes}B") });
+        self.call(Method::POST, "/admin/eviction", order.to_string().into()).await?;
+        Ok(())
+    }
+
     pub(super) async fn change(&self, node: u64, change: Change) -> anyhow::Result<()> {
         let order = NodeOrder { node, change, accept_data_loss: false, dry_run: false };
         self.call(Method::POST, "/admin/nodes", serde_json::to_vec(&order)?.into()).await?;

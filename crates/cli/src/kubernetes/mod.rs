@@ -57,7 +57,7 @@ pub enum Command {
         /// Refuse if the quotas on a remaining node would exceed this size on average
         #[arg(long, value_name = "SIZE", value_parser = size::parse)]
         node_size_max: Option<u64>,
-        /// With a disk tier: the same for the data that cannot spill
+        /// With a disk tier: the same for the data that cannot spill. Lowers the shard memory instead, if that evicts nothing
         #[arg(long, value_name = "SIZE", value_parser = size::parse)]
         node_memory_max: Option<u64>,
         /// Longest wait, for example 30m
@@ -124,17 +124,26 @@ async fn scale_down(
     wait: Duration,
 ) -> anyhow::Result<()> {
     let view = admin.view().await.context("nothing was drained")?;
-    let fits_memory = match node_memory_max {
+    let lowered_memory = match node_memory_max {
         Some(max) => {
             let eviction = admin.eviction().await.context("nothing was drained")?;
-            view.check_memory(pods, eviction.shard_memory_max, max)
+            view.fit_memory(pods, eviction.shard_memory_max, max)
         }
-        None => Ok(()),
+        None => Ok(None),
     };
-    view.check_remaining(pods)
+    let lowered_memory = view
+        .check_remaining(pods)
+        .and_then(|()| view.check_controller(pods))
         .and_then(|()| node_size_max.map_or(Ok(()), |max| view.check_size(pods, max)))
-        .and(fits_memory)
+        .and(lowered_memory)
         .map_err(|problem| Error::Usage(format!("nothing was drained: {problem}")))?;
+    if let Some(bytes) = lowered_memory {
+        admin.set_shard_memory(bytes).await.context("nothing was drained")?;
+        eprintln!(
+            "lowered the shard memory to {}, which {pods} nodes can hold",
+            size::print(bytes)
+        );
+    }
     let (began, mut err) = (now(), stderr());
     let mut progress = Progress::new(&mut err);
     poll_until(http_admin::POLL_INTERVAL, async |_| {
