@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use prometheus::IntCounter;
+use raftcache_core::types::Resource;
 use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
@@ -22,9 +23,6 @@ use super::metrics::Metrics;
 const REPLY_OVERHEAD_BYTES: usize = 1024;
 /// Upper bound of the overhead of each value: version, time to live, tags and lengths.
 pub const ANSWER_OVERHEAD_BYTES: usize = 64;
-
-const WHAT_CONNECTION: &str = "bytes of replies not taken on the connection";
-const WHAT_NODE: &str = "bytes of replies not taken";
 
 /// The bytes held by all replies of a node, over all its front ends.
 #[derive(Debug)]
@@ -139,10 +137,13 @@ impl ConnectionReplyBudget {
             before.saturating_add(bytes) > max && before > own + ignored(max)
         };
         if past(held, replies.connection_bytes_max) {
-            return Err(Error::exhausted(WHAT_CONNECTION, replies.connection_bytes_max));
+            return Err(Error::exhausted(
+                Resource::ConnectionReplyBytes,
+                replies.connection_bytes_max,
+            ));
         }
         if past(used, replies.bytes_max) && held.saturating_add(bytes) > REPLIES_FREE_BYTES {
-            return Err(Error::exhausted(WHAT_NODE, replies.bytes_max));
+            return Err(Error::exhausted(Resource::ReplyBytes, replies.bytes_max));
         }
         Ok(())
     }
@@ -150,10 +151,12 @@ impl ConnectionReplyBudget {
     /// Counts `error` in the metrics if it is a refusal by a reply budget.
     pub fn count(&self, error: &Error) {
         match &error.reason {
-            Reason::ResourceExhausted { what: WHAT_CONNECTION, .. } => {
+            Reason::ResourceExhausted { what: Resource::ConnectionReplyBytes, .. } => {
                 self.replies.refused_connection.inc();
             }
-            Reason::ResourceExhausted { what: WHAT_NODE, .. } => self.replies.refused.inc(),
+            Reason::ResourceExhausted { what: Resource::ReplyBytes, .. } => {
+                self.replies.refused.inc()
+            }
             Reason::ReplyTooLarge { .. } => self.replies.refused_request.inc(),
             _ => {}
         }
@@ -316,7 +319,9 @@ impl ReplyBudget {
 pub fn is_over_budget(error: &Error) -> bool {
     match &error.reason {
         Reason::ReplyTooLarge { .. } => true,
-        Reason::ResourceExhausted { what, .. } => *what == WHAT_CONNECTION || *what == WHAT_NODE,
+        Reason::ResourceExhausted { what, .. } => {
+            matches!(what, Resource::ConnectionReplyBytes | Resource::ReplyBytes)
+        }
         _ => false,
     }
 }
@@ -345,7 +350,8 @@ mod tests {
         first.reserve(3 * MIB).expect("one reply alone always fits");
         let second = share.budget(4 * MIB);
         let error = second.reserve(1).unwrap_err();
-        let reason = Reason::ResourceExhausted { what: WHAT_CONNECTION, limit: 2 << 20 };
+        let reason =
+            Reason::ResourceExhausted { what: Resource::ConnectionReplyBytes, limit: 2 << 20 };
         assert_eq!(error.reason, reason);
         assert_eq!(error.outcome(), Outcome::Rejected);
         assert!(error.retry_after.is_some() && is_over_budget(&error));
@@ -367,7 +373,10 @@ mod tests {
         let held: Vec<_> = shares.iter().map(|share| share.hold(MIB)).collect();
         let other = replies.share();
         let error = other.budget(2 * MIB).reserve(MIB).unwrap_err();
-        assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_NODE, limit: 4 << 20 });
+        assert_eq!(
+            error.reason,
+            Reason::ResourceExhausted { what: Resource::ReplyBytes, limit: 4 << 20 }
+        );
         let over = shares[0].hold(MIB);
         assert!(
             !shares[1].has_capacity() && shares[1].budget(1).admit().is_err(),

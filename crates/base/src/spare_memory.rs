@@ -9,8 +9,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;
 
-use raftcache_core::types::Error;
-use raftcache_core::types::limits::WHAT_SPARE_MEMORY;
+use raftcache_core::types::{Error, Resource};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::timeout_at;
 
@@ -107,7 +106,7 @@ impl SpareMemory {
 
 impl SparePool {
     fn exhausted(&self) -> Error {
-        Error::exhausted(WHAT_SPARE_MEMORY, self.bytes_max.load(SeqCst))
+        Error::exhausted(Resource::SpareMemory, self.bytes_max.load(SeqCst))
     }
 }
 
@@ -212,7 +211,10 @@ mod tests {
         drop(first);
         let oversized = oversized.await.unwrap();
         let error = spare.reserve(1, deadline).await.unwrap_err();
-        assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_SPARE_MEMORY, limit: 100 });
+        assert_eq!(
+            error.reason,
+            Reason::ResourceExhausted { what: Resource::SpareMemory, limit: 100 }
+        );
         assert_eq!(error.outcome(), Outcome::Rejected);
         drop(oversized);
         assert_eq!(spare.used_bytes(), 0);

@@ -120,7 +120,7 @@ mod tests {
     use raftcache_base::runtime::clock::now;
     use raftcache_core::text::units::time::ms;
     use raftcache_core::types::request::Multi;
-    use raftcache_core::types::{Renew, Reply, ShardAnswer, Version};
+    use raftcache_core::types::{Renew, Reply, Resource, ShardAnswer, Version};
 
     use super::*;
 
@@ -130,7 +130,7 @@ mod tests {
     }
 
     fn full() -> Error {
-        Error::exhausted("queue", 1)
+        Error::exhausted(Resource::GroupQueue, 1)
     }
 
     impl Callers {

@@ -12,7 +12,7 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::timers::Timers;
 use raftcache_base::trace::{self, Stage, WaitKind};
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Resource};
 use tokio::sync::{Notify, oneshot};
 
 use crate::metrics::RaftMetrics;
@@ -66,7 +66,7 @@ impl Barrier {
         {
             let mut waiting = self.waiting.lock();
             if waiting.len() >= self.limit {
-                return Err(Error::exhausted("reads queued at the shard", self.limit));
+                return Err(Error::exhausted(Resource::ShardReads, self.limit));
             }
             waiting.push(QueuedRead { queued_at, answer });
         }

@@ -39,7 +39,9 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::time::queue_delay::DelayLimits;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
-use raftcache_core::types::{Batch, Command, Error, Reason, Reply, SetLimit, Write, positions};
+use raftcache_core::types::{
+    Batch, Command, Error, Reason, Reply, Resource, SetLimit, Write, positions,
+};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use self::callers::{Callers, UnitReplies, UnitSender};
@@ -58,11 +60,6 @@ use crate::script_runner::ScriptRunner;
 use crate::state_machine::Applied;
 use crate::touches::Touches;
 use crate::types::term_of;
-
-/// Name of this queue's delay limit in refusals.
-const DELAY: &str = "milliseconds of queueing at the shard";
-/// Name of its length limit.
-const QUEUED_WRITES: &str = "writes queued at the shard";
 
 /// Most touches in an entry that carries nothing else.
 const TOUCHES_ALONE_MAX: usize = 256;
@@ -204,10 +201,10 @@ impl BatchQueue {
         }
         if queued >= self.capacity.load(Ordering::Relaxed) {
             self.refused_at_capacity.store(true, Ordering::Relaxed);
-            return Err(refusal(DELAY, self.delay));
+            return Err(refusal(Resource::ShardDelay, self.delay));
         }
         if self.queued_bytes.load(Ordering::Relaxed) > self.bytes_limit {
-            return Err(Error::exhausted("bytes queued at the shard", self.bytes_limit));
+            return Err(Error::exhausted(Resource::ShardBytes, self.bytes_limit));
         }
         Ok(())
     }
@@ -218,7 +215,7 @@ impl BatchQueue {
     }
 
     fn full(&self) -> Error {
-        Error::exhausted(QUEUED_WRITES, self.limit)
+        Error::exhausted(Resource::ShardWrites, self.limit)
     }
 
     /// The batcher panics when it next proposes (1) or answers (2).
@@ -281,7 +278,7 @@ impl Batcher {
         let refused_at_capacity = Arc::new(AtomicBool::new(false));
         let tick = Arc::new(Notify::new());
         let seconds = metrics.queue_delay.with_label_values(&["shard_writes"]);
-        let delay = DelayWatch::new(settings.delay(), DELAY, seconds);
+        let delay = DelayWatch::new(settings.delay(), Resource::ShardDelay, seconds);
         let gate = LimitGate::new(quota, metrics.queue_delay.with_label_values(&["shard_quota"]));
         let parts = Arc::new(PartWriter::new(replica.clone(), metrics.batch_bytes.clone()));
         let queue = BatchQueue {

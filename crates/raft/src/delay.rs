@@ -5,7 +5,7 @@ use std::time::Duration;
 use prometheus::Histogram;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::time::queue_delay::{DelayLimits, QueueDelay, QueueVerdict};
-use raftcache_core::types::Error;
+use raftcache_core::types::{Error, Resource};
 
 /// Limits of a queue's delay: the acceptable wait, and how long waits must exceed it before callers are refused.
 pub fn limits(target: Duration, interval: Duration) -> DelayLimits {
@@ -17,8 +17,8 @@ pub fn limits(target: Duration, interval: Duration) -> DelayLimits {
 pub struct DelayWatch {
     pure: QueueDelay,
     epoch: Instant,
-    /// Name of the limit in refusals.
-    what: &'static str,
+    /// The resource that refusals name.
+    what: Resource,
     waited_seconds: Histogram,
 }
 
@@ -28,7 +28,7 @@ fn micros(time: Duration) -> u64 {
 
 impl DelayWatch {
     /// Watches a queue that is empty now; `what` names its delay in refusals.
-    pub fn new(limits: DelayLimits, what: &'static str, waited_seconds: Histogram) -> Self {
+    pub fn new(limits: DelayLimits, what: Resource, waited_seconds: Histogram) -> Self {
         DelayWatch { pure: QueueDelay::new(limits), epoch: now(), what, waited_seconds }
     }
 
@@ -83,7 +83,7 @@ impl DelayWatch {
 }
 
 /// The refusal of a queue whose delay is called `what`.
-pub fn refusal(what: &'static str, limits: DelayLimits) -> Error {
+pub fn refusal(what: Resource, limits: DelayLimits) -> Error {
     let limit_ms = limits.refused_us() / 1_000;
     Error::exhausted(what, usize::try_from(limit_ms).unwrap_or(usize::MAX))
 }

@@ -19,11 +19,8 @@ use raftcache_base::runtime::watch;
 use raftcache_core::section;
 use raftcache_core::shard::watcher::Watcher;
 use raftcache_core::text::units::{size, time};
-use raftcache_core::types::limits::{
-    WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS, WHAT_FILL_WAITERS_KEY,
-};
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Error, SlotSet};
+use raftcache_core::types::{Error, Resource, SlotSet};
 
 section! {
     /// Limits on the fill tokens and waiters of one group (INV-8): section `raft.fills`.
@@ -218,10 +215,10 @@ impl FillTokens {
             return Ok(Acquired::Taken(expires_at));
         }
         if state.expirations.len() >= self.limits.tokens_max {
-            return Err(Error::exhausted(WHAT_FILL_TOKENS, self.limits.tokens_max));
+            return Err(Error::exhausted(Resource::FillTokens, self.limits.tokens_max));
         }
         if state.key_bytes >= self.limits.keys_size_max {
-            return Err(Error::exhausted(WHAT_FILL_KEYS_BYTES, self.limits.keys_size_max));
+            return Err(Error::exhausted(Resource::FillKeyBytes, self.limits.keys_size_max));
         }
         let (token, expires_at) = (token_of(draw()), at + self.limits.token_ttl);
         state.find_or_add(hash, key).token = Some((token, expires_at));
@@ -237,11 +234,14 @@ impl FillTokens {
     pub fn wait(self: &Arc<Self>, hash: u32, key: &Bytes) -> Result<FillWaiter, Error> {
         let state = &mut *self.state.lock();
         if state.waiting >= self.limits.waiters_max {
-            return Err(Error::exhausted(WHAT_FILL_WAITERS, self.limits.waiters_max));
+            return Err(Error::exhausted(Resource::FillWaiters, self.limits.waiters_max));
         }
         let entry = state.find_or_add(hash, key);
         if entry.waiting >= self.limits.waiters_per_key_max {
-            return Err(Error::exhausted(WHAT_FILL_WAITERS_KEY, self.limits.waiters_per_key_max));
+            return Err(Error::exhausted(
+                Resource::KeyFillWaiters,
+                self.limits.waiters_per_key_max,
+            ));
         }
         entry.waiting += 1;
         let (key, changes) = (entry.key.clone(), entry.changes.subscribe());

@@ -25,8 +25,8 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::Level;
 use raftcache_core::types::{
-    Answer, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, SetEviction,
-    ShardRole, Write,
+    Answer, Consistency, Error, Freshness, LogKey, NodeId, Query, Reason, Reply, Resource,
+    SetEviction, ShardRole, Write,
 };
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -275,10 +275,10 @@ impl ShardGroup {
         if let Err(Error { reason: Reason::ResourceExhausted { what, .. }, .. }) =
             replica.check_disk_growth()
         {
-            return Some(what);
+            return Some(what.text());
         }
         if replica.tier().residency().is_some_and(|residency| residency.is_full()) {
-            return Some(raftcache_core::types::limits::WHAT_TIER);
+            return Some(Resource::Tier.text());
         }
         let may_grow = self.inner.quota.may_grow();
         replica.try_with_machine(|machine| machine.exhausted_limit(may_grow))?

@@ -18,9 +18,7 @@ use raftcache_core::redis::pops::{is_revocable, needs_client, put_backs};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::PutBack;
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::limits::{
-    ABANDONED_POPS_MAX, PUT_BACK_MS_MAX, WHAT_LARGE_REPLIES, WHAT_POP_REPLIES,
-};
+use raftcache_core::types::limits::{ABANDONED_POPS_MAX, PUT_BACK_MS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Sent, ShardAnswer,
@@ -146,10 +144,8 @@ impl<G: LocalGroup> OpenPop<G> {
         self.may_be_applied =
             earlier.may_have_been_proposed() || error.outcome() == Outcome::Unknown;
         // The pop may be waiting for the acknowledgement of its own pipeline's earlier replies.
-        if matches!(
-            error.reason,
-            Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
-        ) && !(recipient.has_left() && needs_client(&self.command))
+        if error.reason.awaits_acknowledgement()
+            && !(recipient.has_left() && needs_client(&self.command))
         {
             recipient.confirm();
         }

@@ -16,9 +16,9 @@ use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{
-    ADMISSION_DELAY_IN_FLIGHT_MIN, MESSAGE_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, WHAT_MEMORY,
+    ADMISSION_DELAY_IN_FLIGHT_MIN, MESSAGE_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
 };
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Resource};
 use raftcache_raft::delay::{self, DelayWatch};
 use raftcache_raft::metrics::RaftMetrics;
 use tokio::sync::Notify;
@@ -99,7 +99,7 @@ impl Admission {
         assert!(limits.requests_max > 0, "a node that admits nothing serves nobody");
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         let waited = metrics.of::<RaftMetrics>().queue_delay.with_label_values(&["admission"]);
-        let what = "milliseconds of waiting at the front end";
+        let what = Resource::AdmissionDelay;
         let delay = delay::limits(limits.delay_target, interval);
         Admission {
             limits,
@@ -165,11 +165,11 @@ impl Admission {
         }
         if before.saturating_add(weight) > self.limits.requests_max {
             self.refused.inc();
-            return Err(Error::exhausted("requests in flight", self.limits.requests_max));
+            return Err(Error::exhausted(Resource::Requests, self.limits.requests_max));
         }
         if bytes_before > self.limits.requests_size_max {
             self.refused_bytes.inc();
-            return Err(Error::exhausted("bytes in flight", self.limits.requests_size_max));
+            return Err(Error::exhausted(Resource::RequestBytes, self.limits.requests_size_max));
         }
         Ok(permit)
     }
@@ -192,7 +192,10 @@ impl Admission {
             0 => Ok(()),
             limit => {
                 self.refused_memory.inc();
-                Err(Error::exhausted(WHAT_MEMORY, usize::try_from(limit).unwrap_or(usize::MAX)))
+                Err(Error::exhausted(
+                    Resource::Memory,
+                    usize::try_from(limit).unwrap_or(usize::MAX),
+                ))
             }
         }
     }
@@ -255,7 +258,7 @@ mod tests {
         let first = admission.admit(1, 800).unwrap();
         let crossing = admission.admit(1, 800).unwrap();
         let error = admission.admit(1, 1).unwrap_err();
-        let reason = Reason::ResourceExhausted { what: "bytes in flight", limit: 1_000 };
+        let reason = Reason::ResourceExhausted { what: Resource::RequestBytes, limit: 1_000 };
         assert_eq!(error.reason, reason);
         assert!(error.retry_after.is_some());
         drop(first);
@@ -313,7 +316,7 @@ mod tests {
         admission.admit_growth().unwrap();
         admission.set_memory_exceeded(Some(7));
         let error = admission.admit_growth().unwrap_err();
-        assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_MEMORY, limit: 7 });
+        assert_eq!(error.reason, Reason::ResourceExhausted { what: Resource::Memory, limit: 7 });
         assert_eq!(error.outcome(), raftcache_core::types::Outcome::Rejected);
         let _reads = admission.admit(1, 0).expect("what is read is served");
         admission.set_memory_exceeded(None);
@@ -327,10 +330,7 @@ mod tests {
         let admission = Admission::new(limits(3), INTERVAL, &metrics);
         let held = admission.admit(2, 0).unwrap();
         let error = admission.admit(2, 0).unwrap_err();
-        assert_eq!(
-            error.reason,
-            Reason::ResourceExhausted { what: "requests in flight", limit: 3 }
-        );
+        assert_eq!(error.reason, Reason::ResourceExhausted { what: Resource::Requests, limit: 3 });
         assert!(error.retry_after.is_some());
         assert_eq!(admission.in_flight(), 2, "a refusal holds nothing");
         let last = admission.admit(1, 0).unwrap();

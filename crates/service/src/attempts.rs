@@ -3,11 +3,7 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::backoff::Backoff;
-use raftcache_core::types::limits::{
-    WHAT_DISK_SPACE, WHAT_LARGE_REPLIES, WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_MEMORY, WHAT_POP_REPLIES,
-    WHAT_TIER,
-};
-use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, ShardId};
+use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RetryRule, ShardId};
 
 /// Hints followed in a row without a pause: two nodes that point at each other must not make a
 /// busy loop.
@@ -34,23 +30,13 @@ const MOVED_PAUSE_MAX: Duration = Duration::from_millis(8);
 /// Whether the node that refused is the leader: the slot migrates, a script has not had its turn, or a pop waits for
 /// acknowledgements.
 pub(crate) fn waits_at_leader(reason: &Reason) -> bool {
-    matches!(
-        reason,
-        Reason::NotOwner { .. }
-            | Reason::ScriptNotRun
-            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
-    )
+    matches!(reason, Reason::NotOwner { .. } | Reason::ScriptNotRun)
+        || reason.awaits_acknowledgement()
 }
 
 /// Whether a leader refused writes for lack of space. It may still accept those among them that add no data.
 pub(crate) fn lacks_space(reason: &Reason) -> bool {
-    matches!(
-        reason,
-        Reason::ResourceExhausted {
-            what: WHAT_TIER | WHAT_DISK_SPACE | WHAT_LOG_WITHOUT_SNAPSHOT | WHAT_MEMORY,
-            ..
-        }
-    )
+    reason.retry_rule() == Some(RetryRule::WithoutGrowth)
 }
 
 /// What to do after an attempt that failed.
@@ -142,9 +128,9 @@ impl Attempts {
             | Reason::ReadFailed { .. }
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
-            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
             // The serving node saw the deadline, by its own clock; ours decides.
             | Reason::DeadlineBeforePropose => RetryDecision::Pause,
+            reason if reason.awaits_acknowledgement() => RetryDecision::Pause,
             Reason::Lost { .. } | Reason::DeadlineAfterPropose if self.repeatable => RetryDecision::Pause,
             // Another replica may do it, and another leader will be elected, unless all fail alike.
             Reason::StorageFailed { .. } if self.disks_in_a_row < DISKS_IN_A_ROW_MAX => RetryDecision::Pause,
@@ -239,9 +225,9 @@ impl Attempts {
             | Reason::StorageFailed { .. }
             | Reason::UpgradeWaits { .. }
             | Reason::ScriptNotRun
-            | Reason::ResourceExhausted { what: WHAT_POP_REPLIES | WHAT_LARGE_REPLIES, .. }
             | Reason::TooStale { .. }
             | Reason::ReadFailed { .. } => last.clone(),
+            reason if reason.awaits_acknowledgement() => last.clone(),
             _ => Reason::DeadlineBeforePropose.into(),
         }
     }
@@ -263,6 +249,8 @@ impl Attempts {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::Resource;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -362,7 +350,7 @@ mod tests {
     #[test]
     fn a_limit_is_told_at_once_and_where_it_cannot_be_its_hint_is_honoured() {
         let full = || {
-            let reason = Reason::ResourceExhausted { what: "requests in flight", limit: 1 };
+            let reason = Reason::ResourceExhausted { what: Resource::Requests, limit: 1 };
             Error::from(reason).retry_after(ms(100))
         };
         let mut attempts = Attempts::of_write(true);

@@ -9,7 +9,8 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{version_epoch, versions_from};
 use raftcache_core::types::{
-    Command, Error, GroupId, Level, RaiseVersions, Reason, Reply, ShardAnswer, ShardId, Version,
+    Command, Error, GroupId, Level, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId,
+    Version,
 };
 use raftcache_raft::cross_shard::begin_backup;
 use raftcache_raft::replica::Chunks;
@@ -35,7 +36,7 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Chunks, Error> {
         let permit = Arc::clone(&self.backing_up).try_lock_owned();
-        let permit = permit.map_err(|_| Error::exhausted("backups", 1))?;
+        let permit = permit.map_err(|_| Error::exhausted(Resource::Backups, 1))?;
         let router = &self.shards.router;
         let (table, group) = (router.table(), GroupId::of_shard(shard));
         if !table.shards.contains_key(&shard) {

@@ -19,8 +19,8 @@ use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
-    Outcome, Query, Reason, Reply, RequestLimits, RestorePiece, Set, ShardAnswer, ShardOp,
-    TransactionStep,
+    Outcome, Query, Reason, Reply, RequestLimits, Resource, RestorePiece, Set, ShardAnswer,
+    ShardOp, TransactionStep,
 };
 
 use crate::api::{Multi, Operation, Request, Response};
@@ -329,7 +329,7 @@ impl<G: LocalGroup> Inner<G> {
             FillAnswer::Fill { token, found: None, .. } => Ok(Some(token)),
             FillAnswer::Fill { .. } | FillAnswer::Hit(_) | FillAnswer::Stale { .. } => Ok(None),
             // The client that fills the key may fail, so the key does not count as present yet.
-            FillAnswer::Busy => Err(Error::exhausted("fills of the key", 1)),
+            FillAnswer::Busy => Err(Error::exhausted(Resource::KeyFills, 1)),
         }
     }
 

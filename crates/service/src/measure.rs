@@ -3,53 +3,12 @@
 use prometheus::{IntCounter, IntCounterVec};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::reply_budget::is_over_budget;
-use raftcache_core::types::limits::{
-    WHAT_DISK_SPACE, WHAT_FILL_KEYS_BYTES, WHAT_FILL_TOKENS, WHAT_FILL_WAITERS,
-    WHAT_FILL_WAITERS_KEY, WHAT_FORWARD_WAITING, WHAT_LARGE_REPLIES, WHAT_LOCKS,
-    WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_MEMORY, WHAT_POP_REPLIES, WHAT_SPARE_MEMORY, WHAT_TIER,
-};
 use raftcache_core::types::{
     Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
 };
 
 use crate::api::Operation;
-use crate::hot_keys::mitigator::WHAT_HOT_KEY;
 use crate::metrics::ServiceMetrics;
-
-/// Each limit's name in errors, and its label in metrics.
-const LIMITS: [(&str, &str); 26] = [
-    ("requests in flight", "requests"),
-    ("bytes in flight", "request_bytes"),
-    ("milliseconds of waiting at the front end", "admission_delay"),
-    ("requests in flight on the connection", "connection_requests"),
-    ("writes queued at the shard", "shard_writes"),
-    ("reads queued at the shard", "shard_reads"),
-    ("bytes queued at the shard", "shard_bytes"),
-    ("milliseconds of queueing at the shard", "shard_delay"),
-    ("forward queue", "forward"),
-    ("bytes of the forward queue", "forward_bytes"),
-    ("milliseconds of queueing on the way to another node", "forward_delay"),
-    ("request id sessions", "sessions"),
-    (WHAT_FORWARD_WAITING, "forward_waiters"),
-    (WHAT_HOT_KEY, "hot_key"),
-    (WHAT_LOCKS, "locks"),
-    (WHAT_POP_REPLIES, "pop_replies"),
-    (WHAT_LARGE_REPLIES, "large_replies"),
-    (WHAT_FILL_TOKENS, "fill_tokens"),
-    (WHAT_FILL_KEYS_BYTES, "fill_key_bytes"),
-    (WHAT_FILL_WAITERS, "fill_waiters"),
-    (WHAT_FILL_WAITERS_KEY, "key_waiters"),
-    (WHAT_DISK_SPACE, "disk"),
-    (WHAT_MEMORY, "memory"),
-    (WHAT_SPARE_MEMORY, "spare_memory"),
-    (WHAT_LOG_WITHOUT_SNAPSHOT, "log"),
-    (WHAT_TIER, "tier"),
-];
-
-/// The metric label of a limit; "other" for one that only a newer peer knows.
-fn label(what: &str) -> &'static str {
-    LIMITS.iter().find(|(name, _)| *name == what).map_or("other", |(_, label)| label)
-}
 
 /// All threads share a counter, so even adding 0 is costly.
 fn add(counter: &IntCounter, count: usize) {
@@ -106,7 +65,7 @@ impl Measures {
         if !is_over_budget(&error)
             && let Reason::ResourceExhausted { what, .. } = &error.reason
         {
-            self.refused.with_label_values(&[label(what)]).inc();
+            self.refused.with_label_values(&[what.label()]).inc();
         }
         error
     }
@@ -210,16 +169,15 @@ impl Measures {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use raftcache_core::types::Resource;
 
     #[test]
     fn each_limit_has_a_short_word_and_is_documented() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operate/shed-load.md");
         let text = std::fs::read_to_string(path).unwrap();
-        for (what, label) in LIMITS {
+        for what in Resource::ALL {
+            let label = what.label();
             assert!(text.contains(&format!("`{label}`")), "{what}: {label} is not in {path}");
         }
-        assert_eq!(label(WHAT_LOCKS), "locks");
-        assert_eq!(label("a limit of the serving node"), "other");
     }
 }

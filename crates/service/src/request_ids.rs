@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use raftcache_base::runtime::striped::Striped;
 use raftcache_core::types::limits::{SESSION_REPLIES_MAX, SESSIONS_MAX};
-use raftcache_core::types::{Error, RequestId};
+use raftcache_core::types::{Error, RequestId, Resource};
 
 /// Numbers in use within one session: half of what a group remembers, so that even a number that
 /// was given back just now is still remembered when a late copy of it arrives.
@@ -107,7 +107,7 @@ impl RequestIds {
     fn issue(&self) -> Result<IssuedNumber, Error> {
         let Pools { sessions, stripes } = &*self.pools;
         let issued = stripes.own_first().find_map(|(at, pool)| pool.lock().issue(at, sessions));
-        issued.ok_or_else(|| Error::exhausted("request id sessions", POOL_SESSIONS_MAX))
+        issued.ok_or_else(|| Error::exhausted(Resource::Sessions, POOL_SESSIONS_MAX))
     }
 }
 

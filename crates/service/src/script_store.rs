@@ -17,7 +17,7 @@ use raftcache_core::cluster::machine::LoadScript;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{Error, Level, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, Level, Reason, Resource, RoutingEpoch};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 
@@ -70,9 +70,9 @@ impl ScriptStore {
         ScriptStore {
             cache: Mutex::new(cache),
             control,
-            writes: queue("script loads waiting for the controller", WRITES_IN_FLIGHT_MAX),
-            library_changes: queue("changes of libraries waiting for the controller", 1),
-            reads: queue("script look-ups waiting for the controller", READS_IN_FLIGHT_MAX),
+            writes: queue(Resource::ScriptLoads, WRITES_IN_FLIGHT_MAX),
+            library_changes: queue(Resource::LibraryChanges, 1),
+            reads: queue(Resource::ScriptLookups, READS_IN_FLIGHT_MAX),
             script_bytes_max: limits.script_size_max,
         }
     }
@@ -220,7 +220,7 @@ impl ScriptCache {
 
 /// Bounds the calls of one kind to the controller. Callers wait in order of arrival.
 pub(crate) struct CallQueue {
-    what: &'static str,
+    what: Resource,
     callers: Semaphore,
     in_flight: Semaphore,
     refused: IntCounter,

@@ -14,7 +14,7 @@ use raftcache_base::auth::{DEFAULT_USER, User};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::request::Operation;
-use raftcache_core::types::{Error, Reason, ShardOp};
+use raftcache_core::types::{Error, Reason, Resource, ShardOp};
 
 use crate::admission::AdmissionLimits;
 use crate::hot_keys::mitigator::is_by_holder;
@@ -26,11 +26,6 @@ const TRACKED_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");
 const REFUSAL_MAX: Duration = Duration::from_secs(10);
 /// 2^32 divided by the golden ratio. Its multiples spread evenly, also over clients that take turns.
 const DRAW_STEP: u32 = 0x9E37_79B9;
-
-const WHAT_ADDRESS_RATE: &str = "the address's rate";
-const WHAT_USER_RATE: &str = "the user's rate";
-const WHAT_NODE_RATE: &str = "the node's rate";
-const WHAT_CPU: &str = "CPU use in percent";
 
 /// A client's request, as the limits see it.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +66,7 @@ pub struct Shedder {
 struct NamedRate {
     limit: RateLimit,
     per_second: u32,
-    what: &'static str,
+    what: Resource,
     refused: IntCounter,
 }
 
@@ -86,15 +81,15 @@ impl Shedder {
     /// `None` if all its limits are off.
     pub(crate) fn new(limits: &AdmissionLimits, metrics: &Metrics) -> Option<Self> {
         let rates = [
-            (limits.address_rate, limits.address_burst, "address_rate", WHAT_ADDRESS_RATE),
-            (limits.user_rate, limits.user_burst, "user_rate", WHAT_USER_RATE),
-            (limits.rate, limits.burst, "rate", WHAT_NODE_RATE),
+            (limits.address_rate, limits.address_burst, Resource::AddressRate),
+            (limits.user_rate, limits.user_burst, Resource::UserRate),
+            (limits.rate, limits.burst, Resource::NodeRate),
         ];
-        let rates = rates.map(|(per_second, burst, label, what)| {
+        let rates = rates.map(|(per_second, burst, what)| {
             let operations = if burst == 0 { per_second } else { burst };
             (per_second > 0).then(|| {
                 let limit = RateLimit::new(per_second, operations, REFUSAL_MAX);
-                let refused = metrics.refused.with_label_values(&[label]);
+                let refused = metrics.refused.with_label_values(&[what.label()]);
                 NamedRate { limit, per_second, what, refused }
             })
         });
@@ -112,14 +107,14 @@ impl Shedder {
             cpu_threshold: limits.cpu_threshold,
             cpu_share: AtomicU32::new(0),
             draw: AtomicU32::new(0),
-            cpu_refused: metrics.refused.with_label_values(&["cpu"]),
+            cpu_refused: metrics.refused.with_label_values(&[Resource::Cpu.label()]),
             cpu_shed_percent: metrics.of::<ServiceMetrics>().cpu_shed_percent.clone(),
         })
     }
 
     /// Whether an error comes from `admit`.
     pub fn is_refusal(error: &Error) -> bool {
-        let limits = [WHAT_ADDRESS_RATE, WHAT_USER_RATE, WHAT_NODE_RATE, WHAT_CPU];
+        let limits = [Resource::AddressRate, Resource::UserRate, Resource::NodeRate, Resource::Cpu];
         matches!(&error.reason, Reason::ResourceExhausted { what, .. } if limits.contains(what))
     }
 
@@ -178,7 +173,7 @@ impl Shedder {
         let may_shed = share > 0 && !is_holder && !demand.continues;
         if may_shed && self.draw.fetch_add(DRAW_STEP, Ordering::Relaxed) < share {
             self.cpu_refused.inc();
-            return Err(Error::exhausted(WHAT_CPU, self.cpu_threshold.into()));
+            return Err(Error::exhausted(Resource::Cpu, self.cpu_threshold.into()));
         }
         self.charge(demand, self.node.as_ref().filter(|_| !is_holder), at)
     }

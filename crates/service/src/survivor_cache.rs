@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, Shared, join};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Error, LogKey, Reason};
+use raftcache_core::types::{Error, LogKey, Reason, Resource};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::{sleep, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -42,7 +42,7 @@ impl SurvivorCache {
     /// If another request has the permit.
     pub fn permit(&self) -> Result<SurvivorPermit, Error> {
         let guard = Arc::clone(&self.0).try_lock_owned();
-        guard.map(SurvivorPermit).map_err(|_| Error::exhausted("recoveries of shards", 1))
+        guard.map(SurvivorPermit).map_err(|_| Error::exhausted(Resource::Recoveries, 1))
     }
 }
 

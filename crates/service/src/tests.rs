@@ -22,6 +22,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::codec::forward as frames;
+use raftcache_core::types::Resource;
 use raftcache_core::types::*;
 use raftcache_raft::settings::RaftSettings;
 use tokio::time::{advance, timeout};
@@ -243,7 +244,7 @@ async fn unknown_never_becomes_rejected() {
 #[tokio::test(start_paused = true)]
 async fn a_limit_of_the_group_is_told_at_once() {
     let cluster = Cluster::new(3, &[1, 2, 3], Some(1));
-    let full = Reason::ResourceExhausted { what: "writes queued at the shard", limit: 5 };
+    let full = Reason::ResourceExhausted { what: Resource::ShardWrites, limit: 5 };
     cluster.fault(Fault::Fail(full.clone()));
     let begun = now();
     assert_eq!(reason(cluster.node(2).execute(set("a", 500)).await), full);
@@ -550,7 +551,7 @@ async fn operations_wait_for_a_slow_node_only_so_long_and_for_so_many_bytes() {
         tokio::task::yield_now().await;
     }
     let refusal = service.execute(set("c", 300)).await.unwrap_err();
-    let reason = Reason::ResourceExhausted { what: "bytes of the forward queue", limit: 2_000 };
+    let reason = Reason::ResourceExhausted { what: Resource::ForwardBytes, limit: 2_000 };
     assert_eq!(refusal.reason, reason);
     assert!(refusal.retry_after.is_some());
     assert!(first.await.unwrap().unwrap().is_err());
@@ -581,7 +582,7 @@ async fn a_lane_that_stands_refuses_what_waited_too_long() {
         match result {
             Ok(_) => served += 1,
             Err(error) => {
-                let what = "milliseconds of queueing on the way to another node";
+                let what = Resource::ForwardDelay;
                 assert_eq!(error.reason, Reason::ResourceExhausted { what, limit: 40 });
                 assert_eq!(error.outcome(), Outcome::Rejected);
                 refused += 1;

@@ -7,7 +7,7 @@ use raftcache_client::{
     CallMode, Client, Ends, FillAnswer, FillOptions, GetOrFillOptions, Locked, Options, Outcome,
     Unlocked, Value,
 };
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Resource};
 
 use super::fakes::{Act, Nodes};
 
@@ -134,7 +134,7 @@ async fn a_wait_ends_with_its_time_and_with_the_deadline() {
 
     // A second attempt waits for what is left.
     let after = Duration::from_millis(900);
-    let full = Error::from(Reason::ResourceExhausted { what: "x", limit: 1 });
+    let full = Error::from(Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 1 });
     nodes.script(1, vec![Act::Refuse(full.retry_after(after))]);
     let started = now();
     let wait = Duration::from_millis(2_100);

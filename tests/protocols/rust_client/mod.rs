@@ -15,7 +15,7 @@ use std::time::Duration;
 use raftcache_client::shared::clock::now;
 use raftcache_client::{CallMode, Client, Consistency, GetOptions, Options, Outcome};
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Error, GroupId, Reason, ShardId};
+use raftcache_core::types::{Error, GroupId, Reason, Resource, ShardId};
 
 use self::fakes::{ATTEMPT, Act, Nodes, eventually, not_leader};
 
@@ -136,7 +136,7 @@ async fn a_newer_epoch_brings_a_newer_table() {
 async fn what_a_node_asks_for_is_waited_for() {
     let nodes = Nodes::start().await;
     let client = nodes.client().await;
-    let full = Error::from(Reason::ResourceExhausted { what: "x", limit: 1 });
+    let full = Error::from(Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 1 });
     let after = Duration::from_millis(200);
     nodes.script(1, vec![Act::Refuse(full.retry_after(after))]);
     let started = now();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::RwLock;
 use raftcache_core::acl::Denial;
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Resource};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep_until, timeout};
 
@@ -220,8 +220,7 @@ impl Authenticator {
                 }
             }
         };
-        let (what, limit) =
-            ("seconds of waiting for the check of a password", CHECK_WAIT.as_secs());
+        let (what, limit) = (Resource::PasswordChecks, CHECK_WAIT.as_secs());
         let busy = Error {
             reason: Reason::ResourceExhausted { what, limit },
             retry_after: Some(RETRY_AFTER),

@@ -12,7 +12,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::types::limits::{CENSUS_BYTES_MAX, PUBLISH_FRAME_BYTES};
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Error, GroupId, Level, NodeId, Reason};
+use raftcache_core::types::{Error, GroupId, Level, NodeId, Reason, Resource};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -153,8 +153,7 @@ impl Broker {
             false => Ok(encoded),
         };
         let turn = tokio::time::timeout_at(deadline, self.censuses.acquire()).await;
-        let _turn =
-            turn.map_err(|_| Error::exhausted("PUBSUB commands in flight", CENSUSES_MAX))?;
+        let _turn = turn.map_err(|_| Error::exhausted(Resource::PubSubCommands, CENSUSES_MAX))?;
         let (question, transport) = (checked(census.encode())?, &self.link.transport);
         let mut peers: Vec<NodeId> = self.outboxes().iter().map(|outbox| outbox.peer).collect();
         peers.retain(|peer| with_peers && transport.is_connected(*peer));

@@ -12,8 +12,8 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::text::glob;
-use raftcache_core::types::Error;
 use raftcache_core::types::limits::{PATTERNS_BYTES_MAX, PUBLISH_RETRY_IDS_MAX};
+use raftcache_core::types::{Error, Resource};
 use tokio_util::sync::CancellationToken;
 
 use super::push_queue::{PushBudget, PushQueue};
@@ -287,7 +287,7 @@ impl Subscriber {
         let bytes: usize = new.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
         let state = &mut *table.state.lock();
         if table.used.load(Ordering::Relaxed) + bytes > table.bytes_max {
-            let what = "memory for subscriptions (half of resp.pubsub_size_max)";
+            let what = Resource::Subscriptions;
             return Err(Error::exhausted(what, table.bytes_max));
         }
         let names = &mut state.names[kind as usize];
@@ -295,10 +295,7 @@ impl Subscriber {
             let more: usize =
                 new.iter().filter(|name| !names.contains_key(**name)).map(|name| name.len()).sum();
             if state.pattern_bytes + more > PATTERNS_BYTES_MAX {
-                return Err(Error::exhausted(
-                    "the length of the node's patterns",
-                    PATTERNS_BYTES_MAX,
-                ));
+                return Err(Error::exhausted(Resource::Patterns, PATTERNS_BYTES_MAX));
             }
             state.pattern_bytes += more;
         }

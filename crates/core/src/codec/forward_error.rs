@@ -7,12 +7,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::types::error::ReasonTag;
 use crate::types::reply_record::get_slot;
 use crate::types::wire::{self, Error};
-use crate::types::{Error as Failure, GroupId, Level, NodeId, Reason, RoutingEpoch};
+use crate::types::{Error as Failure, GroupId, Level, NodeId, Reason, Resource, RoutingEpoch};
 
-/// Names that may stand in `Reason::InvalidArgument::field` and `Reason::ResourceExhausted::what`.
-/// They are static strings in memory and text on the wire; a peer's name that this version does
-/// not know is folded into the generic one (fields keep it in the problem's text).
-const NAMES: &[&str] = &[
+/// Names that may stand in `Reason::InvalidArgument::field`. They are static strings in memory and text on the wire. A
+/// peer's name that this version does not know is folded into the generic one, and stays in the problem's text.
+const FIELDS: &[&str] = &[
     "request",
     "key",
     "value",
@@ -26,15 +25,7 @@ const NAMES: &[&str] = &[
     "consistency",
     "staleness",
     "limit",
-    "requests in flight",
     "command",
-    "group queue",
-    "writes queued at the shard",
-    "bytes queued at the shard",
-    "reads queued at the shard",
-    "forward queue",
-    "request id sessions",
-    "peer queue",
     "memory",
     "pattern",
     "count",
@@ -42,33 +33,14 @@ const NAMES: &[&str] = &[
     "operations",
     "delta",
     "offset",
-    crate::types::limits::WHAT_DISK_SPACE,
-    crate::types::limits::WHAT_MEMORY,
-    crate::types::limits::WHAT_SPARE_MEMORY,
-    crate::types::limits::WHAT_LOG_WITHOUT_SNAPSHOT,
-    "bytes in flight",
-    "milliseconds of queueing at the shard",
-    "milliseconds of queueing on the way to another node",
-    "milliseconds of waiting at the front end",
-    "requests in flight on the connection",
-    "bytes of the forward queue",
     "owner",
     "token",
     "wait",
     "beta",
     "soft_ttl",
     "cost",
-    crate::types::limits::WHAT_LOCKS,
-    crate::types::limits::WHAT_FILL_TOKENS,
-    crate::types::limits::WHAT_FILL_WAITERS,
-    crate::types::limits::WHAT_FILL_WAITERS_KEY,
-    crate::types::limits::WHAT_FORWARD_WAITING,
-    crate::types::limits::WHAT_FILL_KEYS_BYTES,
-    crate::types::limits::WHAT_WAIT_LIST,
-    crate::types::limits::WHAT_TIER,
 ];
 const FIELD_GENERIC: &str = "request";
-const LIMIT_GENERIC: &str = "a limit of the serving node";
 
 /// Appends an error.
 pub fn put_error(out: &mut BytesMut, error: &Failure) {
@@ -116,7 +88,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
             wire::put_varint(out, *silent_ms);
         }
         Reason::ResourceExhausted { what, limit } => {
-            wire::put_bytes(out, what.as_bytes());
+            wire::put_bytes(out, what.text().as_bytes());
             wire::put_varint(out, *limit);
         }
         Reason::Lost { detail }
@@ -185,7 +157,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
         ReasonTag::ReadOnly => Reason::ReadOnly { source_addrs: get_text(input)? },
         ReasonTag::NotReady => Reason::NotReady,
         ReasonTag::ResourceExhausted => {
-            let what = known(&get_text(input)?).unwrap_or(LIMIT_GENERIC);
+            let what = Resource::from_text(&get_text(input)?);
             Reason::ResourceExhausted { what, limit: wire::get_varint(input, WHAT)? }
         }
         ReasonTag::Stopping => Reason::Stopping,
@@ -236,7 +208,7 @@ fn invalid_argument(field: &str, problem: String) -> Reason {
 }
 
 fn known(name: &str) -> Option<&'static str> {
-    NAMES.iter().copied().find(|known| *known == name)
+    FIELDS.iter().copied().find(|known| *known == name)
 }
 
 fn get_group(input: &mut Bytes) -> Result<GroupId, Error> {
@@ -264,5 +236,17 @@ mod tests {
             assert_eq!(get_reason(&mut input).unwrap(), reason);
             assert!(input.is_empty(), "{reason:?}");
         }
+    }
+
+    /// A resource that a peer did not recognize would lose its retry rule and its label.
+    #[test]
+    fn every_resource_is_the_same_after_a_hop() {
+        for what in Resource::ALL.iter().copied() {
+            let error = Failure::exhausted(what, 7);
+            let mut out = BytesMut::new();
+            put_error(&mut out, &error);
+            assert_eq!(get_error(&mut out.freeze()).unwrap(), error);
+        }
+        assert_eq!(Resource::from_text("a limit of a newer build"), Resource::Unknown);
     }
 }

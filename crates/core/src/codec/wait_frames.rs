@@ -131,8 +131,9 @@ fn get_rest<T>(
 
 #[cfg(test)]
 mod tests {
+    use crate::types::Resource;
+
     use super::*;
-    use crate::types::limits::WHAT_WAIT_LIST;
 
     fn pinned<T: PartialEq + std::fmt::Debug>(
         (value, bytes): (&T, Bytes),
@@ -176,7 +177,7 @@ mod tests {
 
     #[test]
     fn a_full_wait_list_keeps_its_name() {
-        let full = Err(Error::exhausted(WHAT_WAIT_LIST, 1));
+        let full = Err(Error::exhausted(Resource::WaitList, 1));
         assert_eq!(decode_answer(encode_answer(&full)).unwrap(), full);
     }
 }

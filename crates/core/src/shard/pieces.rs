@@ -11,7 +11,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::collection::{Large, Pages, page_has_side, page_level, validate_page, validate_small};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
-use crate::types::{Error, Level};
+use crate::types::{Error, Level, Resource};
 
 const WHAT: &str = "piece of a collection";
 const DATED: u8 = 2;
@@ -150,14 +150,14 @@ impl PieceSource {
     pub fn piece(&mut self, number: u64) -> Result<Bytes, Error> {
         if number < self.next {
             if self.restarts == RESTARTS_MAX {
-                return Err(Error::exhausted("restarts of the collection's upload", RESTARTS_MAX));
+                return Err(Error::exhausted(Resource::UploadRestarts, RESTARTS_MAX));
             }
             *self =
                 PieceSource { restarts: self.restarts + 1, ..PieceSource::new(self.tree.clone()) };
         }
         let skipped = usize::try_from(number - self.next).unwrap_or(usize::MAX);
         let page =
-            self.pages.nth(skipped).ok_or_else(|| Error::exhausted("uploads of the key", 1))?;
+            self.pages.nth(skipped).ok_or_else(|| Error::exhausted(Resource::KeyUploads, 1))?;
         self.next = number + 1;
         let (digest, logical_bytes) = (self.tree.digest(), self.tree.logical_bytes());
         Ok(CollectionPiece::Page(NumberedPage { digest, logical_bytes, number, page }).encode())

@@ -8,6 +8,7 @@ pub use raftcache_common::outcome::Outcome;
 
 use super::ids::{GroupId, NodeId, RoutingEpoch, Slot};
 use super::level::Level;
+use super::resource::{Resource, RetryRule};
 
 /// Retry hint after a limit refused a request. The queue has moved on by then, and callers refused together do not
 /// return within one delay target.
@@ -222,8 +223,7 @@ reasons! {
     /// retry. Some messages mean a [full disk](docs/reference/errors.md#recognize-disk-errors).
     #[error("{what} is at its limit of {limit}")]
     ResourceExhausted {
-        /// The name of the limit.
-        what: &'static str = "group queue",
+        what: Resource = Resource::GroupQueue,
         limit: u64 = 7,
     } => {
         tag: 6, name: "resource_exhausted", outcome: Rejected, retryable: true,
@@ -539,6 +539,19 @@ impl Reason {
         self.info().retryable
     }
 
+    /// The retry rule of the resource that ran out; `None` for any other reason.
+    pub fn retry_rule(&self) -> Option<RetryRule> {
+        match self {
+            Reason::ResourceExhausted { what, .. } => Some(what.retry_rule()),
+            _ => None,
+        }
+    }
+
+    /// Whether the leader refused because earlier replies are not acknowledged yet.
+    pub fn awaits_acknowledgement(&self) -> bool {
+        self.retry_rule() == Some(RetryRule::AfterAcknowledgement)
+    }
+
     /// Short stable name for metrics, logs and the machine-readable detail.
     pub fn name(&self) -> &'static str {
         self.info().name
@@ -553,7 +566,7 @@ impl From<Reason> for Error {
 
 impl Error {
     /// A limit of this node was reached; `what` names it.
-    pub fn exhausted(what: &'static str, limit: usize) -> Self {
+    pub fn exhausted(what: Resource, limit: usize) -> Self {
         let limit = limit as u64;
         Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER)
     }

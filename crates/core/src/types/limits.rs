@@ -118,20 +118,10 @@ pub const LOCK_TTL_MS_MAX: u64 = 24 * 3_600 * 1_000;
 pub const LOCKS_MAX: u32 = 16 * 1024;
 /// Share of a shard's limit that its locks may take: one in this many bytes.
 pub const LOCKS_BYTES_SHARE: u64 = 4;
-/// Names the exhausted resource when a shard has too many locks.
-pub const WHAT_LOCKS: &str = "locks of the shard";
 /// Longest wait for another caller's fill, milliseconds.
 pub const FILL_WAIT_MS_MAX: u64 = 60_000;
 /// Largest `GetOrFill::beta_milli`.
 pub const FILL_BETA_MILLI_MAX: u32 = 100_000;
-/// Names the exhausted resource when too many fill tokens are outstanding.
-pub const WHAT_FILL_TOKENS: &str = "fill tokens of the shard";
-/// Names the exhausted resource when the keys being filled are too long in total.
-pub const WHAT_FILL_KEYS_BYTES: &str = "bytes of keys that are filled at the shard";
-/// Names the exhausted resource when too many callers wait for fills.
-pub const WHAT_FILL_WAITERS: &str = "callers waiting for fills of the shard";
-/// Names the exhausted resource when too many callers wait for one fill.
-pub const WHAT_FILL_WAITERS_KEY: &str = "callers waiting for the fill of the key";
 
 /// Operations in one Raft entry, the steps of transactions counted.
 pub const BATCH_WRITES_MAX: usize = 1024;
@@ -168,16 +158,6 @@ pub const WAL_BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const WAL_MANIFESTS_KEPT: u64 = 64;
 /// One manifest in this many lists every log, not only those of its batch.
 pub const WAL_MANIFEST_FULL_EVERY: u64 = 32;
-/// Names the exhausted resource when the leader's disk has too little space.
-pub const WHAT_DISK_SPACE: &str = "space on the leader's disk (wal.reserve)";
-/// Names the exhausted resource when the process uses too much memory.
-pub const WHAT_MEMORY: &str = "memory of the process (memory.process_max)";
-/// Names the exhausted resource when other large requests hold the spare memory.
-pub const WHAT_SPARE_MEMORY: &str = "memory for large requests (memory.process_max)";
-/// Names the exhausted resource when values cannot leave memory.
-pub const WHAT_TIER: &str = "memory for values (the disk tier is full, failing or slow)";
-/// Names the exhausted resource when the log is full and no snapshot can be written.
-pub const WHAT_LOG_WITHOUT_SNAPSHOT: &str = "log of the shard (its disk takes no snapshot)";
 
 /// Sessions that a group remembers per `Origin`; the least recently used is evicted.
 pub const SESSIONS_MAX: usize = 16 * 1024;
@@ -189,10 +169,6 @@ pub const SESSIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub const SESSION_REPLY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of pinned replies per `Origin` from which on a group refuses pops. The last admitted pop may exceed it.
 pub const POP_REPLIES_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Names the exhausted resource when a pop is refused.
-pub const WHAT_POP_REPLIES: &str = "bytes of unacknowledged replies of pops";
-/// Names the exhausted resource when a write with a large reply has to wait for earlier ones.
-pub const WHAT_LARGE_REPLIES: &str = "bytes of unacknowledged large replies";
 /// After this long, a pinned reply yields to a new pop that needs its space. Milliseconds of the group's age.
 pub const POP_REPLY_HOLD_MS: u64 = 2 * DEADLINE_MS_DEFAULT;
 /// Bytes of the keys that a group keeps in `PoppedKeys`.
@@ -254,15 +230,11 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1024;
 /// Forwarded callers that wait for fills. Each occupies a frame of the peer connection, and Raft's frames must not wait
 /// behind them.
 pub const FORWARD_WAITING_MAX: usize = 4 * 1024;
-/// Names the exhausted resource when too many callers wait at other nodes.
-pub const WHAT_FORWARD_WAITING: &str = "callers waiting at other nodes";
 
 /// Blocking commands in progress at one node.
 pub const WAITERS_MAX: usize = 16 * 1024;
 /// Bytes of those commands; and bytes of the places that waiters have at the leaders of one node.
 pub const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Names the exhausted resource when the leader's node has no place for a waiter.
-pub const WHAT_WAIT_LIST: &str = "bytes of keys that blocked clients wait for";
 /// Checks of waiters in flight to one node.
 pub const WAIT_CHECKS_IN_FLIGHT_MAX: usize = PEER_QUEUE_MAX / 16;
 

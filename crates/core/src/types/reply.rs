@@ -11,10 +11,9 @@ use super::error::{Error, Reason};
 use super::ids::{RoutingEpoch, Slot, Version};
 use super::key_type::CollectionMeta;
 use super::level::Level;
-use super::limits::{
-    FIELD_WORK, POP_REPLIES_BYTES_MAX, WHAT_LARGE_REPLIES, WHAT_LOCKS, WHAT_POP_REPLIES,
-};
+use super::limits::{FIELD_WORK, POP_REPLIES_BYTES_MAX};
 use super::packed_resp::PackedResp;
+use super::resource::Resource;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -312,11 +311,11 @@ impl From<Refusal> for Error {
                 Reason::ReplyTooLarge { bytes, bytes_max }
             }
             Refusal::WrongKind => Reason::WrongKind,
-            Refusal::Locks { limit } => Reason::ResourceExhausted { what: WHAT_LOCKS, limit },
+            Refusal::Locks { limit } => Reason::ResourceExhausted { what: Resource::Locks, limit },
             Refusal::OutdatedToken => Reason::OutdatedToken,
             Refusal::NoWallTime => Reason::NoWallTime,
-            Refusal::PopRepliesFull => return Error::exhausted(WHAT_POP_REPLIES, POP_REPLIES_BYTES_MAX),
-            Refusal::LargeRepliesFull { bytes_max } => return Error::exhausted(WHAT_LARGE_REPLIES, bytes_max as usize),
+            Refusal::PopRepliesFull => return Error::exhausted(Resource::PopReplies, POP_REPLIES_BYTES_MAX),
+            Refusal::LargeRepliesFull { bytes_max } => return Error::exhausted(Resource::LargeReplies, bytes_max as usize),
             Refusal::ReadOnly { source_addrs } => Reason::ReadOnly { source_addrs: source_addrs.into() },
             Refusal::OutOfMemory => Reason::OutOfMemory,
             Refusal::RunAgain { .. } | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,

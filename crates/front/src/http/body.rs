@@ -14,8 +14,8 @@ use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::{SpareMemory, SpareReservation};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::Error;
 use raftcache_core::types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::{Error, Resource};
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
@@ -30,8 +30,6 @@ const SKIP: Duration = Duration::from_secs(5);
 
 /// Longest part of a parser's message that is passed on: it may quote what was sent.
 const PARSER_MESSAGE_CHARS_MAX: usize = 200;
-
-const WHAT: &str = "bytes of HTTP bodies being read";
 
 /// The bodies that are being read.
 #[derive(Debug)]
@@ -63,7 +61,7 @@ impl BodyShare<'_> {
         if before + bytes <= self.bodies.held_max {
             return Ok(());
         }
-        Err(Error::exhausted(WHAT, self.bodies.held_max))
+        Err(Error::exhausted(Resource::HttpBodies, self.bodies.held_max))
     }
 }
 

@@ -12,7 +12,9 @@ use raftcache_admin_model::{
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::alarms::Alarm;
-use raftcache_core::types::{Error, Generation, GroupId, NodeId, ReplicaId, RoutingEpoch, ShardId};
+use raftcache_core::types::{
+    Error, Generation, GroupId, NodeId, ReplicaId, Resource, RoutingEpoch, ShardId,
+};
 use serde::Serialize;
 use tokio::sync::SemaphorePermit;
 
@@ -120,7 +122,7 @@ impl Http {
     pub(super) fn admit_gather(&self) -> Result<SemaphorePermit<'_>, Error> {
         self.gathers.try_acquire().map_err(|_| {
             self.refused_gathers.inc();
-            Error::exhausted("callers of the cluster's status", GATHERS_MAX)
+            Error::exhausted(Resource::StatusCallers, GATHERS_MAX)
         })
     }
 

@@ -13,7 +13,7 @@ use raftcache_base::auth::User;
 use raftcache_base::pubsub::PushQueue;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
-use raftcache_core::types::{Error, RespValue};
+use raftcache_core::types::{Error, Resource, RespValue};
 
 use super::clients::Client;
 use super::session::Session;
@@ -48,7 +48,7 @@ impl Monitors {
     ) -> Result<Monitoring, RespValue> {
         let mut receivers = self.receivers.write();
         if receivers.len() == MONITORS_MAX {
-            return Err(error_reply(&Error::exhausted("clients in MONITOR", MONITORS_MAX)));
+            return Err(error_reply(&Error::exhausted(Resource::Monitors, MONITORS_MAX)));
         }
         receivers.push((Arc::clone(client), Arc::clone(queue)));
         self.has_any.store(true, Ordering::Relaxed);

@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::task::AtomicWaker;
 use raftcache_base::reply_budget::ConnectionReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::Error;
+use raftcache_core::types::{Error, Resource};
 
 use super::client_identity::ClientIdentity;
 use crate::front_limits::ClientLimits;
@@ -270,7 +270,7 @@ impl Activity {
         let before = self.operations.fetch_add(1, Ordering::Relaxed);
         let held = OperationPermit { activity: self };
         if before >= self.operations_max {
-            let what = "requests in flight on the connection";
+            let what = Resource::ConnectionRequests;
             return Err(Error::exhausted(what, self.operations_max));
         }
         Ok(held)
@@ -460,7 +460,7 @@ mod tests {
         let activity = activity(None);
         let (first, _second) = (activity.operation().unwrap(), activity.operation().unwrap());
         let error = activity.operation().unwrap_err();
-        let what = "requests in flight on the connection";
+        let what = Resource::ConnectionRequests;
         assert_eq!(error.reason, Reason::ResourceExhausted { what, limit: 2 });
         assert!(error.retry_after.is_some());
         drop(first);

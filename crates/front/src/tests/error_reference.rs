@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT, WHAT_TIER};
-use raftcache_core::types::{Error, Reason, RespValue};
+use raftcache_core::types::{Error, Reason, Resource, RespValue};
 use raftcache_tidy::comments::{Member, members};
 use raftcache_tidy::generated::assert_current;
 use raftcache_tidy::pages::read;
@@ -43,6 +42,9 @@ The [HTTP API](http.md#errors) and the [Rust client](rust-client.md#handle-error
 "#;
 
 fn disk_errors() -> String {
+    let disk = Resource::DiskSpace;
+    let log = Resource::LogWithoutSnapshot;
+    let tier = Resource::Tier;
     format!(
         "
 ## Recognize disk errors
@@ -51,9 +53,9 @@ These messages of `resource_exhausted` mean a full disk. Writes resume when ther
 
 | message | cause |
 | --- | --- |
-| {WHAT_DISK_SPACE} | No other replica has taken over, or the followers' disks are nearly full. Deletes still work. |
-| {WHAT_LOG_WITHOUT_SNAPSHOT} | The node cannot write the snapshot that truncates the log. |
-| {WHAT_TIER} | The leader cannot move values to `tier.dir`. |
+| {disk} | No other replica has taken over, or the followers' disks are nearly full. Deletes still work. |
+| {log} | The node cannot write the snapshot that truncates the log. |
+| {tier} | The leader cannot move values to `tier.dir`. |
 "
     )
 }

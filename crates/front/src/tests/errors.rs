@@ -12,7 +12,7 @@ use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Command, Error, NodeId, Outcome, Reason, Renew, RoutingEpoch, ShardId, Version,
+    Command, Error, NodeId, Outcome, Reason, Renew, Resource, RoutingEpoch, ShardId, Version,
 };
 use tonic::codec::CompressionEncoding;
 use tonic::{Code, Request, Status};
@@ -66,7 +66,10 @@ fn reasons() -> Vec<(Reason, Code)> {
             Code::Unavailable,
         ),
         (Reason::NotReady, Code::Unavailable),
-        (Reason::ResourceExhausted { what: "queue", limit: 7 }, Code::ResourceExhausted),
+        (
+            Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 7 },
+            Code::ResourceExhausted,
+        ),
         (Reason::Stopping, Code::Unavailable),
         (Reason::DeadlineBeforePropose, Code::DeadlineExceeded),
         (Reason::DeadlineAfterPropose, Code::DeadlineExceeded),
@@ -249,7 +252,7 @@ async fn a_deadline_that_passed_on_the_way_is_rejected_without_asking_the_servic
 #[tokio::test(start_paused = true)]
 async fn callers_that_are_refused_again_and_again_are_asked_to_wait_longer() {
     for protocol in ["grpc", "http"] {
-        let (fake, full) = (Fake::new(), Error::exhausted("queue", 1));
+        let (fake, full) = (Fake::new(), Error::exhausted(Resource::GroupQueue, 1));
         fake.fail("k", full.clone());
         let front = FrontEnd::new(protocol, fake, FrontLimits::default(), &Metrics::new());
         for hint in [100, 200, 400].map(Duration::from_millis) {

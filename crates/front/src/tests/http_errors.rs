@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raftcache_core::types::{
-    Consistency, Error, GroupId, NodeId, Outcome, Reason, Reply, ShardId, ShardOp,
+    Consistency, Error, GroupId, NodeId, Outcome, Reason, Reply, Resource, ShardId, ShardOp,
 };
 use raftcache_service::{Operation, Response};
 use serde_json::json;
@@ -58,7 +58,7 @@ async fn a_problem_says_where_the_leader_is_and_when_to_try_again() {
     assert_eq!(hint(Some(2)).await, json!({ "node": 2, "http_address": "10.0.0.2:8081" }));
     assert_eq!(hint(Some(7)).await, json!({ "node": 7 }));
     assert_eq!(hint(None).await, json!(null));
-    let busy = Error::from(Reason::ResourceExhausted { what: "queue", limit: 7 });
+    let busy = Error::from(Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 7 });
     front.script(Some(Err(busy.retry_after(Duration::from_micros(1_000_500)))));
     let answer = front.http.get("/cache/k").await;
     answer.is(429, "resource_exhausted");

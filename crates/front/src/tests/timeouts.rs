@@ -9,7 +9,7 @@ use raftcache_base::reply_budget::NodeReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
-use raftcache_core::types::{OperationKind, Reason};
+use raftcache_core::types::{OperationKind, Reason, Resource};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -190,7 +190,7 @@ async fn without_room_for_replies_a_write_is_refused_before_it_is_begun() {
     };
     let held = share.hold(1_000);
     let error = run().await.unwrap_err();
-    let what = "bytes of replies not taken on the connection";
+    let what = Resource::ConnectionReplyBytes;
     assert_eq!(error.reason, Reason::ResourceExhausted { what, limit: 1_000 });
     assert!(fake.seen.lock().is_empty());
     drop(held);

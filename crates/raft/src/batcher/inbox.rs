@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::commands::BatchRecord;
-use raftcache_core::types::{Command, Error, Generation, Reason, Reply, Write};
+use raftcache_core::types::{Command, Error, Generation, Reason, Reply, Resource, Write};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout_at;
 
 use super::callers::{UnitReplies, UnitSender};
 use super::turns::record_of;
-use super::{BatchQueue, Batcher, EntryForm, QUEUED_WRITES, QueuedUnit};
+use super::{BatchQueue, Batcher, EntryForm, QueuedUnit};
 use crate::cross_shard::{HoldRequest, Message, Response};
 
 /// Bound of the unread messages, of the waiting holds, and of the queued records. Each shard's recovery may send one.
@@ -79,7 +79,7 @@ impl BatchQueue {
             let delivery = Delivery { message, generation, assembly, responder: Responder(sender) };
             self.inbox.try_send(Box::new(delivery)).map_err(|_| match self.inbox.is_closed() {
                 true => Reason::Stopping.into(),
-                false => Error::exhausted(QUEUED_WRITES, MESSAGES_MAX),
+                false => Error::exhausted(Resource::ShardWrites, MESSAGES_MAX),
             })?;
             match receipt.await.map_err(stopped)? {
                 Receipt::Answered(result) => result,
@@ -139,7 +139,7 @@ impl Batcher {
     fn queue_record(&mut self, record: BatchRecord, responder: Responder) {
         let records = self.backlog.iter().map_while(record_of).count();
         if records >= MESSAGES_MAX {
-            return responder.respond(Err(Error::exhausted(QUEUED_WRITES, MESSAGES_MAX)));
+            return responder.respond(Err(Error::exhausted(Resource::ShardWrites, MESSAGES_MAX)));
         }
         self.queued.fetch_add(1, Ordering::Relaxed);
         let unit = QueuedUnit {

@@ -10,11 +10,11 @@ use raftcache_core::codec::log_record::{encode_batch, write_bytes};
 use raftcache_core::codec::part_record::{ShardEntry, needs_parts};
 use raftcache_core::types::limits::{BATCH_WRITES_MAX, FRAME_BYTES_MAX};
 use raftcache_core::types::{
-    Batch, Command, Error, Level, Outcome, Reason, Refusal, Reply, Write, positions,
+    Batch, Command, Error, Level, Outcome, Reason, Refusal, Reply, Resource, Write, positions,
 };
 use tokio::time::timeout_at;
 
-use super::{BatchQueue, QUEUED_WRITES, UnitResult};
+use super::{BatchQueue, UnitResult};
 
 /// Above every unit that levels 1 and 2 allow.
 const UNPARTED_BYTES_MAX: usize = FRAME_BYTES_MAX / 2;
@@ -81,7 +81,7 @@ impl BatchQueue {
     ) -> BoxFuture<'_, UnitResult> {
         Box::pin(async move {
             if writes.len() > BATCH_WRITES_MAX {
-                return Err(Error::exhausted(QUEUED_WRITES, BATCH_WRITES_MAX));
+                return Err(Error::exhausted(Resource::ShardWrites, BATCH_WRITES_MAX));
             }
             let late = |_| Error::from(Reason::DeadlineBeforePropose);
             let _reserved = timeout_at(deadline, self.parts.reserve()).await.map_err(late)??;

@@ -16,7 +16,7 @@ use raftcache_core::shard::assembly::checksum_with;
 use raftcache_core::shard::machine::{EarlierGrowth, Machine};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Command, Error, Level, Refusal, RequestLimits, TransactionStep, Write,
+    Command, Error, Level, Refusal, RequestLimits, Resource, TransactionStep, Write,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
@@ -67,7 +67,7 @@ impl PartWriter {
 
     /// Reserves the assembly. Callers get it in the order of their first polls.
     pub(super) async fn reserve(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let full = |_| Error::exhausted(super::QUEUED_WRITES, WAITING_UNITS_MAX);
+        let full = |_| Error::exhausted(Resource::ShardWrites, WAITING_UNITS_MAX);
         let _waiting = self.waiting.try_acquire().map_err(full)?;
         // A task that has spent tokio's budget would yield before it has a place.
         Ok(tokio::task::unconstrained(Arc::clone(&self.assembly).acquire_owned())

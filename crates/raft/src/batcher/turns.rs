@@ -12,11 +12,11 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::batch_commit::BatchId;
 use raftcache_core::types::commands::BatchRecord;
-use raftcache_core::types::{Command, Error, Write};
+use raftcache_core::types::{Command, Error, Resource, Write};
 
 use super::inbox::{MESSAGES_MAX, WaitingHold};
 use super::limit::{Decision, LimitGate};
-use super::{EntryForm, QUEUED_WRITES, QueuedUnit};
+use super::{EntryForm, QueuedUnit};
 use crate::cross_shard::Response;
 use crate::cross_shard::link::{BatchLink, LOCK_WAIT_MAX, LockedBatch};
 
@@ -65,7 +65,9 @@ impl Turns {
         self.holds.retain(|hold| !hold.responder.is_closed());
         match self.holds.len() < MESSAGES_MAX {
             true => self.holds.push_back(hold),
-            false => hold.responder.respond(Err(Error::exhausted(QUEUED_WRITES, MESSAGES_MAX))),
+            false => {
+                hold.responder.respond(Err(Error::exhausted(Resource::ShardWrites, MESSAGES_MAX)))
+            }
         }
     }
 

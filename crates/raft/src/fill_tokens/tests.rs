@@ -1,4 +1,4 @@
-use raftcache_core::types::Reason;
+use raftcache_core::types::{Reason, Resource};
 
 use super::*;
 
@@ -87,13 +87,13 @@ async fn tokens_and_waiters_are_bounded_and_given_back() {
         other => panic!("{other}"),
     };
     let full = fill_tokens.acquire((1, &keys[3]), 1, || 9).expect_err("three are out");
-    assert_eq!(what(full), WHAT_FILL_TOKENS);
+    assert_eq!(what(full), Resource::FillTokens);
     let first = [fill_tokens.wait(1, &keys[0]), fill_tokens.wait(1, &keys[0])].map(Result::unwrap);
     let full = fill_tokens.wait(1, &keys[0]).expect_err("two wait for the key");
-    assert_eq!(what(full), WHAT_FILL_WAITERS_KEY);
+    assert_eq!(what(full), Resource::KeyFillWaiters);
     let second = fill_tokens.wait(2, &keys[1]).expect("there is room");
     let full = fill_tokens.wait(3, &keys[2]).expect_err("three wait");
-    assert_eq!(what(full), WHAT_FILL_WAITERS);
+    assert_eq!(what(full), Resource::FillWaiters);
     assert_eq!(fill_tokens.waiting(), 3);
     drop((first, second));
     assert_eq!(fill_tokens.waiting(), 0);
@@ -110,7 +110,7 @@ async fn keys_are_bounded_by_their_bytes() {
     assert_eq!(token(&fill_tokens, &long, 1, 7), Some(7));
     let refused = fill_tokens.acquire((2, &KEY), 1, || 8).unwrap_err();
     let Reason::ResourceExhausted { what, limit } = refused.reason else { panic!("{refused:?}") };
-    assert_eq!((what, limit), (WHAT_FILL_KEYS_BYTES, 64));
+    assert_eq!((what, limit), (Resource::FillKeyBytes, 64));
     fill_tokens.changed(1);
     assert_eq!(token(&fill_tokens, &KEY, 1, 9), Some(9), "the long key is forgotten");
 }

@@ -12,8 +12,7 @@ use openraft::raft::TransferLeaderRequest;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
-use raftcache_core::types::{Command, Error, Reason, Write};
+use raftcache_core::types::{Command, Error, Reason, Resource, Write};
 use raftcache_storage::health::LowSpace;
 
 use super::{Replica, StateMachine};
@@ -256,11 +255,14 @@ impl<M: StateMachine> Replica<M> {
     fn check_space(&self, need: SpaceNeed) -> Result<(), Error> {
         let (pressure, builds) = (&self.inner.pressure, &self.inner.builds);
         if need == SpaceNeed::Data && pressure.refuses.load(Ordering::Acquire) {
-            return Err(exhausted(WHAT_DISK_SPACE, pressure.reserve_bytes.load(Ordering::Acquire)));
+            return Err(exhausted(
+                Resource::DiskSpace,
+                pressure.reserve_bytes.load(Ordering::Acquire),
+            ));
         }
         let of_followers = pressure.followers_reserve_bytes.load(Ordering::Acquire);
         if need == SpaceNeed::Data && of_followers > 0 {
-            return Err(exhausted(WHAT_DISK_SPACE, of_followers));
+            return Err(exhausted(Resource::DiskSpace, of_followers));
         }
         let low = pressure.is_low.load(Ordering::Acquire).then(|| *builds.low_space.lock());
         let is_too_low = |low: &LowSpace| match need {
@@ -269,12 +271,12 @@ impl<M: StateMachine> Replica<M> {
             SpaceNeed::Least => false,
         };
         if let Some(low) = low.flatten().filter(is_too_low) {
-            return Err(exhausted(WHAT_DISK_SPACE, low.reserve_bytes));
+            return Err(exhausted(Resource::DiskSpace, low.reserve_bytes));
         }
         if builds.failing() {
             let limit = self.log_bytes_max(need);
             if self.inner.log.bytes() >= limit || !self.log_has_capacity() {
-                return Err(exhausted(WHAT_LOG_WITHOUT_SNAPSHOT, limit));
+                return Err(exhausted(Resource::LogWithoutSnapshot, limit));
             }
         }
         Ok(())
@@ -293,6 +295,6 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-fn exhausted(what: &'static str, limit: u64) -> Error {
+fn exhausted(what: Resource, limit: u64) -> Error {
     Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER)
 }

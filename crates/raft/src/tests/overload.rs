@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::types::{
-    Command, Consistency, Expire, ExpireCondition, Expiry, Outcome, Reason, Write,
+    Command, Consistency, Expire, ExpireCondition, Expiry, Outcome, Reason, Resource, Write,
 };
 
 use crate::settings::RaftSettings;
@@ -51,7 +51,7 @@ async fn what_waited_too_long_is_refused_and_was_not_applied() {
                 longest = longest.max(took);
             }
             Err(error) => {
-                let what = "milliseconds of queueing at the shard";
+                let what = Resource::ShardDelay;
                 assert_eq!(error.reason, Reason::ResourceExhausted { what, limit: 40 });
                 assert_eq!(error.outcome(), Outcome::Rejected);
                 assert!(error.retry_after.is_some());
@@ -143,11 +143,11 @@ async fn a_full_queue_refuses_at_once_by_number_and_by_bytes() {
         let refused = join_all(writes).await.into_iter().filter_map(Result::err);
         refused.map(|error| error.reason).collect::<Vec<_>>()
     };
-    let (what, limit) = ("writes queued at the shard", 8);
+    let (what, limit) = (Resource::ShardWrites, 8);
     let refused = burst("v").await;
     assert!(refused.len() >= 40, "{}", refused.len());
     assert!(refused.iter().all(|r| *r == Reason::ResourceExhausted { what, limit }));
-    let (what, limit) = ("bytes queued at the shard", 4_000);
+    let (what, limit) = (Resource::ShardBytes, 4_000);
     let refused = burst(&"v".repeat(1_500)).await;
     assert!(refused.contains(&Reason::ResourceExhausted { what, limit }), "{refused:?}");
 }

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::limits::WHAT_TIER;
+use raftcache_core::types::Resource;
 use raftcache_core::types::*;
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::ScratchFaults;
@@ -110,7 +110,7 @@ async fn a_leader_with_a_full_disk_refuses_growth_and_hands_over() {
             Err(error) => break error,
         }
     };
-    assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_TIER, limit: BUDGET });
+    assert_eq!(error.reason, Reason::ResourceExhausted { what: Resource::Tier, limit: BUDGET });
     check(&leader, 0..keys, Consistency::Quorum).await;
     let delete = Command::Delete(Delete { key: "a".into(), condition: Condition::Always });
     leader.write(vec![delete.into()], soon()).await.unwrap();

@@ -13,8 +13,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::{task, watch};
 use raftcache_core::shard::tiered::{TierUsage, TieredValue, WeakValue};
-use raftcache_core::types::limits::WHAT_TIER;
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, Resource};
 use raftcache_storage::metrics::tier_metrics::TierMetrics;
 use raftcache_storage::tier::ValueLog;
 use tokio::sync::{Notify, Semaphore};
@@ -185,7 +184,7 @@ impl Residency {
         if waited.await.is_ok() && !self.is_full() {
             return Ok(());
         }
-        let reason = Reason::ResourceExhausted { what: WHAT_TIER, limit: self.bytes_max };
+        let reason = Reason::ResourceExhausted { what: Resource::Tier, limit: self.bytes_max };
         Err(Error::from(reason).retry_after(POLL_INTERVAL))
     }
 

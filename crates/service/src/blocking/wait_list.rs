@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raftcache_core::types::limits::{WAITING_BYTES_MAX, WHAT_WAIT_LIST};
+use raftcache_core::types::limits::WAITING_BYTES_MAX;
 use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
-use raftcache_core::types::{Error, GroupId, NodeId};
+use raftcache_core::types::{Error, GroupId, NodeId, Resource};
 
 /// A waiter that has not checked for this long loses its places: its node has probably died.
 pub(super) const PLACE_TTL_US: i64 = 2_000_000;
@@ -110,7 +110,7 @@ impl<W> WaitList<W> {
             let name = QueueName::of(check, key);
             if !self.waiters.get(&id).is_some_and(|waiter| waiter.queues.contains(&name)) {
                 if self.bytes + place_bytes(&name) > WAITING_BYTES_MAX {
-                    return Err(Error::exhausted(WHAT_WAIT_LIST, WAITING_BYTES_MAX));
+                    return Err(Error::exhausted(Resource::WaitList, WAITING_BYTES_MAX));
                 }
                 self.bytes += place_bytes(&name);
             }

@@ -10,12 +10,11 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::error::RETRY_AFTER;
-use raftcache_core::types::limits::WHAT_WAIT_LIST;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
 use raftcache_core::types::{
-    Answer, CallerRequestId, Consistency, Error, Level, Outcome, Reason, Reply, RespValue, Sent,
-    ShardAnswer, ShardId, TransactionStep,
+    Answer, CallerRequestId, Consistency, Error, Level, Outcome, Reason, Reply, Resource,
+    RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
 };
 use tokio::time::sleep_until;
 
@@ -355,7 +354,7 @@ impl Waiter {
 
     /// Returns the time of the next check, or the error that ends the wait.
     fn after_failure(&mut self, error: Error, at: Instant) -> Result<Instant, Error> {
-        if matches!(error.reason, Reason::ResourceExhausted { what: WHAT_WAIT_LIST, .. }) {
+        if matches!(error.reason, Reason::ResourceExhausted { what: Resource::WaitList, .. }) {
             self.waiters.refused.inc();
             return Err(error);
         }

@@ -19,7 +19,9 @@ use raftcache_core::codec::wait_frames::{self, CheckAnswer};
 use raftcache_core::redis::blocking_command::{readiness_query, seen_query};
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice};
-use raftcache_core::types::{Consistency, Error, GroupId, Level, NodeId, Reason, ShardId};
+use raftcache_core::types::{
+    Consistency, Error, GroupId, Level, NodeId, Reason, Resource, ShardId,
+};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -154,10 +156,10 @@ impl Waiters {
     pub(super) fn add(self: &Arc<Self>, bytes: usize) -> Result<(u64, Arc<Wakeup>), Error> {
         let state = &mut *self.state.lock();
         if state.own.len() >= WAITERS_MAX {
-            return Err(Error::exhausted("blocked clients", WAITERS_MAX));
+            return Err(Error::exhausted(Resource::BlockedClients, WAITERS_MAX));
         }
         if state.own_bytes + bytes > WAITING_BYTES_MAX {
-            return Err(Error::exhausted("bytes of blocked commands", WAITING_BYTES_MAX));
+            return Err(Error::exhausted(Resource::BlockedBytes, WAITING_BYTES_MAX));
         }
         let wakeup = Arc::<Wakeup>::default();
         state.last_number += 1;

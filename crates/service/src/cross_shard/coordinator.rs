@@ -16,7 +16,9 @@ use raftcache_core::shard::machine::CrossRequest;
 use raftcache_core::types::batch_commit::BatchId;
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Command, Error, GroupId, Reason, Reply, RoutingEpoch, Write};
+use raftcache_core::types::{
+    Command, Error, GroupId, Reason, Reply, Resource, RoutingEpoch, Write,
+};
 use raftcache_raft::cross_shard::Participants;
 use raftcache_raft::script_context::ScriptContext;
 use tokio::sync::{Notify, oneshot};
@@ -183,7 +185,7 @@ impl Coordinator {
             queue.pop_front();
         }
         if queue.len() >= QUEUED_MAX {
-            return Err(Error::exhausted("requests in flight", QUEUED_MAX));
+            return Err(Error::exhausted(Resource::Requests, QUEUED_MAX));
         }
         queue.push_back(request);
         self.queued.notify_one();

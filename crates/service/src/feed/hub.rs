@@ -12,7 +12,7 @@ use raftcache_base::runtime::{task, watch};
 use raftcache_base::transport::{PeerRefusal, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::feed_frames;
-use raftcache_core::types::{Error, Generation, GroupId, NodeId, ShardId};
+use raftcache_core::types::{Error, Generation, GroupId, NodeId, Resource, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
@@ -107,7 +107,7 @@ impl FeedHub {
     pub(super) fn admit(&self) -> Result<OwnedSemaphorePermit, Error> {
         Arc::clone(&self.watcher_permits).try_acquire_owned().map_err(|_| {
             self.refused.inc();
-            Error::exhausted("watchers (feed.watchers_max)", self.watchers_max)
+            Error::exhausted(Resource::Watchers, self.watchers_max)
         })
     }
 

@@ -23,8 +23,8 @@ use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request
 use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, RoutingEpoch, ShardAnswer,
-    ShardId, wire,
+    Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
+    ShardAnswer, ShardId, wire,
 };
 use raftcache_raft::delay::DelayWatch;
 use raftcache_raft::settings::RaftSettings;
@@ -113,12 +113,13 @@ const ANSWERS_BYTES_MAX: usize = 512 * 1024;
 /// their size, in connection buffers and frames.
 const LONG_IN_FLIGHT_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The name of a lane's delay limit in errors.
-const DELAY: &str = "milliseconds of queueing on the way to another node";
-
 impl Lane {
     fn new(links: &Links) -> Self {
-        let delay = DelayWatch::new(links.raft.delay(), DELAY, links.waited_seconds.clone());
+        let delay = DelayWatch::new(
+            links.raft.delay(),
+            Resource::ForwardDelay,
+            links.waited_seconds.clone(),
+        );
         Lane { queued: VecDeque::new(), in_flight: 0, delay, answer_bytes: 0 }
     }
 }
@@ -197,7 +198,7 @@ impl Lanes {
             // It continues reads that have passed the queue's limits.
             lane.queued.push_back(outgoing);
         } else if lane.queued.len() >= queue_max {
-            refuse(outgoing, Error::exhausted("forward queue", queue_max));
+            refuse(outgoing, Error::exhausted(Resource::ForwardQueue, queue_max));
         } else if lane.queued.len() >= lane.delay.capacity() {
             lane.delay.refused();
             refuse(outgoing, lane.delay.refusal());

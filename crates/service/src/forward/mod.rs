@@ -19,10 +19,10 @@ use raftcache_base::trace::{self, FrameTimes, WaitKind};
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::codec::forward::{Operations, Request, Response, Results};
 use raftcache_core::codec::forward_timing::ServedTimes;
-use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_FORWARD_BYTES, WHAT_FORWARD_WAITING};
+use raftcache_core::types::limits::{BATCH_WRITES_MAX, LARGE_FORWARD_BYTES};
 use raftcache_core::types::{
-    Consistency, Error, FillAnswer, GetOrFill, GroupId, NodeId, Query, Reason, ShardAnswer,
-    ShardId, ShardOp,
+    Consistency, Error, FillAnswer, GetOrFill, GroupId, NodeId, Query, Reason, Resource,
+    ShardAnswer, ShardId, ShardOp,
 };
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -210,12 +210,12 @@ impl Forwarder {
     ) -> Result<(), Error> {
         let (limits, peer) = (&self.links.limits, self.peer(to)?);
         if peer.bytes.load(Ordering::Relaxed) > limits.queue_size_max {
-            return Err(Error::exhausted("bytes of the forward queue", limits.queue_size_max));
+            return Err(Error::exhausted(Resource::ForwardBytes, limits.queue_size_max));
         }
         let held = CounterGuard::new(&peer.bytes, bytes);
         peer.queue.try_send(outgoing(held)).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
-                Error::exhausted("forward queue", limits.queue_operations_max)
+                Error::exhausted(Resource::ForwardQueue, limits.queue_operations_max)
             }
             mpsc::error::TrySendError::Closed(_) => Reason::Stopping.into(),
         })
@@ -263,7 +263,7 @@ impl Forwarder {
         let waiting_max = links.limits.waiters_max;
         let place = CounterGuard::new(&self.waiting, 1);
         if self.waiting.load(Ordering::Relaxed) > waiting_max {
-            return Err(Error::exhausted(WHAT_FORWARD_WAITING, waiting_max));
+            return Err(Error::exhausted(Resource::ForwardWaiters, waiting_max));
         }
         let (sent, span, (epoch, has_timing)) =
             (now(), trace::forward_span(), links.epoch_and_timing());

@@ -10,7 +10,9 @@ use prometheus::IntCounter;
 use raftcache_admin_model::BreakerState;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::{Command, Consistency, Error, Query, Reason, ShardOp, TransactionStep};
+use raftcache_core::types::{
+    Command, Consistency, Error, Query, Reason, Resource, ShardOp, TransactionStep,
+};
 
 use crate::breakers::KeyBreaker;
 use crate::hot_keys::HotSet;
@@ -18,7 +20,6 @@ use crate::hot_keys::read_rounds::ReadRounds;
 use crate::metrics::ServiceMetrics;
 use crate::rate_limit::RateLimit;
 
-pub(crate) const WHAT_HOT_KEY: &str = "requests a second for a hot key";
 /// How far a key may run ahead of its rate.
 const BURST: Duration = Duration::from_millis(100);
 /// A batch passes whole, whatever its size. Its keys are then refused for at most this long.
@@ -97,7 +98,7 @@ impl Mitigator {
         };
         let Err(wait) = self.rates.lock().take(&keys, rate, now()) else { return Ok(()) };
         self.limited.inc_by(keys.len() as u64);
-        let reason = Reason::ResourceExhausted { what: WHAT_HOT_KEY, limit: rate.into() };
+        let reason = Reason::ResourceExhausted { what: Resource::HotKey, limit: rate.into() };
         Err(Error::from(reason).retry_after(wait))
     }
 }

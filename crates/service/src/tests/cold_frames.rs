@@ -11,7 +11,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::{task, watch};
 use raftcache_base::transport::sim::SimNetwork;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
-use raftcache_core::types::limits::WHAT_TIER;
+use raftcache_core::types::Resource;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
 use raftcache_raft::shard_group::ShardGroup;
@@ -103,7 +103,7 @@ async fn cold_values_that_overflow_a_frame_are_loaded_once_at_both_levels() {
 #[tokio::test(start_paused = true)]
 async fn a_full_tier_refuses_only_the_writes_of_a_frame_that_add_data() {
     let (pair, leader) = (Pair::new(), usize::from(slot_of(b"k").0 % 2));
-    let full = Reason::ResourceExhausted { what: WHAT_TIER, limit: 1 };
+    let full = Reason::ResourceExhausted { what: Resource::Tier, limit: 1 };
     pair.groups[leader].state.lock().failures.push(full.clone());
     let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
     let operations = [Operation::from(delete), set("k", 1_000).operation];

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm, Lookup};
+use raftcache_core::types::Resource;
 use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
 use raftcache_core::types::*;
 
@@ -109,7 +110,7 @@ async fn existing_values_and_locks_stay_and_count_as_present() {
 
 #[tokio::test(start_paused = true)]
 async fn overload_is_waited_out_and_what_is_left_is_named() {
-    let (pair, overloaded) = (Pair::new(), Error::exhausted("queue", 1).reason);
+    let (pair, overloaded) = (Pair::new(), Error::exhausted(Resource::GroupQueue, 1).reason);
     fail_next(&pair, &overloaded, 20);
     let imported = import(&pair, vec![entry("a", 1, None)]).await;
     assert_eq!(imported, Imported { written: 1, ..Imported::default() });

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
+use raftcache_core::types::Resource;
 use raftcache_core::types::limits::*;
 use raftcache_core::types::*;
 
@@ -92,7 +93,7 @@ async fn only_so_many_wait_at_other_nodes() {
             refused.push(error.reason);
         }
     }
-    assert_eq!(refused, [Reason::ResourceExhausted { what: WHAT_FORWARD_WAITING, limit: 2 }]);
+    assert_eq!(refused, [Reason::ResourceExhausted { what: Resource::ForwardWaiters, limit: 2 }]);
     // Their places are free again.
     cluster.shard.state.lock().fill_answer.push_back(FillAnswer::Busy);
     let answer =
@@ -114,7 +115,7 @@ async fn the_limit_of_locks_goes_into_the_log() {
     let command = Command::Lock(lock("o", 100));
     let refused = cluster.node(1).execute(request(Operation::from(command), 100)).await;
     let reason = refused.expect_err("there are too many").reason;
-    assert_eq!(reason, Reason::ResourceExhausted { what: WHAT_LOCKS, limit: 3 });
+    assert_eq!(reason, Reason::ResourceExhausted { what: Resource::Locks, limit: 3 });
     let counted = cluster.metrics[&NodeId(1)].refused.with_label_values(&["locks"]);
     assert_eq!(counted.get(), 1);
 }

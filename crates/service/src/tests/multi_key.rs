@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
+use raftcache_core::types::Resource;
 use raftcache_core::types::limits::FRAME_BYTES_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
@@ -193,7 +194,7 @@ async fn a_retry_gets_the_first_answers_of_all_shards() {
 async fn a_shard_that_fails_fails_its_own_operations() {
     let pair = Pair::new();
     let [a, b] = keys();
-    let reason = Reason::ResourceExhausted { what: "group queue", limit: 1 };
+    let reason = Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 1 };
     pair.groups[1].state.lock().failures.push(reason.clone());
     let steps = vec![increment(&a), increment(&b), increment(&b)];
     let results = results(pair.ask(0, multi(steps)).await.unwrap());
@@ -409,7 +410,7 @@ async fn sizes_are_sums_and_a_flush_reaches_every_shard() {
 #[tokio::test(start_paused = true)]
 async fn a_flush_that_reached_some_shards_is_unknown() {
     let pair = Pair::new();
-    let reason = Reason::ResourceExhausted { what: "group queue", limit: 1 };
+    let reason = Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 1 };
     pair.groups[1].state.lock().failures.push(reason);
     let error = pair.ask(0, Operation::flush(Database::ZERO)).await.unwrap_err();
     assert_eq!(error.outcome(), Outcome::Unknown, "{error}");

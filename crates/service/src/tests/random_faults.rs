@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_base::runtime::task::spawn;
+use raftcache_core::types::Resource;
 use raftcache_core::types::*;
 use tokio::time::advance;
 
@@ -31,7 +32,7 @@ fn disturb(cluster: &Cluster, random: &mut Random) {
         5 => cluster.fault(Fault::LoseBeforeApply),
         6 => cluster.fault(match random.below(3) {
             0 => Fault::Hang,
-            1 => Fault::Fail(Reason::ResourceExhausted { what: "group queue", limit: 1 }),
+            1 => Fault::Fail(Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 1 }),
             _ => Fault::Refuse(Refusal::NotOwner { epoch: RoutingEpoch(1) }),
         }),
         _ => {

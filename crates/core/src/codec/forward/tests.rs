@@ -8,8 +8,8 @@ use super::*;
 use crate::types::wire::hex;
 use crate::types::{
     Command, Condition, Database, Delete, Expiry, FillAnswer, Found, Get, GetOrFill, GetRange,
-    GroupId, Inspect, NodeId, Reason, Refusal, RequestId, SLOTS, Scan, Set, ShardId, Size, Slot,
-    SlotSet, Value, ValueKind, Version,
+    GroupId, Inspect, NodeId, Reason, Refusal, RequestId, Resource, SLOTS, Scan, Set, ShardId,
+    Size, Slot, SlotSet, Value, ValueKind, Version,
 };
 
 fn set(session: u128) -> Write {
@@ -34,7 +34,7 @@ fn reasons() -> Vec<Reason> {
         Reason::NotOwner { epoch: RoutingEpoch(5) },
         Reason::NoLeader { group: GroupId::of_shard(shard) },
         Reason::NotReady,
-        Reason::ResourceExhausted { what: "group queue", limit: 6 },
+        Reason::ResourceExhausted { what: Resource::GroupQueue, limit: 6 },
         Reason::Stopping,
         Reason::DeadlineBeforePropose,
         Reason::DeadlineAfterPropose,
@@ -108,8 +108,6 @@ fn a_name_this_version_does_not_know_stays_readable() {
     let argument = Reason::InvalidArgument { field: "colour", problem: "too red".to_owned() };
     let text = argument.to_string();
     assert!(decode(argument).to_string().ends_with(&text));
-    let limit = decode(Reason::ResourceExhausted { what: "timeout", limit: 3 });
-    assert!(matches!(limit, Reason::ResourceExhausted { limit: 3, .. }), "{limit}");
 }
 
 /// The wire format. A change here breaks rolling upgrades: add tags, never change them.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use lru::LruCache;
 use raftcache_base::auth::{Authenticator, User};
 use raftcache_base::metrics::Metrics;
-use raftcache_core::types::Error;
+use raftcache_core::types::{Error, Resource};
 
 use super::recent_changes::RecentChanges;
 use super::{TrackingMode, TrackingOptions};
@@ -139,7 +139,7 @@ impl TrackingTable {
         let known = self.trackers.get(&client.id).map_or(0, |it| bytes_of(&it.options.prefixes));
         let more = bytes_of(&options.prefixes) - known;
         if self.prefix_bytes + more > self.bytes_max / 2 {
-            let what = "memory for prefixes (a quarter of resp.pubsub_size_max)";
+            let what = Resource::TrackedPrefixes;
             return Err(Error::exhausted(what, self.bytes_max / 2));
         }
         self.prefix_bytes += more;

@@ -4,8 +4,9 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::limits::{WHAT_DISK_SPACE, WHAT_LOG_WITHOUT_SNAPSHOT};
-use raftcache_core::types::{Command, Consistency, Flush, NodeId, Outcome, Reason, Reply, SlotSet};
+use raftcache_core::types::{
+    Command, Consistency, Flush, NodeId, Outcome, Reason, Reply, Resource, SlotSet,
+};
 use raftcache_storage::metrics::StorageMetrics;
 
 use crate::settings::RaftSettings;
@@ -47,7 +48,7 @@ async fn a_snapshot_that_cannot_be_written_is_given_up_and_tried_again() {
         }
     };
     let Reason::ResourceExhausted { what, limit } = refused.reason else { panic!("{refused}") };
-    assert_eq!((what, limit), (WHAT_LOG_WITHOUT_SNAPSHOT, 400_000));
+    assert_eq!((what, limit), (Resource::LogWithoutSnapshot, 400_000));
     let flush = Command::Flush(Flush::of(SlotSet::empty()));
     assert_eq!(group.write(vec![flush.into()], soon()).await, Ok(vec![Reply::Done]));
     get(&group, "key-1", Consistency::Linearizable).await.unwrap();
@@ -104,7 +105,7 @@ async fn little_room_moves_the_leadership_to_those_who_want_it_and_else_refuses_
     tell(second, Some(77)).await;
     assert!(group.replica().is_leader(), "there is nobody to take over");
     let error = put(&group, "k", "refused").await.unwrap_err();
-    assert_eq!(error.reason, Reason::ResourceExhausted { what: WHAT_DISK_SPACE, limit: 77 });
+    assert_eq!(error.reason, Reason::ResourceExhausted { what: Resource::DiskSpace, limit: 77 });
     assert_eq!(error.outcome(), Outcome::Rejected);
     assert!(error.retry_after.is_some());
     let shown = get(&group, "k", Consistency::Linearizable).await.unwrap();
