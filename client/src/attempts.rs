@@ -140,12 +140,14 @@ impl Attempts {
         if let Some(because) = because {
             message = format!("{because}; {message}");
         }
+        // A lost attempt names no field. The refusal after it may.
+        let at_fault = self.last.as_ref().filter(|_| reason.field.is_empty());
         let outcome = if self.unknown.is_some() { Outcome::Unknown } else { Outcome::Rejected };
         Error {
             outcome,
             reason: reason.reason.clone(),
             message,
-            field: reason.field.clone(),
+            field: at_fault.unwrap_or(reason).field.clone(),
             retry_after: self.last.as_ref().and_then(|last| last.retry_after),
             attempts: self.made,
         }

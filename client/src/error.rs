@@ -20,7 +20,7 @@ pub struct Error {
     pub reason: String,
     /// A description for people.
     pub message: String,
-    /// Field of the request that is at fault, if one is.
+    /// Field of the request that is at fault, if one is. For a script that a limit has stopped, the limit's setting.
     pub field: String,
     /// How long to wait before a retry, if a node gave a hint.
     pub retry_after: Option<Duration>,

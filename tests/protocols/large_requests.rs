@@ -2,6 +2,7 @@
 
 use raftcache_client::pb::cache_service_client::CacheServiceClient;
 use raftcache_client::{Batch, CallReply, Options, Transacted};
+use raftcache_core::types::ShardAnswer;
 use raftcache_core::types::slot::slot_of;
 use raftcache_front::testing::caller::Caller;
 use raftcache_test_support::client::get;
@@ -127,6 +128,59 @@ async fn each_oversized_request_names_its_setting_and_is_counted_once() {
     assert_eq!(client.ask("EXISTS k").await, Reply::Integer(0));
     let warnings = nodes.served[0].node().service().status().warnings.concat();
     assert!(warnings.contains("limits.value_max were refused: 7 in all"), "{warnings}");
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_words_of_a_client_or_a_script_exceed_no_limit() {
+    let nodes = Nodes::start(1, |_| {}).await;
+    let mut client = nodes.client(0).await;
+    let options = Options::new([nodes.listen[0].grpc.to_string()]);
+    let grpc = raftcache_client::Client::connect(options).await.unwrap();
+    let mismatch = format!("UNKNOWN {}", ShardAnswer::mismatch());
+    for words in [
+        "(limits.key_max)",
+        "ERR reply: takes more than 3 s",
+        "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        "ERR the script had no effect: it ran longer than 5 ms (limits.script_time_max)",
+        &mismatch,
+    ] {
+        for command in [
+            &["nosuch", words][..],
+            &["XREADGROUP", "GROUP", words, "c", "STREAMS", "missing", ">"],
+            &["EVAL", "return {err = ARGV[1]}", "0", words],
+        ] {
+            assert!(client.call(command).await.text().contains(words), "{command:?}");
+            let args = command.iter().map(|word| (*word).to_owned());
+            assert!(matches!(grpc.call(args).await, Ok(CallReply::Error(_))), "{command:?}");
+        }
+        for command in [&["MULTI"][..], &["SET", "k", words], &["EXPIRE", "k", "10", words]] {
+            client.call(command).await;
+        }
+        assert_eq!(client.ask("EXEC").await.items()[0], ok(), "{words}");
+        assert_eq!(client.ask("GET k").await, bulk(words));
+    }
+    let warnings = nodes.served[0].node().service().status().warnings.concat();
+    assert!(!warnings.contains("were refused"), "{warnings}");
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopped_script_names_its_setting_in_the_detail_at_every_node() {
+    let nodes = Nodes::start(3, |config| config.limits.value_max = 100).await;
+    let script = "return redis.call('set', KEYS[1], string.rep('v', 10000))";
+    for (listen, served) in nodes.listen.iter().zip(&nodes.served) {
+        let options = Options::new([listen.grpc.to_string()]);
+        let grpc = raftcache_client::Client::connect(options).await.unwrap();
+        let error = grpc.call(["EVAL", script, "1", "k"]).await.unwrap_err();
+        assert_eq!((&*error.reason, &*error.field), ("script_stopped", "limits.value_max"));
+        let http = Caller::new(listen.http.to_string());
+        http.post("/call", &json!({ "args": ["EVAL", script, "1", "k"] }))
+            .await
+            .is(422, "script_stopped");
+        let warnings = served.node().service().status().warnings.concat();
+        assert!(warnings.contains("limits.value_max were refused"), "{warnings}");
+    }
     nodes.stop().await;
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::cluster::machine::alarms::AckAlarms;
-use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply};
+use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, refusal};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record;
 use raftcache_core::types::{Error, GroupId, NodeId, Outcome, Reason, RoutingEpoch};
@@ -19,21 +19,6 @@ use crate::timing::{ATTEMPT_TIMEOUT, ELECTION_PAUSE, RETRY_PAUSE};
 
 /// Changes nothing at any level. Its reply proves a quorum, and has the current epoch.
 pub(crate) const NO_OP: ClusterCommand = ClusterCommand::AckAlarms(AckAlarms::Ids(Vec::new()));
-
-/// The field names that an `Invalid` reply of the state machine can start with.
-const FIELDS: [&str; 11] = [
-    "from",
-    "cluster",
-    "credentials",
-    "entries_max",
-    "ids",
-    "node",
-    "replicas",
-    "shard",
-    "shard_memory",
-    "shards",
-    "size",
-];
 
 /// The reply to a proposal, and the leader that gave it.
 pub(crate) struct Proposed<R = ClusterReply> {
@@ -243,14 +228,7 @@ impl Controller {
 pub(crate) fn epoch_of(reply: ClusterReply) -> Result<RoutingEpoch, Error> {
     match reply {
         ClusterReply::Done { epoch } => Ok(epoch),
-        ClusterReply::Invalid { problem } => {
-            let named = problem.split_once(": ").and_then(|(field, problem)| {
-                let field = FIELDS.into_iter().find(|known| *known == field)?;
-                Some((field, problem.to_owned()))
-            });
-            let (field, problem) = named.unwrap_or(("command", problem));
-            Err(Reason::InvalidArgument { field, problem }.into())
-        }
+        ClusterReply::Invalid { problem } => Err(refusal::error_of(&problem, "command")),
         ClusterReply::NotFormed => Err(Reason::NotReady.into()),
         other => Err(internal(format!("the controller answered {other:?}"))),
     }

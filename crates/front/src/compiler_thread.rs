@@ -11,7 +11,7 @@ pub(crate) async fn run<T: Send + 'static>(
     deadline: Instant,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Error> {
-    let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
+    let failed = Error::script_fault;
     let result = async {
         let permit = COMPILERS.acquire().await.map_err(|error| failed(error.to_string()))?;
         let (sender, receiver) = oneshot::channel();

@@ -11,6 +11,7 @@ use raftcache_core::types::limits::{
     DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, FRAME_BYTES_MAX, MESSAGE_BYTES_MAX,
     PIPELINE_IN_FLIGHT_MAX, STREAMS_PER_CONNECTION_MAX,
 };
+use raftcache_core::types::{LimitSetting, NamedLimit};
 
 use crate::front_handle::Shutdown;
 use crate::resp::resp_options::RespOptions;
@@ -111,12 +112,8 @@ impl ClientLimits {
     }
 
     /// What an error says about `message_max_under`.
-    pub fn message_setting(&self, limits: &Limits) -> String {
-        if self.message_max == 0 {
-            limits.request_setting()
-        } else {
-            "clients.message_max".to_owned()
-        }
+    pub fn message_setting(&self, limits: &Limits) -> NamedLimit {
+        if self.message_max == 0 { limits.request_setting() } else { LimitSetting::Message.into() }
     }
 }
 

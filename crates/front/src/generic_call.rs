@@ -21,8 +21,8 @@ use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
-    CallerRequestId, Consistency, Database, Error, Level, OperationKind, Outcome, Reason, Reply,
-    RespValue, ShardAnswer, ShardOp, TransactionStep,
+    CallerRequestId, Consistency, Database, Error, ErrorKind, Level, OperationKind, Outcome,
+    Reason, Reply, RespValue, ShardAnswer, ShardOp, TransactionStep,
 };
 use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
 use raftcache_service::{Multi, Operation, Response};
@@ -30,7 +30,7 @@ use raftcache_service::{Multi, Operation, Response};
 use crate::access::Authorization;
 use crate::cross_shard::has_several_slots;
 use crate::front_end::{Checked, FrontEnd, RequestContext};
-use crate::validate::invalid;
+use crate::validate::{invalid, over_limit};
 use crate::{acl_commands, publishing, script_commands};
 
 /// Deepest nesting of a reply. A map takes three levels of protobuf or JSON. Protobuf decoders stop at 100 levels, and
@@ -115,7 +115,7 @@ pub async fn run(
     let (limits, name) = (front.limits_in_force(), row.as_ref().map_or("", |row| row.name));
     let counted = |reply: RespValue| {
         if let RespValue::Error(text) = &reply {
-            front.oversized.on_error_text(name, text);
+            front.oversized.on_error_reply(name, text);
         }
         reply
     };
@@ -234,7 +234,9 @@ async fn execute(
     }
     let mut reply = publishing::finish_script(front.service.broker(), render(result)).await;
     // The answer of another operation: for example, the caller has used its request id twice.
-    if matches!(reply, RespValue::Error(_)) && reply == error_reply(&ShardAnswer::mismatch()) {
+    if matches!(&reply, RespValue::Error(text) if text.kind() == ErrorKind::Internal)
+        && reply == error_reply(&ShardAnswer::mismatch())
+    {
         return Err(ShardAnswer::mismatch());
     }
     limit_nesting(&mut reply, NESTING_MAX);
@@ -251,10 +253,11 @@ fn planned<'a>(
     let (args, count) = (&request.args, request.args.len());
     let count_max = limits.arguments_max();
     if !(1..=count_max).contains(&count) {
-        let setting =
-            if count == 0 { String::new() } else { format!(" ({})", limits.request_setting()) };
-        let problem = format!("has {count} elements; 1 to {count_max} are allowed{setting}");
-        return Err(invalid("args", problem));
+        let problem = format!("has {count} elements; 1 to {count_max} are allowed");
+        return Err(match count {
+            0 => invalid("args", problem),
+            _ => over_limit("args", &problem, limits.request_setting()),
+        });
     }
     let writes = row.as_ref().is_ok_and(|row| row.writes);
     let context = Context {
@@ -331,7 +334,11 @@ fn service_failure(result: &Result<Response, Error>, writes: bool) -> Option<Err
     if changed > 0 && worst.outcome() == Outcome::Rejected {
         // INV-5: a part of the command has taken effect, so it is not rejected.
         let detail = format!("{changed} of {} keys were changed; {worst}", results.len());
-        return Some(Error { reason: Reason::Lost { detail }, retry_after: worst.retry_after });
+        return Some(Error {
+            reason: Reason::Lost { detail },
+            retry_after: worst.retry_after,
+            exceeded: None,
+        });
     }
     (!is_command_error(worst)).then(|| worst.clone())
 }

@@ -11,6 +11,7 @@ use raftcache_base::metrics::event_log::OrderOutcome;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_core::cluster::machine::preview::{SlotsPlan, plan, plan_slots, table_after};
+use raftcache_core::cluster::machine::refusal;
 use raftcache_core::cluster::machine::{
     ChangeNode, ChangeShards, NODE_ID_MAX, NodeChange, Order, TransferLeader,
 };
@@ -338,15 +339,9 @@ impl Perform for RecoverOrder {
     }
 }
 
-/// The error of a dry run. The state machine begins `problem` with the field.
+/// The error of a dry run.
 fn refused_plan(problem: &str) -> Error {
-    match problem.split_once(": ") {
-        Some(("shard", problem)) => invalid("shard", problem),
-        Some(("shards", problem)) => invalid("shards", problem),
-        Some(("replicas", problem)) => invalid("replicas", problem),
-        Some(("node", problem)) => invalid("node", problem),
-        _ => invalid("node", problem),
-    }
+    refusal::error_of(problem, "node")
 }
 
 /// The moves that would follow from `order` alone, by this node's routing table.

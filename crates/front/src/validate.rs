@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::types::database::DATABASES;
-pub use raftcache_core::types::validate::{invalid, pattern};
+pub use raftcache_core::types::validate::{invalid, over_limit, pattern, too_long};
 use raftcache_core::types::{Database, Error, Level, RequestId, validate};
 
 use crate::FrontLimits;

@@ -14,7 +14,7 @@ use raftcache_core::feed::{
     Content, Cursor, Detail, Effect, FeedEvent, Filter, KeyEffect, KeyMatch, ResyncReason,
 };
 use raftcache_core::types::database::{DATABASES, client_key};
-use raftcache_core::types::{Database, Error, Reason, SlotSet};
+use raftcache_core::types::{Database, Error, LimitSetting, Reason, SlotSet};
 use raftcache_service::Execute;
 use raftcache_service::feed::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
 use tokio::time::{sleep, sleep_until};
@@ -89,11 +89,7 @@ impl WatchParameters {
         match &self.keys {
             KeyMatch::Key(key) => drop(validate::key(limits, key.clone())?),
             KeyMatch::Prefix(prefix) if prefix.len() > key_max => {
-                let problem = format!(
-                    "has {} bytes; at most {key_max} are allowed (limits.key_max)",
-                    prefix.len()
-                );
-                return Err(invalid("prefix", problem));
+                return Err(validate::too_long("prefix", prefix.len(), key_max, LimitSetting::Key));
             }
             KeyMatch::Prefix(_) | KeyMatch::All => {}
         }

@@ -20,7 +20,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
-use raftcache_core::types::{Error, GroupId, Reason};
+use raftcache_core::types::{Error, GroupId};
 use raftcache_script::{LuaVm, STACK_BYTES};
 
 use crate::metrics::RaftMetrics;
@@ -92,8 +92,7 @@ pub fn script_thread(name: &str) -> std::thread::Builder {
 
 /// The error after a panic.
 pub fn interpreter_failed() -> Error {
-    Reason::ScriptStopped { detail: "the interpreter failed; the leader's log says why".to_owned() }
-        .into()
+    Error::script_fault("the interpreter failed; the leader's log says why".to_owned())
 }
 
 impl<S> ScriptContext<S> {

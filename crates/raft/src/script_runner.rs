@@ -10,7 +10,7 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::task;
 use raftcache_core::shard::machine::{Machine, ScriptBatch, ScriptsRun, ShardSource};
 use raftcache_core::shard::tiered::TieredValue;
-use raftcache_core::types::{Error, Reason, Write};
+use raftcache_core::types::{Error, Write};
 use tokio::sync::oneshot;
 
 use crate::replica::Replica;
@@ -64,7 +64,7 @@ impl ScriptRunner {
         scripts: &Arc<ScriptBatch>,
         earlier: Vec<Write>,
     ) -> Result<ScriptsRun, Error> {
-        let failed = |detail: String| Error::from(Reason::ScriptStopped { detail });
+        let failed = Error::script_fault;
         if self.is_simulated {
             return self.shell.run(scripts, &earlier).ok_or_else(interpreter_failed);
         }

@@ -100,7 +100,7 @@ impl ToLua<'_> {
         match (reply, self.resp) {
             (RespValue::Simple(text), _) => self.tagged(&fields.ok, self.string(text)?),
             (RespValue::Status(text), _) => self.tagged(&fields.ok, self.string(text)?),
-            (RespValue::Error(text), _) => self.tagged(&fields.err, self.string(text)?),
+            (RespValue::Error(text), _) => self.tagged(&fields.err, self.string(text.as_str())?),
             (RespValue::Integer(number), _) => Ok(Value::Number(*number as f64)),
             (RespValue::Bulk(text), _)
             | (RespValue::BigNumber(text) | RespValue::Verbatim(_, text), Resp::Two) => {
@@ -264,7 +264,7 @@ impl<'a> ToReply<'a> {
             let error = error_line(&text);
             // Replacement characters are longer than the bytes that they replace.
             self.spend(error.len().saturating_sub(text.len()))?;
-            return Ok(Some(RespValue::Error(error)));
+            return Ok(Some(RespValue::error(error)));
         }
         if let Value::String(text) = field(table, &fields.ok)? {
             return Ok(Some(RespValue::Status(line(&self.copy(&text)?).into())));

@@ -124,7 +124,7 @@ pub(crate) fn error_reply(
     position: Position,
 ) -> mlua::Result<RespValue> {
     let message = message_of(raised)?;
-    Ok(RespValue::Error(match position.line {
+    Ok(RespValue::error(match position.line {
         Some(line) => format!("{message} script: {name}, on @{}:{line}.", position.chunk),
         None => format!("{message} script: {name}"),
     }))

@@ -191,7 +191,9 @@ impl Attempts {
         let asked = match &self.last {
             // An acknowledgement takes one commit.
             Some(error) if waits_at_leader(&error.reason) => None,
-            Some(Error { reason: Reason::ResourceExhausted { .. }, retry_after }) => *retry_after,
+            Some(Error { reason: Reason::ResourceExhausted { .. }, retry_after, .. }) => {
+                *retry_after
+            }
             _ => None,
         };
         self.backoff.pause().max(asked.unwrap_or_default())
@@ -237,7 +239,14 @@ impl Attempts {
     fn final_error(&self, error: Error) -> Error {
         match &self.unknown {
             Some(first) if error.outcome() == Outcome::Rejected => {
-                Reason::Lost { detail: format!("{first}; then {error}") }.into()
+                let lost = Error::from(Reason::Lost { detail: format!("{first}; then {error}") });
+                // A shard remembers a script's stop as the reply to its request id, so the caller learns of it.
+                match error.reason {
+                    Reason::ScriptStopped { cause, .. } => {
+                        Error { exceeded: cause.setting(), ..lost }
+                    }
+                    _ => lost,
+                }
             }
             _ if !self.write && error.outcome() == Outcome::Unknown => {
                 Reason::ReadFailed { detail: error.to_string() }.into()
@@ -249,9 +258,8 @@ impl Attempts {
 
 #[cfg(test)]
 mod tests {
-    use raftcache_core::types::Resource;
-
     use proptest::prelude::*;
+    use raftcache_core::types::Resource;
 
     use super::*;
 

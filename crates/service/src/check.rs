@@ -6,6 +6,7 @@ use raftcache_core::types::commands::check_scan;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits, invalid};
 use raftcache_core::types::compression::Codec;
 use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::validate::over_limit;
 use raftcache_core::types::{
     Command, Condition, Consistency, Error, Level, Query, RequestLimits, ShardOp, TransactionStep,
     Write,
@@ -126,11 +127,8 @@ fn check_multi(limits: &Limits, multi: &Multi) -> Result<(), Error> {
         multi.steps.iter().map(TransactionStep::weight).sum::<usize>().max(multi.watches.len());
     let operations_max = limits.transaction_operations_max;
     if operations > operations_max {
-        let setting = limits.operations_setting();
-        return invalid(
-            "operations",
-            format!("are {operations}, at most {operations_max} ({setting})"),
-        );
+        let problem = format!("are {operations}, at most {operations_max}");
+        return Err(over_limit("operations", &problem, limits.operations_setting()));
     }
     if !multi.atomic && !multi.watches.is_empty() {
         return invalid("watches", "are only allowed in an atomic request".to_owned());
@@ -155,11 +153,8 @@ fn check_multi(limits: &Limits, multi: &Multi) -> Result<(), Error> {
     }
     let bytes_max = limits.transaction_size_max;
     if bytes > bytes_max {
-        let setting = limits.transaction_size_setting();
-        return invalid(
-            "operations",
-            format!("have {bytes} bytes, at most {bytes_max} ({setting})"),
-        );
+        let problem = format!("have {bytes} bytes, at most {bytes_max}");
+        return Err(over_limit("operations", &problem, limits.transaction_size_setting()));
     }
     Ok(())
 }

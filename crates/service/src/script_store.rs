@@ -17,7 +17,8 @@ use raftcache_core::cluster::machine::LoadScript;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
-use raftcache_core::types::{Error, Level, Reason, Resource, RoutingEpoch};
+use raftcache_core::types::validate::over_limit;
+use raftcache_core::types::{Error, Level, LimitSetting, Reason, Resource, RoutingEpoch};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout_at;
 
@@ -118,8 +119,8 @@ impl ScriptStore {
         self.check_level()?;
         let (bytes, max) = (source.text.len(), self.script_bytes_max);
         if bytes > max {
-            let problem = format!("has {bytes} bytes, more than {max} (limits.script_size_max)");
-            return Err(Reason::InvalidArgument { field: "script", problem }.into());
+            let problem = format!("has {bytes} bytes, more than {max}");
+            return Err(over_limit("script", &problem, LimitSetting::ScriptSize));
         }
         let load = {
             let cache = self.cache.lock();

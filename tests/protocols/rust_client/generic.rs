@@ -37,7 +37,7 @@ async fn a_call_that_is_retried_is_applied_once() {
 async fn a_failed_call_has_its_outcome() {
     let nodes = Nodes::start().await;
     let client = Client::connect(Options { attempts_max: 1, ..nodes.options() }).await.unwrap();
-    let stopped = Act::Refuse(Reason::ScriptStopped { detail: "as told".to_owned() }.into());
+    let stopped = Act::Refuse(raftcache_core::types::Error::script_fault("as told".to_owned()));
     let cases =
         [(stopped, "script_stopped", Outcome::Rejected), (Act::Lose, "lost", Outcome::Unknown)];
     for (act, reason, outcome) in cases {

@@ -223,6 +223,55 @@ fn functions_fit_a_screen() {
     none(findings, &format!("a function has at most {FUNCTION_LINES_MAX} lines"));
 }
 
+/// The crates that handle errors whose text a client or a script may have written.
+const REQUEST_PATH: [&str; 6] = ["base", "controller", "core", "front", "raft", "service"];
+
+/// Files that may search the text of an error, and why.
+const ERROR_TEXT_READERS: [(&str, &str); 5] = [
+    ("crates/core/src/redis/call_errors.rs", "a remembered reply is only text"),
+    ("crates/core/src/cluster/machine/refusal.rs", "the controller's refusal is only text"),
+    ("crates/controller/src/upgrade.rs", "an older peer refuses an unknown frame with a text"),
+    (
+        "crates/controller/src/user_exchange.rs",
+        "an older peer refuses an unknown frame with a text",
+    ),
+    ("crates/service/src/follow/link_format.rs", "an older source refuses a request with a text"),
+];
+
+#[test]
+fn nothing_is_decided_by_the_text_of_an_error() {
+    let mut findings = Vec::new();
+    for source in sources().iter().filter(|source| REQUEST_PATH.contains(&source.package())) {
+        if ERROR_TEXT_READERS.iter().any(|(path, _)| *path == source.path) {
+            continue;
+        }
+        for (line, _) in source.code_lines().filter(|(_, text)| searches_error_text(text)) {
+            findings.push(format!("{}:{line}: use its Reason or ErrorKind", source.path));
+        }
+    }
+    none(findings, "clients and scripts write error texts too");
+}
+
+fn searches_error_text(line: &str) -> bool {
+    let methods =
+        ["contains", "starts_with", "ends_with", "strip_prefix", "split_once", "rsplit_once"];
+    let names = ["error", "problem", "detail", "message", "message()", "to_string()"];
+    methods.iter().any(|method| {
+        let call = format!(".{method}(");
+        names.iter().any(|name| line.contains(&format!("{name}{call}")))
+            || (line.contains("RespValue::Error(") && line.contains(&call))
+    })
+}
+
+#[test]
+fn the_reader_sees_a_search_in_an_error() {
+    assert!(searches_error_text("Stopped { detail } if detail.contains(KILL)"));
+    assert!(searches_error_text(
+        "matches!(reply, RespValue::Error(text) if text.starts_with(OOM))"
+    ));
+    assert!(!searches_error_text("RespValue::Error(text) => text.kind()"));
+}
+
 #[test]
 fn nothing_is_left_over() {
     let mut findings = Vec::new();

@@ -221,10 +221,7 @@ impl Authenticator {
             }
         };
         let (what, limit) = (Resource::PasswordChecks, CHECK_WAIT.as_secs());
-        let busy = Error {
-            reason: Reason::ResourceExhausted { what, limit },
-            retry_after: Some(RETRY_AFTER),
-        };
+        let busy = Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER);
         timeout(CHECK_WAIT, check).await.unwrap_or(Err(busy))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::IntCounterVec;
-use raftcache_core::types::LimitSetting;
+use raftcache_core::types::{ErrorText, LimitSetting};
 
 use crate::runtime::clock::{Instant, now};
 use crate::runtime::log_limit::LogLimit;
@@ -34,8 +34,8 @@ impl OversizedRequests {
 
     /// Counts an error reply, if it is that of a size limit. The text may hold user data, and is not logged.
     #[cold]
-    pub fn on_error_text(&self, command: &str, text: &str) {
-        if let Some(setting) = LimitSetting::named_in(text) {
+    pub fn on_error_reply(&self, command: &str, error: &ErrorText) {
+        if let Some(setting) = error.exceeded_limit() {
             self.count(command, setting);
         }
     }
@@ -67,14 +67,18 @@ impl OversizedRequests {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::ErrorKind;
+
     use super::*;
     use crate::metrics::Metrics;
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_is_a_warning_for_a_while() {
         let metrics = Metrics::new();
-        metrics.oversized.on_error_text("get", "ERR unknown command 'limits.value_max'");
-        metrics.oversized.on_error_text("set", "ERR value: too long (limits.value_max, lowered)");
+        let text = "ERR value: too long (limits.value_max)";
+        for kind in [ErrorKind::Other, ErrorKind::Limit(LimitSetting::Value)] {
+            metrics.oversized.on_error_reply("set", &ErrorText::new(text, kind));
+        }
         let expected = "requests above limits.value_max were refused: 1 in all, the last 0 s ago";
         assert_eq!(metrics.oversized.warnings(), [expected]);
         tokio::time::advance(WARNING_TIME).await;

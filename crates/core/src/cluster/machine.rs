@@ -16,6 +16,7 @@ pub mod preview;
 mod quotas;
 mod reconfigure;
 mod recovery;
+pub mod refusal;
 mod replacements;
 mod replica_count;
 mod set_users;

@@ -4,10 +4,14 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::types::commands::StopCause;
 use crate::types::error::ReasonTag;
+use crate::types::limits::FIELD_WORK;
 use crate::types::reply_record::get_slot;
 use crate::types::wire::{self, Error};
-use crate::types::{Error as Failure, GroupId, Level, NodeId, Reason, Resource, RoutingEpoch};
+use crate::types::{
+    Error as Failure, GroupId, Level, LimitSetting, NodeId, Reason, Resource, RoutingEpoch,
+};
 
 /// Names that may stand in `Reason::InvalidArgument::field`. They are static strings in memory and text on the wire. A
 /// peer's name that this version does not know is folded into the generic one, and stays in the problem's text.
@@ -39,6 +43,7 @@ const FIELDS: &[&str] = &[
     "beta",
     "soft_ttl",
     "cost",
+    FIELD_WORK,
 ];
 const FIELD_GENERIC: &str = "request";
 
@@ -62,7 +67,10 @@ pub fn get_error(input: &mut Bytes) -> Result<Failure, Error> {
         1 => Some(Duration::from_millis(wire::get_varint(input, WHAT)?)),
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     };
-    Ok(Failure { reason: get_reason(input)?, retry_after })
+    let reason = get_reason(input)?;
+    // The node of the client checks all other settings before it forwards.
+    let is_work = matches!(reason, Reason::InvalidArgument { field: FIELD_WORK, .. });
+    Ok(Failure { reason, retry_after, exceeded: is_work.then_some(LimitSetting::Request) })
 }
 
 fn put_reason(out: &mut BytesMut, reason: &Reason) {
@@ -95,7 +103,7 @@ fn put_reason(out: &mut BytesMut, reason: &Reason) {
         | Reason::ReadFailed { detail }
         | Reason::Internal { detail }
         | Reason::UpgradeWaits { detail }
-        | Reason::ScriptStopped { detail }
+        | Reason::ScriptStopped { detail, .. }
         | Reason::PermissionDenied { detail }
         | Reason::ReadOnly { source_addrs: detail }
         | Reason::StorageFailed { detail } => {
@@ -149,7 +157,7 @@ fn get_reason(input: &mut Bytes) -> Result<Reason, Error> {
         ReasonTag::NotOwner => Reason::NotOwner { epoch: RoutingEpoch(number()?) },
         ReasonTag::ScriptNotRun => Reason::ScriptNotRun,
         ReasonTag::ForeignKey => Reason::ForeignKey { slot: get_slot(input)? },
-        ReasonTag::ScriptStopped => Reason::ScriptStopped { detail: get_text(input)? },
+        ReasonTag::ScriptStopped => script_stopped(get_text(input)?),
         ReasonTag::NoLeader => Reason::NoLeader { group: get_group(input)? },
         ReasonTag::Unauthenticated => Reason::Unauthenticated,
         ReasonTag::WrongPassword => Reason::WrongPassword,
@@ -207,6 +215,14 @@ fn invalid_argument(field: &str, problem: String) -> Reason {
     }
 }
 
+/// Only the description of a stop is on the wire. A script has no say in it.
+fn script_stopped(detail: String) -> Reason {
+    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    let described = words(&detail);
+    let cause = StopCause::ALL.into_iter().find(|cause| words(&cause.describe(0)) == described);
+    Reason::ScriptStopped { cause: cause.unwrap_or(StopCause::Fault), detail }
+}
+
 fn known(name: &str) -> Option<&'static str> {
     FIELDS.iter().copied().find(|known| *known == name)
 }
@@ -226,6 +242,7 @@ fn get_text(input: &mut Bytes) -> Result<String, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::Refusal;
 
     #[test]
     fn every_reason_of_the_table_decodes_as_it_was() {
@@ -235,6 +252,20 @@ mod tests {
             let mut input = out.freeze();
             assert_eq!(get_reason(&mut input).unwrap(), reason);
             assert!(input.is_empty(), "{reason:?}");
+        }
+    }
+
+    #[test]
+    fn a_refusal_keeps_its_cause_and_its_setting_after_a_hop() {
+        let stops = StopCause::ALL.map(|cause| Refusal::ScriptStopped { cause, limit: 5_000 });
+        let work = [
+            Refusal::TooMuchWork { bytes: 9, bytes_max: 5 },
+            Refusal::ValuesTooLarge { bytes_max: 5 },
+        ];
+        for error in stops.into_iter().chain(work).map(Failure::from) {
+            let mut out = BytesMut::new();
+            put_error(&mut out, &error);
+            assert_eq!(get_error(&mut out.freeze()).unwrap(), error);
         }
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::arguments::{multi_pop, timeout_seconds};
+use super::call_errors::is_wrong_type_or_no_group;
 use super::parse::is;
 use super::plan::{Context, Plan};
 use super::row::Row;
@@ -236,10 +237,10 @@ pub fn available(answer: &Answer) -> Result<Option<u128>, Error> {
         _ => return Err(ShardAnswer::mismatch()),
     };
     let available = match reply.expanded() {
-        RespValue::Error(text) if text.starts_with("WRONGTYPE") || text.starts_with("NOGROUP") => {
+        RespValue::Error(text) if is_wrong_type_or_no_group(&text) => {
             return Ok(None);
         }
-        RespValue::Error(detail) => return Err(Reason::ReadFailed { detail }.into()),
+        RespValue::Error(text) => return Err(Reason::ReadFailed { detail: text.into() }.into()),
         RespValue::Integer(length) => u128::try_from(length).ok(),
         RespValue::Array(entries) => entries.first().map_or(Some(0), id_of_entry),
         _ => None,

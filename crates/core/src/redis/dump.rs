@@ -10,7 +10,7 @@ use super::row::access::{OVERWRITE, READ};
 use crate::rdb::{
     self, EncodedValue, LoadedValue, ParsedPayload, RdbClock, RdbType, RdbWriter, ValueSize,
 };
-use crate::types::{CallEffect, Level, RespValue};
+use crate::types::{CallEffect, Level, LimitSetting, RespValue};
 
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
@@ -89,7 +89,8 @@ fn payload_error(error: rdb::Error) -> RespValue {
         rdb::Error::Footer => RespValue::error("ERR DUMP payload version or checksum are wrong"),
         rdb::Error::Damaged => RespValue::error("ERR Bad data format"),
         rdb::Error::TooLarge => {
-            RespValue::error("ERR value: the payload expands beyond the limit (limits.value_max)")
+            let text = "ERR value: the payload expands beyond the limit (limits.value_max)";
+            RespValue::over_limit(text, LimitSetting::Value)
         }
         rdb::Error::Unsupported(_) => RespValue::error(format!("ERR Bad data format: {error}")),
     }

@@ -7,15 +7,16 @@
 use crate::types::RespValue;
 pub use crate::types::error::NOT_INTEGER;
 use crate::types::error::RedisText;
-use crate::types::{Error, FollowedSource, Reason};
+use crate::types::{Error, ErrorKind, ErrorText, FollowedSource, Reason};
 
 /// The error reply for a failed operation.
 pub fn error_reply(error: &Error) -> RespValue {
     let reason = &error.reason;
-    match reason.info().redis {
-        RedisText::Prefix(code) => RespValue::error(format!("{code} {}", one_line(reason))),
-        RedisText::Exact(text) => RespValue::error(text),
-    }
+    let text = match reason.info().redis {
+        RedisText::Prefix(code) => format!("{code} {}", one_line(reason)),
+        RedisText::Exact(text) => text.to_owned(),
+    };
+    RespValue::Error(ErrorText::new(text, kind_of(error)))
 }
 
 /// The error reply for a command that failed after `done` of its steps took effect. Its outcome is unknown then,
@@ -24,10 +25,16 @@ pub fn partial_error_reply(error: &Error, done: usize) -> RespValue {
     if done == 0 {
         return error_reply(error);
     }
-    RespValue::error(format!(
-        "UNKNOWN {done} of the keys were changed; {}",
-        one_line(&error.reason)
-    ))
+    let text = format!("UNKNOWN {done} of the keys were changed; {}", one_line(&error.reason));
+    RespValue::Error(ErrorText::new(text, kind_of(error)))
+}
+
+fn kind_of(error: &Error) -> ErrorKind {
+    match error.reason {
+        Reason::OutOfMemory => ErrorKind::OutOfMemory,
+        Reason::Internal { .. } => ErrorKind::Internal,
+        _ => error.likely_limit().map_or(ErrorKind::Other, ErrorKind::Limit),
+    }
 }
 
 fn one_line(reason: &Reason) -> String {

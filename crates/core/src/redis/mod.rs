@@ -9,6 +9,7 @@ pub mod arguments;
 mod bits;
 pub mod blocking_command;
 pub mod call;
+pub mod call_errors;
 pub mod cause;
 pub mod command_table;
 mod counters;

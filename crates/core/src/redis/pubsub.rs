@@ -92,7 +92,7 @@ impl ChannelMessage {
         check_length("channel", channel, CHANNEL_BYTES_MAX)?;
         if payload.len() > limits.value_max {
             let error =
-                too_long("message", payload.len(), limits.value_max, &limits.value_setting());
+                too_long("message", payload.len(), limits.value_max, limits.value_setting());
             return Err(error_reply(&error));
         }
         let is_sharded = kind == ChannelKind::Sharded;

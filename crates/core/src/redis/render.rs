@@ -1,8 +1,9 @@
 //! Renders the results of steps as RESP replies.
 
 use crate::types::RespValue;
-use crate::types::{Answer, Error, Found, Meta, Outcome, Reply, ShardAnswer};
+use crate::types::{Answer, Error, Found, Meta, Outcome, PackedResp, Reply, ShardAnswer};
 
+use super::call_errors;
 use super::error_reply::{error_reply, partial_error_reply};
 use super::plan::Plan;
 
@@ -18,13 +19,22 @@ pub fn answer<A>(
     }
 }
 
-/// The reply of a call or a script.
+/// The reply of a call.
 pub fn resp(result: Result<ShardAnswer, Error>) -> RespValue {
-    answer(result, |answer| match answer {
+    answer(result, |answer| packed(answer).map(call_errors::unpack))
+}
+
+/// The reply of a script. An error that the script returns has no kind, whatever its text.
+pub fn script(result: Result<ShardAnswer, Error>) -> RespValue {
+    answer(result, |answer| packed(answer).map(PackedResp::unpack))
+}
+
+fn packed(answer: &ShardAnswer) -> Option<&PackedResp> {
+    match answer {
         ShardAnswer::Written(Reply::Resp(packed))
-        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => Some(packed.unpack()),
+        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => Some(packed),
         _ => None,
-    })
+    }
 }
 
 /// The reply of a `HELP` subcommand.

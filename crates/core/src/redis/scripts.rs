@@ -138,7 +138,7 @@ pub fn runs_script(name: &str) -> bool {
 /// # Errors
 /// If the script or its arguments exceed a limit.
 pub fn run(script: Box<Script>, context: &Context<'_>) -> Result<Plan, RespValue> {
-    Plan::checked(TransactionStep::Write(Command::Script(script)), render::resp, context)
+    Plan::checked(TransactionStep::Write(Command::Script(script)), render::script, context)
 }
 
 /// A command that has no steps, such as `KEYS` or `MSETNX`, as one step of a transaction. It runs as in a script.

@@ -5,8 +5,8 @@ use std::mem::discriminant;
 use crate::types::RespValue;
 use crate::types::commands::fields::value_digest;
 use crate::types::{
-    Answer, Append, Command, Condition, Error, Expiry, GetRange, Query, Reason, Reply, Set,
-    SetRange, ShardAnswer, TransactionStep, Watch,
+    Answer, Append, Command, Condition, Error, Expiry, GetRange, LimitSetting, Query, Reason,
+    Reply, Set, SetRange, ShardAnswer, TransactionStep, Watch,
 };
 use bytes::Bytes;
 
@@ -135,7 +135,7 @@ fn set_range(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<P
     }
     let bytes = offset.saturating_add(value.data.len() as u64);
     if bytes > context.limits.value_max as u64 {
-        return Err(RespValue::error(TOO_LONG));
+        return Err(RespValue::over_limit(TOO_LONG, LimitSetting::Value));
     }
     Ok(Plan::one(
         TransactionStep::Write(Command::SetRange(SetRange {
@@ -165,7 +165,9 @@ fn value_bytes(result: Result<ShardAnswer, Error>) -> RespValue {
 
 fn length(result: Result<ShardAnswer, Error>) -> RespValue {
     match result {
-        Err(Error { reason: Reason::TooLarge { .. }, .. }) => RespValue::error(TOO_LONG),
+        Err(Error { reason: Reason::TooLarge { .. }, .. }) => {
+            RespValue::over_limit(TOO_LONG, LimitSetting::Value)
+        }
         result => render::length(result),
     }
 }
@@ -203,7 +205,7 @@ pub fn compared(arg: &Bytes, context: &Context<'_>) -> Result<Bytes, RespValue> 
     let (bytes, bytes_max) = (arg.len(), context.limits.value_max);
     if bytes > bytes_max {
         let setting = context.limits.value_setting();
-        return Err(error_reply(&validate::too_long("condition", bytes, bytes_max, &setting)));
+        return Err(error_reply(&validate::too_long("condition", bytes, bytes_max, setting)));
     }
     Ok(arg.clone())
 }

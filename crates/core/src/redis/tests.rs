@@ -65,7 +65,7 @@ pub fn operation(words: &[&str]) -> Operation {
 /// The error of a command that is wrong.
 pub fn error_of(words: &[&[u8]]) -> String {
     match planned(words) {
-        Err(RespValue::Error(text)) => text,
+        Err(RespValue::Error(text)) => text.into(),
         other => panic!("{other:?}"),
     }
 }

@@ -6,6 +6,8 @@ use std::time::Duration;
 
 pub use raftcache_common::outcome::Outcome;
 
+use super::LimitSetting;
+use super::commands::StopCause;
 use super::ids::{GroupId, NodeId, RoutingEpoch, Slot};
 use super::level::Level;
 use super::resource::{Resource, RetryRule};
@@ -21,6 +23,8 @@ pub struct Error {
     pub reason: Reason,
     /// How long the caller should wait before a retry.
     pub retry_after: Option<Duration>,
+    /// The setting that refused the request, where the reason does not tell it. See `Error::exceeded_limit`.
+    pub exceeded: Option<LimitSetting>,
 }
 
 /// Redis's text for an argument or a value that is not a 64-bit integer.
@@ -459,6 +463,7 @@ reasons! {
     /// The script met the limit that the message names, or `SCRIPT KILL` ended it. It had no effect.
     #[error("the script had no effect: {detail}")]
     ScriptStopped {
+        cause: StopCause = StopCause::Fault,
         detail: String = "seen".to_owned(),
     } => {
         tag: 32, name: "script_stopped", outcome: Rejected, retryable: false,
@@ -560,7 +565,7 @@ impl Reason {
 
 impl From<Reason> for Error {
     fn from(reason: Reason) -> Self {
-        Error { reason, retry_after: None }
+        Error { reason, retry_after: None, exceeded: None }
     }
 }
 
@@ -569,6 +574,17 @@ impl Error {
     pub fn exhausted(what: Resource, limit: usize) -> Self {
         let limit = limit as u64;
         Error::from(Reason::ResourceExhausted { what, limit }).retry_after(RETRY_AFTER)
+    }
+
+    /// The error of a script that the node could not run to its end.
+    pub fn script_fault(detail: String) -> Self {
+        Reason::ScriptStopped { cause: StopCause::Fault, detail }.into()
+    }
+
+    /// Records the setting that refused the request.
+    pub fn exceeding(mut self, setting: impl Into<LimitSetting>) -> Self {
+        self.exceeded = Some(setting.into());
+        self
     }
 
     /// Adds a retry hint.

@@ -1,14 +1,14 @@
 //! The settings that limit the size of a request, and the one that an error reports.
 //!
-//! Between nodes, in remembered replies and in Lua, some errors are only text. Such a text carries its setting in
-//! parentheses.
+//! The code that refuses a request puts the setting beside its error, with `validate::over_limit` or
+//! `RespValue::over_limit`. The name in the error's text is only for people.
 
-use super::commands::fields::Limits;
+use std::fmt;
+
+use super::commands::StopCause;
+use super::commands::fields::{Limits, Lowering};
 use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, logical_bytes};
 use super::{Error, Reason, RequestLimits};
-
-/// A script can return an error of any length.
-const SEARCHED_CHARS_MAX: usize = 512;
 
 macro_rules! limit_settings {
     ($($variant:ident = $name:literal,)*) => {
@@ -51,32 +51,64 @@ limit_settings! {
     ProcessMemory = "memory.process_max",
 }
 
-/// Texts that name several settings, or that Redis or level 2 has fixed.
-const PHRASES: [(&str, LimitSetting); 6] = [
-    ("(proto-max-bulk-len)", LimitSetting::Value),
-    ("value: the cache entry takes", LimitSetting::Maxmemory),
-    ("the replies of the transaction take", LimitSetting::ReadsReplySize),
-    ("reply: takes more than", LimitSetting::Request),
-    ("reply: the node has memory for", LimitSetting::ProcessMemory),
-    ("work: the command touches", LimitSetting::Request),
-];
+/// A setting as an error names it, with the reason why the limit in force is lower.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct NamedLimit {
+    pub setting: LimitSetting,
+    pub lowering: Lowering,
+}
 
-impl LimitSetting {
-    /// The setting that an error text carries.
-    #[cold]
-    pub fn named_in(text: &str) -> Option<Self> {
-        let text =
-            text.char_indices().nth(SEARCHED_CHARS_MAX).map_or(text, |(end, _)| &text[..end]);
-        if let Some((_, setting)) = PHRASES.into_iter().find(|(phrase, _)| text.contains(phrase)) {
-            return Some(setting);
+impl From<LimitSetting> for NamedLimit {
+    fn from(setting: LimitSetting) -> Self {
+        NamedLimit { setting, lowering: Lowering::None }
+    }
+}
+
+impl From<NamedLimit> for LimitSetting {
+    fn from(limit: NamedLimit) -> Self {
+        limit.setting
+    }
+}
+
+impl fmt::Display for NamedLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let why = match self.lowering {
+            Lowering::None => "",
+            Lowering::Level => ", lowered until raftcache upgrade finish",
+            Lowering::SmallestNode => ", lowered to fit the smallest node",
+        };
+        write!(f, "{}{why}", self.setting.name())
+    }
+}
+
+impl StopCause {
+    /// The setting at which the script was stopped.
+    pub fn setting(self) -> Option<LimitSetting> {
+        match self {
+            StopCause::Time => Some(LimitSetting::ScriptTime),
+            StopCause::Memory => Some(LimitSetting::ScriptMemory),
+            StopCause::Writes => Some(LimitSetting::ScriptWrites),
+            StopCause::WriteBytes | StopCause::Work | StopCause::ReplySize => {
+                Some(LimitSetting::Request)
+            }
+            StopCause::ValueSize => Some(LimitSetting::Value),
+            StopCause::Killed | StopCause::Fault => None,
         }
-        let named = |rest: &str| Self::ALL.iter().copied().find(|one| rest.starts_with(one.name()));
-        // The other errors that name the process's memory are transient.
-        text.split('(').skip(1).find_map(named).filter(|setting| *setting != Self::ProcessMemory)
     }
 }
 
 impl Error {
+    /// The setting that the request exceeded, for a caller that does not know the limits in force. A reason that several
+    /// settings can cause gives the most common one.
+    pub fn likely_limit(&self) -> Option<LimitSetting> {
+        match &self.reason {
+            Reason::TooLarge { .. } => Some(LimitSetting::Maxmemory),
+            Reason::ReplyTooLarge { .. } => Some(LimitSetting::ReadsReplySize),
+            Reason::ScriptStopped { cause, .. } => cause.setting(),
+            _ => self.exceeded,
+        }
+    }
+
     /// The setting that the request exceeded, under the limits in force. `clients.grpc_reply_max` is left out: gRPC clients
     /// ask for the rest as a matter of course.
     #[cold]
@@ -97,9 +129,7 @@ impl Error {
             ]
             .into_iter()
             .find_map(|(bound, setting)| (bound as u64 == *bytes_max).then_some(setting)),
-            Reason::InvalidArgument { problem: text, .. }
-            | Reason::ScriptStopped { detail: text } => LimitSetting::named_in(text),
-            _ => None,
+            _ => self.likely_limit(),
         }
     }
 }
@@ -108,18 +138,18 @@ impl Error {
 mod tests {
     use super::*;
     use crate::types::Refusal;
-    use crate::types::commands::StopCause;
 
     #[test]
     fn every_size_refusal_of_a_shard_reports_its_setting() {
         let of = |refusal: Refusal| {
             let error = Error::from(refusal);
-            assert!(LimitSetting::named_in(&error.to_string()).is_some(), "{error}");
+            assert!(error.likely_limit().is_some(), "{error}");
             error.exceeded_limit(&Limits::default())
         };
         let is_limit = |cause: &StopCause| !matches!(cause, StopCause::Killed | StopCause::Fault);
         for cause in StopCause::ALL.into_iter().filter(is_limit) {
-            assert!(of(Refusal::ScriptStopped { cause, limit: 1 }).is_some(), "{cause:?}");
+            let setting = of(Refusal::ScriptStopped { cause, limit: 1 }).unwrap();
+            assert!(cause.describe(1).contains(setting.name()), "{cause:?}");
         }
         let bytes = u64::MAX;
         let entry = |bytes_max| of(Refusal::TooLarge { bytes, bytes_max });

@@ -8,6 +8,7 @@ pub mod database;
 pub mod deadline;
 pub mod double;
 pub mod error;
+mod error_text;
 pub mod eviction_policy;
 pub mod flat_reply;
 pub mod idempotency;
@@ -46,6 +47,7 @@ pub use commands::{
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;
 pub use error::{Error, Outcome, Reason};
+pub use error_text::{ErrorKind, ErrorText};
 pub use eviction_policy::EvictionPolicy;
 pub use flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
 pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
@@ -55,7 +57,7 @@ pub use ids::{
 };
 pub use key_type::{CollectionMeta, KeyType};
 pub use level::Level;
-pub use limit_setting::LimitSetting;
+pub use limit_setting::{LimitSetting, NamedLimit};
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
 };

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::LimitSetting;
 use super::batch_commit::{BatchVote, ShardMask};
 use super::commands::StopCause;
 use super::commands::fields::{Value, ValueKind};
@@ -14,6 +15,7 @@ use super::level::Level;
 use super::limits::{FIELD_WORK, POP_REPLIES_BYTES_MAX};
 use super::packed_resp::PackedResp;
 use super::resource::Resource;
+use super::validate::invalid;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -321,20 +323,20 @@ impl From<Refusal> for Error {
             Refusal::RunAgain { .. } | Refusal::EntryFull | Refusal::NeedsLong => Reason::ScriptNotRun,
             Refusal::SlotLocked => Reason::ScriptNotRun,
             Refusal::ForeignKey { slot } => Reason::ForeignKey { slot: Slot(slot) },
-            Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { detail: cause.describe(limit) },
+            Refusal::ScriptStopped { cause, limit } => Reason::ScriptStopped { cause, detail: cause.describe(limit) },
             Refusal::LevelTooLow { needed, level } => Reason::LevelTooLow { needed, level },
-            Refusal::ValuesTooLarge { bytes_max } => Reason::InvalidArgument {
-                field: FIELD_WORK,
-                problem: format!(
+            Refusal::ValuesTooLarge { bytes_max } => {
+                let problem = format!(
                     "more than {bytes_max} bytes would be copied between shards (limits.request_max); give the keys one {{hash tag}}"
-                ),
-            },
-            Refusal::TooMuchWork { bytes, bytes_max } => Reason::InvalidArgument {
-                field: FIELD_WORK,
-                problem: format!(
+                );
+                return invalid(FIELD_WORK, problem).exceeding(LimitSetting::Request);
+            }
+            Refusal::TooMuchWork { bytes, bytes_max } => {
+                let problem = format!(
                     "the operations touch {bytes} bytes of them; at most {bytes_max} are allowed at once (limits.request_max)"
-                ),
-            },
+                );
+                return invalid(FIELD_WORK, problem).exceeding(LimitSetting::Request);
+            }
         }
         .into()
     }

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::FlatReply;
+use super::{ErrorKind, ErrorText, FlatReply, LimitSetting};
 
 /// A reply, independent of the client's protocol version
 /// (<https://redis.io/docs/latest/develop/reference/protocol-spec/>). Types that RESP2 lacks are flattened on encoding,
@@ -15,7 +15,7 @@ pub enum RespValue {
     /// A script's status reply; encoded like `Simple`.
     Status(Bytes),
     /// An error code and message, such as `ERR syntax error`, without the `-` and without line breaks.
-    Error(String),
+    Error(ErrorText),
     Integer(i64),
     Bulk(Bytes),
     /// `_` in RESP3, the null bulk string `$-1` in RESP2.
@@ -46,7 +46,12 @@ impl RespValue {
 
     /// An error; `text` includes the error code.
     pub fn error(text: impl Into<String>) -> Self {
-        RespValue::Error(text.into())
+        RespValue::Error(ErrorText::new(text, ErrorKind::Other))
+    }
+
+    /// The error for a request that exceeds `setting`.
+    pub fn over_limit(text: impl Into<String>, setting: impl Into<LimitSetting>) -> Self {
+        RespValue::Error(ErrorText::new(text, ErrorKind::Limit(setting.into())))
     }
 
     /// The reply of `TIME`: seconds and microseconds since the Unix epoch.

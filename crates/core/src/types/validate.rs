@@ -4,17 +4,29 @@ use bytes::Bytes;
 
 use super::commands::fields::Limits;
 use super::limits::PATTERN_BYTES_MAX;
-use super::{Error, Reason};
+use super::{Error, LimitSetting, NamedLimit, Reason};
 
 /// The error for bad input.
 pub fn invalid(field: &'static str, problem: impl Into<String>) -> Error {
     Reason::InvalidArgument { field, problem: problem.into() }.into()
 }
 
-/// The error for a field that exceeds a setting.
+/// The error for input that exceeds a setting. The setting's name follows `problem`, in parentheses.
 #[cold]
-pub fn too_long(field: &'static str, bytes: usize, bytes_max: usize, setting: &str) -> Error {
-    invalid(field, format!("has {bytes} bytes; at most {bytes_max} are allowed ({setting})"))
+pub fn over_limit(field: &'static str, problem: &str, limit: impl Into<NamedLimit>) -> Error {
+    let limit: NamedLimit = limit.into();
+    invalid(field, format!("{problem} ({limit})")).exceeding(limit)
+}
+
+/// The error for a field that has more bytes than a setting allows.
+#[cold]
+pub fn too_long(
+    field: &'static str,
+    bytes: usize,
+    bytes_max: usize,
+    limit: impl Into<NamedLimit>,
+) -> Error {
+    over_limit(field, &format!("has {bytes} bytes; at most {bytes_max} are allowed"), limit)
 }
 
 /// A key: 1..=`limits.key_max` bytes.
@@ -22,7 +34,7 @@ pub fn key(limits: &Limits, key: Bytes) -> Result<Bytes, Error> {
     let max = limits.key_max;
     match key.len() {
         0 => Err(invalid("key", format!("is empty; 1 to {max} bytes are allowed"))),
-        n if n > max => Err(too_long("key", n, max, "limits.key_max")),
+        n if n > max => Err(too_long("key", n, max, LimitSetting::Key)),
         _ => Ok(key),
     }
 }
@@ -32,7 +44,7 @@ pub fn value(limits: &Limits, data: Bytes) -> Result<Bytes, Error> {
     let max = limits.value_max;
     let n = data.len();
     if n > max {
-        return Err(too_long("value", n, max, &limits.value_setting()));
+        return Err(too_long("value", n, max, limits.value_setting()));
     }
     Ok(data)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use prost::Message as _;
 use raftcache_client::pb;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Error, NodeId, Outcome, Reason, RoutingEpoch};
+use raftcache_core::types::{Error, LimitSetting, NodeId, Outcome, Reason, RoutingEpoch};
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Status};
 
@@ -27,6 +27,9 @@ pub fn detail(error: &Error, table: &RoutingTable) -> pb::ErrorDetail {
     let (field, leader) = match &error.reason {
         Reason::InvalidArgument { field, .. } => (*field, None),
         Reason::TooLarge { .. } => ("value", None),
+        Reason::ScriptStopped { .. } | Reason::Lost { .. } => {
+            (error.likely_limit().map_or("", LimitSetting::name), None)
+        }
         Reason::NotLeader { leader, .. } => ("", leader.map(|node| hint(node, table))),
         _ => ("", None),
     };

@@ -9,6 +9,7 @@ use futures_util::future::{BoxFuture, FutureExt as _};
 use http::{Request, Response};
 use http_body::Frame;
 use raftcache_base::spare_memory::SpareReservation;
+use raftcache_core::types::NamedLimit;
 use raftcache_core::types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use tonic::Status;
 use tonic::body::Body;
@@ -100,14 +101,16 @@ impl CheckedBody {
         let front = &*self.front;
         let (clients, limits) = (&front.limits.clients, front.limits_in_force());
         // The code and the first words are tonic's.
-        let refuse = |problem: String| {
-            front.oversized.on_error_text("grpc", &problem);
-            Err(Status::out_of_range(format!("decoded message length too large: {problem}")))
+        let refuse = |problem: String, limit: NamedLimit| {
+            front.oversized.count("grpc", limit.setting);
+            Err(Status::out_of_range(format!(
+                "decoded message length too large: {problem} ({limit})"
+            )))
         };
         let bytes_max = clients.message_max_under(&limits);
         if length > bytes_max {
             let setting = clients.message_setting(&limits);
-            return refuse(format!("{length} bytes, at most {bytes_max} bytes ({setting})"));
+            return refuse(format!("{length} bytes, at most {bytes_max} bytes"), setting);
         }
         heavy_polls::enter_at_next_poll();
         if length <= MESSAGE_BYTES_MAX {
@@ -118,7 +121,7 @@ impl CheckedBody {
         fields.scan(data);
         if fields.count > limits.arguments_max() {
             let (count_max, setting) = (limits.arguments_max(), limits.request_setting());
-            return refuse(format!("more than {count_max} fields ({setting})"));
+            return refuse(format!("more than {count_max} fields"), setting);
         }
         // A stream that waited would use up its connection's window, and stop the stream that it waits for.
         let more = length + fields.count * FIELD_BYTES - reserved.bytes();

@@ -25,7 +25,7 @@ use super::request_head::{RequestHead, consistency_of};
 use super::value::Text;
 use crate::FrontLimits;
 use crate::front_end::Checked;
-use crate::validate::invalid;
+use crate::validate::{invalid, over_limit};
 
 pub(super) async fn batch(State(http): Shared, request: Request) -> Response {
     respond(http.batch(request).await)
@@ -107,11 +107,8 @@ fn check_counts(limits: &Limits, body: &[u8]) -> Result<(), Error> {
     let counts: ElementCounts = parsed(body)?;
     let (count, count_max) = (counts.operations.len().max(counts.watches.len()), limits.keys_max);
     if count > count_max {
-        let setting = limits.request_setting();
-        return Err(invalid(
-            "body",
-            format!("has {count} elements, at most {count_max} ({setting})"),
-        ));
+        let problem = format!("has {count} elements, at most {count_max}");
+        return Err(over_limit("body", &problem, limits.request_setting()));
     }
     Ok(())
 }

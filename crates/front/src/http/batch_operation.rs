@@ -203,7 +203,8 @@ pub(super) fn increment_by(key: Bytes, by: Option<&RawValue>) -> Result<Command,
 pub(super) fn of_operation(at: usize, error: Error) -> Error {
     match error.reason {
         Reason::InvalidArgument { field, problem } => {
-            invalid("operations", format!("[{at}].{field} {problem}"))
+            let problem = format!("[{at}].{field} {problem}");
+            Error { exceeded: error.exceeded, ..invalid("operations", problem) }
         }
         reason => reason.into(),
     }

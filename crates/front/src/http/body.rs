@@ -15,7 +15,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::{SpareMemory, SpareReservation};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
-use raftcache_core::types::{Error, Resource};
+use raftcache_core::types::{Error, NamedLimit, Resource};
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
@@ -94,7 +94,7 @@ impl Bodies {
         headers: &HeaderMap,
         mut body: Body,
         bytes_max: usize,
-        setting: impl Fn() -> String,
+        setting: impl Fn() -> NamedLimit,
     ) -> Result<Bytes, Problem> {
         if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
             let detail = "Content-Encoding is not supported; send the body as it is";
@@ -103,7 +103,7 @@ impl Bodies {
         let announced = content_length(headers).unwrap_or(0);
         if announced > bytes_max as u64 {
             self.skip(&mut body).await;
-            return Err(self.too_large(bytes_max, &setting()));
+            return Err(self.too_large(bytes_max, setting()));
         }
         let mut held = BodyShare { bodies: self, bytes: 0 };
         let mut spare: Option<SpareReservation> = None;
@@ -115,7 +115,7 @@ impl Bodies {
             if length > bytes_max {
                 drop((held, spare, all));
                 self.skip(&mut body).await;
-                return Err(self.too_large(bytes_max, &setting()));
+                return Err(self.too_large(bytes_max, setting()));
             }
             if length > VALUE_BYTES_MAX {
                 heavy_polls::enter().await;
@@ -184,10 +184,10 @@ impl Bodies {
         Problem::of(error, &RoutingTable::default())
     }
 
-    fn too_large(&self, bytes_max: usize, setting: &str) -> Problem {
+    fn too_large(&self, bytes_max: usize, limit: NamedLimit) -> Problem {
         self.refused_large.inc();
-        let detail = format!("at most {bytes_max} bytes are allowed here ({setting})");
-        self.oversized.on_error_text("http", &detail);
+        let detail = format!("at most {bytes_max} bytes are allowed here ({limit})");
+        self.oversized.count("http", limit.setting);
         ProblemKind::BodyTooLarge.problem(detail)
     }
 }

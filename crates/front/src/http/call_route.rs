@@ -127,7 +127,7 @@ impl JsonReply<'_> {
         match self.0 {
             RespValue::Simple(status) => map.serialize_entry("status", status),
             RespValue::Status(status) => map.serialize_entry("status", &text(status)),
-            RespValue::Error(error) => map.serialize_entry("error", error),
+            RespValue::Error(error) => map.serialize_entry("error", error.as_str()),
             RespValue::Integer(number) => map.serialize_entry("integer", number),
             RespValue::Bulk(bytes) => match std::str::from_utf8(bytes) {
                 Ok(value) => map.serialize_entry("value", value),

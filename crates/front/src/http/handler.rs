@@ -10,7 +10,7 @@ use bytes::Bytes;
 use prometheus::IntCounter;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::counter_history::CounterHistory;
-use raftcache_core::types::{Error, OperationKind, ShardAnswer};
+use raftcache_core::types::{Error, LimitSetting, OperationKind, ShardAnswer};
 use raftcache_service::{self as service, Admin};
 use serde::Serialize;
 use tokio::sync::Semaphore;
@@ -93,7 +93,7 @@ impl Http {
         body: Body,
     ) -> Result<Bytes, Problem> {
         let bytes_max = self.limits().clients.small_message_max();
-        self.bodies.read(head.headers(), body, bytes_max, || "clients.message_max".to_owned()).await
+        self.bodies.read(head.headers(), body, bytes_max, || LimitSetting::Message.into()).await
     }
 
     /// Renders a JSON body, which may be several times as long as its values. The body is charged to the reply

@@ -109,7 +109,7 @@ impl RespConnection {
             let limits = &self.resp.front.limits;
             let timeout = match end {
                 Exit::Refused(text) => {
-                    self.wire.output.put(RespValue::Error(text), self.session.protocol);
+                    self.wire.output.put(RespValue::error(text), self.session.protocol);
                     Some(REFUSED_LINGER)
                 }
                 // Replies may be in transit, and further input must not reset the connection.

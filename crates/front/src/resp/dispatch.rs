@@ -10,11 +10,11 @@ use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::row::{KeyPositions, Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::text::units::time::millis;
-use raftcache_core::types::Consistency;
 use raftcache_core::types::Level;
 use raftcache_core::types::LimitSetting;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::{Consistency, NamedLimit};
 
 use super::action::Action;
 use super::session::{Session, detach};
@@ -196,39 +196,40 @@ fn refuse_malformed(session: &mut Session, args: &[Bytes], error: RespValue) -> 
 /// The error for a command over a limit. It names the limit.
 fn over_limit(settings: ParserLimits, limits: &Limits, refusal: &OverLimit) -> RespValue {
     let in_force = settings.following(limits);
-    let name = |setting: usize, name: &str| {
-        if setting == 0 { limits.request_setting() } else { name.to_owned() }
+    let or_request = |given: usize, setting: LimitSetting| {
+        if given == 0 { limits.request_setting() } else { setting.into() }
     };
-    RespValue::error(match refusal {
-        OverLimit::Memory => NO_SPARE_MEMORY.to_owned(),
-        OverLimit::ArgumentCount { count } => {
-            let (max, setting) = (
-                in_force.arguments_max,
-                name(settings.arguments_max, "resp.command.arguments_max"),
-            );
-            format!("ERR command: has {count} words; at most {max} are allowed ({setting})")
-        }
-        OverLimit::RequestSize => {
-            let (max, setting) =
-                (in_force.request_max, name(settings.request_max, "resp.command.request_max"));
-            format!("ERR command: has more bytes than the {max} that are allowed ({setting})")
-        }
+    let (problem, limit) = match refusal {
+        OverLimit::Memory => return RespValue::error(NO_SPARE_MEMORY),
+        OverLimit::ArgumentCount { count } => (
+            format!("command: has {count} words; at most {} are allowed", in_force.arguments_max),
+            or_request(settings.arguments_max, LimitSetting::RespArguments),
+        ),
+        OverLimit::RequestSize => (
+            format!("command: has more bytes than the {} that are allowed", in_force.request_max),
+            or_request(settings.request_max, LimitSetting::RespRequest),
+        ),
         OverLimit::ArgumentSize { command, at, bytes } => {
             let command = command_table::find(command).filter(|_| *at > 0);
             let has_keys = command.is_some_and(|c| c.key_positions != KeyPositions::None);
-            let (field, max, setting) = match command {
+            let (field, max, limit) = match command {
                 Some(command) if command.has_key_at(*at) => {
-                    ("key", limits.key_max, "limits.key_max".to_owned())
+                    ("key", limits.key_max, LimitSetting::Key.into())
                 }
                 Some(_) if has_keys && limits.value_max <= in_force.bulk_max => {
                     ("value", limits.value_max, limits.value_setting())
                 }
                 _ if settings.bulk_max == 0 => ("word", in_force.bulk_max, limits.value_setting()),
-                _ => ("word", in_force.bulk_max, "resp.command.bulk_max".to_owned()),
+                _ => ("word", in_force.bulk_max, LimitSetting::RespBulk.into()),
             };
-            format!("ERR {field}: has {bytes} bytes; at most {max} are allowed ({setting})")
+            (format!("{field}: has {bytes} bytes; at most {max} are allowed"), limit)
         }
-    })
+    };
+    limit_reply(&problem, limit)
+}
+
+fn limit_reply(problem: &str, limit: NamedLimit) -> RespValue {
+    RespValue::over_limit(format!("ERR {problem} ({limit})"), limit)
 }
 
 /// Whether a command that is its own operation, such as `KEYS` or `MSETNX`, can be a step of a transaction.
@@ -247,40 +248,42 @@ fn queue(resp: &Resp, session: &mut Session, command: &'static Row, args: &[Byte
     let limits = &session.limits;
     let Some(queue) = &mut session.queue else { return Action::error("ERR EXEC without MULTI") };
     let refused = match &plan {
-        _ if runs_alone => Some(format!(
+        _ if runs_alone => Some(RespValue::error(format!(
             "ERR '{}' cannot be part of a transaction here: it is no operation on keys of one shard",
             command.name
-        )),
-        _ if !command.in_multi => Some("ERR Command not allowed inside a transaction".to_owned()),
+        ))),
+        _ if !command.in_multi => {
+            Some(RespValue::error("ERR Command not allowed inside a transaction"))
+        }
         // Redis would run this command, so the others must not run without it.
         Err(RespValue::Error(text))
             if !limits.are_small()
-                && LimitSetting::named_in(text).is_some()
+                && text.exceeded_limit().is_some()
                 && !is_too_long_for_redis(args) =>
         {
-            Some(text.clone())
+            Some(RespValue::Error(text.clone()))
         }
-        _ if queue.is_abandoned => Some(NO_SPARE_MEMORY.to_owned()),
+        _ if queue.is_abandoned => Some(RespValue::error(NO_SPARE_MEMORY)),
         _ if queue.requests.len() >= limits.transaction_operations_max => {
             let max = limits.transaction_operations_max;
-            Some(format!(
-                "ERR a transaction has at most {max} commands ({})",
-                limits.operations_setting()
+            Some(limit_reply(
+                &format!("a transaction has at most {max} commands"),
+                limits.operations_setting(),
             ))
         }
         _ if queue.bytes + bytes > limits.transaction_size_max => {
             let max = limits.transaction_size_max;
-            Some(format!(
-                "ERR a transaction has at most {max} bytes ({})",
-                limits.transaction_size_setting()
+            Some(limit_reply(
+                &format!("a transaction has at most {max} bytes"),
+                limits.transaction_size_setting(),
             ))
         }
-        _ => queue.functions.add(command, session.watches.bytes() > 0),
+        _ => queue.functions.add(command, session.watches.bytes() > 0).map(RespValue::error),
     };
-    if let Some(text) = refused {
+    if let Some(error) = refused {
         session.command = "";
         session.usage.of(command.name).rejected += 1;
-        return refuse(session, RespValue::error(text));
+        return refuse(session, error);
     }
     queue.bytes += bytes;
     queue.writes |= may_write(command);

@@ -9,7 +9,7 @@ use raftcache_core::shard::keyspace::{slot_position, slot_position_last};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::SCAN_KEYS_MAX;
 use raftcache_core::types::{
-    Consistency, Error, KeyScope, OperationKind, SLOTS, ShardAnswer, Slot,
+    Consistency, Error, KeyScope, LimitSetting, OperationKind, SLOTS, ShardAnswer, Slot,
 };
 use raftcache_service::{Operation, Response, ScanRequest};
 
@@ -68,7 +68,7 @@ async fn keys(
             let most = format!(
                 "matches more than {bytes_max} bytes of keys (resp.keys_size_max); use SCAN"
             );
-            return Err(validate::invalid("pattern", most));
+            return Err(validate::invalid("pattern", most).exceeding(LimitSetting::RespKeys));
         }
         found.extend(keys);
         if next == 0 {

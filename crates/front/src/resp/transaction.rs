@@ -17,8 +17,8 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::redis::scripts::{as_step, runs_script};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
-    Answer, Consistency, Error, Inspect, LimitSetting, Query, Reason, Reply, ShardAnswer,
-    TransactionStep, Watch,
+    Answer, Consistency, Error, ErrorText, Inspect, LimitSetting, Query, Reason, Reply,
+    ShardAnswer, TransactionStep, Watch,
 };
 use raftcache_service::{Multi, Operation, Response};
 
@@ -44,9 +44,10 @@ pub(super) fn watch(
     let keys_max = session.limits.transaction_operations_max;
     let Some(new) = session.watches.begin(keys, keys_max) else {
         let setting = session.limits.operations_setting();
-        return Err(RespValue::error(format!(
-            "ERR at most {keys_max} keys can be watched ({setting})"
-        )));
+        return Err(RespValue::over_limit(
+            format!("ERR at most {keys_max} keys can be watched ({setting})"),
+            setting,
+        ));
     };
     let inspect = |key: &Bytes| TransactionStep::Read(Query::Inspect(Inspect { key: key.clone() }));
     let steps = new.iter().map(inspect).collect();
@@ -178,9 +179,10 @@ impl Exec {
                 if error.exceeded_limit(&session.limits) == Some(LimitSetting::Value) =>
             {
                 let (max, setting) = (session.limits.value_max, session.limits.value_setting());
-                return RespValue::error(format!(
-                    "ERR value: would exceed {max} bytes ({setting})"
-                ));
+                return RespValue::over_limit(
+                    format!("ERR value: would exceed {max} bytes ({setting})"),
+                    setting,
+                );
             }
             Some(other) => return unexpected_reply(other),
         };
@@ -206,7 +208,7 @@ impl Exec {
             if let RespValue::Error(text) = &value {
                 session.errors.count(text);
                 session.usage.of(name).failed += 1;
-                front.oversized.on_error_text(name, text);
+                front.oversized.on_error_reply(name, text);
             }
             values.push(value);
         }
@@ -224,7 +226,8 @@ impl Exec {
 pub(super) fn with_outcome(session: &mut Session, reply: RespValue) -> RespValue {
     match (std::mem::take(&mut session.has_changed_libraries), reply) {
         (true, RespValue::Error(text)) => {
-            RespValue::error(format!("UNKNOWN libraries were changed; {text}"))
+            let unknown = format!("UNKNOWN libraries were changed; {text}");
+            RespValue::Error(ErrorText::new(unknown, text.kind()))
         }
         (_, reply) => reply,
     }

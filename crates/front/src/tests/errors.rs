@@ -92,8 +92,7 @@ async fn every_reason_reaches_the_client_with_code_detail_and_metadata() {
     let fronts = FrontEnds::open().await;
     let mut client = fronts.client().await;
     for (reason, code) in reasons() {
-        let error =
-            Error { reason: reason.clone(), retry_after: Some(Duration::from_micros(1_500)) };
+        let error = Error::from(reason.clone()).retry_after(Duration::from_micros(1_500));
         fronts.fake.fail("f", error.clone());
         let status = client.set(set("f")).await.unwrap_err();
         assert_eq!(status.code(), code, "{reason:?}");

@@ -18,7 +18,7 @@ use crate::testing::caller::JSON;
 async fn every_reason_reaches_the_caller_as_a_problem() {
     let front = FrontEnd::open(FrontLimits::default()).await;
     for reason in Reason::examples() {
-        let error = Error { reason: reason.clone(), retry_after: None };
+        let error = Error::from(reason.clone());
         let status = status_of(&reason).as_u16();
         // A batch may meet each of them.
         let batch = json!({ "operations": [{ "op": "set", "key": "k", "value": 1 }] }).to_string();

@@ -8,13 +8,14 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
+use raftcache_core::redis::call_errors;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
 use raftcache_core::types::{
-    Answer, CallerRequestId, Consistency, Error, Level, Outcome, Reason, Reply, Resource,
-    RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
+    Answer, CallerRequestId, Consistency, Error, ErrorKind, Level, LimitSetting, Outcome, Reason,
+    Reply, Resource, RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
 };
 use tokio::time::sleep_until;
 
@@ -418,13 +419,17 @@ impl Drop for Waiter {
 
 /// Whether a pop was refused for the size of its reply, of its work, or of what it would store.
 fn is_too_large(result: &Result<RespValue, Error>) -> bool {
-    let has_limit_prefix = |reply: &RespValue| {
-        let prefixes = ["OOM ", "ERR reply:", "ERR work:", "ERR value:"];
-        matches!(reply, RespValue::Error(text) if prefixes.iter().any(|prefix| text.starts_with(prefix)))
+    use LimitSetting::{Maxmemory, ProcessMemory, Request, Value};
+    let is_of_size = |reply: &RespValue| {
+        let RespValue::Error(text) = reply else { return false };
+        matches!(
+            text.kind(),
+            ErrorKind::OutOfMemory | ErrorKind::Limit(Request | ProcessMemory | Value | Maxmemory)
+        )
     };
     match result {
-        Ok(reply) => has_limit_prefix(reply),
-        Err(error) => error.outcome() == Outcome::Rejected && has_limit_prefix(&error_reply(error)),
+        Ok(reply) => is_of_size(reply),
+        Err(error) => error.outcome() == Outcome::Rejected && is_of_size(&error_reply(error)),
     }
 }
 
@@ -432,7 +437,9 @@ fn is_too_large(result: &Result<RespValue, Error>) -> bool {
 fn reply_of(response: Response) -> Result<RespValue, Error> {
     let unpack = |answer| match answer {
         ShardAnswer::Written(Reply::Resp(packed))
-        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => Ok(packed.unpack()),
+        | ShardAnswer::Read { answer: Answer::Resp(packed, _), .. } => {
+            Ok(call_errors::unpack(&packed))
+        }
         _ => Err(ShardAnswer::mismatch()),
     };
     let Response::Multi(reads) = response else { return unpack(response.into_shard()?) };

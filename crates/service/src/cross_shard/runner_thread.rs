@@ -21,7 +21,7 @@ use raftcache_core::shard::machine::{
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::script::BusyFunction;
-use raftcache_core::types::{Error, Reason, ShardId, Slot};
+use raftcache_core::types::{Error, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
 use raftcache_raft::script_context::{
     RERUNS_MAX, ScriptContext, interpreter_failed, script_thread,
@@ -127,7 +127,7 @@ impl RunnerThread {
                     jobs.into_iter().for_each(|job| job());
                 };
                 script_thread("cross-shard").spawn(task::inherit(serve)).map_err(|error| {
-                    Reason::ScriptStopped { detail: format!("no thread for scripts: {error}") }
+                    Error::script_fault(format!("no thread for scripts: {error}"))
                 })?;
                 sender
             }

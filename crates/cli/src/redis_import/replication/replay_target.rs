@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
+use raftcache_core::types::LimitSetting;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 
 use super::OUTAGE_MAX;
@@ -34,13 +35,12 @@ pub(super) struct ReplayTarget {
 
 type CallResult = Result<CallReply, client::Error>;
 
-/// The limit at which a shard stopped the script, also if the error begins with an earlier, lost attempt.
+/// The limit at which a shard stopped the script, also after an earlier, lost attempt.
 ///
 /// The client calls that outcome `Unknown`, but no attempt is applied: a shard runs a script only under a new request id,
 /// and remembers the stop as the reply for that id (INV-6). A failed interpreter proves neither, and names no limit.
-fn stopping_limit(error: &client::Error) -> Option<&str> {
-    let (_, cause) = error.message.rsplit_once("the script had no effect: ")?;
-    Some(cause.split_once("(limits.")?.1.split_once(')')?.0)
+fn stopping_limit(error: &client::Error) -> Option<LimitSetting> {
+    LimitSetting::ALL.iter().copied().find(|setting| setting.name() == error.field)
 }
 
 /// Whether the request had no effect, and a smaller one may succeed.
@@ -73,7 +73,7 @@ async fn repeat_if_slow(
 ) -> CallResult {
     for _ in 1..SLOW_RUNS_MAX {
         match send(args.clone()).await {
-            Err(error) if stopping_limit(&error) == Some("script_time_max") => {}
+            Err(error) if stopping_limit(&error) == Some(LimitSetting::ScriptTime) => {}
             result => return result,
         }
     }
@@ -239,18 +239,16 @@ fn replay_call(batch: &[GuardedWrite]) -> anyhow::Result<Vec<Bytes>> {
 mod tests {
     use std::cell::RefCell;
 
-    use raftcache_core::types::commands::StopCause;
-    use raftcache_core::types::{Error, Reason, Refusal};
-
     use super::*;
 
     /// Replays writes to the keys `a` to `d`. The first three calls fail. Returns the keys of the other calls.
-    async fn applied_after(message: String) -> anyhow::Result<Vec<Bytes>> {
+    async fn applied_after(field: &str) -> anyhow::Result<Vec<Bytes>> {
         let error = client::Error {
             outcome: Outcome::Unknown,
             reason: "lost".to_owned(),
-            message,
-            field: String::new(),
+            message: "no answer; then the script had no effect: (limits.script_time_max)"
+                .to_owned(),
+            field: field.to_owned(),
             retry_after: None,
             attempts: 2,
         };
@@ -275,20 +273,13 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_that_is_stopped_after_a_lost_attempt_is_applied_once_in_parts() {
-        let stop = Error::from(Refusal::ScriptStopped { cause: StopCause::Time, limit: 5_000 });
-        let of_node = Error::from(Reason::Lost { detail: format!("no answer; then {stop}") });
-        for message in [format!("no answer; then script_stopped: {stop}"), of_node.to_string()] {
-            assert_eq!(applied_after(message).await.unwrap(), ["a", "b", "c", "d"]);
-        }
+        assert_eq!(applied_after("limits.script_time_max").await.unwrap(), ["a", "b", "c", "d"]);
     }
 
     #[tokio::test]
     async fn a_batch_that_may_have_been_applied_is_not_sent_again() {
-        let fault =
-            Error::from(Reason::ScriptStopped { detail: "the interpreter failed".to_owned() });
-        for message in ["no answer".to_owned(), format!("no answer; then script_stopped: {fault}")]
-        {
-            assert!(applied_after(message).await.is_err());
+        for field in ["", "value"] {
+            assert!(applied_after(field).await.is_err());
         }
     }
 }

@@ -78,7 +78,7 @@ fn replies() -> Vec<Reply> {
 fn every_reason_keeps_its_fields_and_its_outcome() {
     for reason in reasons() {
         for retry_after in [None, Some(Duration::from_millis(250))] {
-            let error = Failure { reason: reason.clone(), retry_after };
+            let error = Failure { reason: reason.clone(), retry_after, exceeded: None };
             let response = Response {
                 epoch: RoutingEpoch(1),
                 results: Results::Failed(error.clone()),
@@ -226,7 +226,10 @@ fn golden_bytes_of_failures() {
         assert_eq!(encoded(reason.into()), format!("01010300{}", golden.replace(' ', "")));
     }
     let retry_after = Some(Duration::from_millis(250));
-    assert_eq!(encoded(Failure { reason: Reason::NotReady, retry_after }), "01010301fa0105");
+    assert_eq!(
+        encoded(Failure { reason: Reason::NotReady, retry_after, exceeded: None }),
+        "01010301fa0105"
+    );
 }
 
 /// The frames of `GetOrFill`: append, never change.

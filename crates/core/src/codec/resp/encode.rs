@@ -444,7 +444,7 @@ mod tests {
     fn values() -> impl Strategy<Value = RespValue> {
         let leaf = prop_oneof![
             Just(RespValue::OK),
-            "[A-Z]{1,8} [a-z ]{0,20}".prop_map(RespValue::Error),
+            "[A-Z]{1,8} [a-z ]{0,20}".prop_map(RespValue::error),
             any::<i64>().prop_map(RespValue::Integer),
             proptest::collection::vec(any::<u8>(), 0..4_000)
                 .prop_map(|b| RespValue::Bulk(b.into())),

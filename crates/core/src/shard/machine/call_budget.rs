@@ -182,6 +182,13 @@ impl CallMeter {
     }
 }
 
+/// The error of a read whose reply is within the limits, but above the `reply_bytes` that the node can hold.
+pub(super) fn node_memory_error(reply_bytes: usize) -> RespValue {
+    RespValue::error(format!(
+        "ERR reply: the node has memory for {reply_bytes} bytes (memory.process_max); ask for fewer elements"
+    ))
+}
+
 /// The error of a call that exceeds a limit by itself. Replies are replicated, so levels 1 and 2 keep their texts.
 pub(super) fn limit_error(refusal: Refusal, level: Level) -> RespValue {
     let setting = if level < Level::THREE { "" } else { " (limits.request_max)" };

@@ -9,6 +9,7 @@ mod compressed_values;
 mod consumer_groups;
 mod databases;
 mod element_commands;
+mod error_kinds;
 mod expiring_fields;
 mod feed;
 mod followed_feed;

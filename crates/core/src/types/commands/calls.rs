@@ -4,10 +4,11 @@ use bytes::{Bytes, BytesMut};
 
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{
-    CacheSettings, Limits, get_bounded, get_count, get_key, get_option, invalid, put_bounded,
-    put_key, put_option,
+    CacheSettings, Limits, get_bounded, get_count, get_key, get_option, put_bounded, put_key,
+    put_option,
 };
 use super::large_shape::{ARGUMENTS_CEILING, STEPS_CEILING, VALUE_BYTES_CEILING};
+use crate::types::validate::over_limit;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{Error, Level};
 
@@ -226,15 +227,14 @@ pub(super) fn check_arguments(
     payload_bytes: usize,
 ) -> Result<(), Error> {
     if keys.len() > limits.keys_max {
-        let (count, keys_max, setting) = (keys.len(), limits.keys_max, limits.request_setting());
-        return invalid("key", format!("{count} are named, at most {keys_max} ({setting})"));
+        let problem = format!("{} are named, at most {}", keys.len(), limits.keys_max);
+        return Err(over_limit("key", &problem, limits.request_setting()));
     }
     args.iter().try_for_each(|arg| limits.check_value_bytes("value", arg.len() as u64))?;
     let bytes_max = limits.transaction_size_max;
     if payload_bytes > bytes_max {
-        let setting = limits.transaction_size_setting();
-        let problem = format!("{payload_bytes} bytes, at most {bytes_max} ({setting})");
-        return invalid("command", problem);
+        let problem = format!("{payload_bytes} bytes, at most {bytes_max}");
+        return Err(over_limit("command", &problem, limits.transaction_size_setting()));
     }
     Ok(())
 }

@@ -16,8 +16,9 @@ use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::{
     KEY_BYTES_MAX, LOCKS_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
 };
+use crate::types::validate::over_limit;
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Database, Error, Reason, RequestLimits, Version};
+use crate::types::{Database, Error, LimitSetting, Reason, RequestLimits, Version};
 
 const DEFAULT: RequestLimits = RequestLimits::DEFAULT;
 const CEILING: RequestLimits = RequestLimits::CEILING;
@@ -193,9 +194,11 @@ impl Limits {
         let bytes_max = self.key_max;
         match client_key(key).len() {
             0 => invalid("key", "is empty".to_owned()),
-            len if len > bytes_max => {
-                invalid("key", format!("{len} bytes, at most {bytes_max} (limits.key_max)"))
-            }
+            len if len > bytes_max => Err(over_limit(
+                "key",
+                &format!("{len} bytes, at most {bytes_max}"),
+                LimitSetting::Key,
+            )),
             _ => Ok(()),
         }
     }
@@ -223,8 +226,8 @@ impl Limits {
     pub(super) fn check_value_bytes(&self, field: &'static str, len: u64) -> Result<(), Error> {
         let bytes_max = self.value_max;
         if len > bytes_max as u64 {
-            let setting = self.value_setting();
-            return invalid(field, format!("{len} bytes, at most {bytes_max} ({setting})"));
+            let problem = format!("{len} bytes, at most {bytes_max}");
+            return Err(over_limit(field, &problem, self.value_setting()));
         }
         Ok(())
     }
@@ -239,12 +242,10 @@ impl Limits {
         let bytes = condition.value_bytes();
         self.check_value_bytes("condition", bytes as u64)?;
         if bytes > 0 && payload_bytes > self.request_max {
-            let (bytes_max, setting) = (self.request_max, self.request_setting());
+            let bytes_max = self.request_max;
             let beside = payload_bytes - bytes;
-            return invalid(
-                "condition",
-                format!("{bytes} bytes and {beside} beside it, at most {bytes_max} ({setting})"),
-            );
+            let problem = format!("{bytes} bytes and {beside} beside it, at most {bytes_max}");
+            return Err(over_limit("condition", &problem, self.request_setting()));
         }
         Ok(())
     }

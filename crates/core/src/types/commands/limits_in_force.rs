@@ -5,8 +5,8 @@ use crate::text::units::time;
 use crate::types::LimitSetting::{
     self, ReadsReplySize, ScriptMemory, ScriptWrites, TransactionOperations, TransactionSize,
 };
-use crate::types::RequestLimits;
 use crate::types::limits::{READS_REPLY_BYTES_MAX, SCRIPT_WRITES_MAX};
+use crate::types::{NamedLimit, RequestLimits};
 
 /// The defaults below level 3.
 const SMALL_SCRIPT_WRITES: usize = 8 * 1024;
@@ -21,16 +21,6 @@ pub enum Lowering {
     None,
     Level,
     SmallestNode,
-}
-
-impl Lowering {
-    fn describe(self, setting: &str) -> String {
-        match self {
-            Lowering::None => setting.to_owned(),
-            Lowering::Level => format!("{setting}, lowered until raftcache upgrade finish"),
-            Lowering::SmallestNode => format!("{setting}, lowered to fit the smallest node"),
-        }
-    }
 }
 
 /// The settings that were given, among those whose default follows `request_max`. Any other value than the default counts
@@ -125,33 +115,33 @@ impl Limits {
 
     /// What an error says about `value_max`.
     #[cold]
-    pub fn value_setting(&self) -> String {
+    pub fn value_setting(&self) -> NamedLimit {
         match self.value_max == self.request_max {
             true => self.request_setting(),
-            false => self.value_lowering.describe("limits.value_max"),
+            false => NamedLimit { setting: LimitSetting::Value, lowering: self.value_lowering },
         }
     }
 
-    /// The same for `request_max` and `keys_max`.
+    /// What an error says about `request_max` and `keys_max`.
     #[cold]
-    pub fn request_setting(&self) -> String {
-        self.request_lowering.describe("limits.request_max")
+    pub fn request_setting(&self) -> NamedLimit {
+        NamedLimit { setting: LimitSetting::Request, lowering: self.request_lowering }
     }
 
-    /// The same for `transaction_size_max`.
+    /// What an error says about `transaction_size_max`.
     #[cold]
-    pub fn transaction_size_setting(&self) -> String {
+    pub fn transaction_size_setting(&self) -> NamedLimit {
         match self.transaction_size_max < self.request_max {
-            true => "limits.transaction_size_max".to_owned(),
+            true => TransactionSize.into(),
             false => self.request_setting(),
         }
     }
 
-    /// The same for `transaction_operations_max`.
+    /// What an error says about `transaction_operations_max`.
     #[cold]
-    pub fn operations_setting(&self) -> String {
+    pub fn operations_setting(&self) -> NamedLimit {
         match self.transaction_operations_max < self.keys_max {
-            true => "limits.transaction_operations_max".to_owned(),
+            true => TransactionOperations.into(),
             false => self.request_setting(),
         }
     }
@@ -178,7 +168,7 @@ mod tests {
             ..Limits::default()
         };
         assert_eq!(sizes(raised.within(RequestLimits::SMALL)), [1024, 1536, 64 << 10, 1, 1, 32]);
-        assert!(Limits::small().value_setting().ends_with("upgrade finish"));
+        assert!(Limits::small().value_setting().to_string().ends_with("upgrade finish"));
     }
 
     #[test]
@@ -192,10 +182,10 @@ mod tests {
         let explicit = Limits { value_max: 2048, transaction_size_max: 4096, ..raised };
         let lowered = explicit.within(RequestLimits::new(4 << 20, 8 << 20));
         assert_eq!(sizes(lowered), [2, 4, 88 << 10, 64, 64, 64]);
-        assert_eq!(lowered.value_setting(), "limits.value_max");
-        assert_eq!(lowered.transaction_size_setting(), "limits.transaction_size_max");
+        assert_eq!(lowered.value_setting().to_string(), "limits.value_max");
+        assert_eq!(lowered.transaction_size_setting().to_string(), "limits.transaction_size_max");
         assert_eq!(
-            lowered.operations_setting(),
+            lowered.operations_setting().to_string(),
             "limits.request_max, lowered to fit the smallest node"
         );
     }

@@ -8,9 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Command;
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::calls::{arguments_bytes, check_arguments, get_arguments, put_arguments};
-use super::fields::{
-    CacheSettings, Limits, get_bool, get_bounded, get_count, invalid, put_bounded,
-};
+use super::fields::{CacheSettings, Limits, get_bool, get_bounded, get_count, put_bounded};
 use super::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
 use super::transaction::decode_unnested;
 use crate::text::units::time;
@@ -20,8 +18,9 @@ use crate::types::limits::{
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::script::{ScriptSha, ScriptSource};
+use crate::types::validate::too_long;
 use crate::types::wire::{self, get_u8, get_varint, put_bytes, put_varint};
-use crate::types::{Database, Error, Reply, SLOTS, Slot};
+use crate::types::{Database, Error, LimitSetting, Reply, SLOTS, Slot};
 
 /// Tag of a script's result among the commands.
 pub(super) const RESULT_TAG: u8 = 35;
@@ -227,10 +226,7 @@ impl Limits {
     pub fn check_script(&self, text: &[u8]) -> Result<(), Error> {
         let (bytes, bytes_max) = (text.len(), self.script_size_max);
         if bytes > bytes_max {
-            let problem = format!(
-                "has {bytes} bytes; at most {bytes_max} are allowed (limits.script_size_max)"
-            );
-            return invalid("script", problem);
+            return Err(too_long("script", bytes, bytes_max, LimitSetting::ScriptSize));
         }
         Ok(())
     }

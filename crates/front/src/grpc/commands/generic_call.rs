@@ -37,7 +37,7 @@ fn message(reply: RespValue) -> pb::CallReply {
     let kind = match reply {
         RespValue::Simple(status) => Kind::Status(status.to_owned()),
         RespValue::Status(status) => Kind::Status(text(&status)),
-        RespValue::Error(error) => Kind::Error(error),
+        RespValue::Error(error) => Kind::Error(error.into()),
         RespValue::Integer(number) => Kind::Integer(number),
         RespValue::Bulk(bytes) => match String::from_utf8(Vec::from(bytes)) {
             Ok(value) => Kind::Value(value),

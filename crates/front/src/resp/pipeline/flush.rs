@@ -152,7 +152,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         }
         if let RespValue::Error(text) = &value {
             self.session.errors.count(text);
-            self.resp.front.oversized.on_error_text(command, text);
+            self.resp.front.oversized.on_error_reply(command, text);
             if !command.is_empty() {
                 self.session.usage.of(command).failed += 1;
             }

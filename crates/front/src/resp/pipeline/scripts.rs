@@ -13,6 +13,7 @@ use raftcache_core::redis::command_table;
 use raftcache_core::redis::lowering::{PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::{Plan, RenderOne};
 use raftcache_core::redis::scripts::{ScriptPlan, runs_script};
+use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, Outcome, Reason, RespValue, ShardAnswer, TransactionStep};
 use raftcache_service::{Multi, Operation, Response};
@@ -174,5 +175,5 @@ fn spans_shards<'a>(table: &RoutingTable, keys: impl Iterator<Item = &'a Bytes>)
 
 /// A killed script must not run again.
 fn is_killed(error: &Error) -> bool {
-    matches!(&error.reason, Reason::ScriptStopped { detail } if detail.contains("SCRIPT KILL"))
+    matches!(&error.reason, Reason::ScriptStopped { cause: StopCause::Killed, .. })
 }

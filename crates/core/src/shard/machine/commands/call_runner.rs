@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use crate::redis::call::{CallFn, WriteFn};
 use crate::redis::command_table;
-use crate::shard::machine::call_budget::{CallMeter, limit_error};
+use crate::shard::machine::call_budget::{CallMeter, limit_error, node_memory_error};
 use crate::shard::machine::call_scope::CallScope;
 use crate::shard::machine::late_answer::LateSink;
 use crate::shard::machine::long_requests::UNLIMITED;
@@ -173,9 +173,7 @@ impl Machine {
         ) {
             Ok(packed) => return packed,
             Err(Refusal::ReplyTooLarge { .. }) if reply_bytes < limits.reply_bytes => {
-                RespValue::error(format!(
-                    "ERR reply: the node has memory for {reply_bytes} bytes (memory.process_max); ask for fewer elements"
-                ))
+                node_memory_error(reply_bytes)
             }
             Err(refusal) => limit_error(refusal, self.level),
         };

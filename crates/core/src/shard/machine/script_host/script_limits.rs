@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
-use crate::redis::{TOO_LONG, is_too_long_for_redis};
+use crate::redis::{call_errors, is_too_long_for_redis};
 use crate::types::commands::StopCause;
 use crate::types::limits::KEY_BYTES_MAX;
 use crate::types::{Level, Refusal, RespValue};
@@ -16,7 +16,7 @@ impl ScriptRun<'_> {
         args: &[Bytes],
         reply: RespValue,
     ) -> Result<RespValue, Refusal> {
-        let is_too_long = matches!(&reply, RespValue::Error(text) if text.starts_with(TOO_LONG));
+        let is_too_long = call_errors::is_string_too_long(&reply);
         match is_too_long && !is_too_long_for_redis(args) && self.level >= Level::THREE {
             true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
             false => Ok(reply),

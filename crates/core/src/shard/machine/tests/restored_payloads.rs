@@ -17,7 +17,7 @@ pub(crate) fn dump(machine: &mut Machine, key: &str) -> bytes::Bytes {
 pub(crate) fn restore(machine: &mut Machine, line: &str, payload: &[u8]) -> Option<String> {
     let words = line.split(' ').map(|word| if word == "@" { payload } else { word.as_bytes() });
     match run_at(machine, 0, &Vec::from_iter(words)) {
-        RespValue::Error(text) => Some(text),
+        RespValue::Error(text) => Some(text.into()),
         _ => None,
     }
 }
