@@ -151,8 +151,7 @@ async fn the_words_of_a_client_or_a_script_exceed_no_limit() {
             &["EVAL", "return {err = ARGV[1]}", "0", words],
         ] {
             assert!(client.call(command).await.text().contains(words), "{command:?}");
-            let args = command.iter().map(|word| (*word).to_owned());
-            assert!(matches!(grpc.call(args).await, Ok(CallReply::Error(_))), "{command:?}");
+            assert!(matches!(grpc.call(command).await, Ok(CallReply::Error(_))), "{command:?}");
         }
         for command in [&["MULTI"][..], &["SET", "k", words], &["EXPIRE", "k", "10", words]] {
             client.call(command).await;

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use raftcache_client::{CallReply, Options};
+use raftcache_front::testing::caller::Caller;
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::until;
+use serde_json::json;
 
 use crate::resp::client::{Client, Reply, bulk, error, ok};
 use crate::resp::nodes::Nodes;
@@ -69,6 +72,8 @@ async fn clients_are_moved_off_a_master_that_stops_or_loses_its_quorum() {
                 .then_some(())
         })
         .await;
+        // A client would read the fourth and fifth word of this name as the new master.
+        client.call(&["SENTINEL", "master", "mymaster a 1 elsewhere 2"]).await;
         client.ask("SUBSCRIBE +switch-master").await;
         listeners.push(client);
     }
@@ -85,7 +90,14 @@ async fn clients_are_moved_off_a_master_that_stops_or_loses_its_quorum() {
     let address = nodes.resp[second].replace(':', " ");
     let is_switch = |text: &str| text.starts_with("any 127.0.0.1 ") && text.ends_with(&address);
     for listener in &mut listeners {
-        while !is_switch(listener.reply().await.items()[2].text()) {}
+        loop {
+            let event = listener.reply().await;
+            let text = event.items()[2].text();
+            assert_eq!(text.split(' ').count(), 5, "{text}");
+            if is_switch(text) {
+                break;
+            }
+        }
     }
 
     let (mut writer, mut reader) = (nodes.client(second).await, nodes.client(second).await);
@@ -95,5 +107,42 @@ async fn clients_are_moved_off_a_master_that_stops_or_loses_its_quorum() {
     assert_eq!(writer.rest().await, "");
     assert_eq!(reader.ask(ASK).await, Reply::Nil);
     assert_eq!(reader.ask("SENTINEL masters").await.items(), []);
+    nodes.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_client_publishes_on_the_channels_of_sentinel() {
+    const SCRIPT: &str = "return redis.call(unpack(ARGV))";
+    const LIBRARY: &str = "#!lua name=relay\n\
+        redis.register_function('relay', function(_, args) return redis.call(unpack(args)) end)";
+    let nodes = Nodes::start(3, |_| {}).await;
+    let mut listener = nodes.client(0).await;
+    listener.ask("PSUBSCRIBE *").await;
+    let mut client = nodes.client(1).await;
+    assert_eq!(client.call(&["FUNCTION", "LOAD", LIBRARY]).await, bulk("relay"));
+    let options = Options::new([nodes.listen[1].grpc.to_string()]);
+    let grpc = raftcache_client::Client::connect(options).await.unwrap();
+    let http = Caller::new(nodes.listen[2].http.to_string());
+    for channel in ["+switch-master", "+sdown", "-odown", "+slave", "+sentinel", "switch-master"] {
+        let refusal = format!("ERR channel: '{channel}' is reserved for the events of Sentinel");
+        for name in ["PUBLISH", "SPUBLISH"] {
+            let publish = [name, channel, "mymaster 127.0.0.1 1 127.0.0.1 2"];
+            for prefix in [&[][..], &["EVAL", SCRIPT, "0"], &["FCALL", "relay", "0"]] {
+                let words = [prefix, &publish].concat();
+                assert!(client.call(&words).await.text().starts_with(&refusal), "{words:?}");
+                client.ask("MULTI").await;
+                client.call(&words).await;
+                assert!(client.ask("EXEC").await.items()[0].text().starts_with(&refusal));
+                let reply = grpc.call(&words).await.unwrap();
+                assert!(matches!(reply, CallReply::Error(text) if text.starts_with(&refusal)));
+                let reply = http.post("/call", &json!({ "args": words })).await.json();
+                assert!(reply.to_string().contains(&refusal), "{reply}");
+            }
+        }
+    }
+    for channel in ["news", "+15550100", "+news"] {
+        client.call(&["PUBLISH", channel, "hello"]).await;
+        assert_eq!(listener.reply().await.items()[2..], [bulk(channel), bulk("hello")]);
+    }
     nodes.stop().await;
 }

@@ -39,6 +39,7 @@ pub mod row;
 mod scan;
 pub mod script_reads;
 pub mod scripts;
+pub mod sentinel_events;
 pub mod server;
 mod sets;
 pub(crate) mod sort;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::error_reply::error_reply;
 use super::row::{KeyAccess, Row};
+use super::sentinel_events::is_event_channel;
 use super::server::ServerCommand::{Help, PubSub, Publish, Subscribe, Unsubscribe};
 use crate::types::commands::fields::Limits;
 use crate::types::limits::CHANNEL_BYTES_MAX;
@@ -86,10 +87,15 @@ impl ChannelMessage {
     /// The message of `PUBLISH` or `SPUBLISH`.
     ///
     /// # Errors
-    /// The reply, if the channel or the message is too long.
+    /// The reply, if the channel or the message is too long, or the channel is one of Sentinel's.
     pub fn parse(kind: ChannelKind, args: &[Bytes], limits: &Limits) -> Result<Self, RespValue> {
         let [_, channel, payload] = args else { return Err(super::parse::syntax_error()) };
         check_length("channel", channel, CHANNEL_BYTES_MAX)?;
+        if is_event_channel(channel) {
+            let name = String::from_utf8_lossy(channel);
+            let problem = format!("'{name}' is reserved for the events of Sentinel");
+            return Err(error_reply(&invalid("channel", problem)));
+        }
         if payload.len() > limits.value_max {
             let error =
                 too_long("message", payload.len(), limits.value_max, limits.value_setting());

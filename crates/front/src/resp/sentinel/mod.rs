@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::sentinel_events::is_master_name;
 use raftcache_core::types::NodeId;
 use raftcache_core::types::limits::{SENTINEL_NAME_BYTES_MAX, SENTINEL_NAMES_MAX};
 use serde::{Deserialize, Serialize};
@@ -101,7 +102,7 @@ impl Sentinel {
             self.named_masters.lock().insert(report.host_and_port());
         }
         self.is_used.store(true, Ordering::Relaxed);
-        let Some(name) = name else { return };
+        let Some(name) = name.filter(|name| is_master_name(name)) else { return };
         if name.len() > SENTINEL_NAME_BYTES_MAX || self.listed_names.contains(name) {
             return;
         }
