@@ -1,12 +1,14 @@
 //! Scripts that never end, on real threads: each ends with an error and leaves nothing, and other shards go on.
 //! Transactions near their limits.
 
+use futures_util::future::join_all;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, FromRedisValue};
 
 use crate::half_a_turn;
+use crate::overload::watch::memory;
 
 async fn connect(cluster: &ProcessCluster, at: usize) -> MultiplexedConnection {
     let client = redis::Client::open(format!("redis://{}", cluster.members[at].resp)).unwrap();
@@ -69,6 +71,45 @@ async fn a_script_that_meets_a_limit_leaves_nothing() {
     assert_eq!(call(&client, &["EVAL", all, "1", "key0"]).await, Ok(()));
     for key in &keys {
         assert_eq!(call(&client, &["GET", key]).await, Ok(2), "{key}");
+    }
+}
+
+/// INV-8, with the limit of a container of 256 MiB.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn parallel_scripts_share_the_memory_of_their_node() {
+    let _turn = half_a_turn().await;
+    let flags = &[
+        "--set",
+        "memory.process_max=217MiB",
+        "--set",
+        "limits.script_time_max=60s",
+        "--set",
+        "clients.deadline_default=60s",
+    ];
+    let shape = Shape { shards: 12, flags, ..Shape::new("memory") };
+    let mut cluster = ProcessCluster::start(shape).await;
+    // The loop keeps the table alive until the scripts of the other shards have begun.
+    let script = "redis.call('INCR', KEYS[1]) local t = {} \
+        for i = 1, ARGV[1] do t[i] = string.rep('x', 1e6 + i) end \
+        for i = 1, 2e4 do end \
+        return redis.call('INCR', KEYS[2])";
+    // Every fourth script spans shards, and so runs at the coordinator.
+    let run = async |n: usize, megabytes: &str| {
+        let first = format!("{{{n}}}a");
+        let second = if n.is_multiple_of(4) { format!("{n}b") } else { format!("{{{n}}}b") };
+        let client = connect(&cluster, n % 3).await;
+        let reply = call::<u32>(&client, &["EVAL", script, "2", &first, &second, megabytes]).await;
+        (reply, call::<Option<u32>>(&client, &["GET", &first]).await.unwrap())
+    };
+    for (reply, runs) in join_all((0..24).map(|n| run(n, "1000"))).await {
+        assert!(reply.unwrap_err().contains("limits.script_memory_max") && runs.is_none());
+    }
+    for outcome in join_all((0..24).map(|n| run(n, "60"))).await {
+        assert_eq!(outcome, (Ok(1), Some(1)));
+    }
+    for at in 0..3 {
+        let peak_mib = memory(&mut cluster, at, "VmHWM") >> 20;
+        assert!(peak_mib < 217, "node {at} took {peak_mib} MiB");
     }
 }
 

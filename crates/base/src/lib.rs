@@ -7,6 +7,8 @@
 //! trace, diagnostics        spans and the slow log; CPU profiles, threads, the log filter at run time
 //! metrics                   the registry of a node's metrics
 //! spare_memory              the memory for large requests and replies
+//! script_memory             the memory for scripts
+//! byte_budget               counts the bytes of buffers against their limits
 //! runtime                   clocks, tasks, watches
 //! ```
 //!
@@ -14,11 +16,13 @@
 #![forbid(unsafe_code)]
 
 pub mod auth;
+pub mod byte_budget;
 pub mod diagnostics;
 pub mod metrics;
 pub mod pubsub;
 pub mod reply_budget;
 pub mod runtime;
+pub mod script_memory;
 pub mod spare_memory;
 pub mod tls;
 pub mod trace;

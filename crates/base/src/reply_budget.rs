@@ -17,6 +17,7 @@ use raftcache_core::types::error::{Error, Reason};
 use raftcache_core::types::limits::{LARGE_REPLY_BYTES, REPLIES_FREE_BYTES};
 
 use self::delivery::Recipient;
+use super::byte_budget::ByteBudget;
 use super::metrics::Metrics;
 
 /// Estimated size of a reply without its values: names, numbers and containers.
@@ -27,10 +28,9 @@ pub const ANSWER_OVERHEAD_BYTES: usize = 64;
 /// The bytes held by all replies of a node, over all its front ends.
 #[derive(Debug)]
 pub struct NodeReplyBudget {
-    bytes_max: usize,
     connection_bytes_max: usize,
-    /// Invariant: the sum of `held` over all shares of the node.
-    used: Arc<AtomicUsize>,
+    /// Invariant: it counts the sum of `held` over all shares of the node.
+    all: ByteBudget,
     refused: IntCounter,
     refused_connection: IntCounter,
     refused_request: IntCounter,
@@ -71,9 +71,8 @@ impl NodeReplyBudget {
     pub fn new(bytes_max: usize, connection_bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         Arc::new(NodeReplyBudget {
-            bytes_max,
             connection_bytes_max,
-            used: metrics.budgets.used("replies", bytes_max),
+            all: metrics.budgets.named("replies", bytes_max),
             refused: refused("reply_bytes"),
             refused_connection: refused("connection_reply_bytes"),
             refused_request: refused("reads_reply"),
@@ -89,13 +88,12 @@ impl NodeReplyBudget {
 impl ConnectionReplyBudget {
     /// Whether both the connection and the node are within their limits.
     pub fn has_capacity(&self) -> bool {
-        self.check(0, self.load(), self.replies.used.load(Ordering::Relaxed), 1).is_ok()
+        self.check(0, self.load(), self.replies.all.used(), 1).is_ok()
     }
 
     /// Whether the connection holds much while over half of the node's budget is used.
     pub fn crowds_others(&self) -> bool {
-        self.load() > REPLIES_FREE_BYTES
-            && self.replies.used.load(Ordering::Relaxed) > self.replies.bytes_max / 2
+        self.load() > REPLIES_FREE_BYTES && self.replies.all.used() > self.replies.all.limit() / 2
     }
 
     fn load(&self) -> usize {
@@ -117,11 +115,11 @@ impl ConnectionReplyBudget {
     /// Counts `bytes`; returns the previous totals of the connection and the node.
     fn add(&self, bytes: usize) -> (usize, usize) {
         let held = self.held.fetch_add(bytes, Ordering::Relaxed);
-        (held, self.replies.used.fetch_add(bytes, Ordering::Relaxed))
+        (held, self.replies.all.add(bytes))
     }
 
     fn subtract(&self, bytes: usize) {
-        self.replies.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.replies.all.subtract(bytes);
         let before = self.held.fetch_sub(bytes, Ordering::Relaxed);
         assert!(before >= bytes, "reply bytes were released twice");
     }
@@ -133,17 +131,15 @@ impl ConnectionReplyBudget {
         // Small replies are always under way, so a large one could never be the only one.
         let ignored =
             |max: usize| if own.saturating_add(bytes) > LARGE_REPLY_BYTES { max / 4 } else { 0 };
-        let past = |before: usize, max: usize| {
-            before.saturating_add(bytes) > max && before > own + ignored(max)
-        };
-        if past(held, replies.connection_bytes_max) {
-            return Err(Error::exhausted(
-                Resource::ConnectionReplyBytes,
-                replies.connection_bytes_max,
-            ));
+        let connection_max = replies.connection_bytes_max;
+        if held.saturating_add(bytes) > connection_max && held > own + ignored(connection_max) {
+            return Err(Error::exhausted(Resource::ConnectionReplyBytes, connection_max));
         }
-        if past(used, replies.bytes_max) && held.saturating_add(bytes) > REPLIES_FREE_BYTES {
-            return Err(Error::exhausted(Resource::ReplyBytes, replies.bytes_max));
+        if held.saturating_add(bytes) > REPLIES_FREE_BYTES
+            && !replies.all.allows(used.saturating_add(bytes))
+            && used > own + ignored(replies.all.bytes_max())
+        {
+            return Err(Error::exhausted(Resource::ReplyBytes, replies.all.limit()));
         }
         Ok(())
     }
@@ -230,7 +226,7 @@ impl ReplyBudget {
     pub fn admit(&self) -> Result<(), Error> {
         let Some(held) = self.held.as_ref().filter(|_| !self.waits) else { return Ok(()) };
         let (share, own) = (&held.share, held.load());
-        let (connection, node) = (share.load(), share.replies.used.load(Ordering::Relaxed));
+        let (connection, node) = (share.load(), share.replies.all.used());
         share.check(own, connection, node, 1).inspect_err(|error| share.count(error))
     }
 
@@ -363,7 +359,7 @@ mod tests {
         share.budget(1).admit().unwrap();
         let label = ["connection_reply_bytes"];
         assert_eq!(metrics.refused.with_label_values(&label).get(), 2);
-        assert_eq!(replies.used.load(Ordering::Relaxed), 0, "a refusal holds nothing");
+        assert_eq!(replies.all.used(), 0, "a refusal holds nothing");
     }
 
     #[test]
@@ -424,7 +420,7 @@ mod tests {
         budget.force_reserve(5_000);
         assert!(budget.bytes() > 5_600, "what must be given is counted too");
         drop(budget);
-        assert_eq!(replies.used.load(Ordering::Relaxed), 0);
+        assert_eq!(replies.all.used(), 0);
         ReplyBudget::default().reserve(usize::MAX).expect("nobody counts");
     }
 

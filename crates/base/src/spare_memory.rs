@@ -13,6 +13,7 @@ use raftcache_core::types::{Error, Resource};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::timeout_at;
 
+use crate::byte_budget::{ByteBudget, ReservedBytes};
 use crate::runtime::clock::{Instant, now};
 
 /// Longest wait, whatever the caller's deadline.
@@ -24,10 +25,7 @@ pub struct SpareMemory(Arc<SparePool>);
 
 #[derive(Debug, Default)]
 struct SparePool {
-    /// 0 means no limit.
-    bytes_max: AtomicUsize,
-    /// Invariant: the sum over the live reservations.
-    used: Arc<AtomicUsize>,
+    budget: ByteBudget,
     /// What the process may still take, as last measured.
     free_bytes: AtomicUsize,
     /// A live reservation has grown past the limit.
@@ -42,35 +40,38 @@ struct SparePool {
 #[must_use]
 pub struct SpareReservation {
     pool: Arc<SparePool>,
-    bytes: usize,
+    reserved: ReservedBytes,
     overdraws: bool,
 }
 
 impl SpareMemory {
+    pub(crate) fn new(budget: ByteBudget) -> Self {
+        SpareMemory(Arc::new(SparePool { budget, ..SparePool::default() }))
+    }
+
     /// `Budgets::limit_spare` also reports the limit as a metric.
     pub(crate) fn set_limit(&self, bytes_max: usize) {
-        self.0.bytes_max.store(bytes_max, SeqCst);
+        self.0.budget.set_bytes_max(bytes_max);
         self.0.released.notify_waiters();
     }
 
-    pub(crate) fn counter(&self) -> Arc<AtomicUsize> {
-        Arc::clone(&self.0.used)
+    pub(crate) fn budget(&self) -> &ByteBudget {
+        &self.0.budget
     }
 
     pub fn used_bytes(&self) -> usize {
-        self.0.used.load(SeqCst)
+        self.0.budget.used()
     }
 
-    pub fn set_free_bytes(&self, bytes: usize) {
+    /// Also wakes the waiting reservations, because other budgets may have returned memory to the pool.
+    pub(crate) fn set_free_bytes(&self, bytes: usize) {
         self.0.free_bytes.store(bytes, SeqCst);
+        self.0.released.notify_waiters();
     }
 
     /// The most that one request may use now: the limit, or the process's free memory if that is more.
     pub fn largest_bytes(&self) -> usize {
-        match self.0.bytes_max.load(SeqCst) {
-            0 => usize::MAX,
-            bytes_max => bytes_max.max(self.0.free_bytes.load(SeqCst)),
-        }
+        self.0.budget.bytes_max().max(self.0.free_bytes.load(SeqCst))
     }
 
     /// Waits until `bytes` fit, or half of the limit is free: a reply must not wait for its own request.
@@ -99,20 +100,21 @@ impl SpareMemory {
 
     /// Counts bytes that are in memory already, without checking the limit.
     pub fn hold(&self, bytes: usize) -> SpareReservation {
-        self.0.used.fetch_add(bytes, SeqCst);
-        SpareReservation { pool: Arc::clone(&self.0), bytes, overdraws: false }
+        let mut reserved = self.0.budget.reservation();
+        reserved.grow(bytes);
+        SpareReservation { pool: Arc::clone(&self.0), reserved, overdraws: false }
     }
 }
 
 impl SparePool {
     fn exhausted(&self) -> Error {
-        Error::exhausted(Resource::SpareMemory, self.bytes_max.load(SeqCst))
+        Error::exhausted(Resource::SpareMemory, self.budget.limit())
     }
 }
 
 impl SpareReservation {
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.reserved.bytes()
     }
 
     /// Reserves `more` bytes. Cancel safe.
@@ -134,19 +136,18 @@ impl SpareReservation {
     /// # Errors
     /// As `SpareMemory::try_reserve`.
     pub fn try_grow(&mut self, more: usize) -> Result<(), Error> {
-        let is_next = self.bytes > 0 || self.pool.queue.try_lock().is_ok();
+        let is_next = self.bytes() > 0 || self.pool.queue.try_lock().is_ok();
         if more == 0 || (is_next && self.take(more)) { Ok(()) } else { Err(self.pool.exhausted()) }
     }
 
     /// Releases all but `bytes`.
     pub fn shrink_to(&mut self, bytes: usize) {
-        let freed = self.bytes.saturating_sub(bytes);
+        let freed = self.bytes().saturating_sub(bytes);
         if freed == 0 {
             return;
         }
-        self.bytes -= freed;
-        self.pool.used.fetch_sub(freed, SeqCst);
-        if self.bytes == 0 && std::mem::take(&mut self.overdraws) {
+        self.reserved.shrink(freed);
+        if self.bytes() == 0 && std::mem::take(&mut self.overdraws) {
             self.pool.is_overdrawn.store(false, SeqCst);
         }
         self.pool.released.notify_waiters();
@@ -154,7 +155,7 @@ impl SpareReservation {
 
     async fn wait_for(&mut self, more: usize) {
         let pool = Arc::clone(&self.pool);
-        let _first = if self.bytes == 0 { Some(pool.queue.lock().await) } else { None };
+        let _first = if self.bytes() == 0 { Some(pool.queue.lock().await) } else { None };
         loop {
             // Created before the check, so that it sees every later release.
             let released = pool.released.notified();
@@ -166,18 +167,16 @@ impl SpareReservation {
     }
 
     fn take(&mut self, more: usize) -> bool {
-        let bytes_max = self.pool.bytes_max.load(SeqCst);
-        let fitting =
-            |used: usize| used.checked_add(more).filter(|sum| bytes_max == 0 || *sum <= bytes_max);
-        if self.pool.used.fetch_update(SeqCst, SeqCst, fitting).is_err() {
-            let may_overdraw = self.bytes > 0 || self.pool.used.load(SeqCst) <= bytes_max / 2;
-            if !may_overdraw || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
-                return false;
-            }
-            self.overdraws = true;
-            self.pool.used.fetch_add(more, SeqCst);
+        if self.reserved.try_grow(more) {
+            return true;
         }
-        self.bytes += more;
+        let budget = &self.pool.budget;
+        let may_overdraw = self.bytes() > 0 || budget.used() <= budget.bytes_max() / 2;
+        if !may_overdraw || (!self.overdraws && self.pool.is_overdrawn.swap(true, SeqCst)) {
+            return false;
+        }
+        self.overdraws = true;
+        self.reserved.grow(more);
         true
     }
 }

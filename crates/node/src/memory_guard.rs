@@ -4,7 +4,6 @@
 
 use std::fs::read_to_string;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
@@ -56,7 +55,7 @@ pub(crate) fn share(machine: u64, container: Option<u64>) -> u64 {
     }
 }
 
-/// Lowers the buffer budgets so that most of the process's memory is left for the shards.
+/// Lowers the limit of each buffer to a share of the process's memory. `MemoryShares::buffers` bounds their sum.
 pub(crate) fn fitted(config: &Config) -> Config {
     let mut config = config.clone();
     let limit = limit(config.memory.process_max);
@@ -103,38 +102,35 @@ pub(crate) struct MemoryGuard {
     service: SharedService,
     controller: Controller,
     limit: u64,
-    spare_bytes: u64,
+    shares: MemoryShares,
 }
 
 impl MemoryGuard {
-    /// Also limits the node's spare memory.
+    /// Also limits the node's memory for large requests and for scripts.
     pub(crate) fn new(
         config: &Config,
         host: &Arc<Host>,
         service: &SharedService,
         controller: &Controller,
     ) -> Self {
-        let spare_bytes = MemoryShares::of(config).spare;
-        host.metrics.budgets.limit_spare(saturated(spare_bytes));
+        let shares = MemoryShares::of(config);
+        host.metrics.budgets.limit_spare(saturated(shares.spare));
+        host.metrics.budgets.limit_scripts(saturated(shares.scripts), saturated(shares.spare));
         let (host, service, controller) = (Arc::clone(host), service.clone(), controller.clone());
-        MemoryGuard {
-            host,
-            service,
-            controller,
-            limit: limit(config.memory.process_max),
-            spare_bytes,
-        }
+        MemoryGuard { host, service, controller, limit: limit(config.memory.process_max), shares }
     }
 
     /// Compares the memory use with the limit until cancelled.
     pub(crate) async fn run(self, taken: fn() -> Option<u64>, cancel: CancellationToken) {
         let budgets = &self.host.metrics.budgets;
-        let used = budgets.used("process", saturated(self.limit));
+        let mut used = budgets.process(saturated(self.limit)).reservation();
         let mut pressure = MemoryPressure::new(self.limit, now());
         while let Some(bytes) = taken().filter(|_| self.limit > 0) {
-            used.store(saturated(bytes), Ordering::Relaxed);
-            budgets.spare.set_free_bytes(saturated(self.limit.saturating_sub(bytes)));
-            let transient_bytes = if bytes > self.limit / 2 { self.transient_bytes() } else { 0 };
+            used.resize(saturated(bytes));
+            let free_bytes = self.limit.saturating_sub(bytes);
+            budgets.set_memory(saturated(self.shares.buffers), saturated(free_bytes));
+            let transient_bytes =
+                if bytes > self.limit / 2 { self.transient_bytes(free_bytes) } else { 0 };
             let before = pressure;
             pressure.observe(bytes, transient_bytes, now());
             self.act(&before, &pressure, bytes);
@@ -145,14 +141,16 @@ impl MemoryGuard {
         cancel.cancelled().await;
     }
 
-    /// The memory of large requests. Followers hold them without a reservation, and a long entry may use all of it.
-    fn transient_bytes(&self) -> u64 {
+    /// The memory of large requests and scripts. Followers hold requests without a reservation, and a long entry may use
+    /// all of the spare memory.
+    fn transient_bytes(&self, free_bytes: u64) -> u64 {
         let assembled = self.host.registry.all().into_iter().map(|(_, group)| {
             let bytes = group.replica().try_with_machine(|machine| machine.assembled_bytes());
-            bytes.map_or(self.spare_bytes, |bytes| bytes as u64)
+            bytes.map_or(self.shares.spare, |bytes| bytes as u64)
         });
         let reserved = self.host.metrics.budgets.spare.used_bytes() as u64;
-        (reserved + assembled.sum::<u64>()).min(self.spare_bytes)
+        let scripts = self.host.metrics.budgets.scripts.running_bytes(saturated(free_bytes));
+        (reserved + assembled.sum::<u64>()).min(self.shares.spare) + scripts as u64
     }
 
     fn act(&self, before: &MemoryPressure, pressure: &MemoryPressure, bytes: u64) {

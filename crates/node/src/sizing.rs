@@ -17,6 +17,11 @@ const REQUEST_SHARE: u64 = 15;
 /// The data gets at least one part in this many of a small limit.
 const DATA_SHARE_MIN: u64 = 8;
 
+/// The logical bytes that a node with this limit offers, if it has the memory to itself.
+pub(crate) fn data_bytes(limit: u64) -> u64 {
+    (limit.saturating_sub(BASE_BYTES) / DATA_FACTOR).max(limit / DATA_SHARE_MIN)
+}
+
 /// The memory that a node needs for so many logical bytes.
 pub(crate) fn needed_for(data_bytes: u64) -> u64 {
     let usual = data_bytes.saturating_mul(DATA_FACTOR).saturating_add(BASE_BYTES);
@@ -38,7 +43,7 @@ pub(crate) fn sized(mut config: Config) -> Config {
 fn offer(config: &Config, limit: u64, shares_machine: bool) -> NodeMemory {
     let of_node = |bytes: u64| (bytes / u64::from(config.memory.nodes.max(1))) >> 20 << 20;
     let usable = limit.saturating_sub(BASE_BYTES);
-    let data = usable / DATA_FACTOR / if shares_machine { 2 } else { 1 };
+    let data = data_bytes(limit) / if shares_machine { 2 } else { 1 };
     let fitting = if limit == 0 { u64::MAX } else { of_node(usable / REQUEST_SHARE) };
     let request = config.limits.request_max.min(usize::try_from(fitting).unwrap_or(usize::MAX));
     let limits = RequestLimits::new(config.limits.value_max.min(request), request);

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
+use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_core::section;
@@ -21,6 +23,11 @@ use raftcache_core::shard::watcher::Watcher;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, Resource, SlotSet};
+
+/// The memory of a key's state and token, without the key.
+const KEY_STATE_BYTES: usize = 512;
+/// A group issues so many tokens whatever the node's other groups hold.
+const TOKENS_ASSURED: usize = 256;
 
 section! {
     /// Limits on the fill tokens and waiters of one group (INV-8): section `raft.fills`.
@@ -45,6 +52,8 @@ section! {
 #[derive(Debug)]
 pub struct FillTokens {
     limits: FillLimits,
+    /// The memory of the keys of all groups of the node.
+    budget: ByteBudget,
     /// Keys in `TokenTable::keys`: while there are none, a change costs one load.
     key_count: AtomicUsize,
     // parking_lot: a look-up in a map, taken under the machine's lock, never across an await.
@@ -72,6 +81,7 @@ struct KeyState {
     waiting: usize,
     /// Counts the changes of the key.
     changes: watch::Sender<u64>,
+    _reserved: ReservedBytes,
 }
 
 /// The result of asking for a key's token after a miss or a stale hit.
@@ -126,18 +136,21 @@ impl TokenTable {
         self.keys.get_mut(&hash)?.iter_mut().find(|entry| entry.key == key)
     }
 
-    fn find_or_add(&mut self, hash: u32, key: &Bytes) -> &mut KeyState {
+    fn find_or_add(&mut self, hash: u32, key: &Bytes, budget: &ByteBudget) -> &mut KeyState {
         let same_hash = self.keys.entry(hash).or_default();
         let at = same_hash.iter().position(|entry| entry.key == key);
         let at = at.unwrap_or_else(|| {
             // A copy of its own: the caller's may be a slice of a whole message.
             let key = Bytes::copy_from_slice(key);
             self.key_bytes += key.len();
+            let mut reserved = budget.reservation();
+            reserved.grow(KEY_STATE_BYTES + key.len());
             same_hash.push(KeyState {
                 key,
                 token: None,
                 waiting: 0,
                 changes: watch::Sender::new(0),
+                _reserved: reserved,
             });
             same_hash.len() - 1
         });
@@ -193,8 +206,18 @@ impl TokenTable {
 }
 
 impl FillTokens {
-    pub fn new(limits: FillLimits) -> Arc<Self> {
-        Arc::new(FillTokens { limits, key_count: AtomicUsize::new(0), state: Mutex::default() })
+    /// Creates the table of a group. The groups of a node take their memory from its pool.
+    pub fn on_node(limits: FillLimits, metrics: &Metrics) -> Arc<Self> {
+        FillTokens::new(limits, metrics.budgets.named("fills", usize::MAX))
+    }
+
+    fn new(limits: FillLimits, budget: ByteBudget) -> Arc<Self> {
+        Arc::new(FillTokens {
+            limits,
+            budget,
+            key_count: AtomicUsize::new(0),
+            state: Mutex::default(),
+        })
     }
 
     /// Asks for the key's one token in a term. `draw` gives a random number for it.
@@ -220,8 +243,11 @@ impl FillTokens {
         if state.key_bytes >= self.limits.keys_size_max {
             return Err(Error::exhausted(Resource::FillKeyBytes, self.limits.keys_size_max));
         }
+        if state.expirations.len() >= TOKENS_ASSURED && !self.budget.allows(self.budget.used()) {
+            return Err(Error::exhausted(Resource::FillKeyBytes, self.budget.limit()));
+        }
         let (token, expires_at) = (token_of(draw()), at + self.limits.token_ttl);
-        state.find_or_add(hash, key).token = Some((token, expires_at));
+        state.find_or_add(hash, key, &self.budget).token = Some((token, expires_at));
         state.expirations.insert((expires_at, token), hash);
         self.key_count.store(state.keys.len(), Ordering::Release);
         Ok(Acquired::Token(token))
@@ -236,7 +262,7 @@ impl FillTokens {
         if state.waiting >= self.limits.waiters_max {
             return Err(Error::exhausted(Resource::FillWaiters, self.limits.waiters_max));
         }
-        let entry = state.find_or_add(hash, key);
+        let entry = state.find_or_add(hash, key, &self.budget);
         if entry.waiting >= self.limits.waiters_per_key_max {
             return Err(Error::exhausted(
                 Resource::KeyFillWaiters,

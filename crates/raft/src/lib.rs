@@ -23,6 +23,7 @@ mod frame_codec;
 mod freshness;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
+mod granted_vm;
 pub mod heartbeat;
 pub mod key_watches;
 pub mod late_answers;

@@ -40,7 +40,7 @@ metric_set! {
             r.counters("fill_answers_total", "Replies to reads that may lead to a fill, counted at the leader", &["answer"])
                 .with_zeros(["hit", "stale", "fill", "busy"]);
         /// Runs of [scripts](scripts.md), counted on the shard's leader: `replied`, `error` (its writes stay),
-        /// `refused` (a key of another shard, or a wait for quota), or stopped by `time`, `memory`, `writes`,
+        /// `refused` (a key of another shard, or a wait for quota or memory), or stopped by `time`, `memory`, `writes`,
         /// `write_size`, `work` (large values), `reply_size`, `value_size`, `killed` or `fault` (the interpreter failed).
         #[metric(Section::Requests, "runs")]
         pub scripts: IntCounterVec =

@@ -12,6 +12,7 @@ use raftcache_base::metrics::denials::{DenialLog, Requester};
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
+use raftcache_base::script_memory::ScriptMemory;
 use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
@@ -21,8 +22,9 @@ use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
 use raftcache_core::types::script::{BusyFunction, Interpreter};
 use raftcache_core::types::{Error, GroupId};
-use raftcache_script::{LuaVm, STACK_BYTES};
+use raftcache_script::STACK_BYTES;
 
+use crate::granted_vm::{GrantedVm, IdleVm};
 use crate::metrics::RaftMetrics;
 use crate::overlay_memory::OverlayReservation;
 use crate::script_receivers::ScriptReceivers;
@@ -67,7 +69,7 @@ impl ScriptControl {
     }
 }
 
-thread_local!(static VM: RefCell<Option<LuaVm>> = const { RefCell::new(None) });
+thread_local!(static VM: RefCell<Option<IdleVm>> = const { RefCell::new(None) });
 
 /// For the scripts of one group, or of the coordinator of cross-shard batches. They run one at a time.
 pub struct ScriptContext<S = ()> {
@@ -81,6 +83,7 @@ pub struct ScriptContext<S = ()> {
     replied: IntCounter,
     seconds: Histogram,
     denials: Arc<DenialLog>,
+    memory: Arc<ScriptMemory>,
     /// parking_lot: the scripts and their task take turns.
     receivers: Mutex<ScriptReceivers>,
 }
@@ -107,6 +110,7 @@ impl<S> ScriptContext<S> {
             replied: own.scripts.with_label_values(&["replied"]),
             seconds: own.script_seconds.clone(),
             denials: Arc::clone(&metrics.denials),
+            memory: Arc::clone(&metrics.budgets.scripts),
             receivers: Mutex::default(),
         }
     }
@@ -127,10 +131,10 @@ impl<S> ScriptContext<S> {
 
     /// Runs `work` with this thread's interpreter. `None` after a panic, which the panic hook has logged.
     pub fn with_interpreter<T>(&self, work: impl FnOnce(&mut dyn Interpreter) -> T) -> Option<T> {
-        let mut vm = VM.take().unwrap_or_default();
+        let mut vm = GrantedVm::new(VM.take().unwrap_or_default(), &self.memory);
         let result = catch_unwind(AssertUnwindSafe(|| work(&mut vm)));
         self.control.kill_switch.0.store(NOT_BUSY, Ordering::Relaxed);
-        VM.set(result.is_ok().then_some(vm));
+        VM.set(result.is_ok().then(|| vm.into_idle()));
         result.ok()
     }
 

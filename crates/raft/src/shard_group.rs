@@ -116,7 +116,7 @@ impl ShardGroup {
         deps: ReplicaDeps,
     ) -> Result<Self, StartError> {
         let (metrics, transport) = (Arc::clone(&deps.metrics), Arc::clone(&deps.transport));
-        let fill_tokens = FillTokens::new(deps.settings.fills);
+        let fill_tokens = FillTokens::on_node(deps.settings.fills, &metrics);
         let is_simulated = deps.files.is_simulated();
         let mut machine = Machine::new(machine).with_eviction(eviction).with_role(role);
         machine.set_feed_bytes_max(deps.settings.feed_ring_size);

@@ -18,6 +18,10 @@ pub const SOURCE_BYTES_MAX: usize = 1 << 20;
 /// Ordinary scripts touch a few pages.
 pub const STACK_BYTES: usize = 384 << 20;
 
+/// A longer text is compiled on a thread of its own. A thread keeps the pages of its stack until it ends, and each shard
+/// has a thread for its scripts.
+const IN_PLACE_BYTES_MAX: usize = 4 << 10;
+
 /// Longest part of a script that an error repeats.
 const QUOTE_BYTES_MAX: usize = 512;
 
@@ -65,6 +69,21 @@ pub(crate) fn check_size(what: &str, text: &[u8]) -> Result<(), RespValue> {
 
 /// `body` has passed `check_size`. The reply for bad syntax begins with `error_prefix`.
 pub(crate) fn bytecode_of(body: &[u8], error_prefix: &str) -> Result<Vec<u8>, RespValue> {
+    if body.len() <= IN_PLACE_BYTES_MAX {
+        return compile_in_place(body, error_prefix);
+    }
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().name("script-compiler".to_owned());
+        let work = || compile_in_place(body, error_prefix);
+        match thread.stack_size(STACK_BYTES).spawn_scoped(scope, work) {
+            Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+            // Without a thread, the pages only stay longer.
+            Err(_) => work(),
+        }
+    })
+}
+
+fn compile_in_place(body: &[u8], error_prefix: &str) -> Result<Vec<u8>, RespValue> {
     // Level 0 folds no constants, which can take gigabytes for strings. It also calls each builtin through its
     // global, so no call bypasses our replacement or the interrupt.
     let compiler = Compiler::new().set_optimization_level(0).set_debug_level(1);

@@ -10,6 +10,7 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::script::ScriptSha;
 
 use crate::convert::{Fields, Resp, TEXT_DIGITS, ToLua, argument_of, text_of};
+use crate::copy_limit::CopyLimit;
 use crate::failure::{self, OUT_OF_MEMORY, PRELUDE_CHUNK, Position};
 use crate::interrupt::{Limits, Stop};
 use crate::libraries::{self, number_format::format_g};
@@ -29,27 +30,32 @@ pub(crate) struct Context {
     /// Of the latest error.
     pub(crate) position: Cell<Position>,
     log_lines: Cell<usize>,
-    command_bytes_max: Cell<usize>,
+    copies: Cell<CopyLimit>,
     /// Goes on from run to run, as in Redis.
     random: Rand48,
 }
 
 impl Context {
-    pub(crate) fn begin_run(&self, memory_bytes_max: usize) {
-        self.command_bytes_max.set(memory_bytes_max);
+    pub(crate) fn begin_run(&self, copies: CopyLimit) {
+        self.copies.set(copies);
         self.resp.take();
         self.position.take();
         self.log_lines.take();
     }
 
-    fn command(&self, request: MakeRequest, values: &[Value]) -> mlua::Result<RespValue> {
+    fn command(
+        &self,
+        lua: &Lua,
+        request: MakeRequest,
+        values: &[Value],
+    ) -> mlua::Result<RespValue> {
         if values.is_empty() {
             return Ok(RespValue::error(
                 "ERR Please specify at least one argument for this redis lib call",
             ));
         }
         // One string of the script can be many arguments, and each is a copy.
-        let mut bytes_left = self.command_bytes_max.get();
+        let mut bytes_left = self.copies.get().room(lua, 1);
         let mut args = Vec::with_capacity(values.len());
         for value in values {
             let Some(arg) = argument_of(value) else {
@@ -149,7 +155,7 @@ fn add_context_functions(lua: &Lua, native: &Table, context: &Rc<Context>) -> ml
     for (name, request) in requests {
         let (shared, fields) = (Rc::clone(context), Fields::new(lua)?);
         let command = move |lua: &Lua, values: Variadic<Value>| {
-            let reply = shared.command(request, &values)?;
+            let reply = shared.command(lua, request, &values)?;
             let to_lua = ToLua { lua, fields: &fields, resp: shared.resp.get() };
             Ok((to_lua.value(&reply)?, matches!(reply, RespValue::Error(_))))
         };

@@ -8,6 +8,7 @@
 //! failure       errors as a script and its client see them
 //! convert       Lua values <-> commands and replies
 //! interrupt     polls the host, and ends a script for good
+//! copy_limit    bounds what Rust allocates for a script
 //! relay         lends the host to a run
 //! compile       the shebang line and the compiler
 //! dialect       the syntax of Lua 5.1 that Luau reads differently
@@ -18,6 +19,7 @@
 
 mod compile;
 mod convert;
+mod copy_limit;
 mod dialect;
 mod environment;
 mod failure;

@@ -16,6 +16,7 @@ use raftcache_core::types::script::{
 
 use crate::compile::{Compiled, Writes, check_size, compile, quoting};
 use crate::convert::{Fields, ToReply, abort_of};
+use crate::copy_limit::CopyLimit;
 use crate::environment::{self, Context};
 use crate::failure::{self, LIBRARY_CHUNK, SCRIPT_CHUNK};
 use crate::libraries;
@@ -30,11 +31,18 @@ const IDLE_HEAP_BYTES_MAX: usize = 32 << 20;
 /// Memory for the code of a library at `FUNCTION LOAD`. Its variables then fit in an idle heap.
 const LOAD_BYTES_MAX: usize = IDLE_HEAP_BYTES_MAX / 2;
 
+/// An idle heap may have so much garbage, beside as much as its live data.
+const IDLE_GARBAGE_BYTES: usize = 1 << 20;
+/// The compiler's memory for each byte of ordinary text.
+const COMPILER_FACTOR: usize = 64;
+
 /// The interpreter. Its thread needs [`STACK_BYTES`](crate::STACK_BYTES).
 #[derive(Default)]
 pub struct LuaVm {
     context: Rc<Context>,
     state: Option<State>,
+    /// The largest heap at the end of a run, since `take_peak_bytes`.
+    peak_bytes: usize,
 }
 
 impl LuaVm {
@@ -47,6 +55,64 @@ impl LuaVm {
     #[cfg(test)]
     pub(crate) fn cached(&self) -> Option<(usize, usize)> {
         self.state.as_ref().map(|state| (state.scripts.entries.len(), state.scripts.bytes))
+    }
+
+    /// Runs a script as `Interpreter::run` does. Its heap and its copy outside the heap, such as the arguments of a
+    /// command, may take `total_bytes` together.
+    ///
+    /// # Errors
+    /// The script met a limit, or the host ended it.
+    pub fn run_within(
+        &mut self,
+        invocation: Invocation<'_>,
+        total_bytes: usize,
+        host: &mut dyn ScriptHost,
+    ) -> Result<RespValue, Abort> {
+        // Outgrowing a lowered limit is routine, and must not cost the shard its compiled scripts.
+        let is_lowered = total_bytes < invocation.memory_bytes_max;
+        self.with_state(total_bytes, is_lowered, |state, context| match invocation.function {
+            Some(name) => state.run_function(context, name, invocation, host),
+            None => state.run_script(context, invocation, host),
+        })
+    }
+
+    /// Estimates the memory for compiling a script or library; 0 if it is cached.
+    pub fn compiler_bytes(&self, source: &ScriptSource) -> usize {
+        let is_cached = self.state.as_ref().is_some_and(|state| {
+            state.scripts.entries.contains(&source.sha)
+                || state.libraries.entries.contains(&source.sha)
+        });
+        if is_cached { 0 } else { COMPILER_FACTOR * source.text.len() }
+    }
+
+    /// The memory that the interpreter keeps between runs.
+    pub fn heap_bytes(&self) -> usize {
+        self.state.as_ref().map_or(0, |state| state.lua.used_memory() + state.empty.used_memory())
+    }
+
+    /// The largest heap at the end of a run, since the last call.
+    pub fn take_peak_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.peak_bytes)
+    }
+
+    /// Whether the heap has grown so much since `collect` that it may be mostly garbage.
+    pub fn has_grown(&self) -> bool {
+        self.state.as_ref().is_some_and(|state| {
+            state.lua.used_memory() > 2 * state.collected_bytes + IDLE_GARBAGE_BYTES
+        })
+    }
+
+    /// Frees the garbage, and the arguments of the last run.
+    pub fn collect(&mut self) {
+        if let Some(Err(error)) = self.state.as_mut().map(State::collect) {
+            tracing::debug!(%error, "an interpreter is dropped: its collector failed");
+            self.clear();
+        }
+    }
+
+    /// Frees the heap, with its compiled scripts.
+    pub fn clear(&mut self) {
+        self.state = None;
     }
 
     /// Runs the code of a library to find its functions, until `is_late`.
@@ -69,7 +135,7 @@ impl LuaVm {
             memory_bytes_max: LOAD_BYTES_MAX,
             reply_bytes_max: 0,
         };
-        let loaded = self.with_state(|state, context| {
+        let loaded = self.with_state(usize::MAX, false, |state, context| {
             let loaded = state.load_library(context, invocation, &mut LoadHost(is_late))?;
             Ok(loaded.map(|it| {
                 (it.name, Vec::from_iter(it.functions.into_iter().map(|(info, _)| info)))
@@ -90,14 +156,22 @@ impl LuaVm {
 
     fn with_state<T>(
         &mut self,
+        total_bytes: usize,
+        is_lowered: bool,
         work: impl FnOnce(&mut State, &Context) -> Result<T, Abort>,
     ) -> Result<T, Abort> {
         let mut state = match self.state.take() {
             Some(state) => state,
             None => State::new(&self.context).map_err(abort_of)?,
         };
+        state.total_bytes = total_bytes;
         let outcome = work(&mut state, &self.context);
-        let suspect = matches!(outcome, Err(Abort::Memory | Abort::Internal(_)));
+        self.peak_bytes = self.peak_bytes.max(state.lua.used_memory());
+        let suspect = match outcome {
+            Err(Abort::Memory) => !is_lowered,
+            Err(Abort::Internal(_)) => true,
+            _ => false,
+        };
         if !suspect && state.lua.used_memory() <= IDLE_HEAP_BYTES_MAX {
             self.state = Some(state);
         }
@@ -111,10 +185,7 @@ impl Interpreter for LuaVm {
         invocation: Invocation<'_>,
         host: &mut dyn ScriptHost,
     ) -> Result<RespValue, Abort> {
-        self.with_state(|state, context| match invocation.function {
-            Some(name) => state.run_function(context, name, invocation, host),
-            None => state.run_script(context, invocation, host),
-        })
+        self.run_within(invocation, usize::MAX, host)
     }
 }
 
@@ -190,6 +261,10 @@ struct State {
     lua: Lua,
     /// For the relay.
     empty: Lua,
+    /// The heap after the last full collection.
+    collected_bytes: usize,
+    /// What the current run may allocate, inside and outside the heap.
+    total_bytes: usize,
 }
 
 impl State {
@@ -210,9 +285,18 @@ impl State {
             args_name: lua.create_string("ARGV")?,
             fields: Fields::new(&lua)?,
             runner,
+            collected_bytes: lua.used_memory(),
+            total_bytes: usize::MAX,
             lua,
             empty: Lua::new_with(StdLib::NONE, LuaOptions::new())?,
         })
+    }
+
+    fn collect(&mut self) -> mlua::Result<()> {
+        self.set_arguments(&[], &[])?;
+        self.lua.gc_collect()?;
+        self.collected_bytes = self.lua.used_memory();
+        Ok(())
     }
 
     fn run_script(
@@ -236,7 +320,7 @@ impl State {
             return Ok(RespValue::error(WRITE_FLAG_IN_READ_ONLY));
         }
         invocation.read_only |= writes == Writes::Forbidden;
-        self.set_arguments(invocation).map_err(abort_of)?;
+        self.set_arguments(invocation.keys, invocation.args).map_err(abort_of)?;
         let ended =
             self.execute(context, bytes, invocation, host, || self.runner.call(&function))?;
         self.reply(context, ended, &sha, invocation.reply_bytes_max, host)
@@ -303,10 +387,10 @@ impl State {
         chunk.set_name(name).set_environment(globals.clone()).into_function().map_err(abort_of)
     }
 
-    fn set_arguments(&self, invocation: Invocation<'_>) -> mlua::Result<()> {
+    fn set_arguments(&self, keys: &[Bytes], args: &[Bytes]) -> mlua::Result<()> {
         self.globals.set_readonly(false);
-        self.globals.raw_set(&self.keys_name, self.strings(invocation.keys)?)?;
-        self.globals.raw_set(&self.args_name, self.strings(invocation.args)?)?;
+        self.globals.raw_set(&self.keys_name, self.strings(keys)?)?;
+        self.globals.raw_set(&self.args_name, self.strings(args)?)?;
         self.globals.set_readonly(true);
         Ok(())
     }
@@ -321,12 +405,13 @@ impl State {
         body: impl FnOnce() -> mlua::Result<(bool, Value)>,
     ) -> Result<(bool, Value), Abort> {
         let Invocation { keys, args, memory_bytes_max, .. } = invocation;
-        context.begin_run(memory_bytes_max);
-        libraries::begin_run(&self.lua, memory_bytes_max);
+        let copies = CopyLimit::new(&self.lua, memory_bytes_max, self.total_bytes);
+        context.begin_run(copies);
+        libraries::begin_run(&self.lua, copies);
         let input_bytes = keys.iter().chain(args).map(|text| text.len() + size_of::<Bytes>());
         let input_bytes = code_bytes + input_bytes.sum::<usize>();
         let ended = context.limits.relay.lend(&self.empty, host, invocation.read_only, || {
-            context.limits.begin(&self.lua, input_bytes, memory_bytes_max)?;
+            context.limits.begin(&self.lua, input_bytes, memory_bytes_max.min(self.total_bytes))?;
             body()
         });
         match context.limits.end(&self.lua).map_err(abort_of)? {

@@ -4,12 +4,12 @@
 //! them. Front ends therefore pass the arrival time, and the wait until admission is treated as queue delay
 //! (`time::queue_delay`).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus::{Histogram, IntCounter};
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::section;
@@ -66,8 +66,8 @@ pub struct Admission {
     limits: AdmissionLimits,
     /// Invariant: the sum of the weights of the live permits (and of requests being refused).
     in_flight: AtomicUsize,
-    /// Invariant: the sum of their bytes.
-    bytes: Arc<AtomicUsize>,
+    /// The bytes of the live permits.
+    budget: ByteBudget,
     /// parking_lot: held for a few instructions, never across an await.
     delay: Mutex<DelayWatch>,
     /// A copy of `delay.is_above_target()`. While it is false, a prompt request has no effect on `delay`.
@@ -90,7 +90,7 @@ pub struct Admission {
 pub struct Permit<'a> {
     admission: &'a Admission,
     weight: usize,
-    bytes: usize,
+    _reserved: ReservedBytes<&'a ByteBudget>,
 }
 
 impl Admission {
@@ -104,7 +104,7 @@ impl Admission {
         Admission {
             limits,
             in_flight: AtomicUsize::new(0),
-            bytes: metrics.budgets.used("requests", limits.requests_size_max),
+            budget: metrics.budgets.named("requests", limits.requests_size_max),
             delay: Mutex::new(DelayWatch::new(delay, what, waited.clone())),
             is_delayed: AtomicBool::new(false),
             waited_seconds: waited,
@@ -157,8 +157,9 @@ impl Admission {
         // Count first, look at the flag after: `stop` sets the flag first and counts after, so
         // one of the two sees the other and `drain` misses nobody.
         let before = self.in_flight.fetch_add(weight, Ordering::SeqCst);
-        let bytes_before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let permit = Permit { admission: self, weight, bytes };
+        let mut reserved = ReservedBytes::new(&self.budget);
+        let bytes_before = reserved.grow(bytes);
+        let permit = Permit { admission: self, weight, _reserved: reserved };
         if self.stopping.load(Ordering::SeqCst) {
             self.refused_stopping.inc();
             return Err(Error::from(Reason::Stopping).retry_after(RETRY_AFTER));
@@ -167,9 +168,9 @@ impl Admission {
             self.refused.inc();
             return Err(Error::exhausted(Resource::Requests, self.limits.requests_max));
         }
-        if bytes_before > self.limits.requests_size_max {
+        if !self.budget.allows(bytes_before) {
             self.refused_bytes.inc();
-            return Err(Error::exhausted(Resource::RequestBytes, self.limits.requests_size_max));
+            return Err(Error::exhausted(Resource::RequestBytes, self.budget.limit()));
         }
         Ok(permit)
     }
@@ -231,7 +232,6 @@ impl Admission {
 impl Drop for Permit<'_> {
     fn drop(&mut self) {
         let admission = self.admission;
-        admission.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         let before = admission.in_flight.fetch_sub(self.weight, Ordering::SeqCst);
         assert!(before >= self.weight, "a permit was given back twice");
         if before == self.weight && admission.is_stopping() {
@@ -264,7 +264,7 @@ mod tests {
         drop(first);
         let _fits = admission.admit(1, 1).unwrap();
         drop(crossing);
-        assert_eq!(admission.bytes.load(Ordering::Relaxed), 1, "a refusal holds nothing");
+        assert_eq!(admission.budget.used(), 1, "a refusal holds nothing");
         assert_eq!(metrics.refused.with_label_values(&["request_bytes"]).get(), 1);
     }
 

@@ -24,7 +24,8 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         "base",
         &[
             &["runtime"],
-            &["spare_memory"],
+            &["byte_budget"],
+            &["spare_memory", "script_memory"],
             &["metrics"],
             &["reply_budget", "tls", "auth", "diagnostics", "trace"],
             &["transport"],

@@ -71,7 +71,7 @@ metric_set! {
             Arc::new(OversizedRequests::new(
                 r.counters("oversized_requests_total", "Requests above a size limit", &["limit"]),
             ));
-        pub budgets: Budgets = Budgets::register(r);
+        pub budgets: Budgets = Budgets::register(r, &Arc::default());
         /// Requests that reached `slowlog.threshold`.
         #[metric(Section::Requests, "requests")]
         pub slow_requests: IntCounter = r.counter("slow_requests_total", "Requests that reached slowlog.threshold");

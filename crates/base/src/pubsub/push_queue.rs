@@ -4,7 +4,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use prometheus::IntCounter;
 use tokio_util::sync::CancellationToken;
 
+use crate::byte_budget::{ByteBudget, ReservedBytes};
 use crate::metrics::Metrics;
 
 /// A place in a queue, with its spare capacity. Also the overhead of a shared body.
@@ -23,11 +24,10 @@ const ENTRIES_KEPT: usize = 64;
 /// `take` stops after this many bytes. Short pushes are shared only until they are taken.
 const TAKE_BYTES: usize = 32 * 1024;
 
-/// The memory of all pushes of a node. One queue may hold a quarter of it.
+/// The push queues of a node, and their memory. One queue may hold a quarter of it.
 #[derive(Debug)]
-pub(super) struct PushBudget {
-    bytes_max: usize,
-    used: Arc<AtomicUsize>,
+pub(super) struct PushQueues {
+    budget: ByteBudget,
     last_id: AtomicU64,
     /// parking_lot: never held across an await, or while a queue is dropped.
     queues: Mutex<BTreeMap<u64, Weak<PushQueue>>>,
@@ -37,7 +37,7 @@ pub(super) struct PushBudget {
 /// Counts against the budget until the last connection has written it.
 struct ChargedBody {
     body: Vec<u8>,
-    used: Arc<AtomicUsize>,
+    _reserved: ReservedBytes,
 }
 
 impl AsRef<[u8]> for ChargedBody {
@@ -46,17 +46,10 @@ impl AsRef<[u8]> for ChargedBody {
     }
 }
 
-impl Drop for ChargedBody {
-    fn drop(&mut self) {
-        self.used.fetch_sub(ENTRY_BYTES + self.body.capacity(), Ordering::Relaxed);
-    }
-}
-
-impl PushBudget {
+impl PushQueues {
     pub(super) fn new(bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
-        Arc::new(PushBudget {
-            bytes_max,
-            used: metrics.budgets.used("pushes", bytes_max),
+        Arc::new(PushQueues {
+            budget: metrics.budgets.named("pushes", bytes_max),
             last_id: AtomicU64::new(0),
             queues: Mutex::default(),
             overflows: metrics.pubsub.slow_subscribers.clone(),
@@ -66,19 +59,32 @@ impl PushBudget {
     /// A queue that cancels `closing` when it overflows.
     pub(super) fn queue(self: &Arc<Self>, closing: CancellationToken) -> Arc<PushQueue> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed);
-        let (backlog, reader) = (Mutex::default(), AtomicWaker::new());
-        let queue = Arc::new(PushQueue { id, budget: Arc::clone(self), backlog, reader, closing });
+        let backlog = Backlog {
+            pushes: VecDeque::new(),
+            bytes: 0,
+            entries: self.budget.reservation(),
+            unwritten_bytes: 0,
+            is_closed: false,
+        };
+        let queue = Arc::new(PushQueue {
+            id,
+            all: Arc::clone(self),
+            backlog: Mutex::new(backlog),
+            reader: AtomicWaker::new(),
+            closing,
+        });
         self.queues.lock().insert(id, Arc::downgrade(&queue));
         queue
     }
 
     /// Charges a push once, for any number of queues. `body` is its encoding without the type byte.
     pub(super) fn share(&self, body: Vec<u8>) -> Bytes {
-        if self.used.load(Ordering::Relaxed) > self.bytes_max {
+        if !self.budget.allows(self.budget.used()) {
             self.close_slowest();
         }
-        self.used.fetch_add(ENTRY_BYTES + body.capacity(), Ordering::Relaxed);
-        Bytes::from_owner(ChargedBody { body, used: Arc::clone(&self.used) })
+        let mut reserved = self.budget.reservation();
+        reserved.grow(ENTRY_BYTES + body.capacity());
+        Bytes::from_owner(ChargedBody { body, _reserved: reserved })
     }
 
     /// Closes the longest queues until an eighth of the budget is free.
@@ -89,12 +95,10 @@ impl PushBudget {
             let backlog = queue.backlog.lock();
             Reverse((backlog.is_closed, backlog.bytes + backlog.unwritten_bytes))
         });
-        let mut target = self.bytes_max / 8 * 7;
+        let mut target = self.budget.limit() / 8 * 7;
         for queue in &queues {
             let mut backlog = queue.backlog.lock();
-            if self.used.load(Ordering::Relaxed) > target
-                && backlog.bytes + backlog.unwritten_bytes > 0
-            {
+            if self.budget.used() > target && backlog.bytes + backlog.unwritten_bytes > 0 {
                 queue.overflow(&mut backlog);
                 // The connection frees these when it ends.
                 target += backlog.unwritten_bytes;
@@ -107,18 +111,20 @@ impl PushBudget {
 #[derive(Debug)]
 pub struct PushQueue {
     pub(super) id: u64,
-    budget: Arc<PushBudget>,
+    all: Arc<PushQueues>,
     /// parking_lot: held for one push or one `take`.
     backlog: Mutex<Backlog>,
     reader: AtomicWaker,
     closing: CancellationToken,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Backlog {
     pushes: VecDeque<Bytes>,
     /// Invariant: the lengths of `pushes`, and `ENTRY_BYTES` for each.
     bytes: usize,
+    /// Invariant: `ENTRY_BYTES` for each of `pushes`.
+    entries: ReservedBytes,
     /// Taken, and perhaps still in the connection's output.
     unwritten_bytes: usize,
     is_closed: bool,
@@ -127,17 +133,17 @@ struct Backlog {
 impl PushQueue {
     /// Charges a body once, for any number of this node's queues.
     pub fn share(&self, body: Vec<u8>) -> Bytes {
-        self.budget.share(body)
+        self.all.share(body)
     }
 
-    /// Queues a body from `PushBudget::share`. Returns false if the queue has overflowed.
+    /// Queues a body from `PushQueues::share`. Returns false if the queue has overflowed.
     pub fn push(&self, body: &Bytes) -> bool {
         let mut backlog = self.backlog.lock();
-        if backlog.is_closed || backlog.bytes > self.budget.bytes_max / 4 {
+        if backlog.is_closed || backlog.bytes > self.all.budget.bytes_max() / 4 {
             self.overflow(&mut backlog);
             return false;
         }
-        self.budget.used.fetch_add(ENTRY_BYTES, Ordering::Relaxed);
+        backlog.entries.grow(ENTRY_BYTES);
         backlog.bytes += ENTRY_BYTES + body.len();
         backlog.pushes.push_back(body.clone());
         let was_empty = backlog.pushes.len() == 1;
@@ -170,7 +176,7 @@ impl PushQueue {
         }
         backlog.bytes -= bytes + count * ENTRY_BYTES;
         backlog.unwritten_bytes = backlog.unwritten_bytes.min(output_bytes) + bytes;
-        self.budget.used.fetch_sub(count * ENTRY_BYTES, Ordering::Relaxed);
+        backlog.entries.shrink(count * ENTRY_BYTES);
         let entries = ENTRIES_KEPT.max(backlog.pushes.len());
         if backlog.pushes.capacity() > 4 * entries {
             backlog.pushes.shrink_to(entries);
@@ -187,27 +193,31 @@ impl PushQueue {
 
     /// Drops the queued pushes, and accepts no more. The connection stays open.
     pub(super) fn close(&self) {
-        self.discard(&mut self.backlog.lock());
+        self.backlog.lock().discard();
     }
 
     fn overflow(&self, backlog: &mut Backlog) {
         if !backlog.is_closed {
-            self.budget.overflows.inc();
+            self.all.overflows.inc();
             self.closing.cancel();
-            self.discard(backlog);
+            backlog.discard();
         }
     }
+}
 
-    fn discard(&self, backlog: &mut Backlog) {
-        self.budget.used.fetch_sub(backlog.pushes.len() * ENTRY_BYTES, Ordering::Relaxed);
-        (backlog.pushes, backlog.bytes, backlog.is_closed) = (VecDeque::new(), 0, true);
+impl Backlog {
+    fn discard(&mut self) {
+        self.entries.resize(0);
+        self.pushes = VecDeque::new();
+        self.bytes = 0;
+        self.is_closed = true;
     }
 }
 
 impl Drop for PushQueue {
     fn drop(&mut self) {
         self.close();
-        self.budget.queues.lock().remove(&self.id);
+        self.all.queues.lock().remove(&self.id);
     }
 }
 
@@ -219,31 +229,31 @@ mod tests {
 
     #[test]
     fn a_queue_that_is_not_read_closes_alone() {
-        let budget = PushBudget::new(BYTES_MAX, &Metrics::new());
-        let [slow, fast] = [(); 2].map(|()| budget.queue(CancellationToken::new()));
+        let all = PushQueues::new(BYTES_MAX, &Metrics::new());
+        let [slow, fast] = [(); 2].map(|()| all.queue(CancellationToken::new()));
         for number in 0..100 {
-            let body = budget.share(vec![number; BYTES_MAX / 64]);
+            let body = all.share(vec![number; BYTES_MAX / 64]);
             assert_eq!(slow.push(&body), number < 16);
             assert!(fast.push(&body));
             assert_eq!(fast.take(usize::MAX, 0, |taken| assert_eq!(taken, body)), 1);
         }
         assert!(slow.closing.is_cancelled() && !fast.closing.is_cancelled());
-        assert_eq!((budget.used.load(Ordering::Relaxed), budget.overflows.get()), (0, 1));
+        assert_eq!((all.budget.used(), all.overflows.get()), (0, 1));
     }
 
     /// INV-8.
     #[test]
     fn the_longest_queues_close_when_all_together_hold_too_much() {
-        let budget = PushBudget::new(BYTES_MAX, &Metrics::new());
-        let queues = [(); 20].map(|()| budget.queue(CancellationToken::new()));
-        queues[0].push(&budget.share(vec![0; 10]));
+        let all = PushQueues::new(BYTES_MAX, &Metrics::new());
+        let queues = [(); 20].map(|()| all.queue(CancellationToken::new()));
+        queues[0].push(&all.share(vec![0; 10]));
         for queue in queues[1..].iter().cycle().take(19 * 100) {
-            queue.push(&budget.share(vec![0; 1000]));
-            assert!(budget.used.load(Ordering::Relaxed) < BYTES_MAX + 2000);
+            queue.push(&all.share(vec![0; 1000]));
+            assert!(all.budget.used() < BYTES_MAX + 2000);
         }
-        assert!((1..19).contains(&budget.overflows.get()));
+        assert!((1..19).contains(&all.overflows.get()));
         assert_eq!(queues[0].waiting(), 1);
         drop(queues);
-        assert_eq!((budget.used.load(Ordering::Relaxed), budget.queues.lock().len()), (0, 0));
+        assert_eq!((all.budget.used(), all.queues.lock().len()), (0, 0));
     }
 }

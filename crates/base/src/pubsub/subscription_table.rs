@@ -5,7 +5,6 @@ use std::io::Write as _;
 use std::num::NonZeroUsize;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use lru::LruCache;
@@ -17,7 +16,8 @@ use raftcache_core::types::limits::{PATTERNS_BYTES_MAX, PUBLISH_RETRY_IDS_MAX};
 use raftcache_core::types::{Error, Resource};
 use tokio_util::sync::CancellationToken;
 
-use super::push_queue::{PushBudget, PushQueue};
+use super::push_queue::{PushQueue, PushQueues};
+use crate::byte_budget::ReservedBytes;
 use crate::metrics::Metrics;
 use crate::metrics::pubsub_metrics::PubSubMetrics;
 
@@ -36,10 +36,7 @@ type Receivers = BTreeMap<u64, Arc<PushQueue>>;
 pub(super) struct SubscriptionTable {
     /// parking_lot: held for one turn, never across an await. Locked before any queue.
     state: Mutex<TableState>,
-    pushes: Arc<PushBudget>,
-    bytes_max: usize,
-    /// Changed under the lock.
-    used: Arc<AtomicUsize>,
+    pushes: Arc<PushQueues>,
     metrics: PubSubMetrics,
 }
 
@@ -51,6 +48,8 @@ struct TableState {
     pattern_bytes: usize,
     /// The receivers of recent messages, by retry id.
     delivered: LruCache<u128, u64>,
+    /// The memory of all subscriptions.
+    reserved: ReservedBytes,
 }
 
 /// A message whose patterns take more than one turn.
@@ -64,16 +63,15 @@ impl SubscriptionTable {
     pub(super) fn new(push_bytes_max: usize, metrics: &Metrics) -> Arc<Self> {
         let delivered =
             LruCache::sparse(NonZeroUsize::new(PUBLISH_RETRY_IDS_MAX).expect("not zero"));
-        let bytes_max = push_bytes_max / 2;
+        let budget = metrics.budgets.named("subscriptions", push_bytes_max / 2);
         Arc::new(SubscriptionTable {
             state: Mutex::new(TableState {
                 names: Default::default(),
                 pattern_bytes: 0,
                 delivered,
+                reserved: budget.reservation(),
             }),
-            pushes: PushBudget::new(push_bytes_max, metrics),
-            bytes_max,
-            used: metrics.budgets.used("subscriptions", bytes_max),
+            pushes: PushQueues::new(push_bytes_max, metrics),
             metrics: metrics.pubsub.clone(),
         })
     }
@@ -289,9 +287,10 @@ impl Subscriber {
         let added = wanted.iter().map(|name| !own.contains(name) && new.insert(name)).collect();
         let bytes: usize = new.iter().map(|name| SUBSCRIPTION_BYTES + name.len()).sum();
         let state = &mut *table.state.lock();
-        if table.used.load(Ordering::Relaxed) + bytes > table.bytes_max {
+        let budget = state.reserved.budget();
+        if bytes > 0 && !budget.allows(budget.used() + bytes) {
             let what = Resource::Subscriptions;
-            return Err(Error::exhausted(what, table.bytes_max));
+            return Err(Error::exhausted(what, budget.limit()));
         }
         let names = &mut state.names[kind as usize];
         if kind == ChannelKind::Pattern {
@@ -309,7 +308,7 @@ impl Subscriber {
             entry.or_default().insert(self.queue.id, Arc::clone(&self.queue));
         }
         table.metrics.channels[kind as usize].set(names.len() as i64);
-        table.used.fetch_add(bytes, Ordering::Relaxed);
+        state.reserved.grow(bytes);
         Ok(added)
     }
 
@@ -327,7 +326,7 @@ impl Subscriber {
             state.pattern_bytes -= if kind == ChannelKind::Pattern { name.len() } else { 0 };
         }
         self.table.metrics.channels[kind as usize].set(names.len() as i64);
-        self.table.used.fetch_sub(SUBSCRIPTION_BYTES + name.len(), Ordering::Relaxed);
+        state.reserved.shrink(SUBSCRIPTION_BYTES + name.len());
     }
 }
 

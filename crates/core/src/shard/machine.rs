@@ -14,6 +14,7 @@ mod expired_queues;
 mod export;
 mod feed_hooks;
 mod feed_reads;
+mod granted_memory;
 mod key_access;
 mod key_limits;
 mod large_replies;

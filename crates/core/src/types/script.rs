@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::RespValue;
+use super::{Command, RespValue};
 
 /// The SHA-1 of a script's text: its name in `EVALSHA`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -143,6 +143,16 @@ pub trait Interpreter {
         invocation: Invocation<'_>,
         host: &mut dyn ScriptHost,
     ) -> Result<RespValue, Abort>;
+
+    /// Begins a request, and returns the memory that its scripts get: `bytes_max`, or less if the node lacks that.
+    fn grant_memory(&mut self, _command: &Command, bytes_max: usize) -> usize {
+        bytes_max
+    }
+
+    /// The current request has needed more than its grant. Returns whether a retry can get more.
+    fn postpone(&mut self, _command: &Command) -> bool {
+        false
+    }
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Reads request bodies within limits of size and time, for each body and in total (INV-8).
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -9,6 +8,7 @@ use axum::http::{HeaderMap, header};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use prometheus::IntCounter;
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
@@ -35,8 +35,7 @@ const PARSER_MESSAGE_CHARS_MAX: usize = 200;
 #[derive(Debug)]
 pub(super) struct Bodies {
     /// Bytes of them that this node holds.
-    held: Arc<AtomicUsize>,
-    held_max: usize,
+    budget: ByteBudget,
     /// Longest wait for the next chunk.
     piece: Duration,
     /// Longest wait for the whole body.
@@ -48,35 +47,11 @@ pub(super) struct Bodies {
     refused_held: IntCounter,
 }
 
-/// A share of `Bodies::held`; given back when dropped.
-struct BodyShare<'a> {
-    bodies: &'a Bodies,
-    bytes: usize,
-}
-
-impl BodyShare<'_> {
-    fn more(&mut self, bytes: usize) -> Result<(), Error> {
-        self.bytes += bytes;
-        let before = self.bodies.held.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes <= self.bodies.held_max {
-            return Ok(());
-        }
-        Err(Error::exhausted(Resource::HttpBodies, self.bodies.held_max))
-    }
-}
-
-impl Drop for BodyShare<'_> {
-    fn drop(&mut self) {
-        self.bodies.held.fetch_sub(self.bytes, Ordering::Relaxed);
-    }
-}
-
 impl Bodies {
     pub(super) fn new(limits: &ClientLimits, metrics: &Metrics) -> Self {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         Bodies {
-            held: metrics.budgets.used("http_bodies", limits.http_bodies_size_max),
-            held_max: limits.http_bodies_size_max,
+            budget: metrics.budgets.named("http_bodies", limits.http_bodies_size_max),
             piece: limits.stall_timeout,
             whole: limits.deadline_max,
             spare: metrics.budgets.spare.clone(),
@@ -105,7 +80,7 @@ impl Bodies {
             self.skip(&mut body).await;
             return Err(self.too_large(bytes_max, setting()));
         }
-        let mut held = BodyShare { bodies: self, bytes: 0 };
+        let mut held = ReservedBytes::new(&self.budget);
         let mut spare: Option<SpareReservation> = None;
         let end = now() + self.whole;
         let mut first = Bytes::new();
@@ -121,7 +96,10 @@ impl Bodies {
                 heavy_polls::enter().await;
             }
             if length <= MESSAGE_BYTES_MAX {
-                held.more(piece.len()).map_err(|error| self.exhausted(&error))?;
+                if !held.try_grow(piece.len()) {
+                    return Err(self
+                        .exhausted(&Error::exhausted(Resource::HttpBodies, self.budget.limit())));
+                }
             } else {
                 let reserved = spare.get_or_insert_with(|| self.spare.hold(0));
                 let more = length - reserved.bytes();

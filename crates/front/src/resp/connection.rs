@@ -24,7 +24,7 @@ use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX};
 
 use super::action::Action;
-use super::budget::BufferShare;
+use super::budget::ReservedBuffers;
 use super::clients::{BufferSizes, Client, Endpoints};
 use super::closing::Closing;
 use super::pipeline::Pipeline;
@@ -43,7 +43,7 @@ pub(super) struct RespConnection {
     wire: Wire,
     parser: Parser,
     session: Session,
-    share: BufferShare,
+    share: ReservedBuffers,
     /// Takes the place of `share` for large commands.
     spare: Option<SpareReservation>,
     /// Bytes of the batch of commands being executed.
@@ -78,7 +78,7 @@ impl RespConnection {
         let registration = resp.clients.add(endpoints, &resp.cancel);
         let session = Session::new(registration, &resp.front);
         parser.follow(resp.front.limits.resp.command, &session.limits);
-        let share = resp.budget.share();
+        let share = resp.budget.reservation();
         let wire = Wire::new(socket, Arc::clone(&session.registration.client));
         RespConnection {
             resp,
@@ -480,8 +480,7 @@ impl RespConnection {
     /// Refuses a partial command that exceeds the shared buffer budget.
     fn refuse(&self) -> Exit {
         self.resp.metrics.refused.with_label_values(&["resp_buffers"]).inc();
-        let limit = self.resp.front.limits.resp.buffers_size_max;
-        let what = "memory for partial commands (resp.buffers_size_max)";
+        let (what, limit) = self.share.exceeded_limit();
         Exit::Refused(format!("TRYAGAIN {what} is at its limit of {limit}"))
     }
 

@@ -3,25 +3,19 @@
 //! A sender never waits. Past a limit, one message that invalidates everything replaces them (INV-8).
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 
 /// A key's place in the set, and later the frame of its message.
 const KEY_OVERHEAD_BYTES: usize = 64;
 const CONNECTION_BYTES_MAX: usize = 1 << 20;
-
-/// The memory of the waiting keys of all connections.
-#[derive(Debug)]
-pub(super) struct InvalidationBudget {
-    pub(super) used: Arc<AtomicUsize>,
-    pub(super) bytes_max: usize,
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Invalidations {
@@ -39,8 +33,8 @@ pub(super) struct InvalidationBatch {
     is_everything: bool,
     /// The id of the closed connection that this one redirects to.
     broken_redirect: Option<u64>,
-    bytes: usize,
-    used: Option<Arc<AtomicUsize>>,
+    /// The memory of `keys`.
+    reserved: Option<ReservedBytes>,
 }
 
 impl Invalidations {
@@ -55,20 +49,20 @@ impl Invalidations {
     }
 
     /// `None` invalidates everything.
-    pub(super) fn push(&self, key: Option<&[u8]>, budget: &InvalidationBudget) {
+    pub(super) fn push(&self, key: Option<&[u8]>, budget: &ByteBudget) {
         self.change(|batch| {
-            let fits = batch.bytes < CONNECTION_BYTES_MAX
-                && budget.used.load(Ordering::Relaxed) < budget.bytes_max;
+            let bytes = batch.reserved.as_ref().map_or(0, ReservedBytes::bytes);
+            let fits = bytes < CONNECTION_BYTES_MAX && budget.allows(budget.used() + 1);
             match key {
                 Some(key) if batch.is_everything || batch.keys.contains(key) => {}
                 Some(key) if fits => {
-                    let used = batch.used.get_or_insert_with(|| Arc::clone(&budget.used));
-                    used.fetch_add(KEY_OVERHEAD_BYTES + key.len(), Ordering::Relaxed);
-                    batch.bytes += KEY_OVERHEAD_BYTES + key.len();
+                    let reserved = batch.reserved.get_or_insert_with(|| budget.reservation());
+                    reserved.grow(KEY_OVERHEAD_BYTES + key.len());
                     batch.keys.insert(Bytes::copy_from_slice(key));
                 }
                 _ => {
-                    batch.drop_keys();
+                    batch.keys.clear();
+                    batch.reserved = None;
                     batch.is_everything = true;
                 }
             }
@@ -97,13 +91,6 @@ impl Invalidations {
 }
 
 impl InvalidationBatch {
-    fn drop_keys(&mut self) {
-        self.keys.clear();
-        if let Some(used) = &self.used {
-            used.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-        }
-    }
-
     /// As in Redis, a connection in RESP2 gets messages only while it is a subscriber.
     pub(super) fn render(
         &self,
@@ -125,11 +112,5 @@ impl InvalidationBatch {
             let id = RespValue::Integer(id.cast_signed());
             put(RespValue::Push(vec![RespValue::text("tracking-redir-broken"), id]));
         }
-    }
-}
-
-impl Drop for InvalidationBatch {
-    fn drop(&mut self) {
-        self.drop_keys();
     }
 }

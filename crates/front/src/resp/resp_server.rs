@@ -12,7 +12,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::budget::BufferBudget;
+use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::connection::RespConnection;
@@ -56,14 +56,14 @@ pub fn serve_resp(
         monitor.as_ref().map_or_else(Arc::default, |monitor| Arc::clone(&monitor.sentinel));
     let quiet = quiet_after(&cancel, &limits);
     let clients = Arc::<Clients>::default();
-    let budget = BufferBudget::new(limits.resp.buffers_size_max, metrics);
+    let budget = BufferBudgets::new(limits.resp.buffers_size_max, metrics);
     let relay = ChangeRelay::new(limits.resp.pubsub_size_max, metrics);
     let state_of = |port: &ClientPort, is_cluster_port: bool| {
         Arc::new(Resp {
             front: FrontEnd::new("resp", Arc::clone(&service), limits, metrics),
             node,
             clients: Arc::clone(&clients),
-            budget: Arc::clone(&budget),
+            budget: budget.clone(),
             relay: Arc::clone(&relay),
             sentinel: Arc::clone(&sentinel),
             metrics: Arc::clone(metrics),

@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::SharedClock;
 use raftcache_core::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
-use super::budget::BufferBudget;
+use super::budget::BufferBudgets;
 use super::change_relay::ChangeRelay;
 use super::clients::Clients;
 use super::sentinel::Sentinel;
@@ -17,7 +17,7 @@ pub(super) struct Resp {
     pub(super) front: FrontEnd,
     pub(super) node: NodeId,
     pub(super) clients: Arc<Clients>,
-    pub(super) budget: Arc<BufferBudget>,
+    pub(super) budget: BufferBudgets,
     pub(super) relay: Arc<ChangeRelay>,
     pub(super) sentinel: Arc<Sentinel>,
     pub(super) metrics: Arc<Metrics>,

@@ -23,7 +23,6 @@ use raftcache_service::testing::FakeService;
 use raftcache_service::{NodeStatus, Operation, Request, Response};
 use tokio_util::sync::CancellationToken;
 
-use super::budget::BufferBudget;
 use super::change_relay::ChangeRelay;
 use super::clients::{Clients, Endpoints};
 use super::pipeline::Pipeline;
@@ -118,7 +117,7 @@ pub(super) fn front(limits: FrontLimits) -> (Resp, Arc<Noting>) {
         node: NodeId(1),
         clients: Arc::default(),
         sentinel: Arc::default(),
-        budget: BufferBudget::new(limits.resp.buffers_size_max, &metrics),
+        budget: super::budget::BufferBudgets::new(limits.resp.buffers_size_max, &metrics),
         relay: ChangeRelay::new(limits.resp.pubsub_size_max, &metrics),
         metrics,
         clock: Arc::new(SystemClock),

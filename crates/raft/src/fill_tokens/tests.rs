@@ -24,7 +24,7 @@ fn token(fill_tokens: &FillTokens, key: &Bytes, term: u64, random: u64) -> Optio
 
 #[tokio::test(start_paused = true)]
 async fn one_token_a_key_until_it_changes() {
-    let fill_tokens = FillTokens::new(limits());
+    let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
     assert_eq!(token(&fill_tokens, &KEY, 1, 8), None);
     // Another key of the same hash has its own, and is told of the other's changes.
@@ -41,7 +41,7 @@ async fn one_token_a_key_until_it_changes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_token_ends_with_its_time_and_its_term() {
-    let fill_tokens = FillTokens::new(limits());
+    let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
     tokio::time::advance(Duration::from_millis(9_999)).await;
     assert!(fill_tokens.is_valid((1, b"k"), 1, 7));
@@ -56,7 +56,7 @@ async fn a_token_ends_with_its_time_and_its_term() {
 
 #[tokio::test(start_paused = true)]
 async fn waiters_hear_of_a_change_a_term_and_the_end_of_a_token() {
-    let fill_tokens = FillTokens::new(limits());
+    let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     assert_eq!(token(&fill_tokens, &KEY, 1, 7), Some(7));
     let mut waiter = fill_tokens.wait(1, &KEY).expect("there is room");
     fill_tokens.changed(1);
@@ -77,7 +77,7 @@ async fn waiters_hear_of_a_change_a_term_and_the_end_of_a_token() {
 /// INV-8.
 #[tokio::test(start_paused = true)]
 async fn tokens_and_waiters_are_bounded_and_given_back() {
-    let fill_tokens = FillTokens::new(limits());
+    let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     let keys = ["a", "b", "c", "d"].map(Bytes::from);
     for (key, random) in keys.iter().zip(1..4) {
         assert_eq!(token(&fill_tokens, key, 1, random), Some(random));
@@ -105,7 +105,7 @@ async fn tokens_and_waiters_are_bounded_and_given_back() {
 
 #[tokio::test(start_paused = true)]
 async fn keys_are_bounded_by_their_bytes() {
-    let fill_tokens = FillTokens::new(limits());
+    let fill_tokens = FillTokens::new(limits(), ByteBudget::default());
     let long = Bytes::from(vec![b'x'; 64]);
     assert_eq!(token(&fill_tokens, &long, 1, 7), Some(7));
     let refused = fill_tokens.acquire((2, &KEY), 1, || 8).unwrap_err();
@@ -113,4 +113,19 @@ async fn keys_are_bounded_by_their_bytes() {
     assert_eq!((what, limit), (Resource::FillKeyBytes, 64));
     fill_tokens.changed(1);
     assert_eq!(token(&fill_tokens, &KEY, 1, 9), Some(9), "the long key is forgotten");
+}
+
+/// INV-8.
+#[tokio::test(start_paused = true)]
+async fn the_groups_of_a_node_share_the_memory_for_tokens() {
+    let budget = ByteBudget::new(1_000 * (KEY_STATE_BYTES + KEY.len()));
+    let groups = [(); 2].map(|()| FillTokens::new(FillLimits::default(), budget.clone()));
+    let issued = groups.each_ref().map(|group| {
+        (0..2_000)
+            .take_while(|hash| group.acquire((*hash, &KEY), 1, || (*hash + 1).into()).is_ok())
+            .count()
+    });
+    assert_eq!(issued, [1_001, TOKENS_ASSURED]);
+    groups.iter().for_each(|group| group.all_changed());
+    assert_eq!(budget.used(), 0);
 }

@@ -9,10 +9,11 @@ use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::testing::mutant::{Safeguard, disable};
+use raftcache_core::types::commands::StopCause;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{
-    Command, Consistency, Database, Expiry, Level, NodeId, PackedResp, Reason, Reply, RespValue,
-    SetLevel, Write,
+    Command, Consistency, Database, Expiry, Level, NodeId, PackedResp, Reason, Refusal, Reply,
+    RespValue, SetLevel, Write,
 };
 
 use crate::metrics::RaftMetrics;
@@ -42,6 +43,41 @@ async fn start(settings: RaftSettings) -> (Cluster, NodeId, ShardGroup) {
         .await
         .unwrap();
     (cluster, node, leader)
+}
+
+/// INV-8: the node's memory goes to one large script at a time, and the others have no effect until they have it.
+#[tokio::test(start_paused = true)]
+async fn a_large_script_is_postponed_while_another_holds_the_memory() {
+    let (cluster, _, leader) = start(RaftSettings::default()).await;
+    let budgets = &cluster.metrics.budgets;
+    budgets.limit_scripts(4 << 20, 1 << 20);
+    let run = async |text| leader.write(vec![eval(text)], soon()).await.unwrap().remove(0);
+    let other = budgets.scripts.large_grant(usize::MAX, || 0);
+    let large = [
+        "redis.call('INCR', KEYS[1]) local s = ('x'):rep(3e6) return 1",
+        "redis.call('INCR', KEYS[1]) local s = ('x'):rep(1e5) for i = 1, 15 do redis.call('ECHO', s) end return 1",
+        "redis.call('INCR', KEYS[1]) local s = ('x'):rep(1e5) return {s, s, s, s, s, s, s, s}",
+    ];
+    for text in large.into_iter().chain(large) {
+        assert_eq!(run(text).await, Reply::Refused(Refusal::RunAgain { growth: 0 }), "{text}");
+    }
+    assert_eq!(run("return redis.call('INCR', KEYS[1])").await, resp(RespValue::Integer(1)));
+    drop(other);
+    for text in large {
+        assert!(matches!(run(text).await, Reply::Resp(_)), "{text}");
+    }
+    assert_eq!(run("return redis.call('INCR', KEYS[1])").await, resp(RespValue::Integer(5)));
+    assert!((1..=2 << 20).contains(&budgets.used_bytes("scripts")), "the interpreter is kept");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_script_that_the_node_cannot_hold_alone_is_stopped() {
+    let (cluster, _, leader) = start(RaftSettings::default()).await;
+    cluster.metrics.budgets.limit_scripts(4 << 20, 1 << 20);
+    cluster.metrics.budgets.set_memory(usize::MAX, 2 << 20);
+    let replies = leader.write(vec![eval("return #('x'):rep(3e6)")], soon()).await.unwrap();
+    let stopped = Refusal::ScriptStopped { cause: StopCause::Memory, limit: 2 << 20 };
+    assert_eq!(replies, [Reply::Refused(stopped)]);
 }
 
 /// The replicas share one interpreter here, so each would draw another number.

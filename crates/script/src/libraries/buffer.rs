@@ -5,19 +5,19 @@ use std::ops::Range;
 
 use mlua::{Error, Lua, LuaString, Result};
 
-struct BufferBytesMax(usize);
+use crate::copy_limit::CopyLimit;
 
 /// Bounds the buffers that are made from now on. Before the first call, the bound is zero.
-pub(super) fn set_limit(lua: &Lua, bytes_max: usize) {
-    if let Some(mut limit) = lua.app_data_mut::<BufferBytesMax>() {
-        limit.0 = bytes_max;
+pub(super) fn set_limit(lua: &Lua, copies: CopyLimit) {
+    if let Some(mut limit) = lua.app_data_mut::<CopyLimit>() {
+        *limit = copies;
         return;
     }
-    lua.set_app_data(BufferBytesMax(bytes_max));
+    lua.set_app_data(copies);
 }
 
-pub(super) fn limit(lua: &Lua) -> usize {
-    lua.app_data_ref::<BufferBytesMax>().map_or(0, |limit| limit.0)
+pub(super) fn limit(lua: &Lua) -> CopyLimit {
+    lua.app_data_ref::<CopyLimit>().map(|limit| *limit).unwrap_or_default()
 }
 
 pub(super) struct Buffer {
@@ -28,7 +28,8 @@ pub(super) struct Buffer {
 
 impl Buffer {
     pub(super) fn new(lua: &Lua) -> Self {
-        Self { bytes: Vec::new(), bytes_max: limit(lua) }
+        // The buffer becomes a string of the heap before it is freed.
+        Self { bytes: Vec::new(), bytes_max: limit(lua).room(lua, 2) }
     }
 
     pub(super) fn len(&self) -> usize {

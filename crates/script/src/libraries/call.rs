@@ -60,7 +60,7 @@ impl Call<'_> {
         if before / STEPS_PER_CHECKPOINT == self.steps.get() / STEPS_PER_CHECKPOINT {
             return Ok(());
         }
-        let steps_max = STEPS_MAX * (buffer::limit(self.lua) / MEMORY_UNIT_BYTES).max(1);
+        let steps_max = STEPS_MAX * (buffer::limit(self.lua).bytes_max / MEMORY_UNIT_BYTES).max(1);
         if self.steps.get() > steps_max {
             let name = self.name;
             let text =

@@ -14,6 +14,8 @@ mod tests;
 
 use mlua::{Lua, Result};
 
+use crate::copy_limit::CopyLimit;
+
 /// Sets the four libraries as globals, each a read-only table.
 pub(crate) fn install(lua: &Lua) -> Result<()> {
     call::install(lua)?;
@@ -31,7 +33,7 @@ pub(crate) fn install(lua: &Lua) -> Result<()> {
 }
 
 /// Resets the settings that the previous script changed, and bounds each buffer of the next one.
-pub(crate) fn begin_run(lua: &Lua, memory_bytes_max: usize) {
-    buffer::set_limit(lua, memory_bytes_max);
+pub(crate) fn begin_run(lua: &Lua, copies: CopyLimit) {
+    buffer::set_limit(lua, copies);
     cjson::reset_settings(lua);
 }

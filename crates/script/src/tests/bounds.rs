@@ -63,6 +63,7 @@ fn searches_without_interrupts_are_linear_or_refused() {
 
 #[test]
 fn a_script_cannot_catch_a_memory_error() {
+    let mut kept = LuaVm::new();
     let mut vm = LuaVm::new();
     for body in [
         "return ('a'):rep(1e9)",
@@ -77,6 +78,11 @@ fn a_script_cannot_catch_a_memory_error() {
             let small = Invocation { memory_bytes_max: 3 << 20, ..invocation(&script) };
             assert_eq!(vm.run(small, &mut Host::default()), Err(Abort::Memory), "{body} {call}");
             assert_eq!(vm.cached(), None);
+            let lowered = kept.run_within(invocation(&script), 1 << 20, &mut Host::default());
+            assert_eq!(lowered, Err(Abort::Memory), "{body} {call}");
+            assert_eq!(kept.compiler_bytes(&script), 0, "a lowered limit keeps the cache");
+            assert_eq!(run(&mut kept, "return #cjson.encode({1})"), Ok(RespValue::Integer(3)));
+            kept.collect();
         }
     }
 }
@@ -107,6 +113,31 @@ fn a_grown_heap_is_dropped() {
     let large = Invocation { memory_bytes_max: usize::MAX, ..invocation(&script) };
     assert_eq!(vm.run(large, &mut Host::default()), Ok(RespValue::Integer(40_000_000)));
     assert_eq!(vm.cached(), None);
+}
+
+#[test]
+fn the_heap_and_a_copy_share_the_total() {
+    let table = "local s,t=('a'):rep(1e6),{} for i=1,5 do t[i]=s end";
+    for copy in ["redis.pcall('x',unpack(t))", "cjson.encode(t)", "cmsgpack.pack(t)"] {
+        let script = source(&format!("local held=('b'):rep(6e6) {table} {copy} return #held"));
+        let within = |total_bytes| {
+            LuaVm::new().run_within(invocation(&script), total_bytes, &mut Host::default())
+        };
+        assert_eq!(within(20_000_000), Ok(RespValue::Integer(6_000_000)), "{copy}");
+        assert_eq!(within(11_000_000), Err(Abort::Memory), "{copy}");
+    }
+}
+
+#[test]
+fn a_collection_frees_garbage_and_arguments_but_keeps_the_cache() {
+    let mut vm = LuaVm::new();
+    let script = source("return #(ARGV[1] .. 'b')");
+    let args = &[Bytes::from(vec![b'a'; 4 << 20])];
+    vm.run(Invocation { args, ..invocation(&script) }, &mut Host::default()).unwrap();
+    assert!(vm.has_grown() && vm.take_peak_bytes() > 4 << 20);
+    vm.collect();
+    assert!(!vm.has_grown() && vm.heap_bytes() < 2 << 20, "{}", vm.heap_bytes());
+    assert_eq!(vm.compiler_bytes(&script), 0);
 }
 
 #[test]

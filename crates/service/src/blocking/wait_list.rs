@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use raftcache_core::types::limits::WAITING_BYTES_MAX;
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
 use raftcache_core::types::{Error, GroupId, NodeId, Resource};
 
@@ -41,8 +41,8 @@ impl QueueName {
 pub(super) struct WaitList<W> {
     queues: BTreeMap<QueueName, KeyQueue<W>>,
     waiters: BTreeMap<WaiterId, ListedWaiter>,
-    /// Invariant: the sum over all places, at most `WAITING_BYTES_MAX`.
-    bytes: usize,
+    /// Invariant: the sum over all places.
+    reserved: ReservedBytes,
 }
 
 #[derive(Debug)]
@@ -86,8 +86,12 @@ impl<W> KeyQueue<W> {
 }
 
 impl<W> WaitList<W> {
-    pub(super) fn new() -> Self {
-        WaitList { queues: BTreeMap::new(), waiters: BTreeMap::new(), bytes: 0 }
+    pub(super) fn new(budget: &ByteBudget) -> Self {
+        WaitList {
+            queues: BTreeMap::new(),
+            waiters: BTreeMap::new(),
+            reserved: budget.reservation(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -109,10 +113,12 @@ impl<W> WaitList<W> {
         for (WantedKey { key, wanted }, watch) in check.keys.iter().zip(watches) {
             let name = QueueName::of(check, key);
             if !self.waiters.get(&id).is_some_and(|waiter| waiter.queues.contains(&name)) {
-                if self.bytes + place_bytes(&name) > WAITING_BYTES_MAX {
-                    return Err(Error::exhausted(Resource::WaitList, WAITING_BYTES_MAX));
+                if !self.reserved.try_grow(place_bytes(&name)) {
+                    return Err(Error::exhausted(
+                        Resource::WaitList,
+                        self.reserved.budget().limit(),
+                    ));
                 }
-                self.bytes += place_bytes(&name);
             }
             let new = ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new() };
             let waiter = self.waiters.entry(id).or_insert(new);
@@ -159,7 +165,7 @@ impl<W> WaitList<W> {
         let Some(waiter) = self.waiters.remove(&id) else { return Vec::new() };
         let mut keys = Vec::new();
         for name in waiter.queues {
-            self.bytes -= place_bytes(&name);
+            self.reserved.shrink(place_bytes(&name));
             let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
             queue.places.remove(&(waiter.since_us, id));
             if queue.places.is_empty() {
@@ -186,6 +192,8 @@ fn place_bytes(name: &QueueName) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use raftcache_core::types::limits::WAITING_BYTES_MAX;
+
     use super::*;
 
     static KEY: Bytes = Bytes::from_static(b"k");
@@ -215,7 +223,7 @@ mod tests {
 
     #[test]
     fn elements_go_to_the_oldest_whenever_they_arrived_here() {
-        let list = &mut WaitList::new();
+        let list = &mut WaitList::new(&ByteBudget::new(WAITING_BYTES_MAX));
         for (waiter, wanted, age_us) in [(1, 1, 0), (2, 3, 50), (3, 1, 20), (2, 3, 0)] {
             enter(list, (waiter, Awaited::List, wanted), (age_us, 10)).unwrap();
         }
@@ -229,7 +237,7 @@ mod tests {
 
     #[test]
     fn an_entry_wakes_every_reader_that_is_behind_it() {
-        let list = &mut WaitList::new();
+        let list = &mut WaitList::new(&ByteBudget::new(WAITING_BYTES_MAX));
         for (waiter, after) in [(1, 5), (2, 6), (3, 5)] {
             enter(list, (waiter, Awaited::Stream, after), (0, 0)).unwrap();
         }
@@ -239,7 +247,7 @@ mod tests {
     /// INV-8.
     #[test]
     fn a_full_list_renews_its_waiters_and_drops_the_silent_ones() {
-        let list = &mut WaitList::new();
+        let list = &mut WaitList::new(&ByteBudget::new(WAITING_BYTES_MAX));
         let fit = (0..).take_while(|n| enter(list, (*n, Awaited::List, 1), (0, 0)).is_ok()).count();
         assert_eq!(
             (fit, list.waiters.len()),
@@ -249,6 +257,6 @@ mod tests {
         list.expire(PLACE_TTL_US);
         assert_eq!(woken(list, Awaited::List, 9), [7]);
         list.expire(PLACE_TTL_US + 1);
-        assert!(list.is_empty() && list.queues.is_empty() && list.bytes == 0);
+        assert!(list.is_empty() && list.queues.is_empty() && list.reserved.bytes() == 0);
     }
 }

@@ -11,6 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntGauge};
+use raftcache_base::byte_budget::ReservedBytes;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task;
@@ -65,7 +66,7 @@ struct WaitersState {
     last_number: u64,
     own: BTreeMap<u64, OwnWaiter>,
     /// Invariant: the sum over `own`.
-    own_bytes: usize,
+    own_bytes: ReservedBytes,
     list: WaitList<KeyWatch>,
     /// Not yet sent; at most `WAITERS_MAX` for each node.
     notices: BTreeMap<NodeId, Vec<(WaitNotice, u64)>>,
@@ -124,8 +125,8 @@ impl Waiters {
             state: Mutex::new(WaitersState {
                 last_number: (seed ^ seed >> 64) as u64 >> 1,
                 own: BTreeMap::new(),
-                own_bytes: 0,
-                list: WaitList::new(),
+                own_bytes: metrics.budgets.named("blocked", WAITING_BYTES_MAX).reservation(),
+                list: WaitList::new(&metrics.budgets.named("wait_list", WAITING_BYTES_MAX)),
                 notices: BTreeMap::new(),
                 check_permits: BTreeMap::new(),
                 task: None,
@@ -158,12 +159,12 @@ impl Waiters {
         if state.own.len() >= WAITERS_MAX {
             return Err(Error::exhausted(Resource::BlockedClients, WAITERS_MAX));
         }
-        if state.own_bytes + bytes > WAITING_BYTES_MAX {
-            return Err(Error::exhausted(Resource::BlockedBytes, WAITING_BYTES_MAX));
+        if !state.own_bytes.try_grow(bytes) {
+            let limit = state.own_bytes.budget().limit();
+            return Err(Error::exhausted(Resource::BlockedBytes, limit));
         }
         let wakeup = Arc::<Wakeup>::default();
         state.last_number += 1;
-        state.own_bytes += bytes;
         let waiter = OwnWaiter { wakeup: Arc::clone(&wakeup), bytes, listed_at: BTreeSet::new() };
         state.own.insert(state.last_number, waiter);
         self.start_task(state);
@@ -182,7 +183,7 @@ impl Waiters {
     pub(super) fn remove(&self, number: u64) {
         self.leave(number);
         let state = &mut *self.state.lock();
-        state.own_bytes -= state.own.remove(&number).map_or(0, |own| own.bytes);
+        state.own_bytes.shrink(state.own.remove(&number).map_or(0, |own| own.bytes));
     }
 
     /// Checks keys at their shard's leader. Follows one hint; the waiter retries all else.

@@ -10,8 +10,8 @@ use raftcache_core::codec::feed_frames::FeedReadMode;
 use raftcache_core::feed::{FeedReply, FeedRequest};
 use raftcache_core::types::{Error, Reason};
 
-use super::feed_budget::read_bytes;
 use super::hub::{FeedTask, TailSubscription};
+use super::record_sizes::read_bytes;
 use super::shard_feeds::ServedReply;
 
 /// How long a reply that exceeds the budget waits for its watch.
@@ -35,12 +35,12 @@ impl CatchUpRead {
         let (request, result, began) = (Arc::new(request), Arc::new(Mutex::new(None)), now());
         let (sent, output) = (Arc::clone(&request), Arc::clone(&result));
         let (tail, interest) = (Arc::clone(&subscription.tail), Arc::clone(&subscription.interest));
-        let mut budget = subscription.hub.budget.new_holder();
+        let mut budget = subscription.hub.budget.reservation();
         let task = subscription.hub.spawn("feed read", async move {
             let permit = tail.catch_up_permits.acquire().await.expect("it is never closed");
             let served = tail.feeds.read(FeedReadMode::Leader, &sent, failures).await;
             let fits = match &served {
-                Ok((FeedReply::Read(read), _)) => budget.try_reserve(read_bytes(read)),
+                Ok((FeedReply::Read(read), _)) => budget.try_grow(read_bytes(read)),
                 _ => true,
             };
             *output.lock() = Some(served);

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
+use raftcache_base::byte_budget::ByteBudget;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::{task, watch};
 use raftcache_base::transport::{PeerRefusal, SharedTransport};
@@ -17,7 +18,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use super::feed_budget::FeedBudget;
 use super::shard_feeds::ShardFeeds;
 use super::tail::ShardTail;
 use super::tail_state::WatchInterest;
@@ -34,7 +34,7 @@ type Tails = BTreeMap<(ShardId, Generation), (Arc<ShardTail>, FeedTask)>;
 pub struct FeedHub {
     pub(super) feeds: Arc<ShardFeeds>,
     pub(super) table: watch::Receiver<Arc<RoutingTable>>,
-    pub(super) budget: FeedBudget,
+    pub(super) budget: ByteBudget,
     pub(super) metrics: FeedMetrics,
     pub(super) stopping: CancellationToken,
     // parking_lot: never held across an await. Taken before a tail's state.
@@ -62,11 +62,10 @@ impl FeedHub {
         limits: FeedLimits,
         metrics: &Metrics,
     ) -> Arc<Self> {
-        let used = metrics.budgets.used("watches", limits.buffers_size_max);
         Arc::new(FeedHub {
             feeds: Arc::new(ShardFeeds { node, shards, transport: Arc::clone(transport) }),
             table: table.clone(),
-            budget: FeedBudget::new(used, limits.buffers_size_max),
+            budget: metrics.budgets.named("watches", limits.buffers_size_max),
             metrics: metrics.of::<ServiceMetrics>().feed.clone(),
             stopping: CancellationToken::new(),
             tails: Mutex::default(),
@@ -134,7 +133,7 @@ impl FeedHub {
             let run = async move { task::restarted("feed tail", || running.run()).await };
             (tail, self.spawn("feed tail", run))
         });
-        let id = tail.state.lock().subscribe(Arc::clone(interest), self.budget.new_holder());
+        let id = tail.state.lock().subscribe(Arc::clone(interest), self.budget.reservation());
         TailSubscription {
             hub: Arc::clone(self),
             tail: Arc::clone(tail),

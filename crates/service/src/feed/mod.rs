@@ -5,11 +5,11 @@
 //! not woken. A watch that starts, lists or falls behind reads the shard's ring itself (`catch_up_read`).
 
 mod catch_up_read;
-mod feed_budget;
 mod feed_replica;
 mod feed_watch;
 mod filter_index;
 mod hub;
+mod record_sizes;
 mod shard_feeds;
 mod shard_watch;
 mod tail;

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftcache_base::byte_budget::ReservedBytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::feed::{
     Content, Detail, Effect, FeedHead, FeedRead, FeedRecord, Filter, Point, RecordBody,
@@ -16,8 +17,8 @@ use raftcache_core::types::SlotSet;
 use raftcache_core::types::database::client_key;
 use tokio::sync::Notify;
 
-use super::feed_budget::{FeedBudget, record_bytes};
 use super::filter_index::FilterIndex;
+use super::record_sizes::record_bytes;
 
 const QUEUE_BYTES_MAX: usize = 1 << 20;
 
@@ -69,7 +70,7 @@ struct WatchQueue {
     /// Invariant: `records` holds every matching record from here to the tail's `next`.
     since: Point,
     records: VecDeque<FeedRecord>,
-    budget: FeedBudget,
+    budget: ReservedBytes,
     /// Set when records are dropped: the points before them that have no match. An idle watch skips these, which may
     /// have left the ring.
     unmatched: Option<Range<Point>>,
@@ -77,7 +78,7 @@ struct WatchQueue {
 }
 
 impl TailState {
-    pub(super) fn subscribe(&mut self, interest: Arc<WatchInterest>, budget: FeedBudget) -> u64 {
+    pub(super) fn subscribe(&mut self, interest: Arc<WatchInterest>, budget: ReservedBytes) -> u64 {
         self.last_id += 1;
         self.index.insert(&interest.filter.keys, self.last_id);
         self.details[interest.filter.detail.min(Detail::Replication) as usize] += 1;
@@ -224,8 +225,8 @@ impl WatchQueue {
         }
         let bytes = record_bytes(&record);
         // A watch that has not read since its last drop may have stalled, and gets no memory.
-        let has_room = self.unmatched.is_none() && self.budget.held() + bytes <= QUEUE_BYTES_MAX;
-        if wanted > detail || !has_room || !self.budget.try_reserve(bytes) {
+        let has_room = self.unmatched.is_none() && self.budget.bytes() + bytes <= QUEUE_BYTES_MAX;
+        if wanted > detail || !has_room || !self.budget.try_grow(bytes) {
             return self.drop_records(record.point..read_end);
         }
         if self.records.is_empty() {
@@ -270,7 +271,7 @@ impl WatchQueue {
             true => std::mem::take(&mut self.records).into(),
             false => self.records.drain(..count).collect(),
         };
-        self.budget.release(taken.iter().map(record_bytes).sum());
+        self.budget.shrink(taken.iter().map(record_bytes).sum());
         self.since = point;
         taken
     }

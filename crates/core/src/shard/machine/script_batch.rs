@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::granted_memory::{granted_settings, waits_for_memory};
 use super::overlay::{Overlay, ShardSource};
 use super::overlay_budget::OverlayBudget;
 use super::protected_keys::declared_keys;
@@ -137,7 +138,10 @@ impl ScriptBatch {
                     has_attached: false,
                     origin: request_id.map(|key| key.origin),
                 };
-                let ran = attempt.run(command, shell, interpreter, &mut result.writes);
+                let mut ran = attempt.run(command, shell, interpreter, &mut result.writes);
+                if waits_for_memory(&ran, command, interpreter) {
+                    ran = Err(Refusal::RunAgain { growth: 0 });
+                }
                 let outcome = ScriptOutcome::of(&ran, attempt.failed);
                 result.reply =
                     ran.inspect_err(|_| attempt.overlay.roll_back()).unwrap_or_else(Reply::Refused);
@@ -181,7 +185,7 @@ impl Attempt<'_> {
         interpreter: &mut dyn Interpreter,
         logged: &mut Vec<Command>,
     ) -> Result<Reply, Refusal> {
-        let settings = command.scripts().next().map(|script| script.settings).unwrap_or_default();
+        let settings = granted_settings(command, interpreter).unwrap_or_default();
         let request = RequestSteps::new(self.overlay, Some(settings), self.began_us);
         match declared_keys(command).try_for_each(|key| self.overlay.load(shell, key)) {
             // These keys routed the request, so the sender must find their owner.

@@ -78,7 +78,7 @@ pub enum ScriptOutcome {
     Replied,
     /// It replied with an error, and its writes stay.
     Failed,
-    /// It used a key that the shard does not serve, waits for quota, or does not fit.
+    /// It used a key that the shard does not serve, waits for quota or memory, or does not fit.
     Refused,
     Stopped(StopCause),
 }

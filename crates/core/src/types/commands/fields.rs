@@ -118,8 +118,8 @@ section! {
         /// meanwhile.
         #[serde(with = "time")]
         script_time_max: Duration = time::secs(5), time::ms(1)..=time::secs(60);
-        /// Memory of a running script. A shard runs one script at a time. The default is 64 MiB and three times
-        /// `limits.request_max`.
+        /// Memory of a running script. Scripts that need much [take turns](docs/reference/scripts.md#limits). The default
+        /// is 64 MiB and three times `limits.request_max`.
         #[serde(with = "size")]
         script_memory_max: usize = 448 << 20, 1 << 20..=1 << 30;
         /// Longest text of a script.

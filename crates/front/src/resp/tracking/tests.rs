@@ -1,7 +1,6 @@
 //! The orders in which commands, replies and changes can meet.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
@@ -90,7 +89,7 @@ impl CachingClient {
     }
 
     fn used(&self, budget: &'static str) -> usize {
-        self.metrics.budgets.used(budget, 0).load(Ordering::Relaxed)
+        self.metrics.budgets.used_bytes(budget)
     }
 }
 

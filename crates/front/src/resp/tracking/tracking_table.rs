@@ -5,18 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use lru::LruCache;
 use raftcache_base::auth::{Authenticator, User};
+use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{Error, Resource};
 
 use super::recent_changes::RecentChanges;
 use super::{TrackingMode, TrackingOptions};
 use crate::resp::clients::Client;
-use crate::resp::invalidations::InvalidationBudget;
 
 /// The map entries of a key or a prefix, for one connection.
 const ENTRY_BYTES: usize = 224;
@@ -34,9 +33,9 @@ pub(in crate::resp) struct TrackingTable {
     own_writes: BTreeMap<Bytes, OwnWrites>,
     recent: RecentChanges,
     /// Of keys and prefixes.
-    used: Arc<AtomicUsize>,
-    bytes_max: usize,
-    budget: InvalidationBudget,
+    reserved: ReservedBytes,
+    /// Of the invalidations that wait for their connections.
+    budget: ByteBudget,
 }
 
 struct Tracker {
@@ -89,14 +88,14 @@ impl Tracker {
         }
     }
 
-    fn invalidate(&mut self, key: &[u8], budget: &InvalidationBudget) {
+    fn invalidate(&mut self, key: &[u8], budget: &ByteBudget) {
         match self.in_flight.reads.get_mut(key) {
             Some(is_held) => (*is_held, self.in_flight.holds_any) = (true, true),
             None => self.send(Some(key), budget),
         }
     }
 
-    fn send(&self, key: Option<&[u8]>, budget: &InvalidationBudget) {
+    fn send(&self, key: Option<&[u8]>, budget: &ByteBudget) {
         match &self.options.redirect {
             None => self.client.invalidations.push(key, budget),
             Some(target) if target.closing.is_cancelled() => {
@@ -110,8 +109,6 @@ impl Tracker {
 
 impl TrackingTable {
     pub(in crate::resp) fn new(pubsub_bytes_max: usize, metrics: &Metrics) -> Self {
-        let (bytes_max, waiting_max) = (pubsub_bytes_max / 2, pubsub_bytes_max / 8);
-        let waiting = metrics.budgets.used("invalidations", waiting_max);
         TrackingTable {
             trackers: BTreeMap::new(),
             readers: LruCache::unbounded(),
@@ -119,9 +116,8 @@ impl TrackingTable {
             prefix_bytes: 0,
             own_writes: BTreeMap::new(),
             recent: RecentChanges::default(),
-            used: metrics.budgets.used("tracking", bytes_max),
-            bytes_max,
-            budget: InvalidationBudget { used: waiting, bytes_max: waiting_max },
+            reserved: metrics.budgets.named("tracking", pubsub_bytes_max / 2).reservation(),
+            budget: metrics.budgets.named("invalidations", pubsub_bytes_max / 8),
         }
     }
 
@@ -138,12 +134,13 @@ impl TrackingTable {
     ) -> Result<(), Error> {
         let known = self.trackers.get(&client.id).map_or(0, |it| bytes_of(&it.options.prefixes));
         let more = bytes_of(&options.prefixes) - known;
-        if self.prefix_bytes + more > self.bytes_max / 2 {
+        let bytes_max = self.reserved.budget().bytes_max() / 2;
+        if self.prefix_bytes + more > bytes_max {
             let what = Resource::TrackedPrefixes;
-            return Err(Error::exhausted(what, self.bytes_max / 2));
+            return Err(Error::exhausted(what, bytes_max));
         }
         self.prefix_bytes += more;
-        self.used.fetch_add(more, Ordering::Relaxed);
+        self.reserved.grow(more);
         for prefix in &options.prefixes {
             let of_length = self.prefixes.entry(prefix.len()).or_default();
             of_length.entry(prefix.clone()).or_default().insert(client.id);
@@ -175,7 +172,7 @@ impl TrackingTable {
         self.prefixes.retain(|_, of_length| !of_length.is_empty());
         let bytes = bytes_of(&tracker.options.prefixes);
         self.prefix_bytes -= bytes;
-        self.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.reserved.shrink(bytes);
     }
 
     /// Call this before the read starts.
@@ -187,7 +184,7 @@ impl TrackingTable {
         }
         // A copy, so that the key does not pin the connection's read buffer.
         let key = Bytes::copy_from_slice(key);
-        self.used.fetch_add(ENTRY_BYTES + key.len(), Ordering::Relaxed);
+        self.reserved.grow(ENTRY_BYTES + key.len());
         self.readers.get_or_insert_mut(key.clone(), Vec::new).push(id);
         tracker.keys.insert(key);
         self.evict();
@@ -219,7 +216,7 @@ impl TrackingTable {
     }
 
     fn evict(&mut self) {
-        while self.used.load(Ordering::Relaxed) > self.bytes_max
+        while !self.reserved.budget().allows(self.reserved.bytes())
             && let Some(oldest) = self.readers.peek_lru().map(|(key, _)| key.clone())
         {
             self.invalidate_readers(&oldest, |_| true);
@@ -311,7 +308,7 @@ impl TrackingTable {
             let tracker = self.trackers.get_mut(&id).expect("`disable` removes the keys");
             tracker.keys.remove(key);
             tracker.invalidate(key, &self.budget);
-            self.used.fetch_sub(ENTRY_BYTES + key.len(), Ordering::Relaxed);
+            self.reserved.shrink(ENTRY_BYTES + key.len());
         }
         if ids.is_empty() {
             self.readers.pop(key);
@@ -351,7 +348,7 @@ impl TrackingTable {
     /// Returns whether the connection had a write in flight under `NOLOOP`.
     fn forget_keys(&mut self, id: u64) -> bool {
         let Some(tracker) = self.trackers.get_mut(&id) else { return false };
-        self.used.fetch_sub(bytes_of(&tracker.keys), Ordering::Relaxed);
+        self.reserved.shrink(bytes_of(&tracker.keys));
         for key in std::mem::take(&mut tracker.keys) {
             let Some(ids) = self.readers.peek_mut(&key) else { continue };
             ids.retain(|other| *other != id);

@@ -4,13 +4,14 @@ use mlua::{Error, Lua, VmState};
 
 use super::number_format::format_g;
 use super::{begin_run, install};
+use crate::copy_limit::CopyLimit;
 
 const MEMORY_BYTES_MAX: usize = 1 << 20;
 
 fn new_lua() -> Lua {
     let lua = Lua::new();
     install(&lua).unwrap();
-    begin_run(&lua, MEMORY_BYTES_MAX);
+    begin_run(&lua, CopyLimit::new(&lua, MEMORY_BYTES_MAX, usize::MAX));
     lua
 }
 
@@ -36,7 +37,7 @@ fn outcomes_equal_those_of_redis() {
     let mut differences = Vec::new();
     for line in include_str!("redis_outcomes.txt").lines().skip(1) {
         let (expression, expected) = line.split_once(" --> ").unwrap();
-        begin_run(&lua, MEMORY_BYTES_MAX);
+        begin_run(&lua, CopyLimit::new(&lua, MEMORY_BYTES_MAX, usize::MAX));
         let actual = outcome(&lua, expression);
         if actual != expected {
             differences.push(format!("{line}\n    but got {actual}"));

@@ -1,7 +1,5 @@
 //! Two nodes with a shard each. The tag `{b}` belongs to shard 0, which is local to the watches, and `{a}` to shard 1.
 
-use std::sync::atomic::Ordering::Relaxed;
-
 use futures_util::FutureExt as _;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
@@ -56,7 +54,7 @@ async fn each_watch_gets_its_keys_in_its_detail_with_or_without_buffers() {
             assert_eq!(drain(&mut copy).await.join(", "), format!("set {y}=2, flush"));
         }
         pair.nodes[0].shutdown().await;
-        assert_eq!(pair.metrics[0].budgets.used("watches", buffers_size_max).load(Relaxed), 0);
+        assert_eq!(pair.metrics[0].budgets.used_bytes("watches"), 0);
     }
 }
 

@@ -11,6 +11,7 @@ use crate::redis::pops::is_revocable;
 use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::call_budget::limit_error;
+use crate::shard::machine::granted_memory::{granted_settings, waits_for_memory};
 use crate::shard::machine::protected_keys::declared_keys;
 use crate::shard::machine::script_batch::expected_growth;
 use crate::shard::machine::script_host::{ScriptOutcome, ScriptRun, interruption};
@@ -126,7 +127,7 @@ impl CrossBatch {
                 Some(CrossOutcome::Replied(reply)) => interruption(reply),
                 _ => None,
             };
-            let script = request.write.command.scripts().next().map(|script| script.settings);
+            let script = granted_settings(&request.write.command, interpreter);
             let checks_edits = script.is_some()
                 || matches!(&request.write.command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
             links.current =
@@ -157,6 +158,7 @@ impl CrossBatch {
 fn postponed(links: &OverlayLinks<'_>, refusal: &Refusal) -> Option<CrossOutcome> {
     match (links.current.silent, refusal) {
         (Some(shard), _) => Some(CrossOutcome::Silent(shard)),
+        _ if links.current.waits_for_memory => Some(CrossOutcome::NotRun),
         (_, Refusal::RunAgain { growth: growth @ 1.. }) => Some(CrossOutcome::NeedsQuota(*growth)),
         (_, Refusal::NotOwner { .. } | Refusal::ForeignKey { .. } | Refusal::RunAgain { .. }) => {
             Some(CrossOutcome::NotOwner)
@@ -313,8 +315,12 @@ impl RequestTurn<'_, '_> {
         let began_us = shell.now_us().saturating_sub(self.links.waited_us);
         let mut keys = HeldKeys { links: self.links, budget: rules.budget };
         let mut run = ScriptRun::new(&mut keys, shell, rules, settings, began_us);
-        let result = run.command(&self.request.write.command, interpreter);
+        let mut result = run.command(&self.request.write.command, interpreter);
         let (failed, has_attached) = run.into_flags();
+        if waits_for_memory(&result, &self.request.write.command, interpreter) {
+            self.links.current.waits_for_memory = true;
+            result = Err(Refusal::RunAgain { growth: 0 });
+        }
         let result = result.and_then(|reply| {
             let logged = has_attached.then(|| without_messages(&reply));
             self.admit(Some(logged.as_ref().unwrap_or(&reply))).map(|()| reply)

@@ -62,6 +62,8 @@ pub(super) struct RequestUse {
     pub(super) slots: BTreeMap<ShardId, SlotSet>,
     pub(super) has_all_slots: bool,
     pub(super) has_popped: bool,
+    /// Other scripts hold the memory that its scripts need.
+    pub(super) waits_for_memory: bool,
     /// Of the operands of its spanning steps.
     pub(super) copied_bytes: usize,
     pub(super) silent: Option<ShardId>,
