@@ -19,7 +19,6 @@ pub mod survivor;
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use openraft::Raft;
@@ -63,15 +62,13 @@ use crate::settings::RaftSettings;
 use crate::snapshot::build::BuildStatus;
 use crate::snapshot::data::snapshot_on_disk;
 use crate::snapshot::receive::SnapshotReceiver;
+use crate::snapshot::trigger::trigger_until_covered;
 use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
 use crate::tier::cold_streams;
 use crate::tier::replica_tier::ReplicaTier;
 use crate::tier::residency::Residency;
 use crate::types::{LogId, ReplicaNode, TypeConfig, term_of};
-
-/// Wait before a snapshot is triggered again: openraft builds one at a time, and drops triggers meanwhile.
-const SNAPSHOT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The node's services that a replica uses.
 #[derive(Clone, Debug)]
@@ -372,20 +369,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Builds a snapshot now and waits until it covers what was applied before the call.
     pub async fn snapshot_now(&self, deadline: Instant) -> Result<(), Error> {
-        let (raft, applied) = (&self.inner.raft, self.applied_index());
-        loop {
-            raft.trigger().snapshot().await.map_err(internal)?;
-            let left = deadline.saturating_duration_since(now());
-            let waits = raft.wait(Some(left.min(SNAPSHOT_RETRY_INTERVAL)));
-            let covers = |id: Option<LogId>| id.is_some_and(|id| id.index >= applied);
-            if waits.metrics(|m| covers(m.snapshot), "snapshot").await.is_ok() {
-                return Ok(());
-            }
-            if now() >= deadline {
-                let detail = "no snapshot could be written in time".to_owned();
-                return Err(Reason::ReadFailed { detail }.into());
-            }
-        }
+        let covered = trigger_until_covered(&self.inner.raft, self.applied_index());
+        let Ok(covered) = tokio::time::timeout_at(deadline, covered).await else {
+            let detail = "no snapshot could be written in time".to_owned();
+            return Err(Reason::ReadFailed { detail }.into());
+        };
+        covered.map(drop).map_err(internal)
     }
 
     /// Purges the log up to the last snapshot, so that a follower behind it needs the snapshot.

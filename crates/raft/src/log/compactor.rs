@@ -20,6 +20,7 @@ use crate::applied_machine::SharedMachine;
 use crate::log::store::LogStore;
 use crate::network::NetworkContext;
 use crate::snapshot::build::BuildStatus;
+use crate::snapshot::trigger::trigger_until_covered;
 use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
 use crate::types::TypeConfig;
@@ -119,12 +120,8 @@ async fn trim<M: StateMachine>(
     index: u64,
     builds: &BuildStatus,
 ) -> Result<(), Fatal<TypeConfig>> {
-    let covered = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
-    if covered < Some(index) {
-        raft.trigger().snapshot().await?;
-        // openraft never purges past its snapshot, should none come.
-        snapshot_past(raft, Some(index), builds, Duration::ZERO).await;
-    }
+    // openraft never purges past its snapshot, should none come.
+    snapshot_past(raft, Some(index), builds, Duration::ZERO).await?;
     for step in (purged..index).step_by(TRIM_STEP_ENTRIES).skip(1) {
         raft.trigger().purge_log(step).await?;
         tokio::time::sleep(TRIM_STEP_PAUSE).await;
@@ -174,11 +171,7 @@ async fn compact_all<M: StateMachine>(
 ) -> Result<(), Fatal<TypeConfig>> {
     let live = machine.read().machine.live_bytes();
     let applied = machine.read().applied.map(|id| id.index);
-    let mut covered = raft.metrics().borrow_watched().snapshot.map(|id| id.index);
-    if covered < applied {
-        raft.trigger().snapshot().await?;
-        covered = snapshot_past(raft, applied, builds, build_allowance(live)).await;
-    }
+    let covered = snapshot_past(raft, applied, builds, build_allowance(live)).await?;
     builds.compaction_ended.notify_one();
     let Some(index) = covered.min(context.log.purge_candidate(KEPT_ON_FULL_DISK)) else {
         return Ok(());
@@ -220,7 +213,6 @@ pub async fn run<M: StateMachine>(
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
         };
-        // In this task, because openraft drops the trigger of a snapshot while it builds another.
         if let Some(index) = trim_point.filter(|index| *index > log.purged_index())
             && trim(&raft, log.purged_index(), index, &builds).await.is_err()
         {
@@ -248,10 +240,10 @@ pub async fn run<M: StateMachine>(
             }
             continue;
         }
-        if trigger.snapshot().await.is_err() {
-            return;
-        }
-        let snapshot = snapshot_past(&raft, applied, &builds, build_allowance(live)).await;
+        // Any newer snapshot frees some of the log, also one that a backup has begun earlier.
+        let wanted = applied.min(Some(last_snapshot(&raft).map_or(0, |index| index + 1)));
+        let snapshot = snapshot_past(&raft, wanted, &builds, build_allowance(live)).await;
+        let Ok(snapshot) = snapshot else { return };
         if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
             && purge(candidate.min(snapshot)).await.is_err()
         {
@@ -260,32 +252,31 @@ pub async fn run<M: StateMachine>(
     }
 }
 
-/// Waits for a snapshot that covers `applied`, or the next one, and answers its index; `None` if none comes.
+fn last_snapshot<M: StateMachine>(raft: &Raft<TypeConfig, StateStore<M>>) -> Option<u64> {
+    raft.metrics().borrow_watched().snapshot.map(|id| id.index)
+}
+
+/// Returns the index of a snapshot that covers `applied`; `None` if none comes. Builds one only if the last does not: a
+/// log that is full of unapplied entries gains nothing from the same snapshot again.
 async fn snapshot_past<M: StateMachine>(
     raft: &Raft<TypeConfig, StateStore<M>>,
     applied: Option<u64>,
     builds: &BuildStatus,
     allowance: Duration,
-) -> Option<u64> {
-    // openraft drops a trigger while it builds. So any newer snapshot ends the wait: no other may follow it.
-    let next = raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index + 1);
-    let applied = applied.min(Some(next));
-    let wait = raft.wait(Some(SNAPSHOT_TIMEOUT + allowance));
-    let covered =
-        wait.metrics(|m| m.snapshot.map(|id| id.index) >= applied, "snapshot for compaction");
-    let covered = tokio::select! {
+) -> Result<Option<u64>, Fatal<TypeConfig>> {
+    let last = last_snapshot(raft);
+    let Some(index) = applied.filter(|_| applied > last) else { return Ok(last) };
+    let timeout = SNAPSHOT_TIMEOUT + allowance;
+    tokio::select! {
         biased;
-        covered = covered => covered,
+        covered = trigger_until_covered(raft, index) => covered.map(Some),
         () = builds.failed() => {
             tokio::time::sleep(FAILED_BUILD_PAUSE).await;
-            return None;
+            Ok(None)
         }
-    };
-    match covered {
-        Ok(metrics) => metrics.snapshot.map(|id| id.index),
-        Err(error) => {
-            tracing::warn!(%error, "snapshot for compaction not finished");
-            None
+        () = tokio::time::sleep(timeout) => {
+            tracing::warn!(index, ?timeout, "snapshot for compaction not finished");
+            Ok(None)
         }
     }
 }

@@ -162,6 +162,12 @@ impl<M: StateMachine> Replica<M> {
         change(&mut self.inner.machine.write().machine)
     }
 
+    /// Makes each later snapshot take so long under virtual time.
+    #[cfg(test)]
+    pub(crate) fn slow_down_snapshots(&self, walk: std::time::Duration) {
+        *self.inner.builds.simulated_walk.lock() = Some(walk);
+    }
+
     /// Reads the machine together with the term and index it is applied up to.
     pub fn with_applied<T>(&self, look: impl FnOnce(&M, u64, u64) -> T) -> T {
         let state = self.inner.machine.read();

@@ -96,6 +96,8 @@ impl<M: StateMachine> SnapshotBuilder<M> {
     async fn walk(&self) -> Result<(), io::Error> {
         let (files, key, life) = (Arc::clone(&self.files), self.key, self.life);
         let mut writer = self.files.offload(move || files.begin(key, life, "built")).await?;
+        #[cfg(test)]
+        self.builds.simulate_slow_disk().await;
         let mut left_bytes = self.shared.read().machine.live_bytes();
         loop {
             if !self.builds.has_space_for(left_bytes) {
@@ -148,6 +150,9 @@ pub struct BuildStatus {
     pub(crate) compaction_wanted: tokio::sync::Notify,
     /// The compactor has done that, or failed.
     pub(crate) compaction_ended: tokio::sync::Notify,
+    /// How long a walk takes under virtual time.
+    #[cfg(test)]
+    pub(crate) simulated_walk: parking_lot::Mutex<Option<std::time::Duration>>,
 }
 
 impl BuildStatus {
@@ -166,6 +171,14 @@ impl BuildStatus {
     /// Waits until a build fails after this call, or has failed since the last such wait. For one waiter.
     pub async fn failed(&self) {
         self.failed.notified().await;
+    }
+
+    #[cfg(test)]
+    async fn simulate_slow_disk(&self) {
+        let walk = *self.simulated_walk.lock();
+        if let Some(walk) = walk {
+            tokio::time::sleep(walk).await;
+        }
     }
 
     fn record(&self, failing: bool) {

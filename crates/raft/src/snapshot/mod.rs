@@ -9,3 +9,4 @@ pub(crate) mod pace;
 pub(crate) mod receive;
 pub(crate) mod replace;
 pub(crate) mod send;
+pub(crate) mod trigger;
