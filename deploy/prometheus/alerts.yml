@@ -156,6 +156,15 @@ groups:
           description: 'A replica of {{ $labels.job }} is corrupt or differs from its leader.'
           runbook_url: docs/operate/runbook.md#raftcachedigestdiffers
 
+      - alert: RaftcacheFatalEntry
+        expr: raftcache_fatal_entries{job=~".*raftcache.*"} > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: A log entry kills a node.
+          description: '{{ $labels.instance }} of {{ $labels.job }} runs without a replica whose log it cannot apply.'
+          runbook_url: docs/operate/runbook.md#raftcachefatalentry
+
       - alert: RaftcacheTransactionsBlocked
         expr: max by (job) (raftcache_alarms_active{job=~".*raftcache.*", kind="transactions_blocked"}) > 0
         for: 1m

@@ -17,6 +17,7 @@ mod directories;
 mod disk;
 mod durability;
 mod family_copies;
+mod fatal_entries;
 mod following;
 mod formation;
 mod full_cluster;

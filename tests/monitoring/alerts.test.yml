@@ -185,6 +185,17 @@ tests:
           - {labels: '{alertname="RaftcacheTransactionsBlocked", job="raftcache-a"}', value: 1}
       - {expr: *firing, eval_time: 3m, exp_samples: []}
 
+  - name: a log entry kills a node
+    interval: 1m
+    input_series:
+      - {series: 'raftcache_fatal_entries{job="raftcache-a", instance="a1"}', values: 0 1 0}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RaftcacheFatalEntry", job="raftcache-a", instance="a1"}', value: 1}
+      - {expr: *firing, eval_time: 2m, exp_samples: []}
+
   - name: bugs without an alarm
     interval: 1m
     input_series:

@@ -129,6 +129,9 @@ pub struct ShardRecovery {
     /// shards may have committed their parts. A total, not a count for this call.
     #[serde(default)]
     pub undecided: u64,
+    /// The indexes of the fatal log entries that were skipped. Their writes are not restored. The same for each call.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped_entries: Vec<u64>,
     /// The cursor for the next call; `None` when done.
     pub next: Option<u32>,
 }

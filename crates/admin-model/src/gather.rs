@@ -27,7 +27,7 @@ pub struct NodeReport {
 }
 
 impl ClusterStatus {
-    /// Every node answered, is ready and accepts writes, and no alarm is active.
+    /// Every node answered, is ready, runs its replicas and accepts writes, and no alarm is active.
     pub fn healthy(&self) -> bool {
         self.table.alarms.is_empty()
             && self.nodes.iter().all(|report| {
@@ -36,6 +36,7 @@ impl ClusterStatus {
                         && s.move_stalled.is_none()
                         && s.refuses_writes.is_empty()
                         && s.transactions_blocked.is_empty()
+                        && s.fatal_entries.is_empty()
                 })
             })
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_core::shard::machine::DatabaseStats;
-use raftcache_core::types::{GroupId, Level, NodeId, ReplicaId};
+use raftcache_core::types::{GroupId, Level, NodeId, ReplicaId, ShardId};
 use serde::{Deserialize, Serialize};
 
 use crate::FeederStatus;
@@ -33,6 +33,10 @@ pub struct NodeStatus {
     /// The shards that this node leads and that wait for a vote on a cross-shard batch; also in `warnings`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions_blocked: Vec<String>,
+    /// The log entries at which replicas of this node have stopped; also in `warnings`. It stays ready for the other
+    /// shards.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub fatal_entries: Vec<FatalEntry>,
     /// The text of the alarm `move_stalled`, while it is active. Each node raises and ends it by itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub move_stalled: Option<String>,
@@ -77,6 +81,29 @@ impl NodeStatus {
 
     /// The payload of a status frame that asks for `counters`. A build of level 1 ignores it.
     pub const WITH_COUNTERS: &[u8] = b"counters";
+}
+
+/// A log entry in which a node has died twice, or has panicked.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct FatalEntry {
+    pub shard: ShardId,
+    pub replica: ReplicaId,
+    pub index: u64,
+    /// The replica's log reaches at least this index.
+    pub last_index: u64,
+}
+
+impl FatalEntry {
+    /// The text for the operator of `node`.
+    pub fn warning(&self, node: NodeId) -> String {
+        format!(
+            "the replica of shard {shard} is stopped, because the node died or panicked in log entry {index}: add \
+             memory and restart the node, or skip the entry with `raftcache shard recover {shard} --from {node}`",
+            shard = self.shard.0,
+            index = self.index,
+            node = node.0
+        )
+    }
 }
 
 /// The levels that a node knows. A build of level 1 reports none, which gives the defaults.

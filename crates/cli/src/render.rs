@@ -158,6 +158,7 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
         refused,
         evicted,
         undecided,
+        skipped_entries,
         ..
     } = recovery;
     let mut text = format!(
@@ -174,6 +175,13 @@ pub fn recovery(recovery: &ShardRecovery, from: NodeId) -> String {
     if *refused > 0 {
         writeln!(text, "{refused} are LOST: they are too large for the shard")
             .expect("writing to a String cannot fail");
+    }
+    for index in skipped_entries {
+        writeln!(
+            text,
+            "log entry {index} is SKIPPED: the node cannot apply it, and its writes are lost"
+        )
+        .expect("writing to a String cannot fail");
     }
     if *undecided > 0 {
         writeln!(text, "{undecided} undecided writes are DROPPED: other shards may keep their half of a transaction")

@@ -158,7 +158,8 @@ impl Driver {
             // Checked again every `BALANCE_EVERY`. Running replicas are stopped elsewhere.
             return true;
         }
-        let actions = diff(table, self.node, self.store_id, &self.host.running());
+        let mut actions = diff(table, self.node, self.store_id, &self.host.running());
+        actions.retain(|it| !matches!(it, Action::Start(start) if self.host.is_held(start.key)));
         self.log_starts(&actions);
         let mut settled = true;
         for action in actions {

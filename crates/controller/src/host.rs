@@ -52,6 +52,11 @@ pub trait ReplicaHost: Send + Sync + 'static {
         true
     }
 
+    /// True while the replica must not start, because an entry of its log would kill the node.
+    fn is_held(&self, _key: LogKey) -> bool {
+        false
+    }
+
     /// Shard replicas with data on disk, running or not, that are not set aside.
     fn present(&self) -> BoxFuture<'_, Result<BTreeSet<LogKey>, HostError>> {
         Box::pin(std::future::ready(Ok(BTreeSet::new())))

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
-use raftcache_core::cluster::machine::{ChangeNode, ClusterCommand, NodeChange, Order};
+use raftcache_core::cluster::machine::{ChangeNode, ClusterCommand, NodeChange, Order, ReportLost};
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
-use raftcache_core::types::{Error, Level, Reason};
+use raftcache_core::types::{Error, Level, Reason, ReplicaId};
 
 use crate::handle::Controller;
 use crate::propose::epoch_of;
@@ -23,6 +23,20 @@ impl Controller {
     ) -> Result<Vec<Alarm>, Error> {
         let table = self.propose_for_table(ClusterCommand::AckAlarms(which), deadline).await?;
         Ok(table.alarms.active().to_vec())
+    }
+
+    /// Reports replicas that an operator gives up. Returns the table that reflects it.
+    ///
+    /// # Errors
+    /// As `propose`.
+    pub async fn report_lost(
+        &self,
+        replicas: Vec<ReplicaId>,
+        deadline: Instant,
+    ) -> Result<Arc<RoutingTable>, Error> {
+        let incarnation = self.inner.settings.incarnation;
+        let report = ReportLost { node: self.node(), incarnation, replicas };
+        self.propose_for_table(ClusterCommand::ReportLost(report), deadline).await
     }
 
     /// Executes an operator's order. Returns the table that reflects it.

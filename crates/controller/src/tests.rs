@@ -150,6 +150,7 @@ impl World {
         let raft = RaftSettings::default();
         let beat = raft.heartbeat;
         let deps = ReplicaDeps {
+            fatal_entries: None,
             log_tier: None,
             residency: None,
             transport: self.network.transport(node),

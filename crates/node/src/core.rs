@@ -28,8 +28,8 @@ use raftcache_raft::tier::residency::Residency;
 use raftcache_service::follow::{FeederStatus, Feeders, SourceDialer};
 use raftcache_service::metrics::ServiceMetrics;
 use raftcache_service::{
-    NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService, ShutdownPhase,
-    StatusSource, Verified,
+    FatalEntry, NodeLevels, Options, Registry, ReplicaStatus, ServiceParts, SharedService,
+    ShutdownPhase, StatusSource, Verified,
 };
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;
@@ -50,8 +50,9 @@ use crate::memory_shares::MemoryShares;
 use crate::node_control::NodeControl;
 use crate::shard_tasks::{announce_long_work, balance_shards, connect_service};
 use crate::{
-    above_quota, clock_guard, host_lost, last_majority, leftovers, local_users, low_disk,
-    memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard, timeline,
+    above_quota, clock_guard, held_replicas, host_lost, last_majority, leftovers, local_users,
+    low_disk, memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard,
+    timeline,
 };
 
 /// Heartbeats after which every leader has received the status of this node's replicas.
@@ -129,6 +130,10 @@ impl StatusSource for NodeStatusSource {
     fn transactions_blocked(&self) -> Vec<String> {
         let groups = self.host.registry.all().into_iter();
         groups.filter_map(|(id, group)| group.locked_batch()?.alarm(id.shard()?)).collect()
+    }
+
+    fn fatal_entries(&self) -> Vec<FatalEntry> {
+        self.host.held_entries()
     }
 
     fn feeders(&self) -> Vec<FeederStatus> {
@@ -491,9 +496,9 @@ async fn make_host(
         let shortened_on_disk = ShortenedReplicas::open(Arc::clone(&disk), &dir)?;
         let mut started = ReplicasStarted::open(disk, &dir)?;
         leftovers::mark_missing_as_lost(&stocked, &shards, &mut started)?;
-        anyhow::Ok((shards, control, started, shortened_on_disk))
+        anyhow::Ok((shards, control, started, shortened_on_disk, held_replicas::open(&stocked)))
     });
-    let (shard_files, control_files, started, shortened_on_disk) = opened.await?;
+    let (shard_files, control_files, started, shortened_on_disk, fatal_entries) = opened.await?;
     let (tier, log_tier) = spill_storage::open(config, environment, cancel).await?;
     let shortened = LostReplicas::default();
     for key in shortened_on_disk.keys() {
@@ -526,6 +531,7 @@ async fn make_host(
         lost: parking_lot::Mutex::default(),
         shortened,
         shortened_on_disk: Arc::new(parking_lot::Mutex::new(shortened_on_disk)),
+        fatal_entries,
         damaged: parking_lot::Mutex::default(),
         unreachable_since: parking_lot::Mutex::default(),
         table: std::sync::OnceLock::new(),

@@ -29,6 +29,7 @@ use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::shard_group::ShardGroup;
 use raftcache_raft::tier::residency::Residency;
 use raftcache_service::Registry;
+use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::health::{NodeStorage, Reporter};
 use raftcache_storage::identity;
 use raftcache_storage::replicas_started::ReplicasStarted;
@@ -87,6 +88,8 @@ pub struct Host {
     pub(crate) shortened: LostReplicas,
     /// The durable list of this node's shortened replicas. As for `started`: a plain lock on a blocking thread.
     pub(crate) shortened_on_disk: Arc<Mutex<ShortenedReplicas>>,
+    /// See `held_replicas`.
+    pub(crate) fatal_entries: Option<Arc<FatalEntries>>,
     /// Local replicas that failed the memory check. Held briefly.
     pub(crate) damaged: Mutex<BTreeSet<LogKey>>,
     /// Remote shards with no connected majority, and since when. Held briefly.
@@ -122,6 +125,7 @@ impl Host {
             files: Arc::clone(files),
             residency: None,
             log_tier: None,
+            fatal_entries: None,
             storage: self.storage.health.reporter(),
             lost: self.shortened.clone(),
             clock: Arc::clone(&self.cluster_clock),
@@ -199,6 +203,7 @@ impl Host {
         let deps = ReplicaDeps {
             residency: self.residency.clone(),
             log_tier: Some(self.log_tier.clone()),
+            fatal_entries: self.fatal_entries.clone(),
             ..deps
         };
         let storage = deps.storage.clone();
@@ -252,6 +257,11 @@ impl Host {
             // they may be readable after a restart.
             StartError::Recovery(why) => {
                 self.lost.lock().insert(key, why.clone());
+                HostError::Unreadable(key)
+            }
+            // A panic in an entry holds the replica instead, which an operator can recover from.
+            StartError::Panicked if !self.check_hold(key) => {
+                self.lost.lock().insert(key, error.to_string());
                 HostError::Unreadable(key)
             }
             other => HostError::Failed(Reason::Internal { detail: other.to_string() }.into()),

@@ -42,6 +42,10 @@ impl ReplicaHost for Host {
         !self.durable() || self.storage.health.stall().is_none()
     }
 
+    fn is_held(&self, key: LogKey) -> bool {
+        self.check_hold(key)
+    }
+
     fn present(&self) -> BoxFuture<'_, Result<BTreeSet<LogKey>, HostError>> {
         Box::pin(Host::present(self))
     }
@@ -202,7 +206,7 @@ impl Host {
             StartError::Wal(error) => error.is_damage() && !storage.is_over(),
             // It might be readable after a restart, but the other replicas hold the same state.
             StartError::Recovery(_) | StartError::SnapshotDamaged(_) => !storage.is_over(),
-            StartError::Settings(_) => false,
+            StartError::Settings(_) | StartError::Panicked => false,
         };
         if let Err(error) = &replica
             && is_lost(error)

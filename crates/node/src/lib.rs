@@ -18,6 +18,7 @@ mod disk_checkup;
 pub mod environment;
 mod feed_rings;
 mod handler;
+mod held_replicas;
 mod host;
 mod host_lost;
 mod host_roles;

@@ -64,6 +64,15 @@ impl ClusterControl for NodeControl {
         async move { controller.finish_upgrade(deadline).await }.boxed()
     }
 
+    fn report_lost(
+        &self,
+        replicas: Vec<ReplicaId>,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        let controller = self.controller.clone();
+        async move { controller.report_lost(replicas, deadline).await }.boxed()
+    }
+
     fn survivor(
         &self,
         shard: ShardId,

@@ -58,7 +58,14 @@ impl Host {
             log_time_ms: machine.log_time_at(self.clock.wall_ms(), aside.at_ms),
             machine,
         });
-        Ok(Survivor { permit, replica: aside.key.replica, set_aside_unix_ms: aside.at_ms, state })
+        let fatal = self.fatal_entries.as_ref().map(|entries| entries.indexes(aside.key));
+        Ok(Survivor {
+            permit,
+            replica: aside.key.replica,
+            set_aside_unix_ms: aside.at_ms,
+            skipped_entries: fatal.unwrap_or_default(),
+            state,
+        })
     }
 
     /// Whether a local replica of the group is no longer in the routing table, and so about to be set aside.
@@ -104,6 +111,7 @@ impl Host {
             level,
         };
         let (files, residency) = (Arc::clone(&self.shard_files), self.residency.clone());
+        let marker = self.fatal_entries.as_ref().map(|entries| entries.recovery_marker(key));
         Ok(Box::pin(async move {
             let (directory, log) = (Arc::clone(&files), wal.clone());
             let found = files.offload(move || match (directory.current(key)?, log) {
@@ -116,8 +124,9 @@ impl Host {
             if let Some(residency) = &residency {
                 empty.set_tier(Arc::clone(residency.usage()));
             }
-            let recovered = recover_machine(key, &files, wal, residency.as_ref(), empty).await;
-            recovered.map_err(|error| disk_failed(&error))
+            let recovered =
+                recover_machine(key, &files, wal, residency.as_ref(), marker.as_ref(), empty);
+            recovered.await.map_err(|error| disk_failed(&error))
         }))
     }
 }

@@ -32,6 +32,7 @@ use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ReplicaId};
+use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::snapshot_files::{self, SnapshotFiles};
 use raftcache_storage::wal::{self, Wal};
@@ -85,6 +86,8 @@ pub struct ReplicaDeps {
     pub storage: Reporter,
     /// Lists replicas whose log is shorter than what they acknowledged.
     pub lost: LostReplicas,
+    /// Set for the shards of a node with logs on a real disk.
+    pub fatal_entries: Option<Arc<FatalEntries>>,
     /// The clocks of the node and of its cluster.
     pub clock: Arc<ClusterClock>,
     /// How fast the node sends snapshots.
@@ -113,6 +116,9 @@ pub enum StartError {
     /// openraft could not recover its state.
     #[error("recovery: {0}")]
     Recovery(String),
+    /// The snapshot or an entry of the log has hit a bug.
+    #[error("the replay of its log panicked")]
+    Panicked,
 }
 
 type RaftHandle<M> = Raft<TypeConfig, StateStore<M>>;
@@ -211,10 +217,7 @@ impl<M: StateMachine> Replica<M> {
         );
         let factory = NetworkFactory::<M> { context: context.clone(), machine: PhantomData };
         let config = deps.settings.openraft(format!("replica {key} on {node}"))?;
-        let raft = match Raft::new(key.replica, config, factory, log.clone(), store).await {
-            Ok(raft) => raft,
-            Err(fatal) => return Err(not_recovered(key, &deps.files, fatal.to_string()).await),
-        };
+        let raft = replay(key, &deps, (config, factory), &log, store).await?;
         clock.set_members(raft.server_metrics());
         if let Some(until) = guard_until {
             context.quorum.start_at(until);
@@ -391,6 +394,32 @@ impl<M: StateMachine> Replica<M> {
             tracing::error!(replica = %self.inner.key, %error, "replica did not stop cleanly");
         }
         self.inner.tasks.wait().await;
+    }
+}
+
+/// Starts openraft, which loads the snapshot and applies the committed entries. A panic ends only this start.
+async fn replay<M: StateMachine>(
+    key: LogKey,
+    deps: &ReplicaDeps,
+    (config, factory): (Arc<openraft::Config>, NetworkFactory<M>),
+    log: &LogStore,
+    store: StateStore<M>,
+) -> Result<RaftHandle<M>, StartError> {
+    let committed = log.committed().map_or(0, |id| id.index);
+    let marker = deps.fatal_entries.as_ref().map(|it| it.marker(key, committed, log.last_index()));
+    let (machine, store) = (store.shared(), store.with_marker(marker.clone()));
+    if let Some(marker) = &marker {
+        marker.on_replay_begun();
+    }
+    let start = Box::pin(Raft::new(key.replica, config, factory, log.clone(), store));
+    let started = task::guarded("replay", start).await;
+    if let Some(marker) = &marker {
+        marker.on_replay_ended(machine.applied().map_or(0, |id| id.index));
+    }
+    match started {
+        Some(Ok(raft)) => Ok(raft),
+        Some(Err(fatal)) => Err(not_recovered(key, &deps.files, fatal.to_string()).await),
+        None => Err(StartError::Panicked),
     }
 }
 

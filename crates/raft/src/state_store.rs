@@ -14,6 +14,7 @@ use raftcache_base::runtime::{heavy, task, watch};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
+use raftcache_storage::fatal_entries::EntryMarker;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 use tokio_util::sync::CancellationToken;
@@ -78,6 +79,8 @@ pub struct StateStore<M: StateMachine> {
     pace: Option<Arc<WalkPace>>,
     /// The commit index after the last yield of `yield_to_append`.
     yielded_for: u64,
+    /// Names the entry in which the node dies or panics.
+    marker: Option<EntryMarker>,
 }
 
 impl<M: StateMachine> StateStore<M> {
@@ -116,6 +119,7 @@ impl<M: StateMachine> StateStore<M> {
             log: None,
             pace: None,
             yielded_for: 0,
+            marker: None,
         }
     }
 
@@ -145,6 +149,10 @@ impl<M: StateMachine> StateStore<M> {
 
     pub(crate) fn paced_by(self, log: &LogStore) -> Self {
         StateStore { log: Some(log.clone()), ..self }
+    }
+
+    pub(crate) fn with_marker(self, marker: Option<EntryMarker>) -> Self {
+        StateStore { marker, ..self }
     }
 
     pub fn builds(&self) -> Arc<BuildStatus> {
@@ -295,16 +303,16 @@ impl<M: StateMachine> StateStore<M> {
     }
 
     fn apply_one(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
-        let timed =
-            self.timer.as_ref().filter(|_| own).map(|timer| (timer, entry.log_id.index, now()));
+        let index = entry.log_id.index;
+        let timed = self.timer.as_ref().filter(|_| own).map(|timer| (timer, now()));
         let (applied, dropped) = {
             let mut state = self.shared.write();
             // Dropped before the lock, so that every reader of a partial entry sees it.
-            let _guard = OnPanic(|| self.broken.cancel());
+            let _guard = OnPanic(|| on_panic(&self.broken, self.marker.as_ref(), index));
             let counted = self.counted.as_deref().filter(|_| own);
             apply_locked(&mut *state, self.key, &self.tier, &self.digests, counted, entry)?
         };
-        if let Some((timer, index, began)) = timed {
+        if let Some((timer, began)) = timed {
             timer.on_applied(index, began, now());
         }
         drop_elsewhere(&self.files, dropped);
@@ -319,8 +327,9 @@ impl<M: StateMachine> StateStore<M> {
         let (tier, digests, broken) =
             (self.tier.clone(), Arc::clone(&self.digests), self.broken.clone());
         let counted = self.counted.as_ref().filter(|_| own).cloned();
+        let marker = self.marker.clone();
         let apply = move |state: &mut AppliedMachine<M>| {
-            let (_turn, _guard) = (turn, OnPanic(|| broken.cancel()));
+            let (_turn, _guard) = (turn, OnPanic(|| on_panic(&broken, marker.as_ref(), index)));
             apply_locked(state, key, &tier, &digests, counted.as_deref(), entry)
         };
         let (applied, dropped) = self.shared.write_long(apply).await?;
@@ -329,6 +338,14 @@ impl<M: StateMachine> StateStore<M> {
         }
         drop_elsewhere(&self.files, dropped);
         Ok(applied)
+    }
+}
+
+#[cold]
+fn on_panic(broken: &CancellationToken, marker: Option<&EntryMarker>, index: u64) {
+    broken.cancel();
+    if let Some(marker) = marker {
+        marker.on_panic(index);
     }
 }
 
@@ -397,6 +414,12 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
             if self.pace.is_some() {
                 self.keep_pace(entry_bytes(&entry)).await;
             }
+            let mark = match &self.marker {
+                Some(marker) if marker.covers(entry.log_id.index) => {
+                    Some(Box::new(Box::pin(marker.mark(entry.log_id.index)).await))
+                }
+                _ => None,
+            };
             // Only an entry that this node proposed has a responder.
             let (own, has_tier) = (responder.is_some(), self.tier.residency().is_some());
             let pins = match &entry.payload {
@@ -412,6 +435,9 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
                 _ => self.apply_one(entry, own)?,
             };
             drop(pins);
+            if let Some(mark) = mark {
+                mark.on_applied();
+            }
             // Every responder is answered, or the proposer would wait for ever.
             if let Some(responder) = responder
                 && !is_disabled(Safeguard::ApplyAnswer)

@@ -77,6 +77,16 @@ pub trait ClusterControl: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
 
+    /// Reports replicas of any node as lost for good; returns the resulting routing table.
+    ///
+    /// # Errors
+    /// Any error of the controller's group.
+    fn report_lost(
+        &self,
+        replicas: Vec<ReplicaId>,
+        deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>>;
+
     /// Loads a replica of the shard that was set aside on this node, by default the latest.
     ///
     /// # Errors
@@ -167,6 +177,14 @@ pub trait ClusterControl: Send + Sync + 'static {
 pub struct NoController;
 
 impl ClusterControl for NoController {
+    fn report_lost(
+        &self,
+        _replicas: Vec<ReplicaId>,
+        _deadline: Instant,
+    ) -> BoxFuture<'static, Result<Arc<RoutingTable>, Error>> {
+        std::future::ready(Err(Reason::NotReady.into())).boxed()
+    }
+
     fn contents(
         &self,
         _stale_ok: bool,

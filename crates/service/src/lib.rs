@@ -21,6 +21,7 @@ mod deadlines;
 mod eviction_forecast;
 mod execute;
 mod fan_out;
+mod fatal_entries;
 pub mod feed;
 pub mod follow;
 mod forward;
@@ -56,8 +57,8 @@ pub mod testing;
 mod usage;
 
 pub use raftcache_admin_model::{
-    ImportCheck, NodeLevels, NodeStatus, ReplicaStatus, ShardRecovery, ShardUsage, ShutdownPhase,
-    Verified,
+    FatalEntry, ImportCheck, NodeLevels, NodeStatus, ReplicaStatus, ShardRecovery, ShardUsage,
+    ShutdownPhase, Verified,
 };
 pub use raftcache_core::types::commands::fields::Limits;
 

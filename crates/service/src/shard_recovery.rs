@@ -34,6 +34,8 @@ pub struct Survivor {
     pub replica: ReplicaId,
     /// When it was set aside, milliseconds since 1970.
     pub set_aside_unix_ms: u64,
+    /// The indexes of its fatal log entries, which `state` lacks.
+    pub skipped_entries: Vec<u64>,
     /// `None` if it could not be loaded within this request.
     pub state: Option<SurvivorState>,
 }
@@ -70,7 +72,10 @@ impl<G: LocalGroup> Inner<G> {
             let problem = format!("{what} {}", shard.0);
             Error::from(Reason::InvalidArgument { field: "shard", problem })
         };
-        let mut table = self.shards.router.table();
+        let mut table = match replica {
+            None => Box::pin(self.give_up_stopped(shard, deadline)).await?,
+            Some(_) => self.shards.router.table(),
+        };
         let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no shard"))?;
         if placement.waits {
             table = self.control.order(Order::RestartShard(shard), deadline).await?;
@@ -107,6 +112,7 @@ impl<G: LocalGroup> Inner<G> {
             refused: 0,
             evicted: 0,
             undecided: survivor.state.as_ref().map_or(0, |state| undecided_writes(&state.machine)),
+            skipped_entries: survivor.skipped_entries.clone(),
             next: Some(next),
         };
         let Some(state) = &survivor.state else { return Ok(recovery) };

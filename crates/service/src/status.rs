@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use raftcache_admin_model::{
-    FeederStatus, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
+    FatalEntry, FeederStatus, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
 };
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::build_id::build_id;
@@ -37,6 +37,11 @@ pub trait StatusSource: Send + Sync + 'static {
 
     /// See `NodeStatus::transactions_blocked`.
     fn transactions_blocked(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// See `NodeStatus::fatal_entries`.
+    fn fatal_entries(&self) -> Vec<FatalEntry> {
         Vec::new()
     }
 
@@ -138,7 +143,10 @@ pub(crate) fn not_ready_because<G: Clone>(
         } else if table.lost.contains(&here.replica) {
             not_ready_because
                 .push(format!("the replica of {shard} is lost: another takes its place"));
-        } else if !registry.contains(GroupId::of_shard(*shard)) {
+        } else if !registry.contains(GroupId::of_shard(*shard))
+            // A fatal entry stops its shard on all nodes, and a load balancer must keep them for the other shards.
+            && !source.fatal_entries().iter().any(|entry| entry.replica == here.replica)
+        {
             not_ready_because.push(format!("the replica of {shard} does not run yet"));
         }
     }
@@ -153,6 +161,8 @@ pub(crate) fn assemble(
     let (peers, peers_connected) = source.peers();
     let (mut warnings, feeders) = (source.warnings(), source.feeders());
     warnings.extend(feeders.iter().filter_map(FeederStatus::warning));
+    let fatal_entries = source.fatal_entries();
+    warnings.extend(fatal_entries.iter().map(|entry| entry.warning(node)));
     NodeStatus {
         node,
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -163,6 +173,7 @@ pub(crate) fn assemble(
         warnings,
         refuses_writes: source.refuses_writes(),
         transactions_blocked: source.transactions_blocked(),
+        fatal_entries,
         feeders,
         move_stalled: source.move_stalled(),
         durability: source.durability().to_owned(),

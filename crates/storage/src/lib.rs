@@ -12,6 +12,7 @@ pub mod directory_level;
 pub mod disk;
 pub mod engine;
 pub mod engine_wal;
+pub mod fatal_entries;
 mod flush_mark;
 mod flusher;
 #[cfg(any(test, feature = "testing"))]

@@ -50,12 +50,12 @@ pub(crate) fn put_keys(out: &mut BytesMut, keys: &BTreeSet<LogKey>) {
     keys.iter().for_each(|key| put_key(out, *key));
 }
 
-fn put_key(out: &mut BytesMut, key: LogKey) {
+pub(crate) fn put_key(out: &mut BytesMut, key: LogKey) {
     put_varint(out, key.group.0.into());
     put_varint(out, key.replica.0);
 }
 
-fn get_key(input: &mut Bytes) -> Result<LogKey, wire::Error> {
+pub(crate) fn get_key(input: &mut Bytes) -> Result<LogKey, wire::Error> {
     let group = u32::try_from(get_varint(input, "group")?)
         .map_err(|_| wire::Error::Malformed { what: "group" })?;
     Ok(LogKey { group: GroupId(group), replica: ReplicaId(get_varint(input, "replica")?) })

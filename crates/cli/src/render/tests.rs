@@ -50,6 +50,7 @@ fn node(node: u64, ready: bool, replicas: Vec<ReplicaStatus>) -> NodeReport {
         move_stalled: None,
         refuses_writes: Vec::new(),
         transactions_blocked: Vec::new(),
+        fatal_entries: Vec::new(),
         peers_connected: 2,
         snapshot_rate_max: 0,
         tier_bytes_max: None,
@@ -233,6 +234,8 @@ fn a_recovery_reports_the_undecided_writes_that_it_drops() {
         r#"{"shard":0,"replica":1,"set_aside_unix_ms":0,"written":5,"present":0,"refused":0}"#;
     let whole: ShardRecovery = serde_json::from_str(of_older_node).unwrap();
     assert_eq!(recovery(&whole, NodeId(3)).lines().count(), 1);
-    let text = recovery(&ShardRecovery { undecided: 2, ..whole }, NodeId(3));
+    let text =
+        recovery(&ShardRecovery { undecided: 2, skipped_entries: vec![9], ..whole }, NodeId(3));
+    assert!(text.contains("\nlog entry 9 is SKIPPED"), "{text}");
     assert!(text.contains("\n2 undecided writes are DROPPED"), "{text}");
 }

@@ -85,6 +85,7 @@ impl Scrape {
         front.node_ready.set(i64::from(status.ready));
         let connected = i64::try_from(status.peers_connected).unwrap_or(i64::MAX);
         front.peers_connected.set(connected);
+        front.fatal_entries.set(i64::try_from(status.fatal_entries.len()).unwrap_or(i64::MAX));
         front.cluster_level.set(status.levels.level.0.into());
         front.build_level.set(status.levels.level_max.0.into());
         front.upgrade_pending.set(status.levels.upgrade_pending.into());

@@ -41,6 +41,9 @@ metric_set! {
         /// The node can serve every shard, directly or by forwarding.
         #[metric(Section::Cluster, "0 or 1")]
         pub node_ready: IntGauge = r.gauge("node_ready", "1 if this node serves requests for every shard");
+        /// Replicas that this node does not run, because it died twice or panicked in one of their log entries.
+        #[metric(Section::Faults, "replicas")]
+        pub fatal_entries: IntGauge = r.gauge("fatal_entries", "Replicas that are stopped at a log entry");
         /// Connected peers.
         #[metric(Section::Connections, "nodes")]
         pub peers_connected: IntGauge = r.gauge("peers_connected", "Other nodes that are connected");

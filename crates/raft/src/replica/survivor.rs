@@ -7,6 +7,7 @@ use openraft::{EntryPayload, RaftLogReader as _};
 use raftcache_core::shard::tiered::PinnedValue;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
+use raftcache_storage::fatal_entries::EntryMarker;
 use raftcache_storage::snapshot_files::SnapshotFiles;
 use raftcache_storage::wal::Wal;
 use tokio::sync::{Semaphore, mpsc};
@@ -26,7 +27,7 @@ use crate::types::{Entry, Payload, SnapshotMeta, StoredMembership};
 const READ_AHEAD_ENTRIES: usize = 8;
 
 /// Restores the replica's snapshot, or starts from `empty`, and applies all later entries of its log. That includes
-/// uncommitted entries: it is no longer known which were acknowledged.
+/// uncommitted entries: it is no longer known which were acknowledged. It skips the fatal entries of `marker`.
 ///
 /// # Errors
 /// If a disk fails, the data is damaged, or the tier has no room for it.
@@ -35,6 +36,7 @@ pub async fn recover_machine<M: StateMachine>(
     files: &Arc<SnapshotFiles>,
     wal: Option<Arc<dyn Wal>>,
     residency: Option<&Arc<Residency>>,
+    marker: Option<&EntryMarker>,
     empty: Box<M>,
 ) -> Result<M, io::Error> {
     let (mut machine, mut applied, directory) = (empty, None, Arc::clone(files));
@@ -64,16 +66,40 @@ pub async fn recover_machine<M: StateMachine>(
     let replay = async {
         // No replica runs that an unreadable value could stop.
         let tier = ReplicaTier::default();
+        let mut next_index = applied.map_or(0, |id| id.index + 1);
         while let Some(entry) = entries.recv().await {
-            apply_behind(key, &state, (&tier, residency), entry).await?;
+            let index = entry.log_id.index;
+            let apply = apply_behind(key, &state, (&tier, residency), entry);
+            apply_unless_fatal(marker, index, apply).await?;
+            next_index = index + 1;
         }
+        // The log has no place for these, so they share the index after its end.
         while let Some(entry) = owed_entry(&state) {
-            apply_behind(key, &state, (&tier, residency), entry).await?;
+            let apply = apply_behind(key, &state, (&tier, residency), entry);
+            if !apply_unless_fatal(marker, next_index, apply).await? {
+                break;
+            }
         }
         Ok::<_, io::Error>(())
     };
     tokio::try_join!(biased; read, replay)?;
     Ok(Arc::into_inner(state).expect("the replay has ended").into_inner().machine)
+}
+
+/// Runs `apply` under a mark. Returns false if the entry is fatal, and was skipped.
+async fn apply_unless_fatal(
+    marker: Option<&EntryMarker>,
+    index: u64,
+    apply: impl Future<Output = Result<(), io::Error>>,
+) -> Result<bool, io::Error> {
+    let Some(marker) = marker else { return apply.await.map(|()| true) };
+    if marker.is_fatal(index) {
+        return Ok(false);
+    }
+    let mark = marker.mark(index).await;
+    apply.await?;
+    mark.on_applied();
+    Ok(true)
 }
 
 fn owed_entry<M: StateMachine>(state: &SharedMachine<M>) -> Option<Entry> {

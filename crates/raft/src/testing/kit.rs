@@ -27,6 +27,7 @@ use raftcache_core::types::{
     ReplicaId, Set, Value, ValueKind, Write,
 };
 use raftcache_storage::disk::RealDisk;
+use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::SimFiles;
@@ -297,6 +298,8 @@ pub struct Cluster {
     pub metrics: Arc<Metrics>,
     /// What the nodes found out, in one list.
     pub lost: LostReplicas,
+    /// Used from a node's next start on.
+    pub fatal_entries: BTreeMap<NodeId, Arc<FatalEntries>>,
     pub cancel: CancellationToken,
 }
 
@@ -320,6 +323,7 @@ impl Cluster {
             wires: BTreeMap::new(),
             metrics: Metrics::new(),
             lost: LostReplicas::default(),
+            fatal_entries: BTreeMap::new(),
             cancel: CancellationToken::new(),
         };
         for id in 1..=3u64 {
@@ -379,6 +383,7 @@ impl Cluster {
             files: Arc::new(files),
             storage: Reporter::unwatched(Arc::clone(&self.metrics)),
             lost: self.lost.clone(),
+            fatal_entries: self.fatal_entries.get(&node).cloned(),
             clock,
             long_work: LongWork::default(),
             send_rate: SendRate::new(u64::MAX),

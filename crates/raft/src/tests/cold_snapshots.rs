@@ -94,8 +94,9 @@ async fn a_survivor_applies_its_uncommitted_entries_to_cold_values() {
             level: Level::ONE,
         }));
         let key = leader.replica().key();
-        let machine =
-            Box::new(recover_machine(key, &files, wal, Some(residency), empty).await.unwrap());
+        let machine = Box::new(
+            recover_machine(key, &files, wal, Some(residency), None, empty).await.unwrap(),
+        );
         assert_eq!((machine.entries().count(), residency.usage().backstop_loads()), (101, 0));
         assert!(
             machine.entries().filter(|entry| entry.stored_value().cold().is_some()).count() > 80

@@ -75,6 +75,7 @@ async fn frames_and_moments(one_timer: bool) -> (usize, usize) {
         network.register(node, Arc::new(handler.clone()));
         let wire = if node == NodeId(1) { wire.clone() } else { Wire::default() };
         let mut deps = ReplicaDeps {
+            fatal_entries: None,
             log_tier: None,
             transport: Arc::new(WiredTransport { inner: network.transport(node), wire }),
             wal: None,
