@@ -217,9 +217,7 @@ fn invalid_argument(field: &str, problem: String) -> Reason {
 
 /// Only the description of a stop is on the wire. A script has no say in it.
 fn script_stopped(detail: String) -> Reason {
-    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-    let described = words(&detail);
-    let cause = StopCause::ALL.into_iter().find(|cause| words(&cause.describe(0)) == described);
+    let cause = StopCause::described_by(&detail);
     Reason::ScriptStopped { cause: cause.unwrap_or(StopCause::Fault), detail }
 }
 

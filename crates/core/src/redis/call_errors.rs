@@ -6,6 +6,7 @@
 use super::TOO_LONG;
 use crate::types::ErrorKind::{Limit, OutOfMemory};
 use crate::types::LimitSetting::{Maxmemory, ProcessMemory, ReadsReplySize, Request, Value};
+use crate::types::commands::StopCause;
 use crate::types::{ErrorKind, ErrorText, PackedResp, RespValue};
 
 const PREFIXES: &[(&str, ErrorKind)] = &[
@@ -43,4 +44,17 @@ pub(crate) fn is_string_too_long(reply: &RespValue) -> bool {
 /// Whether a command's reply says that its key has another type, or lacks the consumer group.
 pub(super) fn is_wrong_type_or_no_group(text: &ErrorText) -> bool {
     text.starts_with("WRONGTYPE ") || text.starts_with("NOGROUP ")
+}
+
+/// Whether a node's error reply refuses a request for its size. For a caller that runs only its own scripts.
+pub fn is_of_size(reply: &str) -> bool {
+    const SUBJECTS: [&str; 7] =
+        ["key", "value", "command", "reply", "work", "large values", "the script had no effect"];
+    let subject = reply.strip_prefix("ERR ").and_then(|rest| rest.split_once(':'));
+    subject.is_some_and(|(subject, _)| SUBJECTS.contains(&subject))
+}
+
+/// The last stop of a script that an error's message reports. A build of level 3 or lower tells it in no other way.
+pub fn stop_in_message(message: &str) -> Option<StopCause> {
+    StopCause::described_by(message.rsplit_once("the script had no effect: ")?.1)
 }

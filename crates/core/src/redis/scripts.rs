@@ -138,7 +138,10 @@ pub fn runs_script(name: &str) -> bool {
 /// # Errors
 /// If the script or its arguments exceed a limit.
 pub fn run(script: Box<Script>, context: &Context<'_>) -> Result<Plan, RespValue> {
-    Plan::checked(TransactionStep::Write(Command::Script(script)), render::script, context)
+    // A command that runs as a script does not choose its errors.
+    let is_command = script.is_command();
+    let step = TransactionStep::Write(Command::Script(script));
+    Plan::checked(step, if is_command { render::resp } else { render::script }, context)
 }
 
 /// A command that has no steps, such as `KEYS` or `MSETNX`, as one step of a transaction. It runs as in a script.

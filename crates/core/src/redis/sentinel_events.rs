@@ -15,17 +15,14 @@ const EVENTS: &str = "\
     -failover-abort-not-elected -failover-abort-slave-timeout -monitor -odown -pubsub-link-reconnection -role-change \
     -script-child -script-error -script-timeout -sdown -slave-reconf-sent-timeout -tilt";
 
-/// Events as the manual of Redis spells them, without a sign. Some clients listen to these names.
-const UNSIGNED_EVENTS: [&[u8]; 4] =
-    [b"switch-master", b"failover-end", b"failover-end-for-timeout", b"fix-slave-config"];
-
 /// Whether only the node itself may publish on `channel`.
 pub fn is_event_channel(channel: &[u8]) -> bool {
     match channel {
         [b'+' | b'-', b'a'..=b'z', ..] => {
             EVENTS.split(' ').any(|event| event.as_bytes() == channel)
         }
-        _ => UNSIGNED_EVENTS.contains(&channel),
+        // The manual of Redis spells this event without its sign, and a client may follow it.
+        _ => channel == b"switch-master",
     }
 }
 

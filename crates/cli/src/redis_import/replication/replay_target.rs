@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
+use raftcache_core::redis::call_errors;
 use raftcache_core::types::LimitSetting;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 
@@ -40,7 +41,8 @@ type CallResult = Result<CallReply, client::Error>;
 /// The client calls that outcome `Unknown`, but no attempt is applied: a shard runs a script only under a new request id,
 /// and remembers the stop as the reply for that id (INV-6). A failed interpreter proves neither, and names no limit.
 fn stopping_limit(error: &client::Error) -> Option<LimitSetting> {
-    LimitSetting::ALL.iter().copied().find(|setting| setting.name() == error.field)
+    let named = LimitSetting::ALL.iter().copied().find(|setting| setting.name() == error.field);
+    named.or_else(|| call_errors::stop_in_message(&error.message)?.setting())
 }
 
 /// Whether the request had no effect, and a smaller one may succeed.
@@ -52,14 +54,10 @@ fn met_a_limit(error: &client::Error) -> bool {
 
 /// `None` if the script exceeds a limit. It then had no effect.
 fn within_limits(result: CallResult) -> anyhow::Result<Option<CallReply>> {
-    const OF_LIMITS: [&str; 6] =
-        ["key", "value", "command", "reply", "work", "the script had no effect"];
     match result {
         Err(error) if met_a_limit(&error) => Ok(None),
         Ok(CallReply::Error(error)) => {
-            let is_of_limit =
-                OF_LIMITS.iter().any(|what| error.starts_with(&format!("ERR {what}:")));
-            ensure!(is_of_limit, "the cluster answers {error}");
+            ensure!(call_errors::is_of_size(&error), "the cluster answers {error}");
             Ok(None)
         }
         reply => Ok(Some(reply?)),
@@ -242,12 +240,11 @@ mod tests {
     use super::*;
 
     /// Replays writes to the keys `a` to `d`. The first three calls fail. Returns the keys of the other calls.
-    async fn applied_after(field: &str) -> anyhow::Result<Vec<Bytes>> {
+    async fn applied_after(field: &str, message: &str) -> anyhow::Result<Vec<Bytes>> {
         let error = client::Error {
             outcome: Outcome::Unknown,
             reason: "lost".to_owned(),
-            message: "no answer; then the script had no effect: (limits.script_time_max)"
-                .to_owned(),
+            message: message.to_owned(),
             field: field.to_owned(),
             retry_after: None,
             attempts: 2,
@@ -273,13 +270,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_that_is_stopped_after_a_lost_attempt_is_applied_once_in_parts() {
-        assert_eq!(applied_after("limits.script_time_max").await.unwrap(), ["a", "b", "c", "d"]);
+        let of_level_3 = "no answer; then script_stopped: the script had no effect: \
+            it ran longer than 5000 ms (limits.script_time_max)";
+        for (field, message) in [("limits.script_time_max", "no answer"), ("", of_level_3)] {
+            assert_eq!(applied_after(field, message).await.unwrap(), ["a", "b", "c", "d"]);
+        }
     }
 
     #[tokio::test]
     async fn a_batch_that_may_have_been_applied_is_not_sent_again() {
         for field in ["", "value"] {
-            assert!(applied_after(field).await.is_err());
+            assert!(applied_after(field, "the script had no effect: it failed").await.is_err());
         }
     }
 }

@@ -350,6 +350,13 @@ impl StopCause {
         }
     }
 
+    /// The cause with whose description `text` begins. Between nodes, a stop is only that text.
+    pub fn described_by(text: &str) -> Option<Self> {
+        let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+        let described = words(text);
+        Self::ALL.into_iter().find(|cause| described.starts_with(&words(&cause.describe(0))))
+    }
+
     pub(crate) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let (what, tag) = ("cause", get_u8(input, "cause")?);
         let cause = Self::ALL.into_iter().find(|cause| *cause as u8 == tag);

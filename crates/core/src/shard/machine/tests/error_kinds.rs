@@ -4,7 +4,8 @@ use crate::redis::{TOO_LONG, call_errors};
 use crate::shard::machine::call_budget::{limit_error, node_memory_error};
 use crate::types::ErrorKind::{Limit, Other, OutOfMemory};
 use crate::types::LimitSetting::{Maxmemory, ProcessMemory, Request, Value};
-use crate::types::{ErrorKind, Level, PackedResp, Refusal, RespValue};
+use crate::types::commands::StopCause;
+use crate::types::{Error, ErrorKind, Level, PackedResp, Refusal, RespValue};
 
 fn kind_after_packing(reply: &RespValue) -> ErrorKind {
     match call_errors::unpack(&PackedResp::new(reply)) {
@@ -28,6 +29,9 @@ fn a_refused_call_has_its_kind_at_every_level() {
         ] {
             let reply = limit_error(refusal, level);
             assert_eq!(kind_after_packing(&reply), kind, "{reply:?}");
+            let is_of_size =
+                matches!(&reply, RespValue::Error(text) if call_errors::is_of_size(text));
+            assert_eq!(is_of_size, matches!(kind, Limit(_)), "{reply:?}");
         }
     }
     assert_eq!(kind_after_packing(&node_memory_error(5)), Limit(ProcessMemory));
@@ -40,4 +44,14 @@ fn words_that_an_error_quotes_give_it_no_kind() {
         let reply = RespValue::error(format!("NOGROUP No such key '{words}'"));
         assert_eq!(kind_after_packing(&reply), Other, "{words}");
     }
+}
+
+#[test]
+fn the_message_of_a_stop_tells_its_cause() {
+    for cause in StopCause::ALL {
+        let stop = Error::from(Refusal::ScriptStopped { cause, limit: 5_000 });
+        let message = format!("no answer; then script_stopped: {stop}");
+        assert_eq!(call_errors::stop_in_message(&message), Some(cause));
+    }
+    assert_eq!(call_errors::stop_in_message("no answer (limits.script_time_max)"), None);
 }
