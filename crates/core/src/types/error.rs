@@ -10,7 +10,7 @@ use super::LimitSetting;
 use super::commands::StopCause;
 use super::ids::{GroupId, NodeId, RoutingEpoch, Slot};
 use super::level::Level;
-use super::resource::{Resource, RetryRule};
+use super::resource::Resource;
 
 /// Retry hint after a limit refused a request. The queue has moved on by then, and callers refused together do not
 /// return within one delay target.
@@ -542,19 +542,6 @@ impl Reason {
     /// outcome is retryable only under the same request id.
     pub fn retryable(&self) -> bool {
         self.info().retryable
-    }
-
-    /// The retry rule of the resource that ran out; `None` for any other reason.
-    pub fn retry_rule(&self) -> Option<RetryRule> {
-        match self {
-            Reason::ResourceExhausted { what, .. } => Some(what.retry_rule()),
-            _ => None,
-        }
-    }
-
-    /// Whether the leader refused because earlier replies are not acknowledged yet.
-    pub fn awaits_acknowledgement(&self) -> bool {
-        self.retry_rule() == Some(RetryRule::AfterAcknowledgement)
     }
 
     /// Short stable name for metrics, logs and the machine-readable detail.

@@ -4,6 +4,8 @@
 
 use std::fmt;
 
+use super::Reason;
+
 /// What the node that routes a request does when a resource refuses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RetryRule {
@@ -114,6 +116,21 @@ impl Resource {
     /// The resource that a peer has named.
     pub(crate) fn from_text(text: &str) -> Self {
         Self::ALL.iter().copied().find(|known| known.text() == text).unwrap_or(Self::Unknown)
+    }
+}
+
+impl Reason {
+    /// The retry rule of the resource that ran out; `None` for any other reason.
+    pub fn retry_rule(&self) -> Option<RetryRule> {
+        match self {
+            Reason::ResourceExhausted { what, .. } => Some(what.retry_rule()),
+            _ => None,
+        }
+    }
+
+    /// Whether the leader refused because earlier replies are not acknowledged yet.
+    pub fn awaits_acknowledgement(&self) -> bool {
+        self.retry_rule() == Some(RetryRule::AfterAcknowledgement)
     }
 }
 
