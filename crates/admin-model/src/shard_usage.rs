@@ -87,6 +87,21 @@ impl ShardUsage {
         self.shards.iter().filter_map(|(shard, of)| Some((*shard, amount(of.first()?)))).collect()
     }
 
+    /// The lower amounts of this poll and an `earlier` one, for the shards that answered both. One poll counts a key twice
+    /// if a request moves it between the answers of its shards.
+    pub fn confirmed_by(&self, earlier: &ShardUsage) -> ShardUsage {
+        let mut lower = self.clone();
+        lower.shards.retain(|shard, replicas| {
+            let before = earlier.shards.get(shard).and_then(|of| of.first());
+            let Some((now, before)) = replicas.first_mut().zip(before) else { return false };
+            now.bytes = now.bytes.min(before.bytes);
+            now.keys = now.keys.min(before.keys);
+            now.unspillable_bytes = now.unspillable_bytes.min(before.unspillable_bytes);
+            true
+        });
+        lower
+    }
+
     /// Whether the shard has logged a limit of at least so many logical bytes.
     pub fn has_limit(&self, shard: ShardId, bytes: u64) -> bool {
         self.shards.get(&shard).and_then(|of| of.first()).is_some_and(|of| of.bytes_max >= bytes)
@@ -194,6 +209,19 @@ mod tests {
             shards: BTreeMap::from([(ShardId(0), evictions.iter().map(replica).collect())]),
             tiers: BTreeMap::new(),
         }
+    }
+
+    #[test]
+    fn a_key_that_moved_during_a_poll_counts_once() {
+        let poll = |bytes: [u64; 2]| {
+            let idle = usage(&[(1, 0)]).shards[&ShardId(0)][0];
+            let shards =
+                (0..).map(ShardId).zip(bytes.map(|bytes| vec![ReplicaUsage { bytes, ..idle }]));
+            ShardUsage { shards: shards.collect(), tiers: BTreeMap::new() }
+        };
+        assert_eq!(poll([15, 15]).confirmed_by(&poll([15, 5])), poll([15, 5]));
+        assert_eq!(poll([5, 15]).confirmed_by(&poll([15, 15])), poll([5, 15]));
+        assert_eq!(poll([15, 15]).confirmed_by(&ShardUsage::default()), ShardUsage::default());
     }
 
     #[test]

@@ -346,10 +346,17 @@ impl Quotas {
         let polled = polled.filter(|(table, _)| table.eviction.epoch <= state.eviction.epoch);
         let Some((table, usage)) = polled else { return Ok(()) };
         let evicting = usage.evicted_since(&state.usage).into_keys().collect();
+        let confirmed = match table.level >= Level::FOUR {
+            true => usage.confirmed_by(&state.usage),
+            false => usage.clone(),
+        };
+        if confirmed.bytes().is_empty() {
+            state.trim_at = now() + CHECK_EVERY;
+        }
         state.usage = usage;
         if is_overdrawn(group) && table.shards.contains_key(&shard) {
             let overdraft =
-                overdraft_allowed(&table, (shard, state.eviction), &state.usage, &evicting);
+                overdraft_allowed(&table, (shard, state.eviction), &confirmed, &evicting);
             let wanted = SetEviction { overdraft, ..state.eviction };
             self.controller.apply_eviction(&table, shard, wanted, group).await?;
             if group.replica().with_machine(Machine::has_unused_overdraft) {
@@ -357,8 +364,8 @@ impl Quotas {
                 group.write(vec![repay], now() + REPORT_TIMEOUT).await?;
             }
         }
-        let held = state.usage.held(CacheLimit::Size);
-        let excess = excess(&table, CacheLimit::Size, shard, &held, &evicting);
+        let excess = excess(&table, CacheLimit::Size, shard, &confirmed.bytes(), &evicting);
+        let held = state.usage.bytes();
         let Some((bytes, placement)) = held.get(&shard).copied().zip(table.shards.get(&shard))
         else {
             return Ok(());

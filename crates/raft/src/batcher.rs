@@ -13,6 +13,7 @@ mod inbox;
 pub(crate) mod limit;
 mod long_units;
 mod part_writer;
+mod reaping;
 mod retry_horizon;
 mod script_entry;
 mod take;
@@ -24,7 +25,6 @@ use std::sync::Arc;
 #[cfg(test)]
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
@@ -49,7 +49,9 @@ use self::inbox::{Delivery, MESSAGES_MAX};
 use self::limit::{Decision, LimitGate, QuotaLink};
 pub(crate) use self::long_units::EntryForm;
 use self::part_writer::PartWriter;
+use self::reaping::{Reaping, TICKS_PER_ENTRY};
 use self::take::Taken;
+use self::ticks::Ticks;
 use self::turns::Turns;
 use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
@@ -249,8 +251,8 @@ pub struct Batcher {
     /// Last term for which `begin_term` checked whether an opening entry is needed.
     checked_term: u64,
     proposed_at: Instant,
-    /// The machine's count of expirations before the tick in flight.
-    expired_before_tick: Option<u64>,
+    ticks: Ticks,
+    reaping: Reaping,
     delay: DelayWatch,
     gate: LimitGate,
     scripts: ScriptRunner,
@@ -316,7 +318,8 @@ impl Batcher {
             opening: None,
             checked_term: 0,
             proposed_at: now(),
-            expired_before_tick: None,
+            ticks: Ticks::new(),
+            reaping: Reaping::default(),
             delay,
             gate,
             scripts,
@@ -341,8 +344,7 @@ impl Batcher {
 
     async fn serve(&mut self) {
         let mut buffer = Vec::new();
-        let mut idle = tokio::time::interval(Duration::from_secs(1));
-        idle.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut idle = std::pin::pin!(tokio::time::sleep_until(now()));
         let mut leader_view = self.replica.watch_leader_view();
         loop {
             let log_full = !self.replica.log_has_capacity();
@@ -352,8 +354,10 @@ impl Batcher {
                 self.gather().await;
             }
             let decision = if can_propose { self.decide() } else { Decision::Wait };
-            let mut needs_stamp =
-                matches!(decision, Decision::Propose(_) | Decision::Resize(_) | Decision::Hold);
+            let mut needs_stamp = matches!(
+                decision,
+                Decision::Propose(_) | Decision::Resize(_) | Decision::Reap | Decision::Hold
+            );
             if needs_stamp && self.propose_next(decision).await {
                 continue;
             }
@@ -378,11 +382,9 @@ impl Batcher {
                 () = clock.changed(), if needs_stamp => {}
                 // It stays at its last value once the replica has stopped.
                 Ok(()) = leader_view.changed() => self.refuse_without_quorum(),
-                _ = idle.tick() => {
-                    self.refuse_without_quorum();
-                    self.propose_touches().await;
-                    self.tick_if_due().await;
-                    self.parts.cancel_abandoned().await;
+                () = &mut idle => {
+                    let next = self.on_timer().await;
+                    idle.as_mut().reset(next);
                 }
                 () = self.tick.notified() => self.propose_tick().await,
                 () = self.gate.changed(decision, &self.replica), if can_propose => {}
@@ -427,6 +429,7 @@ impl Batcher {
                 self.propose_own(stamp, vec![limit], Vec::new()).await;
             }
             Decision::Propose(units) => self.propose_units(stamp, units).await,
+            Decision::Reap => self.propose_ticks(stamp, TICKS_PER_ENTRY).await,
             Decision::Hold => Box::pin(self.hold(stamp)).await,
             Decision::Wait | Decision::WaitUntil(_) | Decision::WaitForApply(_) => {}
         }

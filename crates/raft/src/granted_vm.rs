@@ -11,6 +11,8 @@ use raftcache_core::types::script::{Abort, Halted, Interpreter, Invocation, Scri
 use raftcache_core::types::{Command, RespValue};
 use raftcache_script::LuaVm;
 
+use crate::runtime::interpreter_seed;
+
 /// A script may need its memory limit twice: for its heap, and for a copy such as a command's arguments.
 const COPIES: usize = 2;
 /// What an argument takes beside its bytes, in the heap or in a command.
@@ -22,10 +24,15 @@ const FINGERPRINT_ARGUMENTS: usize = 64;
 const FINGERPRINT_BYTES: usize = 256;
 
 /// An interpreter between two entries.
-#[derive(Default)]
 pub(crate) struct IdleVm {
     vm: LuaVm,
     reserved: Option<IdleBytes>,
+}
+
+impl Default for IdleVm {
+    fn default() -> Self {
+        IdleVm { vm: LuaVm::with_seed(interpreter_seed()), reserved: None }
+    }
 }
 
 /// An interpreter during one entry.

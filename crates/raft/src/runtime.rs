@@ -34,6 +34,11 @@ pub(crate) fn random_u64() -> u64 {
     SeededRuntime::thread_rng().random()
 }
 
+/// The seed of a new interpreter. It draws nothing in a simulation, where an interpreter outlives a run.
+pub(crate) fn interpreter_seed() -> u64 {
+    SEED.get().unwrap_or_else(rand::random)
+}
+
 /// Tokio with seedable random numbers.
 #[derive(Debug)]
 pub struct SeededRuntime {

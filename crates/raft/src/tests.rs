@@ -3,6 +3,7 @@
 pub(crate) mod cold_snapshots;
 pub(crate) mod commands;
 mod cross_shard;
+mod expired_room;
 mod fatal_entries;
 pub(crate) mod fills;
 pub(crate) mod groups;

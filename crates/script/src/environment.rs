@@ -36,6 +36,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Sets all 48 bits of the generator, of which `math.randomseed` reaches 32.
+    pub(crate) fn start_random_at(&self, seed: u64) {
+        self.random.0.set(seed);
+    }
+
     pub(crate) fn begin_run(&self, copies: CopyLimit) {
         self.copies.set(copies);
         self.resp.take();

@@ -51,6 +51,13 @@ impl LuaVm {
         Self::default()
     }
 
+    /// As `new`, but `math.random` starts from `seed`. Redis has one interpreter; ours must not repeat each other.
+    pub fn with_seed(seed: u64) -> Self {
+        let vm = Self::new();
+        vm.context.start_random_at(seed);
+        vm
+    }
+
     /// The number of cached scripts and their bytes, if there is a state.
     #[cfg(test)]
     pub(crate) fn cached(&self) -> Option<(usize, usize)> {

@@ -39,6 +39,11 @@ impl ValueClock {
         ValueClock { since_ms: self.since_ms.saturating_add(delay_ms), ..self }
     }
 
+    /// The clock that has not run before log time 0.
+    pub fn without_lead(self) -> Self {
+        ValueClock { since_ms: self.since_ms.max(0), ..self }
+    }
+
     /// The clock that shows the time of `from_ms` until `to_ms`, and runs from then on.
     pub fn moved(self, from_ms: u64, to_ms: u64) -> Self {
         ValueClock { start_ms: self.value_time_ms(from_ms), since_ms: signed(to_ms) }

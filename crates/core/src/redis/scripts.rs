@@ -157,6 +157,14 @@ pub fn as_step(
     run(Box::new(Script { user, ..of_command(row, args, context)? }), context)
 }
 
+/// `TIME` as a step of a transaction, so that it reads the clock of the transaction's shard.
+///
+/// # Errors
+/// As `as_step`.
+pub fn time_step(row: &Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
+    run(Box::new(Script { read_only: true, ..of_command(row, args, context)? }), context)
+}
+
 /// The plan of a command that always runs as in a script, because it uses keys that it does not name.
 pub(super) fn as_script(
     row: &Row,

@@ -165,7 +165,7 @@ pub(super) const ROWS: &[Row] = &[
             stages and without values."),
     Row::server("time", 1, Time).flags(&["loading", "stale", "fast"])
         .about("server", "Return the current server time")
-        .note("Returns the clock of this node."),
+        .note("Returns the clock of this node. Scripts, and transactions with keys, read [the clock of their shard](scripts.md#time-and-random-numbers)."),
     Row::server("unwatch", 1, Unwatch).flags(&["noscript", "loading", "stale", "fast", "allow_busy"])
         .about("transactions", "Forget about all watched keys"),
     Row::server("wait", 3, Wait).flags(&["noscript"])

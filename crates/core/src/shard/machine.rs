@@ -11,6 +11,7 @@ mod cross_shard;
 mod evict;
 mod expired_fields;
 mod expired_queues;
+mod expired_room;
 mod export;
 mod feed_hooks;
 mod feed_reads;
@@ -57,6 +58,7 @@ pub use cross_shard::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
     OverlayRequest, ShardEffects, anchor, needs_all_shards,
 };
+pub use expired_room::RoomDemand;
 pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
 pub use key_limits::entry_bytes_max;
 pub use late_answer::LateAnswer;
@@ -85,6 +87,7 @@ use super::ownership::Ownership;
 use super::popped_keys::PoppedKeys;
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
+use super::script_clock::ScriptClock;
 use super::session::{RetryStatus, Slots};
 use super::snapshot::SnapshotWalk;
 use super::staging::Staging;
@@ -168,6 +171,8 @@ pub struct Machine {
     log_time_ms: u64,
     /// Wall time less log time, milliseconds; `None` while no majority of the nodes agrees on it.
     wall_offset_ms: Option<i64>,
+    /// Invariant: 0 below level 4.
+    pub(super) script_clock: ScriptClock,
     keyspace: Keyspace,
     deadlines: Deadlines,
     order: VictimOrder,
@@ -222,6 +227,7 @@ impl Machine {
             version: config.versions_from,
             log_time_ms: 0,
             wall_offset_ms: None,
+            script_clock: ScriptClock::default(),
             keyspace,
             deadlines: Deadlines::default(),
             order: VictimOrder::at_tick(0),

@@ -20,6 +20,7 @@ use super::popped_keys::PoppedKeys;
 use super::recording::recording_lease::FeedLease;
 use super::removals::Removals;
 use super::retry_memory::RetryMemory;
+use super::script_clock::ScriptClock;
 use super::snapshot_record::{Chunk, Header, PageRecord, Record, get_record};
 use super::staging::{StagedEntry, Staging};
 use super::tiered::{TierUsage, WeakValue};
@@ -301,6 +302,7 @@ impl PartialMachine {
             uploads: self.uploads,
         };
         let mut machine = Machine::assemble(config, time, parts)?;
+        machine.script_clock = ScriptClock(self.header.script_time_us);
         machine.popped = self.popped;
         machine.assembly = self.assembly;
         machine.batches = BatchState::import(self.batch_pieces.freeze())?;

@@ -55,8 +55,8 @@ impl RespValue {
     }
 
     /// The reply of `TIME`: seconds and microseconds since the Unix epoch.
-    pub fn time(wall_ms: u64) -> Self {
-        let parts = [wall_ms / 1_000, wall_ms % 1_000 * 1_000];
+    pub fn time(wall_us: u64) -> Self {
+        let parts = [wall_us / 1_000_000, wall_us % 1_000_000];
         RespValue::Array(parts.map(|part| RespValue::text(part.to_string())).into())
     }
 

@@ -163,6 +163,10 @@ impl HeldShards for Node {
         (0..3).map(ShardId).collect()
     }
 
+    fn quota(&self, shard: ShardId) -> u64 {
+        self.machines[usize::from(shard.0)].bytes_max()
+    }
+
     fn is_local(&self, shard: ShardId) -> bool {
         shard != ShardId(2)
     }

@@ -31,6 +31,8 @@ pub(super) struct Clients {
     last_id: AtomicU64,
     /// parking_lot: held while a list is written, never across an await.
     by_id: Mutex<BTreeMap<u64, Arc<Client>>>,
+    /// The last reply of `TIME`, microseconds since the Unix epoch.
+    pub(super) last_time_us: AtomicU64,
     /// Commands read since the start.
     pub(super) commands: AtomicU64,
     pub(super) rate: Rate,
@@ -212,6 +214,7 @@ impl Default for Clients {
     fn default() -> Self {
         let (high, low) = (rand::random::<u128>(), rand::random::<u32>());
         Clients {
+            last_time_us: AtomicU64::new(0),
             last_id: AtomicU64::new(0),
             by_id: Mutex::default(),
             commands: AtomicU64::new(0),

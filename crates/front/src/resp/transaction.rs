@@ -13,11 +13,12 @@ use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::lowering::{Lowered, PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::Plan;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
-use raftcache_core::redis::row::Row;
-use raftcache_core::redis::scripts::{as_step, runs_script};
+use raftcache_core::redis::row::{Row, Run};
+use raftcache_core::redis::scripts::{as_step, runs_script, time_step};
+use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
-    Answer, Consistency, Error, ErrorText, Inspect, LimitSetting, Query, Reason, Reply,
+    Answer, Consistency, Error, ErrorText, Inspect, Level, LimitSetting, Query, Reason, Reply,
     ShardAnswer, TransactionStep, Watch,
 };
 use raftcache_service::{Multi, Operation, Response};
@@ -92,6 +93,8 @@ pub(super) struct Exec {
     pub(super) messages: Vec<ChannelMessage>,
     /// The places of those commands.
     publishers: Vec<usize>,
+    /// The node's reply to `TIME`, for a shard that does not know the wall time.
+    node_time: Option<RespValue>,
 }
 
 impl Exec {
@@ -123,6 +126,8 @@ impl Exec {
         }
         let (mut steps, mut commands) = (Vec::new(), Vec::with_capacity(queue.requests.len()));
         let (mut messages, mut publishers) = (Vec::new(), Vec::new());
+        let mut node_time = None;
+        let reads_shard_clock = reads_shard_clock(resp, session, &queue.requests);
         for (row, args) in queue.requests {
             let action = match dispatch::call(resp, session, row, &args) {
                 Action::Plan(plan, consistency) => {
@@ -138,6 +143,13 @@ impl Exec {
                 }
                 Action::PubSub(PubSubAction::Track(options)) => {
                     Action::Reply(enable_tracking(resp, session, *options))
+                }
+                Action::Reply(time @ RespValue::Array(_)) if reads_shard_clock && is_time(row) => {
+                    node_time = Some(time);
+                    let limits = session.limits;
+                    let context = dispatch::context_under(&limits, resp, session, true);
+                    let plan = time_step(row, &args, &context).unwrap_or_else(Plan::Reply);
+                    Action::Plan(plan, Consistency::Linearizable)
                 }
                 action => action,
             };
@@ -157,6 +169,7 @@ impl Exec {
             commands,
             messages,
             publishers,
+            node_time,
         })
     }
 
@@ -197,7 +210,10 @@ impl Exec {
                 places.push((place, messages.len()));
                 messages.push(message);
             }
-            let value = command.render(&mut results);
+            let value = match (command.render(&mut results), &self.node_time) {
+                (RespValue::Error(_), Some(time)) if name == "time" => time.clone(),
+                (value, _) => value,
+            };
             if let Some(tracking) = session.tracking.as_ref().filter(|_| runs_script(name)) {
                 tracking.on_script_reply(&value, service.auth());
             }
@@ -220,6 +236,23 @@ impl Exec {
         }
         RespValue::Array(values)
     }
+}
+
+fn is_time(row: &Row) -> bool {
+    matches!(row.run, Run::Server(ServerCommand::Time))
+}
+
+/// Whether a transaction has a `TIME` that reads the clock of its keys' shard, so that times follow the order of commits.
+/// It then runs as a script does, and must fit a script's limit of writes.
+fn reads_shard_clock(
+    resp: &Resp,
+    session: &Session,
+    queued: &[(&'static Row, Vec<Bytes>)],
+) -> bool {
+    let keys = || queued.iter().map(|(row, args)| row.keys_of(args).count()).sum::<usize>();
+    queued.iter().any(|(row, _)| is_time(row))
+        && resp.front.service.level() >= Level::FOUR
+        && (1..=session.limits.script_writes_max).contains(&keys())
 }
 
 /// The reply of `EXEC`. A change of libraries stays if the rest fails, so the outcome is then unknown (INV-5).

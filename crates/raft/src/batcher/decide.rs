@@ -30,7 +30,7 @@ impl Batcher {
         {
             self.backlog.push_back(next);
         }
-        self.replica.with_applied(|machine, applied_term, applied| {
+        let decision = self.replica.with_applied(|machine, applied_term, applied| {
             let replays = (applied_term != term).then_some(applied);
             let in_flight = self.in_flight.len();
             let has_batches = self.turns.is_active || machine.prepared().is_some();
@@ -51,7 +51,8 @@ impl Batcher {
                 true => self.turns.choose(decision, machine, backlog, in_flight),
                 false => decision,
             }
-        })
+        });
+        self.reap_first(decision)
     }
 
     /// Yields to the tasks that are ready, for as long as that brings more operations: on a

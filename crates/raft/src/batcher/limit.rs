@@ -25,6 +25,8 @@ use crate::replica::Replica;
 /// Longest that writes wait while the quota does not grow: longer than the controller takes to elect a leader, shorter
 /// than a request's default deadline. Then the shard evicts.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
+/// For this long after a shard has shrunk, the others may not have offered the room of their own expired or flushed keys.
+const OFFERS_DELAY: Duration = Duration::from_secs(1);
 /// Pause before a limit is proposed again that was not applied.
 const RESIZE_AGAIN: Duration = Duration::from_millis(50);
 
@@ -84,6 +86,8 @@ pub(super) enum Decision {
     Propose(usize),
     /// Propose this limit, alone.
     Resize(u64),
+    /// Propose ticks that reap expired keys and fields.
+    Reap,
     /// Grant the next hold to a cross-shard batch.
     Hold,
     /// Wait for a write, an answer or another plan.
@@ -121,6 +125,8 @@ pub(super) struct LimitGate {
     released_at: Instant,
     /// The shard's size in half steps, and its limit, when `demand_changed` was last notified.
     reported_level: (u64, u64),
+    /// `OFFERS_DELAY` after that size last fell.
+    offers_until: Instant,
     waited_seconds: Histogram,
 }
 
@@ -147,6 +153,7 @@ impl LimitGate {
             waits_since: None,
             released_at: now(),
             reported_level: (0, 0),
+            offers_until: now(),
             waited_seconds,
         }
     }
@@ -184,7 +191,11 @@ impl LimitGate {
     ) -> Decision {
         let (bytes, limit) = (machine.bytes(), machine.bytes_max());
         let level = (2 * bytes / plan.step, limit);
-        if std::mem::replace(&mut self.reported_level, level) != level {
+        if self.reported_level != level {
+            if level.0 < self.reported_level.0 {
+                self.offers_until = now() + OFFERS_DELAY;
+            }
+            self.reported_level = level;
             self.link.demand_changed.notify_one();
         }
         let wanted = wanted_limit(plan, machine, backlog.front());
@@ -207,9 +218,19 @@ impl LimitGate {
         }
         let has_step = machine.charged_bytes() + plan.step <= limit;
         self.hold.take_if(|hold| hold.quota < plan.bytes_max || has_step && hold.until <= now());
-        let holds = plan.may_grow && self.hold.is_none_or(|hold| now() < hold.until);
+        // Only a write of half the limit waits for that.
+        let awaits_offers = !plan.may_grow && 2 * bytes < limit && now() < self.offers_until;
+        let holds =
+            (plan.may_grow || awaits_offers) && self.hold.is_none_or(|hold| now() < hold.until);
         match self.units_that_fit(machine, backlog, holds) {
-            0 if self.in_flight.is_empty() => self.hold_back(machine, backlog, plan.bytes_max),
+            0 if self.in_flight.is_empty() => {
+                let until = self.hold_back(machine, backlog, plan.bytes_max);
+                Decision::WaitUntil(if awaits_offers {
+                    until.min(self.offers_until)
+                } else {
+                    until
+                })
+            }
             0 => Decision::Wait,
             units => {
                 // Ticks that pass a write do not end its hold.
@@ -229,7 +250,7 @@ impl LimitGate {
         backlog: &mut VecDeque<QueuedUnit>,
         holds: bool,
     ) -> usize {
-        let mut bytes = machine.charged_bytes() + self.in_flight.iter().sum::<u64>();
+        let mut bytes = machine.charged_bytes() + self.growth_in_flight();
         for (at, unit) in backlog.iter_mut().enumerate() {
             // The unit of a caller that left is not proposed.
             unit.growth = match unit.form {
@@ -247,12 +268,13 @@ impl LimitGate {
     }
 
     /// The first unit would evict. Ticks and migration steps pass it: reads, or the quota itself, may wait for them.
+    /// Returns when to decide again.
     fn hold_back(
         &mut self,
         machine: &Machine,
         backlog: &mut VecDeque<QueuedUnit>,
         quota: u64,
-    ) -> Decision {
+    ) -> Instant {
         let demand = machine.charged_bytes() + backlog[0].growth;
         if self.link.demand.swap(demand, Ordering::Relaxed) != demand {
             self.link.demand_changed.notify_one();
@@ -269,10 +291,20 @@ impl LimitGate {
             Some(unit) => {
                 backlog.push_front(unit);
                 // Checked again as the first unit: it may need another limit.
-                Decision::WaitUntil(now())
+                now()
             }
-            None => Decision::WaitUntil(hold.until),
+            None => hold.until,
         }
+    }
+
+    /// Whether the first unit waits for quota.
+    pub(super) fn holds_back(&self) -> bool {
+        self.link.demand() > 0
+    }
+
+    /// Logical bytes that the entries in flight add at most.
+    pub(super) fn growth_in_flight(&self) -> u64 {
+        self.in_flight.iter().sum()
     }
 
     /// The replica does not lead.

@@ -75,6 +75,11 @@ impl Turns {
         !self.holds.is_empty()
     }
 
+    /// Logical bytes that the batch of the next hold is expected to add.
+    pub(super) fn next_growth(&self) -> u64 {
+        self.holds.front().map_or(0, |hold| hold.request.growth)
+    }
+
     /// A second hold of a batch would have an empty overlay and another stamp, perhaps at the same index.
     pub(super) fn next_hold(&mut self) -> Option<WaitingHold> {
         let hold = self.holds.pop_front()?;

@@ -19,7 +19,7 @@ use raftcache_core::types::{
 use crate::metrics::RaftMetrics;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
-use crate::testing::kit::{Cluster, get, set, soon};
+use crate::testing::kit::{Cluster, Options, get, set, soon};
 
 pub(super) fn eval(text: &'static str) -> Write {
     let args = ["EVAL", text, "1", "a"].map(Bytes::from);
@@ -146,4 +146,26 @@ async fn a_script_that_only_reads_needs_a_majority() {
     let read = vec![eval("return redis.call('GET', KEYS[1])")];
     let error = leader.write(read, now() + Duration::from_millis(100)).await.unwrap_err();
     assert_eq!(error.reason, Reason::DeadlineAfterPropose);
+}
+
+/// Under virtual time, many entries share a millisecond.
+#[tokio::test(start_paused = true)]
+async fn each_script_sees_a_later_time_even_at_a_new_leader() {
+    let cluster = Cluster::with(Options::default()).await;
+    let (old, leader) = cluster.leader(&[]).await;
+    let level = Command::SetLevel(SetLevel { level: Level::MAX });
+    leader.write(vec![level.into()], soon()).await.unwrap();
+    let is_later = eval(
+        "local now = redis.call('TIME'); local us = now[1] * 1e6 + now[2]
+        return us > tonumber(redis.call('GETSET', KEYS[1], string.format('%.0f', us)) or 0)",
+    );
+    let check = async |leader: &ShardGroup| {
+        for _ in 0..3 {
+            let replies = leader.write(vec![is_later.clone(); 5], soon()).await.unwrap();
+            assert_eq!(replies, vec![resp(RespValue::Integer(1)); 5]);
+        }
+    };
+    check(&leader).await;
+    cluster.network.partition(&[&[old], &cluster.others(old)]);
+    check(&cluster.leader(&[old]).await.1).await;
 }

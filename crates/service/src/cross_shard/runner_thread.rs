@@ -190,6 +190,10 @@ impl HeldShards for BatchShell {
         self.table.shards.keys().copied().collect()
     }
 
+    fn quota(&self, shard: ShardId) -> u64 {
+        self.table.usable_quota(shard)
+    }
+
     fn is_local(&self, shard: ShardId) -> bool {
         matches!(self.overlays.borrow().get(&shard), Some(Some(_)))
     }

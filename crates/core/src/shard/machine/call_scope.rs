@@ -95,6 +95,13 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
             CallOrigin::Script { seed } => seed.into(),
             CallOrigin::Request | CallOrigin::Pipeline => self.version,
         };
+        // Two shards can have the same seed, log time and version.
+        let source = match self.call.keys.first() {
+            Some(key) if self.machine.level >= Level::FOUR => {
+                fold(&[source, self.machine.keyspace.hash_of(key).into()])
+            }
+            _ => source,
+        };
         let draw = self.draws.replace(self.draws.get() + 1);
         let random = fold(&[self.seed(), self.machine.log_time_ms, source, draw]);
         ((u128::from(random) * bound as u128) >> u64::BITS) as usize

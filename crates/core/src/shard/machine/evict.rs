@@ -8,6 +8,7 @@ use crate::redis::cause::Cause;
 use crate::shard::eviction::EvictionStep;
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::commands::RoomCredit;
 use crate::types::{Level, Reply, SetEviction, SizeLimits};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
@@ -66,6 +67,18 @@ impl Footprint {
         self.bytes <= limit.bytes
             && self.keys <= limit.keys
             && self.unspillable <= limit.unspillable
+    }
+}
+
+impl From<RoomCredit> for Footprint {
+    fn from(RoomCredit { bytes, keys, unspillable }: RoomCredit) -> Self {
+        Footprint { bytes, keys, unspillable }
+    }
+}
+
+impl From<Footprint> for RoomCredit {
+    fn from(Footprint { bytes, keys, unspillable }: Footprint) -> Self {
+        RoomCredit { bytes, keys, unspillable }
     }
 }
 
@@ -153,6 +166,13 @@ impl Machine {
         }
     }
 
+    /// The limits without an overdraft.
+    pub(super) fn footprint_part(&self) -> Footprint {
+        let keys = self.order.settings().entries_max;
+        let keys = if keys == 0 { u64::MAX } else { keys };
+        Footprint { bytes: self.bytes_max, keys, unspillable: self.unspillable_max() }
+    }
+
     /// Whether touches are worth more log: the shard is nearly full, or its policy counts reads.
     pub fn needs_touches(&self) -> bool {
         let (held, limit) = (self.footprint(), self.footprint_max());
@@ -168,6 +188,10 @@ impl Machine {
     }
 
     pub(super) fn evict_excess(&mut self) {
+        // The next ticks reap these fields, and evict what is then left of the excess.
+        if self.level >= Level::FOUR && self.hash_to_reap(self.log_time_ms).is_some() {
+            return;
+        }
         for _ in 0..EXCESS_STEP {
             if !(self.has_excess() && self.evict_one(None)) {
                 break;

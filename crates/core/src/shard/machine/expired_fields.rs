@@ -63,15 +63,36 @@ impl Machine {
         self.if_recording(|recorder| recorder.begin_group(false));
         self.feed_cause(Cause::HEXPIRED);
         while work_left > 0
-            && let Some(id) = self.next_hash_to_reap()
+            && let Some(id) = self.hash_to_reap(self.log_time_ms)
         {
             let work = self.reap_hash(id, work_left.min(CHANGE_WORK_BYTES));
             work_left = work_left.saturating_sub(work.max(WORK_LOOKUP_BYTES));
         }
     }
 
-    fn next_hash_to_reap(&self) -> Option<EntryId> {
-        self.deadlines.hashes().with_expired(self.log_time_ms).take(FROZEN_HASHES_MAX).find(|id| {
+    /// Whether more fields have expired at `log_time_ms` than an entry with these writes reaps. An estimate: it takes the
+    /// name of a field for as much work as its look-up.
+    pub(super) fn has_field_backlog<'a>(
+        &self,
+        log_time_ms: u64,
+        writes: impl Iterator<Item = &'a Write>,
+    ) -> bool {
+        if self.hash_to_reap(log_time_ms).is_none() {
+            return false;
+        }
+        let added: usize = writes.map(|write| reaping_work(&write.command)).sum();
+        let fields_max = (ENTRY_WORK_BYTES + added) / (2 * WORK_LOOKUP_BYTES);
+        let mut fields = 0;
+        self.deadlines.hashes().with_expired(log_time_ms).any(|id| {
+            let deadlines = self.keyspace.get(id).field_deadlines();
+            fields += deadlines.map_or(0, |of| of.expired_len(log_time_ms)).max(1);
+            fields > fields_max
+        })
+    }
+
+    /// The next hash whose expired fields an entry at `log_time_ms` would reap, outside a follower.
+    pub(super) fn hash_to_reap(&self, log_time_ms: u64) -> Option<EntryId> {
+        self.deadlines.hashes().with_expired(log_time_ms).take(FROZEN_HASHES_MAX).find(|id| {
             let slot = slot_of(self.keyspace.get(*id).key());
             self.ownership.owned().contains(slot) && !self.is_locked(slot)
         })

@@ -6,6 +6,7 @@
 use super::Machine;
 use super::evict::Footprint;
 use crate::testing::mutant::{Safeguard, is_disabled};
+use crate::types::commands::RoomCredit;
 use crate::types::{Level, Overdraft, SetEviction};
 
 /// An overdrawn shard may grow by one part in this many. Without that, the next write would evict the moved keys.
@@ -44,6 +45,19 @@ impl Machine {
                 .max(old.memory),
         };
         self.order.configure(SetEviction { overdraft, ..settings });
+    }
+
+    /// Makes room for what a cross-shard batch moves here. The limit in bytes may exceed the quota until that follows.
+    pub(super) fn raise_limits(&mut self, credit: RoomCredit) {
+        self.bytes_max = self.bytes_max.saturating_add(credit.bytes);
+        if credit.keys > 0 || credit.unspillable > 0 {
+            let settings = self.eviction();
+            let overdraft = Overdraft {
+                entries: settings.overdraft.entries.saturating_add(credit.keys),
+                memory: settings.overdraft.memory.saturating_add(credit.unspillable),
+            };
+            self.order.configure(SetEviction { overdraft, ..settings });
+        }
     }
 
     /// Whether the shard has an overdraft on a limit whose part it fits again.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::evict::Footprint;
 use super::prefetch::GROUP;
 use super::value_pins::ValuePins;
 use super::{Machine, MachineConfig};
@@ -74,6 +75,7 @@ impl Overlay {
         });
         (machine.first_bytes_max, machine.evicts_later) = (shard.first_bytes_max, true);
         (machine.log_time_ms, machine.wall_offset_ms) = (shard.log_time_ms, shard.wall_offset_ms);
+        machine.script_clock = shard.script_clock;
         machine.budget.shard_collection_bytes_max = Some(shard.collection_bytes_max());
         machine
             .order
@@ -352,10 +354,13 @@ impl Overlay {
         self.undo.clear();
     }
 
-    /// Logical bytes that the current script's writes add.
-    pub(super) fn growth(&self) -> u64 {
-        let bytes = |entry: Option<EntryRef<'_>>| entry.map_or(0, |entry| entry.bytes());
-        self.changes().map(|[old, new]| bytes(new).saturating_sub(bytes(old))).sum()
+    /// The size of the keys that the current script writes, before and after.
+    pub(super) fn footprints(&self) -> [Footprint; 2] {
+        let of =
+            |entry: Option<EntryRef<'_>>| entry.as_ref().map(Footprint::of).unwrap_or_default();
+        self.changes().fold([Footprint::default(); 2], |[before, after], [old, new]| {
+            [before.plus(of(old)), after.plus(of(new))]
+        })
     }
 
     /// The entry of each key that the current script writes, before and after.

@@ -1,20 +1,31 @@
 //! What the requests on an overlay take of their log entry and of their shard.
 
 use super::Machine;
+use super::evict::Footprint;
 use super::overlay::Overlay;
 use super::protected_keys::ProtectedBudget;
 use crate::testing::tiny;
 use crate::types::limits::{
-    BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, ORDINARY_MEMORY_BYTES_MAX,
+    BATCH_BYTES_MAX, BATCH_WORK_BYTES_MAX, BATCH_WRITES_MAX, ENTRY_OVERHEAD_BYTES,
+    ORDINARY_MEMORY_BYTES_MAX,
 };
 use crate::types::{Refusal, RequestLimits};
 
 #[derive(Clone)]
 pub(super) struct OverlayBudget {
     protected: ProtectedBudget,
-    /// Logical bytes that the shard could add without eviction, before the first request.
-    free_bytes: u64,
-    pub(super) growth: u64,
+    /// Logical bytes that the shard held before the first request.
+    first_bytes: u64,
+    /// What the shard holds after the charged requests.
+    pub(super) held: Footprint,
+    /// The shard's limits with `credit`.
+    pub(super) limit: Footprint,
+    /// See `Machine::footprint_part`.
+    pub(super) part: Footprint,
+    /// Room that the charged requests free in other shards, and fill here.
+    pub(super) credit: Footprint,
+    /// From this log time on, the shard holds expired keys or fields.
+    next_deadline_ms: Option<u64>,
     writes: usize,
     bytes: usize,
     work: usize,
@@ -23,28 +34,67 @@ pub(super) struct OverlayBudget {
 
 impl OverlayBudget {
     pub(super) fn new(shard: &Machine) -> Self {
-        let free_bytes = shard.bytes_max.saturating_sub(shard.charged_bytes());
-        let protected = shard.protected_budget();
-        OverlayBudget { protected, free_bytes, growth: 0, writes: 0, bytes: 0, work: 0, memory: 0 }
+        let held = shard.charged_footprint();
+        OverlayBudget {
+            protected: shard.protected_budget(),
+            first_bytes: held.bytes,
+            held,
+            limit: shard.footprint_max(),
+            part: shard.footprint_part(),
+            credit: Footprint::default(),
+            next_deadline_ms: shard.next_deadline_ms(),
+            writes: 0,
+            bytes: 0,
+            work: 0,
+            memory: 0,
+        }
     }
 
-    /// Charges the changes of the current request. `drains` says that it took elements from another shard.
+    /// Logical bytes that the charged requests add together.
+    pub(super) fn growth(&self) -> u64 {
+        self.held.bytes.saturating_sub(self.first_bytes)
+    }
+
+    /// What the shard would hold after the current request.
+    pub(super) fn held_after(&self, overlay: &Overlay) -> Footprint {
+        let [before, after] = overlay.footprints();
+        self.held.plus(after).saturating_sub(before)
+    }
+
+    /// Charges the net growth of the current request, less its `credit`. `drains` says that it took elements from
+    /// another shard.
     ///
     /// # Errors
-    /// `OutOfMemory` or `RunAgain`. A shard does not evict while the cluster has free memory: its leader asks for quota
-    /// first, by the expected growth. So a request that would evict by growing more than that is queued once more.
+    /// `OutOfMemory` or `RunAgain`. Before a request runs, its leader makes room for the `expected` growth: it reaps
+    /// expired keys, and asks for quota. So a request is queued once more if it would evict by growing more than that, or
+    /// be refused beside expired keys. It then expects `u64::MAX`.
     pub(super) fn charge_growth(
         &mut self,
         overlay: &Overlay,
         expected: u64,
         drains: bool,
+        credit: Footprint,
     ) -> Result<(), Refusal> {
-        let growth = overlay.growth();
-        if self.growth + growth > self.free_bytes && growth > expected {
-            return Err(Refusal::RunAgain { growth });
+        let held = self.held_after(overlay);
+        let limit = self.limit.zip(credit, u64::saturating_add);
+        let growth = held.saturating_sub(self.held).saturating_sub(credit);
+        if held.bytes > limit.bytes && growth.bytes > expected {
+            return Err(Refusal::RunAgain { growth: growth.bytes });
         }
-        self.protected.charge(overlay.changes(), drains)?;
-        self.growth += growth;
+        if let Err(refusal) = self.protected.charge(overlay.changes(), drains, credit) {
+            let now_ms = overlay.machine.log_time_ms;
+            let may_reap =
+                expected < u64::MAX && self.next_deadline_ms.is_some_and(|ms| ms <= now_ms);
+            let growth =
+                growth.bytes.max(growth.unspillable).max(growth.keys * ENTRY_OVERHEAD_BYTES);
+            return Err(if may_reap && growth > 0 {
+                Refusal::RunAgain { growth }
+            } else {
+                refusal
+            });
+        }
+        (self.held, self.limit) = (held, limit);
+        self.credit = self.credit.plus(credit);
         Ok(())
     }
 

@@ -26,7 +26,7 @@ pub(super) struct ProtectedBudget {
 
 impl ProtectedBudget {
     /// Charges a request that changes its keys from the first entry of each pair to the second. `drains` says that it
-    /// took elements elsewhere.
+    /// took elements elsewhere. `credit` is the room that it frees there, which raises the limits.
     ///
     /// # Errors
     /// `OutOfMemory`; nothing is charged.
@@ -34,6 +34,7 @@ impl ProtectedBudget {
         &mut self,
         changes: impl Iterator<Item = [Option<EntryRef<'a>>; 2]>,
         mut drains: bool,
+        credit: Footprint,
     ) -> Result<(), Refusal> {
         if !self.policy.protects_keys() {
             return Ok(());
@@ -54,17 +55,19 @@ impl ProtectedBudget {
         // Saturating: the shard may change under the scripts of a deposed leader.
         let others = self.used.saturating_sub(protected[0]);
         let ([before, after], needed) = (all, others.plus(all[1]));
+        let (before, limit) = (before.plus(credit), self.limit.zip(credit, u64::saturating_add));
         let allowed = |limit: u64| {
             limit.saturating_add(if drains { limit.div_ceil(DRAIN_RESERVE_SHARE) } else { 0 })
         };
-        if (after.bytes > before.bytes && needed.bytes > allowed(self.limit.bytes))
-            || (after.keys > before.keys && needed.keys > allowed(self.limit.keys))
+        if (after.bytes > before.bytes && needed.bytes > allowed(limit.bytes))
+            || (after.keys > before.keys && needed.keys > allowed(limit.keys))
             || (after.unspillable > before.unspillable
-                && needed.unspillable > allowed(self.limit.unspillable))
+                && needed.unspillable > allowed(limit.unspillable))
         {
             return Err(Refusal::OutOfMemory);
         }
         self.used = others.plus(protected[1]);
+        self.limit = limit;
         Ok(())
     }
 }
@@ -126,6 +129,13 @@ impl Machine {
     pub fn charged_bytes(&self) -> u64 {
         self.bytes()
             + if self.charges_staged() { self.staged_bytes() } else { self.prepared_growth().bytes }
+    }
+
+    /// As `charged_bytes`, in the units of all limits.
+    pub(super) fn charged_footprint(&self) -> Footprint {
+        let reserved =
+            if self.charges_staged() { self.staged_footprint() } else { self.prepared_growth() };
+        self.footprint().plus(reserved)
     }
 
     #[inline]

@@ -432,7 +432,7 @@ impl Machine {
         } else {
             self.feed.lease.fold_into(fold(&[
                 of_level_1,
-                self.level.0.into(),
+                (self.script_clock.0 << u8::BITS) | u64::from(self.level.0),
                 self.order.digest().wrapping_add(self.batches.digest()),
                 self.copy.digest(self.uploads.digest()).wrapping_add(self.assembly.digest()),
             ]))

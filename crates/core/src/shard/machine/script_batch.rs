@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::evict::Footprint;
 use super::granted_memory::{granted_settings, waits_for_memory};
 use super::overlay::{Overlay, ShardSource};
 use super::overlay_budget::OverlayBudget;
@@ -70,7 +71,8 @@ pub(super) fn expected_growth(script: &Script) -> u64 {
 /// The result of a script that was not run.
 fn not_run(after_index: u64, slots: &Slots) -> ScriptResult {
     let reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
-    ScriptResult { after_index, slots: slots.as_slice().to_vec(), writes: Vec::new(), reply }
+    let slots = slots.as_slice().to_vec();
+    ScriptResult { after_index, slots, writes: Vec::new(), reply, time_us: None }
 }
 
 fn interruption_of(write: &Write) -> Option<&Refusal> {
@@ -138,7 +140,7 @@ impl ScriptBatch {
                     has_attached: false,
                     origin: request_id.map(|key| key.origin),
                 };
-                let mut ran = attempt.run(command, shell, interpreter, &mut result.writes);
+                let mut ran = attempt.run(command, shell, interpreter, &mut result);
                 if waits_for_memory(&ran, command, interpreter) {
                     ran = Err(Refusal::RunAgain { growth: 0 });
                 }
@@ -183,7 +185,7 @@ impl Attempt<'_> {
         command: &Command,
         shell: &(impl ShardSource + ScriptShell),
         interpreter: &mut dyn Interpreter,
-        logged: &mut Vec<Command>,
+        logged: &mut ScriptResult,
     ) -> Result<Reply, Refusal> {
         let settings = granted_settings(command, interpreter).unwrap_or_default();
         let request = RequestSteps::new(self.overlay, Some(settings), self.began_us);
@@ -199,6 +201,7 @@ impl Attempt<'_> {
         let mut keys = OwnKeys { overlay: self.overlay, source: shell, request, may_span };
         let mut run = ScriptRun::new(&mut keys, shell, rules, settings, self.began_us);
         let reply = run.command(command, interpreter)?;
+        let time_us = run.times_us().map(|times| *times.end());
         let flags = run.into_flags();
         let RequestSteps { writes, bytes, work, memory, .. } = keys.request;
         let writes: Vec<Command> = writes.into_iter().map(|write| write.command).collect();
@@ -207,12 +210,15 @@ impl Attempt<'_> {
             true => u64::MAX,
             false => command.scripts().map(expected_growth).sum(),
         };
-        self.budget.charge_growth(self.overlay, expected, false)?;
+        self.budget.charge_growth(self.overlay, expected, false, Footprint::default())?;
         self.budget.charge_entry(writes.len(), bytes + reply.payload_bytes(), work);
         self.budget.charge_memory(memory.allocated);
         self.overlay.commit();
         (self.failed, self.has_attached) = flags;
-        *logged = writes;
+        if let Some(time_us) = time_us {
+            self.overlay.machine.script_clock.advance(time_us);
+        }
+        (logged.writes, logged.time_us) = (writes, time_us);
         Ok(reply)
     }
 }

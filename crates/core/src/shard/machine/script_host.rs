@@ -6,6 +6,7 @@ mod key_listing;
 mod script_limits;
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,6 +24,7 @@ use crate::redis::row::{Row, Run};
 use crate::redis::script_reads::ScriptReads;
 use crate::redis::server::ServerCommand;
 use crate::redis::{command_table, parse};
+use crate::shard::script_clock::ScriptClock;
 use crate::text::units::time::millis;
 use crate::types::commands::{ScriptSettings, StopCause};
 use crate::types::libraries::FunctionSource;
@@ -106,6 +108,11 @@ pub(super) struct ScriptRun<'a> {
     shell: &'a dyn ScriptShell,
     level: Level,
     wall_ms: Option<u64>,
+    clock: ScriptClock,
+    /// The time of the request's first script that called `TIME`, microseconds.
+    first_time_us: Option<u64>,
+    /// The time of the current script, once it has called `TIME`.
+    time_us: Option<u64>,
     /// See `ShardRules::epoch`.
     epoch: RoutingEpoch,
     /// At the last poll.
@@ -137,7 +144,7 @@ impl<'a> ScriptRun<'a> {
     pub(super) fn new(
         keys: &'a mut dyn ScriptKeys,
         shell: &'a dyn ScriptShell,
-        ShardRules { level, budget, wall_ms, epoch }: ShardRules,
+        ShardRules { level, budget, wall_ms, clock, epoch }: ShardRules,
         settings: ScriptSettings,
         began_us: u64,
     ) -> Self {
@@ -146,6 +153,9 @@ impl<'a> ScriptRun<'a> {
             shell,
             level,
             wall_ms,
+            clock,
+            first_time_us: None,
+            time_us: None,
             epoch,
             ran_ms: 0,
             budget,
@@ -180,6 +190,11 @@ impl<'a> ScriptRun<'a> {
             }
             _ => Err(stopped(StopCause::Fault, 0)),
         }
+    }
+
+    /// The times that the shard's clock has assigned to the request, microseconds.
+    pub(super) fn times_us(&self) -> Option<RangeInclusive<u64>> {
+        self.first_time_us.map(|first_us| first_us..=self.clock.0)
     }
 
     /// Whether a script returned an error, and whether the reply carries more than the log gets.
@@ -227,6 +242,7 @@ impl<'a> ScriptRun<'a> {
     ) -> Result<Reply, Refusal> {
         self.database = script.database;
         self.is_lua = !script.is_command();
+        self.time_us = None;
         self.reads.begin_script(script.reports_reads);
         let user = script
             .user
@@ -432,11 +448,22 @@ impl<'a> ScriptRun<'a> {
                 Err(error) => error,
             },
             (ServerCommand::Time, _) => match self.wall_ms {
-                Some(now_ms) => RespValue::time(now_ms),
+                Some(now_ms) => RespValue::time(self.current_time_us(now_ms)),
                 None => error_reply(&Reason::NoWallTime.into()),
             },
             _ => not_of_one_shard(row),
         }
+    }
+
+    /// The time stands still within a script, as in Redis.
+    fn current_time_us(&mut self, wall_ms: u64) -> u64 {
+        let wall_us = wall_ms.saturating_mul(1_000);
+        if self.level < Level::FOUR {
+            return wall_us;
+        }
+        let time_us = *self.time_us.get_or_insert_with(|| self.clock.assign(wall_us));
+        self.first_time_us.get_or_insert(time_us);
+        time_us
     }
 
     fn check_time(&mut self) -> Result<(), Refusal> {

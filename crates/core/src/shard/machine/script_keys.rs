@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::overlay::{Overlay, ShardSource};
 use super::request_steps::RequestSteps;
+use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::SwapDatabases;
 use crate::types::{
     Database, Keys, Level, Refusal, Reply, RequestLimits, RoutingEpoch, SLOTS, Scan, Slot, SlotSet,
@@ -20,6 +21,7 @@ pub(super) struct ShardRules {
     pub(super) budget: RequestLimits,
     /// The wall time of the stamp.
     pub(super) wall_ms: Option<u64>,
+    pub(super) clock: ScriptClock,
     /// A function needs a routing table of at least this epoch.
     pub(super) epoch: RoutingEpoch,
 }
@@ -33,6 +35,7 @@ impl ShardRules {
             level: machine.level,
             budget: machine.budget_limits(),
             wall_ms,
+            clock: machine.script_clock,
             epoch: overlay.epoch,
         }
     }

@@ -77,6 +77,9 @@ impl Machine {
                 RetryStatus::New => RUN_AGAIN,
             };
         }
+        if let Some(time_us) = result.time_us.filter(|_| self.level >= Level::FOUR) {
+            self.script_clock.advance(time_us);
+        }
         self.feed_group();
         for command in &result.writes {
             // Its reply is the one that the script has seen.

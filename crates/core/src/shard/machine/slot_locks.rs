@@ -101,7 +101,7 @@ impl Machine {
         self.prepared().map(of).unwrap_or_default()
     }
 
-    fn is_entry_locked(&self, id: EntryId) -> bool {
+    pub(super) fn is_entry_locked(&self, id: EntryId) -> bool {
         self.is_locked(slot_of(self.keyspace.get(id).key()))
             && !is_disabled(Safeguard::LockedKeysStay)
     }
@@ -110,12 +110,12 @@ impl Machine {
     #[inline]
     pub(super) fn next_to_reap(&self) -> Option<EntryId> {
         let first = self.deadlines.first_due(self.log_time_ms)?;
-        if self.prepared().is_none() { Some(first) } else { self.unlocked_due() }
+        if self.prepared().is_none() { Some(first) } else { self.unlocked_due(self.log_time_ms) }
     }
 
     #[cold]
-    fn unlocked_due(&self) -> Option<EntryId> {
-        self.deadlines.due(self.log_time_ms).take(SKIPS_MAX).find(|id| !self.is_entry_locked(*id))
+    pub(super) fn unlocked_due(&self, log_time_ms: u64) -> Option<EntryId> {
+        self.deadlines.due(log_time_ms).take(SKIPS_MAX).find(|id| !self.is_entry_locked(*id))
     }
 
     /// The policy's victim among the unlocked entries. Locked ones are queued again, so that the next search gets further.

@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::Machine;
+use super::evict::Footprint;
 use super::overlay::Overlay;
 use crate::shard::keyspace::LARGE_BYTES;
 use crate::types::limits::{
@@ -39,7 +40,9 @@ impl Machine {
         let mut copy = Overlay::for_trial(self, keys);
         let verdict = match (run(&mut copy.machine), fit) {
             (Some(refusal), _) => Err(refusal),
-            (None, Fit::Uncertain) => self.protected_budget().charge(copy.changes(), false),
+            (None, Fit::Uncertain) => {
+                self.protected_budget().charge(copy.changes(), false, Footprint::default())
+            }
             (None, Fit::Certain) => Ok(()),
         };
         let work = copy.machine.budget.entry_work - self.budget.entry_work;

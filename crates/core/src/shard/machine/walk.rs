@@ -18,6 +18,7 @@ impl Machine {
             level: self.level,
             log_time_ms: self.log_time_ms,
             wall_offset_ms: self.wall_offset_ms,
+            script_time_us: self.script_clock.0,
             bytes_max: self.bytes_max,
             hash_seed: self.keyspace.seed(),
             tick: self.order.tick(),

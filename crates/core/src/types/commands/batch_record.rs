@@ -25,6 +25,11 @@ const WHAT: &str = "record of a cross-shard batch";
 const FIXED_BYTES: usize = 80;
 /// Far above any shard's limits, so that sums cannot overflow.
 const GROWTH_MAX: u64 = 1 << 48;
+/// The flags of a body. With the second, the fields of level 4 follow.
+const IS_LONG: u8 = 1;
+const IS_EXTENDED: u8 = 2;
+/// Bounds those fields.
+const EXTENSION_BYTES: usize = 40;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BatchRecord {
@@ -63,7 +68,36 @@ pub struct PrepareBody {
     pub growth_keys: u64,
     /// The writes exceed the budget of an ordinary entry.
     pub is_long: bool,
+    /// The last time that `TIME` gave a request, microseconds since the Unix epoch; 0 for none. Level 4.
+    pub script_time_us: u64,
+    /// Level 4.
+    pub credit: RoomCredit,
     pub requests: Vec<PreparedRequest>,
+}
+
+/// Room that requests free in other shards and fill in this one. The shard raises its limits by it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct RoomCredit {
+    /// Logical bytes.
+    pub bytes: u64,
+    pub keys: u64,
+    /// Logical bytes that cannot spill to the disk tier.
+    pub unspillable: u64,
+}
+
+impl RoomCredit {
+    pub const NONE: Self = RoomCredit { bytes: 0, keys: 0, unspillable: 0 };
+
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        for amount in [self.bytes, self.keys, self.unspillable] {
+            put_varint(out, amount);
+        }
+    }
+
+    pub(crate) fn decode(input: &mut Bytes) -> Result<Self, Error> {
+        let mut amount = || get_varint(input, WHAT).map(|amount| amount.min(GROWTH_MAX));
+        Ok(RoomCredit { bytes: amount()?, keys: amount()?, unspillable: amount()? })
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -186,6 +220,11 @@ impl PrepareBody {
         self.requests.iter().flat_map(|request| &request.writes)
     }
 
+    /// Whether it has a field of level 4.
+    pub fn is_extended(&self) -> bool {
+        self.script_time_us > 0 || self.credit != RoomCredit::NONE
+    }
+
     /// Whether the commit takes several log entries.
     pub fn has_swap(&self) -> bool {
         self.writes().any(|write| matches!(write.command, Command::SwapDatabases(_)))
@@ -201,7 +240,8 @@ impl PrepareBody {
         let of_reply =
             |one: &AnchoredReply| FIXED_BYTES + 2 * one.slots.len() + reply_bytes_max(&one.reply);
         let replies: usize = self.replies().map(of_reply).sum();
-        FIXED_BYTES + self.slots.encoded_bytes() + 6 * self.requests.len() + writes + replies
+        let fixed = FIXED_BYTES + if self.is_extended() { EXTENSION_BYTES } else { 0 };
+        fixed + self.slots.encoded_bytes() + 6 * self.requests.len() + writes + replies
     }
 
     pub fn encode(&self, out: &mut BytesMut) {
@@ -212,13 +252,18 @@ impl PrepareBody {
         self.slots.encode(out);
         put_varint(out, self.growth_bytes);
         put_varint(out, self.growth_keys);
-        out.put_u8(self.is_long.into());
+        let flag = |is_set, flag| if is_set { flag } else { 0 };
+        out.put_u8(flag(self.is_long, IS_LONG) | flag(self.is_extended(), IS_EXTENDED));
+        if self.is_extended() {
+            put_varint(out, self.script_time_us);
+            self.credit.encode(out);
+        }
         put_varint(out, self.requests.len() as u64);
         self.requests.iter().for_each(|request| request.encode(out));
     }
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
-        Ok(PrepareBody {
+        let mut body = PrepareBody {
             after_index: get_varint(input, WHAT)?,
             log_time_ms: get_varint(input, WHAT)?,
             wall_offset_ms: get_option(input, WHAT)?.map(u64::cast_signed),
@@ -226,11 +271,21 @@ impl PrepareBody {
             slots: SlotSet::decode(input)?,
             growth_bytes: get_varint(input, WHAT)?.min(GROWTH_MAX),
             growth_keys: get_varint(input, WHAT)?.min(GROWTH_MAX),
-            is_long: get_bool(input, WHAT)?,
-            requests: (0..get_varint(input, WHAT)?)
-                .map(|_| PreparedRequest::decode(input))
-                .collect::<Result<_, _>>()?,
-        })
+            ..PrepareBody::default()
+        };
+        let flags = get_u8(input, WHAT)?;
+        body.is_long = flags & IS_LONG != 0;
+        if flags & IS_EXTENDED != 0 {
+            body.script_time_us = get_varint(input, WHAT)?;
+            body.credit = RoomCredit::decode(input)?;
+        }
+        if flags & !IS_LONG != if body.is_extended() { IS_EXTENDED } else { 0 } {
+            return Err(Error::Tag { what: WHAT, tag: flags.into() });
+        }
+        body.requests = (0..get_varint(input, WHAT)?)
+            .map(|_| PreparedRequest::decode(input))
+            .collect::<Result<_, _>>()?;
+        Ok(body)
     }
 }
 

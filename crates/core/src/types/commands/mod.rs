@@ -37,7 +37,7 @@ pub use acknowledge::Acknowledge;
 use std::sync::Arc;
 
 pub use batch_record::{
-    AnchoredReply, BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
+    AnchoredReply, BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 pub use calls::{Call, CallEffect, CallOrigin};
@@ -65,7 +65,7 @@ pub use transaction::{Transaction, TransactionMode, TransactionStep, Watch, leve
 use self::batch_record::BATCH_TAG;
 use self::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
-use self::scripts::RESULT_TAG as SCRIPT_RESULT;
+use self::scripts::{RESULT_TAG as SCRIPT_RESULT, TIMED_RESULT_TAG};
 use self::transaction::TAG as TRANSACTION;
 use crate::types::compression::Codec;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
@@ -270,7 +270,7 @@ commands! {
         /// Run a script. The leader logs a `ScriptResult` in its place.
         Script(Box<Script>) = 34, Outcome;
         /// The writes and the reply of a script, or of a transaction with scripts.
-        ScriptResult(Box<ScriptResult>) = SCRIPT_RESULT, Outcome;
+        ScriptResult(Box<ScriptResult>) = SCRIPT_RESULT or TIMED_RESULT_TAG, Outcome;
         /// Change the eviction policy and the limit in entries.
         SetEviction(SetEviction) = 38, Outcome;
         /// Free the remembered replies of pops.
@@ -352,6 +352,10 @@ impl Command {
             Command::Transaction(transaction) => level_of(&transaction.watches, &transaction.steps),
             Command::Call(call) => call_level(call),
             Command::Script(script) if script.is_command() || script.is_function => Level::THREE,
+            Command::ScriptResult(result) if result.time_us.is_some() => Level::FOUR,
+            Command::CrossShard(record) if record.body().is_some_and(PrepareBody::is_extended) => {
+                Level::FOUR
+            }
             Command::Script(_)
             | Command::RestorePiece(_)
             | Command::ScriptResult(_)

@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::Command;
-use super::body::{CommandBody, OVERHEAD_BYTES};
+use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use super::calls::{arguments_bytes, check_arguments, get_arguments, put_arguments};
 use super::fields::{CacheSettings, Limits, get_bool, get_bounded, get_count, put_bounded};
 use super::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
@@ -24,6 +24,8 @@ use crate::types::{Database, Error, LimitSetting, Reply, SLOTS, Slot};
 
 /// Tag of a script's result among the commands.
 pub(super) const RESULT_TAG: u8 = 35;
+/// Tag of a result with a `time_us`.
+pub(super) const TIMED_RESULT_TAG: u8 = 62;
 
 /// `EVAL` and its variants.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +60,12 @@ impl Script {
     /// Whether `args` are one command, which runs without an interpreter. Level 3.
     pub fn is_command(&self) -> bool {
         self.source.sha == ScriptSha::COMMAND
+    }
+
+    /// Whether it is one command that lists, flushes or swaps the keys of all shards.
+    pub fn uses_all_keys(&self) -> bool {
+        let is_time = self.args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"time"));
+        self.is_command() && self.is_keyless && !is_time
     }
 }
 
@@ -243,6 +251,19 @@ pub struct ScriptResult {
     pub writes: Vec<Command>,
     /// `Refusal::RunAgain` if the script did not run. A retry then gets its remembered reply.
     pub reply: Reply,
+    /// The last time that `TIME` gave it, microseconds since the Unix epoch. Level 4.
+    pub time_us: Option<u64>,
+}
+
+impl Extended for Box<ScriptResult> {
+    fn extension(&self) -> Option<u64> {
+        self.time_us
+    }
+
+    fn extend(&mut self, extension: u64) -> Result<(), wire::Error> {
+        self.time_us = Some(extension);
+        Ok(())
+    }
 }
 
 impl CommandBody for ScriptResult {
@@ -256,7 +277,8 @@ impl CommandBody for ScriptResult {
 
     fn encoded_bytes(&self) -> usize {
         let writes: usize = self.writes.iter().map(Command::encoded_bytes).sum();
-        OVERHEAD_BYTES + 2 * self.slots.len() + writes + reply_bytes_max(&self.reply)
+        let time = if self.time_us.is_some() { 10 } else { 0 };
+        OVERHEAD_BYTES + time + 2 * self.slots.len() + writes + reply_bytes_max(&self.reply)
     }
 
     fn encode(&self, out: &mut BytesMut) {
@@ -283,7 +305,7 @@ impl CommandBody for ScriptResult {
         let mut reply = get_reply(input)?;
         // The reply is remembered, and must not keep the bytes of all writes alive.
         reply.detach(usize::MAX);
-        Ok(ScriptResult { after_index, slots, writes, reply })
+        Ok(ScriptResult { after_index, slots, writes, reply, time_us: None })
     }
 }
 

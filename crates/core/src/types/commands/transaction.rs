@@ -8,7 +8,7 @@ use super::batch_record::BATCH_TAG;
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
 use super::large_shape::STEPS_CEILING;
-use super::scripts::RESULT_TAG;
+use super::scripts::{RESULT_TAG, TIMED_RESULT_TAG};
 use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;
 use crate::types::database::client_key;
@@ -346,7 +346,7 @@ impl CommandBody for Transaction {
 /// input must not control the recursion depth.
 pub(super) fn decode_unnested(input: &mut Bytes) -> Result<Command, wire::Error> {
     match input.first() {
-        Some(tag @ (&TAG | &RESULT_TAG | &BATCH_TAG)) => {
+        Some(tag @ (&TAG | &RESULT_TAG | &TIMED_RESULT_TAG | &BATCH_TAG)) => {
             Err(wire::Error::Tag { what: "command", tag: u64::from(*tag) })
         }
         _ => Command::decode(input),

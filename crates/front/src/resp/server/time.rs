@@ -1,9 +1,11 @@
 //! `TIME`, `WAIT`, `WAITAOF`, `DEBUG`.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use raftcache_core::redis::parse::{is, parse_i64};
+use raftcache_core::shard::script_clock::ScriptClock;
 use raftcache_core::types::RespValue;
 
 use crate::resp::action::Action;
@@ -12,9 +14,16 @@ use crate::resp::shared::Resp;
 /// Longest `DEBUG SLEEP`, seconds.
 const SLEEP_S_MAX: f64 = 60.0;
 
-/// Seconds and microseconds since the Unix epoch, by the wall clock of this node.
+/// Seconds and microseconds since the Unix epoch, by the wall clock of this node. No two replies are equal, because
+/// rate limiters name their requests by them.
 pub(super) fn time(resp: &Resp) -> RespValue {
-    RespValue::time(resp.clock.wall_ms())
+    let wall_us = u64::try_from(resp.clock.wall_us()).unwrap_or(0);
+    let after = |last_us| ScriptClock(last_us).assign(wall_us);
+    let (Ok(last_us) | Err(last_us)) =
+        resp.clients
+            .last_time_us
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last_us| Some(after(last_us)));
+    RespValue::time(after(last_us))
 }
 
 /// `WAIT`: on how many other replicas everything that was acknowledged surely is. A write is

@@ -8,7 +8,7 @@ use crate::shard::keyspace::{EntryId, EntryParts, Shape};
 use crate::shard::machine::Machine;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOCKS_BYTES_SHARE;
-use crate::types::{Deadline, Lock, Refusal, Renew, Reply, Unlock, ValueKind, Version};
+use crate::types::{Deadline, Level, Lock, Refusal, Renew, Reply, Unlock, ValueKind, Version};
 
 /// Expired entries reaped before a lock is refused: bounded, so the next attempt may find more.
 const LOCKS_REAPED: usize = 1024;
@@ -47,7 +47,7 @@ impl Machine {
         let entry = entry.with_shape(Shape::Lock);
         if self.exceeded_lock_limit(lock, (1, entry.view().bytes())).is_some() {
             // Some locks may have expired.
-            self.reap(LOCKS_REAPED);
+            self.reap_locks();
         }
         if let Some(limit) = self.exceeded_lock_limit(lock, (1, entry.view().bytes())) {
             return Reply::Refused(Refusal::Locks { limit });
@@ -59,6 +59,18 @@ impl Machine {
         Reply::Locked {
             token: Version(version),
             deadline: Deadline::new(deadline_ms, self.wall_offset_ms),
+        }
+    }
+
+    /// Below level 4, values that expired earlier use up the bound.
+    fn reap_locks(&mut self) {
+        if self.level < Level::FOUR || self.is_follower() {
+            return self.reap(LOCKS_REAPED);
+        }
+        let expired = (self.deadlines.locks().take(LOCKS_REAPED))
+            .take_while(|id| !self.keyspace.get(*id).is_alive(self.log_time_ms));
+        for id in Vec::from_iter(expired.filter(|id| !self.is_entry_locked(*id))) {
+            self.remove_expired(id);
         }
     }
 

@@ -3,10 +3,12 @@
 //! Every reply waits for the commit, even a refusal: only the commit proves that the overlays showed the current state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use super::held_keys::HeldKeys;
 use super::overlay_links::{HeldShards, OverlayLinks, RequestUse, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, ShardEffects, TaskResult};
+use super::room_balance::credits;
 use crate::redis::pops::is_revocable;
 use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
@@ -16,16 +18,20 @@ use crate::shard::machine::protected_keys::declared_keys;
 use crate::shard::machine::script_batch::expected_growth;
 use crate::shard::machine::script_host::{ScriptOutcome, ScriptRun, interruption};
 use crate::shard::machine::script_keys::{ScriptKeys, ShardRules};
+use crate::shard::script_clock::ScriptClock;
 use crate::shard::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::commands::{AnchoredReply, TransactionMode};
+use crate::types::commands::{AnchoredReply, RoomCredit, TransactionMode};
 use crate::types::limits::{SCRIPT_BUSY_MS, TRANSACTION_REPLY_BYTES_MAX};
 use crate::types::script::Interpreter;
 use crate::types::slot::slot_of;
 use crate::types::{
-    CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Refusal, Reply, ShardId,
-    Slot, Transaction, TransactionStep, Write,
+    CallEffect, Command, Database, FlushTarget, Level, Origin, PackedResp, Refusal, Reply, Script,
+    ShardId, Slot, Transaction, TransactionStep, Write,
 };
+
+/// A script runs again at most this often for a later `TIME`. Each run may reach other shards.
+const CLOCK_RERUNS_MAX: usize = 3;
 
 /// The slot that remembers a request's reply.
 pub fn anchor(command: &Command) -> Slot {
@@ -34,8 +40,7 @@ pub fn anchor(command: &Command) -> Slot {
 
 /// Whether a request is known to list, flush or swap keys before it runs.
 pub fn needs_all_shards(command: &Command) -> bool {
-    matches!(command, Command::Flush(_))
-        || command.scripts().any(|script| script.is_command() && script.is_keyless)
+    matches!(command, Command::Flush(_)) || command.scripts().any(Script::uses_all_keys)
 }
 
 /// A transaction, a script, a command with keys, or a flush of all slots.
@@ -137,6 +142,7 @@ impl CrossBatch {
                 shards: &mut run.shards,
                 request,
                 anchors: BTreeMap::new(),
+                level: Level::THREE,
             };
             let result = turn.run(stop, interpreter);
             links.end_request(result.is_ok());
@@ -174,6 +180,8 @@ struct RequestTurn<'a, 'b> {
     request: &'a CrossRequest,
     /// Where the reply is remembered. It is still empty here.
     anchors: BTreeMap<ShardId, AnchoredReply>,
+    /// That of the first anchor, once it is opened. All nodes understand its messages.
+    level: Level,
 }
 
 impl RequestTurn<'_, '_> {
@@ -183,6 +191,7 @@ impl RequestTurn<'_, '_> {
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Refusal> {
         let (rules, remembered) = self.open()?;
+        self.level = rules.level;
         let lost = self.request.may_predate_loss.then_some(Reply::Refused(Refusal::SessionExpired));
         if let Some(reply) = remembered.or(lost) {
             return self.repeat(reply);
@@ -308,15 +317,30 @@ impl RequestTurn<'_, '_> {
 
     fn run_scripts(
         &mut self,
-        rules: ShardRules,
+        mut rules: ShardRules,
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Refusal> {
         let (shell, settings) = (self.links.shell, self.links.current.script.unwrap_or_default());
-        let began_us = shell.now_us().saturating_sub(self.links.waited_us);
-        let mut keys = HeldKeys { links: self.links, budget: rules.budget };
-        let mut run = ScriptRun::new(&mut keys, shell, rules, settings, began_us);
-        let mut result = run.command(&self.request.write.command, interpreter);
-        let (failed, has_attached) = run.into_flags();
+        let mut reruns = 0;
+        let (mut result, began_us, (failed, has_attached)) = loop {
+            let began_us = shell.now_us().saturating_sub(self.links.waited_us);
+            let mut keys = HeldKeys { links: self.links, budget: rules.budget };
+            let mut run = ScriptRun::new(&mut keys, shell, rules, settings, began_us);
+            let result = run.command(&self.request.write.command, interpreter);
+            let times_us = run.times_us().filter(|_| result.is_ok());
+            let flags = run.into_flags();
+            match times_us.map_or(Ok(None), |times_us| self.advance_clocks(times_us)) {
+                // A flush or a swap has filled the batch, and cannot be rolled back.
+                Ok(Some(later)) if reruns < CLOCK_RERUNS_MAX && !self.links.is_full => {
+                    rules.clock = later;
+                }
+                advanced => break (advanced.and(result), began_us, flags),
+            }
+            reruns += 1;
+            self.links.end_request(false);
+            self.links.current.has_popped = false;
+            self.links.current.copied_bytes = 0;
+        };
         if waits_for_memory(&result, &self.request.write.command, interpreter) {
             self.links.current.waits_for_memory = true;
             result = Err(Refusal::RunAgain { growth: 0 });
@@ -330,22 +354,79 @@ impl RequestTurn<'_, '_> {
         result
     }
 
+    /// Tells the request's shards the times that it has seen. Returns the clock to run again with, if an earlier script
+    /// of one of them has seen such a time.
+    fn advance_clocks(
+        &mut self,
+        times_us: RangeInclusive<u64>,
+    ) -> Result<Option<ScriptClock>, Refusal> {
+        let mut latest = None;
+        for (_, result) in self.ask_participants(&OverlayTask::AdvanceClock(*times_us.end()))? {
+            let TaskResult::Clock(clock) = result else { return Err(BROKEN) };
+            latest = latest.max(clock.has_reached(*times_us.start()).then_some(clock));
+        }
+        // The clocks of the other shards have just reached the last of these times.
+        Ok(latest.map(|clock| clock.max(ScriptClock(*times_us.end()))))
+    }
+
+    fn ask_participants(
+        &mut self,
+        task: &OverlayTask,
+    ) -> Result<Vec<(ShardId, TaskResult)>, Refusal> {
+        let tasks = self.links.current.slots.keys().map(|shard| (*shard, task.clone())).collect();
+        self.links.ask(tasks)
+    }
+
+    /// The credit of each participant, after all were asked to admit the request.
+    fn credits(&mut self) -> Result<BTreeMap<ShardId, RoomCredit>, Refusal> {
+        let (mut shards, mut balances) = (Vec::new(), Vec::new());
+        for (shard, result) in self.ask_participants(&OverlayTask::Balance)? {
+            let TaskResult::Balance(mut balance) = result else { return Err(BROKEN) };
+            balance.part.bytes = self.links.shell.quota(shard);
+            shards.push(shard);
+            balances.push(*balance);
+        }
+        Ok(shards.into_iter().zip(credits(&balances).into_iter().map(Into::into)).collect())
+    }
+
+    fn admit_task(
+        &self,
+        shard: ShardId,
+        reply: Option<&Reply>,
+        expected_growth: u64,
+        credit: Option<RoomCredit>,
+    ) -> (ShardId, OverlayTask) {
+        let is_pop = self.links.current.has_popped;
+        let reply = self.anchors.get(&shard).zip(reply).map(|(anchor, reply)| {
+            Box::new(AnchoredReply { is_pop, reply: reply.clone(), ..anchor.clone() })
+        });
+        (shard, OverlayTask::Admit { reply, expected_growth, drains: is_pop, credit })
+    }
+
     /// Adds the request to the batch if all its shards admit it.
     fn admit(&mut self, reply: Option<&Reply>) -> Result<(), Refusal> {
         let reply =
             reply.filter(|reply| !matches!(reply, Reply::Refused(why) if why.is_transient()));
-        let is_pop = self.links.current.has_popped;
         let expected_growth =
             if self.request.growth > 0 { u64::MAX } else { self.request.expected_growth() };
-        let task = |shard: &ShardId| {
-            let reply = self.anchors.get(shard).zip(reply).map(|(anchor, reply)| {
-                Box::new(AnchoredReply { is_pop, reply: reply.clone(), ..anchor.clone() })
-            });
-            (*shard, OverlayTask::Admit { reply, expected_growth, drains: is_pop })
-        };
-        let tasks = self.links.current.slots.keys().map(task).collect();
+        let shards = self.links.current.slots.keys();
+        let credit = (self.level < Level::FOUR || shards.len() < 2).then_some(RoomCredit::NONE);
+        let task = |shard: &ShardId| self.admit_task(*shard, reply, expected_growth, credit);
+        let tasks = shards.map(task).collect();
+        let mut results = self.links.ask(tasks)?;
+        let short = Vec::from_iter(
+            results.extract_if(.., |(_, result)| matches!(result, TaskResult::Short)),
+        );
+        if !short.is_empty() {
+            let credits = self.credits()?;
+            let task = |(shard, _): &(ShardId, TaskResult)| {
+                self.admit_task(*shard, reply, expected_growth, Some(credits[shard]))
+            };
+            let tasks = short.iter().map(task).collect();
+            results.extend(self.links.ask(tasks)?);
+        }
         let mut admitted = Vec::new();
-        for (shard, result) in self.links.ask(tasks)? {
+        for (shard, result) in results {
             let TaskResult::Admitted { effects, is_full } = result else { return Err(BROKEN) };
             self.links.is_full |= is_full;
             admitted.push((shard, *effects));

@@ -9,6 +9,7 @@ use super::operand::{KeyOperand, OperandValue};
 use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, ShardEffects, TaskResult,
 };
+use super::room_balance::RoomBalance;
 use crate::redis::pops::is_pop;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::Machine;
@@ -18,7 +19,9 @@ use crate::shard::machine::request_steps::RequestSteps;
 use crate::shard::machine::script_keys::ShardRules;
 use crate::shard::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::commands::{AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite};
+use crate::types::commands::{
+    AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
+};
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Level, Lock, Refusal, Reply,
     Scan, SlotSet, Transaction, TransactionStep,
@@ -41,6 +44,10 @@ struct OverlayState {
     kept: BatchTotals,
     /// The replies to remember, without their writes.
     replies: Vec<PreparedRequest>,
+    /// Of the last `Admit`.
+    balance: RoomBalance,
+    /// See `PrepareBody::script_time_us`.
+    script_time_us: u64,
 }
 
 #[derive(Clone)]
@@ -109,7 +116,15 @@ impl OverlayState {
         let budget = OverlayBudget::new(shard);
         let totals = BatchTotals { budget, new_keys: 0, new_locks: (0, 0), replies: 0 };
         let request = RequestSteps::new(&overlay, None, 0);
-        OverlayState { overlay, request, kept: totals.clone(), totals, replies: Vec::new() }
+        OverlayState {
+            overlay,
+            request,
+            kept: totals.clone(),
+            totals,
+            replies: Vec::new(),
+            balance: RoomBalance::default(),
+            script_time_us: 0,
+        }
     }
 
     fn start(&mut self, RequestStart { keeps_previous, script, checks_edits, seed }: RequestStart) {
@@ -164,14 +179,46 @@ impl OverlayState {
                 let version = self.overlay.machine.extra_version();
                 Ok(self.add_write(Command::SwapDatabases(swap), version))
             }
-            OverlayTask::Admit { reply, expected_growth, drains } => {
-                let reply = reply.map(|reply| *reply);
-                self.request.check_memory(source)?;
-                source.with_machine(|shard| self.check_admitted(shard, reply.as_ref()))?;
-                self.totals.budget.charge_growth(&self.overlay, expected_growth, drains)?;
-                Ok(self.effects(reply))
+            OverlayTask::Admit { reply, expected_growth, drains, credit } => {
+                self.admit(source, reply.map(|reply| *reply), (expected_growth, drains), credit)
+            }
+            OverlayTask::Balance => Ok(TaskResult::Balance(Box::new(self.balance))),
+            OverlayTask::AdvanceClock(time_us) => Ok(self.advance_clock(time_us)),
+        }
+    }
+
+    fn admit(
+        &mut self,
+        source: &impl ShardSource,
+        reply: Option<AnchoredReply>,
+        (expected_growth, drains): (u64, bool),
+        credit: Option<RoomCredit>,
+    ) -> Result<TaskResult, Refusal> {
+        self.request.check_memory(source)?;
+        source.with_machine(|shard| self.check_admitted(shard, reply.as_ref()))?;
+        let budget = &mut self.totals.budget;
+        let takes_credit = self.overlay.machine.level >= Level::FOUR;
+        if credit.is_none() {
+            let (before, after) = (budget.held, budget.held_after(&self.overlay));
+            self.balance = RoomBalance { before, after, limit: budget.limit, part: budget.part };
+            if takes_credit && self.balance.is_short() {
+                return Ok(TaskResult::Short);
             }
         }
+        let credit = credit.filter(|_| takes_credit).unwrap_or_default();
+        budget.charge_growth(&self.overlay, expected_growth, drains, credit.into())?;
+        Ok(self.effects(reply))
+    }
+
+    /// A rollback leaves the clock advanced, which only skips a time.
+    fn advance_clock(&mut self, time_us: u64) -> TaskResult {
+        let machine = &mut self.overlay.machine;
+        let before = machine.script_clock;
+        if machine.level >= Level::FOUR {
+            machine.script_clock.advance(time_us);
+            self.script_time_us = machine.script_clock.0;
+        }
+        TaskResult::Clock(before)
     }
 
     fn steps(
@@ -318,7 +365,7 @@ impl OverlayState {
 
     /// Hands out the writes of an admitted request.
     fn effects(&mut self, reply: Option<AnchoredReply>) -> TaskResult {
-        let OverlayState { overlay, request, totals, replies, .. } = self;
+        let OverlayState { overlay, request, totals, replies, script_time_us, .. } = self;
         let writes = std::mem::take(&mut request.writes);
         let reply_bytes =
             reply.as_ref().map_or(0, |of| of.reply.payload_bytes() + 2 * of.slots.len());
@@ -335,9 +382,11 @@ impl OverlayState {
             log_time_ms: overlay.machine.log_time_ms,
             wall_offset_ms: overlay.machine.wall_offset_ms,
             last_version: overlay.machine.version,
-            growth_bytes: totals.budget.growth,
+            growth_bytes: totals.budget.growth(),
             growth_keys: totals.new_keys,
             is_long: totals.budget.needs_long(),
+            script_time_us: *script_time_us,
+            credit: totals.budget.credit.into(),
             requests: Vec::from_iter(is_logged.then_some(PreparedRequest { writes, reply })),
             ..PrepareBody::default()
         };

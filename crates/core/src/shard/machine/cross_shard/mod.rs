@@ -7,6 +7,7 @@
 //! overlay_links   the coordinator's exchanges with the overlays
 //! overlay_message, overlay_codec   the same messages for a local overlay and a remote one
 //! held_overlay    the overlay of one held shard
+//! room_balance    the room that a request frees in one shard and fills in another
 //! operand         a value on its way to another shard
 //! ```
 
@@ -17,6 +18,7 @@ mod operand;
 mod overlay_codec;
 mod overlay_links;
 mod overlay_message;
+mod room_balance;
 mod spanning_step;
 
 pub use batch_runner::{

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::collection::{Large, ValueClock, change_page_clock};
 use crate::redis::cause::Cause;
 use crate::redis::command_table::call_row;
-use crate::shard::keyspace::{NEVER, Shape};
+use crate::shard::keyspace::{Entry, NEVER, Shape};
 use crate::shard::machine::Machine;
 use crate::types::commands::{PutValue, WholeValue};
 use crate::types::limits::TRANSFER_PAGE_BYTES;
@@ -63,21 +63,25 @@ impl KeyOperand {
         KeyOperand { key, value, ttl_ms, is_lock: entry.is_some_and(|entry| entry.is_lock()) }
     }
 
-    /// The key and its fields expire `delay_ms` later.
-    pub(super) fn delayed(mut self, delay_ms: u64) -> Self {
-        let delay = |clock: ValueClock| clock.carried(0, delay_ms);
+    /// The key and its fields expire `shift_ms` later, or earlier if that is negative. A live key arrives alive.
+    pub(super) fn shifted(self, shift_ms: i64) -> Self {
+        let ttl_ms = self.ttl_ms.map(|ms| ms.saturating_add_signed(shift_ms).max(1));
+        KeyOperand { ttl_ms, ..self.with_clock(|clock| clock.delayed(shift_ms)) }
+    }
+
+    fn with_clock(mut self, change: impl Fn(ValueClock) -> ValueClock) -> Self {
         match &mut self.value {
-            OperandValue::Shared(tree) => *tree = tree.clone().with_clock(delay),
+            OperandValue::Shared(tree) => *tree = tree.clone().with_clock(change),
             OperandValue::Copied(WholeValue::Pages(pages)) => {
                 if let Some(last) = pages.last_mut()
-                    && let Some(delayed) = change_page_clock(last, delay)
+                    && let Some(changed) = change_page_clock(last, change)
                 {
-                    *last = delayed;
+                    *last = changed;
                 }
             }
             OperandValue::Copied(_) => {}
         }
-        KeyOperand { ttl_ms: self.ttl_ms.map(|ms| ms.saturating_add(delay_ms)), ..self }
+        self
     }
 
     /// The size of a copy; an estimate for a tree.
@@ -94,20 +98,31 @@ impl KeyOperand {
 
     /// Gives a scratch machine the key. False if the value is malformed.
     pub(super) fn insert_into(&self, scratch: &mut Machine) -> bool {
-        let (deadline_ms, version) = (scratch.deadline_after(self.ttl_ms), scratch.extra_version());
+        if matches!(self.value, OperandValue::Copied(WholeValue::Absent)) {
+            return true;
+        }
+        let version = scratch.extra_version();
+        let mut entry = self.entry_in(scratch, version);
+        // The shift has ended the last field of a hash that its shard still shows.
+        if entry.as_ref().is_some_and(|entry| !entry.view().is_alive(scratch.log_time_ms)) {
+            entry = self.clone().with_clock(ValueClock::without_lead).entry_in(scratch, version);
+        }
+        scratch.reset_key(&self.key, entry.as_ref());
+        entry.is_some()
+    }
+
+    fn entry_in(&self, scratch: &Machine, version: u64) -> Option<Entry> {
+        let deadline_ms = scratch.deadline_after(self.ttl_ms);
         let entry = match &self.value {
-            OperandValue::Copied(WholeValue::Absent) => return true,
             OperandValue::Copied(value) => scratch.entry_of(&self.key, value, deadline_ms, version),
             OperandValue::Shared(tree) => {
                 Some(scratch.entry_of_tree(&self.key, tree.clone(), deadline_ms, version))
             }
         };
-        let entry = entry.map(|entry| match entry.view().shape() {
+        entry.map(|entry| match entry.view().shape() {
             Shape::Plain if self.is_lock => entry.with_shape(Shape::Lock),
             _ => entry,
-        });
-        scratch.reset_key(&self.key, entry.as_ref());
-        entry.is_some()
+        })
     }
 
     /// The write that stores this result of `step`.

@@ -1,4 +1,4 @@
-//! The messages of a remote overlay as bytes. Level 3; tags are append only.
+//! The messages of a remote overlay as bytes. From level 3 on; tags are append only.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -6,13 +6,16 @@ use super::operand::{KeyOperand, OperandValue};
 use super::overlay_message::{
     OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, ShardEffects, TaskResult,
 };
+use super::room_balance::RoomBalance;
+use crate::shard::machine::evict::Footprint;
 use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_keys::ShardRules;
+use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, get_option, put_key, put_option,
 };
 use crate::types::commands::{
-    AnchoredReply, PrepareBody, ScriptSettings, SwapDatabases, WholeValue,
+    AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, WholeValue,
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_bytes, put_varint};
@@ -159,11 +162,20 @@ fn put_task(out: &mut BytesMut, task: &OverlayTask) {
             out.put_u8(10);
             out.put_slice(&swap.databases().map(Database::number));
         }
-        OverlayTask::Admit { reply, expected_growth, drains } => {
-            out.put_u8(9);
+        OverlayTask::Admit { reply, expected_growth, drains, credit } => {
+            let has_credit = *credit != Some(RoomCredit::NONE);
+            out.put_u8(if has_credit { 20 } else { 9 });
             put_list(out, reply.as_slice(), |reply, out| reply.encode(out));
             put_varint(out, *expected_growth);
             out.put_u8((*drains).into());
+            if has_credit {
+                put_list(out, credit.as_slice(), RoomCredit::encode);
+            }
+        }
+        OverlayTask::Balance => out.put_u8(21),
+        OverlayTask::AdvanceClock(time_us) => {
+            out.put_u8(22);
+            put_varint(out, *time_us);
         }
     }
 }
@@ -194,10 +206,14 @@ fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
         },
         7 => OverlayTask::Size(get_database(input)?),
         8 => OverlayTask::Flush(get_optional(input, get_database)?),
-        9 => OverlayTask::Admit {
+        tag @ (9 | 20) => OverlayTask::Admit {
             reply: get_optional(input, AnchoredReply::decode)?.map(Box::new),
             expected_growth: get_varint(input, WHAT)?,
             drains: get_bool(input, WHAT)?,
+            credit: match tag {
+                9 => Some(RoomCredit::NONE),
+                _ => get_optional(input, RoomCredit::decode)?,
+            },
         },
         10 => OverlayTask::Swap(
             SwapDatabases::new(get_database(input)?, get_database(input)?).ok_or(MALFORMED)?,
@@ -206,6 +222,8 @@ fn get_task(input: &mut Bytes) -> Result<OverlayTask, Error> {
             keys: get_list(input, get_key)?,
             field: get_optional_text(input)?,
         },
+        21 => OverlayTask::Balance,
+        22 => OverlayTask::AdvanceClock(get_varint(input, WHAT)?),
         tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
     })
 }
@@ -249,6 +267,15 @@ impl OverlayAnswer {
                 effects.body.encode(out);
                 put_list(out, &effects.touches, |hash, out| out.put_u32_le(*hash));
             }
+            Ok(TaskResult::Short) => out.put_u8(20),
+            Ok(TaskResult::Balance(balance)) => {
+                out.put_u8(21);
+                put_balance(out, balance);
+            }
+            Ok(TaskResult::Clock(clock)) => {
+                out.put_u8(22);
+                put_varint(out, clock.0);
+            }
         }
     }
 
@@ -282,6 +309,9 @@ impl OverlayAnswer {
                 }),
             },
             7 => TaskResult::Values(get_list(input, get_optional_text)?),
+            20 => TaskResult::Short,
+            21 => TaskResult::Balance(Box::new(get_balance(input)?)),
+            22 => TaskResult::Clock(ScriptClock(get_varint(input, WHAT)?)),
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         });
         Ok(OverlayAnswer { result, allocated })
@@ -297,11 +327,15 @@ fn put_rules(out: &mut BytesMut, rules: &ShardRules) {
     }
     put_option(out, rules.wall_ms);
     put_varint(out, rules.epoch.0);
+    if rules.level >= Level::FOUR {
+        put_varint(out, rules.clock.0);
+    }
 }
 
 fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
+    let level = Level::decode(get_varint(input, WHAT)?)?;
     Ok(ShardRules {
-        level: Level::decode(get_varint(input, WHAT)?)?,
+        level,
         budget: RequestLimits {
             value_bytes: get_size(input)?,
             request_bytes: get_size(input)?,
@@ -313,7 +347,24 @@ fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
         },
         wall_ms: get_option(input, WHAT)?,
         epoch: RoutingEpoch(get_varint(input, WHAT)?),
+        clock: ScriptClock(if level >= Level::FOUR { get_varint(input, WHAT)? } else { 0 }),
     })
+}
+
+fn put_balance(out: &mut BytesMut, balance: &RoomBalance) {
+    for amount in [balance.before, balance.after, balance.limit, balance.part] {
+        for number in [amount.bytes, amount.keys, amount.unspillable] {
+            put_varint(out, number);
+        }
+    }
+}
+
+fn get_balance(input: &mut Bytes) -> Result<RoomBalance, Error> {
+    let mut amount = || -> Result<Footprint, Error> {
+        let mut number = || get_varint(input, WHAT);
+        Ok(Footprint { bytes: number()?, keys: number()?, unspillable: number()? })
+    };
+    Ok(RoomBalance { before: amount()?, after: amount()?, limit: amount()?, part: amount()? })
 }
 
 fn put_operand(operand: &KeyOperand, out: &mut BytesMut) {

@@ -11,11 +11,17 @@ use crate::shard::machine::script_host::ScriptShell;
 use crate::types::commands::ScriptSettings;
 use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
 
+/// The wall times of two shards differ by less, unless the wall clocks have just stepped.
+const WALL_ERROR_MS_MAX: u64 = 500;
+
 /// What a batch needs from outside the core. The routing must not change during a run.
 pub trait HeldShards: ScriptShell {
     fn owner(&self, slot: Slot) -> Option<ShardId>;
 
     fn all_shards(&self) -> Vec<ShardId>;
+
+    /// The logical bytes that the routing gives a shard.
+    fn quota(&self, shard: ShardId) -> u64;
 
     /// Whether the overlay of a held shard is on this node.
     fn is_local(&self, shard: ShardId) -> bool;
@@ -38,6 +44,10 @@ struct OverlayLink {
     is_broken: bool,
     /// When its first answer came, by the shell's clock.
     held_us: u64,
+    /// It has answered an `Open`.
+    is_opened: bool,
+    /// The wall time of its stamp, from that answer.
+    wall_ms: Option<u64>,
 }
 
 pub(super) struct OverlayLinks<'a> {
@@ -95,12 +105,31 @@ impl<'a> OverlayLinks<'a> {
         Ok(shard)
     }
 
-    pub(super) fn is_held(&self, shard: ShardId) -> bool {
+    fn is_held(&self, shard: ShardId) -> bool {
         self.links.get(&shard).is_some_and(|link| link.sequence > 0)
     }
 
+    pub(super) fn is_opened(&self, shard: ShardId) -> bool {
+        self.links.get(&shard).is_some_and(|link| link.is_opened)
+    }
+
+    /// What to add to a time to live that moves between two opened shards, so that its deadline keeps its wall time. The
+    /// way back subtracts the same amount, so no error adds up.
+    pub(super) fn ttl_shift_ms(&self, from: ShardId, to: ShardId) -> i64 {
+        let wall_ms = |shard: ShardId| self.links.get(&shard)?.wall_ms;
+        let lead_ms = self.stamp_lead_ms(from);
+        let apart_ms_max = WALL_ERROR_MS_MAX + lead_ms.max(self.stamp_lead_ms(to));
+        match wall_ms(from).zip(wall_ms(to)) {
+            Some((from_ms, to_ms)) if from_ms.abs_diff(to_ms) <= apart_ms_max => {
+                from_ms.wrapping_sub(to_ms).cast_signed()
+            }
+            // The target may count from an earlier stamp, and the key must not expire early.
+            _ => i64::try_from(lead_ms).unwrap_or(i64::MAX),
+        }
+    }
+
     /// Upper bound of how much later this shard took its stamp than any other.
-    pub(super) fn stamp_lead_ms(&self, shard: ShardId) -> u64 {
+    fn stamp_lead_ms(&self, shard: ShardId) -> u64 {
         let held_us = self.links.get(&shard).map_or(0, |link| link.held_us);
         held_us.saturating_sub(self.closed_us).div_ceil(1_000)
     }
@@ -143,7 +172,12 @@ impl<'a> OverlayLinks<'a> {
             }
             let answer = answers.next().flatten().inspect(|of| link.allocated = of.allocated);
             match answer.map_or(Err(BROKEN), |answer| answer.result) {
-                Ok(result) => results.push((shard, result)),
+                Ok(result) => {
+                    if let TaskResult::Opened { rules, .. } = &result {
+                        (link.is_opened, link.wall_ms) = (true, rules.wall_ms);
+                    }
+                    results.push((shard, result));
+                }
                 Err(Refusal::RunAgain { growth: 0 } | Refusal::SlotLocked) => {
                     (link.is_broken, self.current.silent, refused) =
                         (true, Some(shard), Some(BROKEN));

@@ -3,10 +3,14 @@
 use bytes::Bytes;
 
 use super::operand::KeyOperand;
+use super::room_balance::RoomBalance;
 use crate::redis::command_table;
 use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_keys::ShardRules;
-use crate::types::commands::{AnchoredReply, PrepareBody, ScriptSettings, SwapDatabases};
+use crate::shard::script_clock::ScriptClock;
+use crate::types::commands::{
+    AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases,
+};
 use crate::types::limits::{BATCH_BYTES_MAX, BATCH_WRITES_MAX};
 use crate::types::{Database, Refusal, Reply, Scan, Slot, SlotSet, Transaction, TransactionStep};
 
@@ -76,7 +80,13 @@ pub(super) enum OverlayTask {
         reply: Option<Box<AnchoredReply>>,
         expected_growth: u64,
         drains: bool,
+        /// With `None`, a shard that would evict or refuse gives `Short` instead. Level 4, unless it is `RoomCredit::NONE`.
+        credit: Option<RoomCredit>,
     },
+    /// Gives the `Balance` of the request's `Admit`. Level 4.
+    Balance,
+    /// Advances the shard's script clock to this time, microseconds. Gives the `Clock` before that. Level 4.
+    AdvanceClock(u64),
 }
 
 /// The answer to an [`OverlayRequest`].
@@ -111,6 +121,10 @@ pub(super) enum TaskResult {
         effects: Box<ShardEffects>,
         is_full: bool,
     },
+    Short,
+    /// The coordinator adds the quota to the part.
+    Balance(Box<RoomBalance>),
+    Clock(ScriptClock),
 }
 
 /// What a batch does at one shard.
@@ -168,7 +182,10 @@ impl OverlayRequest {
                     || steps.iter().map(TransactionStep::payload_bytes).sum::<usize>()
                         > BATCH_BYTES_MAX
             }
-            OverlayTask::Open { .. } | OverlayTask::OwnedSlots => false,
+            OverlayTask::Open { .. }
+            | OverlayTask::OwnedSlots
+            | OverlayTask::Balance
+            | OverlayTask::AdvanceClock(_) => false,
             OverlayTask::Admit { reply, .. } => {
                 self.written_bytes > BATCH_BYTES_MAX as u64
                     || reply.as_ref().is_some_and(|of| of.reply.payload_bytes() > BATCH_BYTES_MAX)

@@ -101,7 +101,8 @@ impl HeldKeys<'_, '_> {
             return Err(BROKEN);
         };
         for result in changed {
-            let write = self.leaving(home, result).into_write(step);
+            let owner = self.links.use_slot(slot_of(&result.key))?;
+            let write = result.shifted(self.links.ttl_shift_ms(home, owner)).into_write(step);
             if let Reply::Refused(refusal) = self.step(write, &mut 0)? {
                 return Err(refusal);
             }
@@ -118,8 +119,8 @@ impl HeldKeys<'_, '_> {
         for key in BTreeSet::from_iter(step.keys()) {
             by_shard.entry(self.links.use_slot(slot_of(key))?).or_default().push(key.clone());
         }
-        // Only a held shard says where its overlay is.
-        let holds = (by_shard.iter().filter(|(shard, _)| !self.links.is_held(**shard)))
+        // Only an opened shard says where its overlay is, and what its wall time is.
+        let holds = (by_shard.iter().filter(|(shard, _)| !self.links.is_opened(**shard)))
             .map(|(shard, keys)| (*shard, OverlayTask::Open { slot: slot_of(&keys[0]), id: None }))
             .collect();
         self.links.ask(holds)?;
@@ -132,7 +133,8 @@ impl HeldKeys<'_, '_> {
         let mut operands = Vec::new();
         for (shard, result) in self.links.ask(by_shard.into_iter().map(fetch).collect())? {
             let TaskResult::Operands(own) = result else { return Err(BROKEN) };
-            operands.extend(own.into_iter().map(|operand| self.leaving(shard, operand)));
+            let shift_ms = self.links.ttl_shift_ms(shard, home);
+            operands.extend(own.into_iter().map(|operand| operand.shifted(shift_ms)));
         }
         let bytes: usize = operands.iter().map(KeyOperand::copied_bytes).sum();
         self.links.current.copied_bytes += bytes;
@@ -142,10 +144,5 @@ impl HeldKeys<'_, '_> {
             _ => return Ok(operands),
         };
         Err(Refusal::ValuesTooLarge { bytes_max: bytes_max as u64 })
-    }
-
-    /// The next shard may count the time to live from an earlier stamp, and the key must not expire early.
-    fn leaving(&self, shard: ShardId, operand: KeyOperand) -> KeyOperand {
-        operand.delayed(self.links.stamp_lead_ms(shard))
     }
 }

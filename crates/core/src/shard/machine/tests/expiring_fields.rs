@@ -188,3 +188,15 @@ fn level_two_has_no_deadlines_of_fields() {
         [Level::TWO, Level::THREE]
     );
 }
+
+#[test]
+fn an_excess_is_evicted_only_after_the_expired_fields() {
+    for (level, evicts) in [(Level::THREE, true), (Level::FOUR, false)] {
+        let mut machine = Machine { level, ..shard(&["set stays v", "hset h stays v"]) };
+        add_fields(&mut machine, 2_000);
+        let lowered = SetEviction { shard_memory: machine.bytes() / 2, ..machine.eviction() };
+        apply(&mut machine, &at(10, vec![Command::SetEviction(lowered).into()]));
+        (0..10).for_each(|_| tick(&mut machine, 10));
+        assert_eq!((machine.removed().0 > 0, machine.has_excess()), (evicts, false), "{level:?}");
+    }
+}

@@ -1,5 +1,7 @@
 //! Requests over three machines, compared with the same requests on one (INV-9).
 
+mod clocks;
+mod net_growth;
 mod swaps;
 
 use std::cell::RefCell;
@@ -63,6 +65,8 @@ struct ThreeShards {
     /// How long after a batch was closed its shards are held.
     held_us: u64,
     batches: u64,
+    /// Of each shard, logical bytes.
+    quota: u64,
 }
 
 impl ScriptShell for ThreeShards {
@@ -102,6 +106,10 @@ impl HeldShards for ThreeShards {
 
     fn all_shards(&self) -> Vec<ShardId> {
         self.listed.clone()
+    }
+
+    fn quota(&self, _: ShardId) -> u64 {
+        self.quota
     }
 
     fn is_local(&self, shard: ShardId) -> bool {
@@ -146,7 +154,19 @@ impl ThreeShards {
             now_ms: 0,
             held_us: 0,
             batches: 0,
+            quota: 64 << 20,
         }
+    }
+
+    /// At level 4, with wall times that are so many milliseconds ahead.
+    fn at_level_four(ahead_ms: [i64; 3]) -> Self {
+        let mut three = ThreeShards::new();
+        for (at, ahead_ms) in ahead_ms.into_iter().enumerate() {
+            let offset_ms = 1_700_000_000_000 + ahead_ms - three.stamp_ms(at).cast_signed();
+            three.machines[at].level = Level::FOUR;
+            three.machines[at].wall_offset_ms = Some(offset_ms);
+        }
+        three
     }
 
     /// Each shard has its own log time.
@@ -514,7 +534,7 @@ fn without_own_keys_only_a_shard_cannot_commit_a_copy() {
     assert!(!commits());
 }
 
-/// INV-4: the stamps may be 20 ms apart, so a value's clock waits that long at each new shard.
+/// INV-4: the wall times disagree and the stamps may be 20 ms apart, so a value's clock waits that long at each new shard.
 #[test]
 fn field_deadlines_and_idle_times_survive_a_change_of_shard() {
     for (from, to) in [("b", "c"), ("c", "b"), ("a", "b"), ("b", "a")] {

@@ -171,7 +171,7 @@ fn a_script_runs_at_the_time_of_its_entry() {
     let mut machine = shard();
     run(&mut machine, Command::Set(set("a", "x", Expiry::AfterMs(500), Condition::Always)));
     let batch = entry_at(&machine, 1_500, vec![script(1, "GET a; TIME")]);
-    let expected = replied(&[RespValue::Null, RespValue::time(WALL_MS + 500)]);
+    let expected = replied(&[RespValue::Null, RespValue::time((WALL_MS + 500) * 1_000)]);
     assert_eq!(apply(&mut machine, INDEX + 1, &batch), [expected]);
 }
 

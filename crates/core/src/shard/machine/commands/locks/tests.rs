@@ -226,3 +226,20 @@ fn time_that_nobody_counted_is_added_to_locks() {
     assert_eq!(run(&mut machine, lock("k", "b", 100)), held);
     assert!(matches!(run(&mut machine, lock("over", "b", 100)), Reply::Locked { .. }));
 }
+
+#[test]
+fn expired_locks_make_room_behind_a_backlog_of_expired_values() {
+    for (level, is_locked) in [(Level::THREE, false), (Level::FOUR, true)] {
+        let mut machine = Machine::new(MachineConfig { level, ..config(1 << 20) });
+        for n in 0..2 * LOCKS_REAPED {
+            let value = set(&n.to_string(), "v", Expiry::AfterMs(1), Condition::Always);
+            run(&mut machine, Command::Set(value));
+        }
+        for key in ["a", "b", "c"] {
+            token(&run(&mut machine, lock(key, "owner", 2)));
+        }
+        machine.log_time_ms += 2;
+        let reply = run(&mut machine, lock("d", "owner", 2));
+        assert_eq!(matches!(reply, Reply::Locked { .. }), is_locked, "{level:?}: {reply:?}");
+    }
+}

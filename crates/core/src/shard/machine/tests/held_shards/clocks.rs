@@ -1,0 +1,100 @@
+//! `TIME`, random picks and deadlines among shards whose clocks differ.
+
+use super::*;
+use crate::shard::machine::tests::call_rows::restored;
+
+/// The microseconds of each `TIME` among these replies.
+fn times_us(replies: &[RespValue]) -> Vec<u64> {
+    let time_us = |reply: &RespValue| {
+        let RespValue::Array(parts) = reply else { return None };
+        let [RespValue::Bulk(seconds), RespValue::Bulk(micros)] = &parts[..] else { return None };
+        let number = |text: &Bytes| std::str::from_utf8(text).unwrap().parse::<u64>().unwrap();
+        Some(number(seconds) * 1_000_000 + number(micros))
+    };
+    replies.iter().filter_map(time_us).collect()
+}
+
+fn times_of(reply: Reply) -> Vec<u64> {
+    let [RespValue::Array(replies)] = &rendered(Vec::new(), reply)[..] else { panic!("a script") };
+    times_us(replies)
+}
+
+fn unnamed(text: &str) -> Write {
+    script(0, text).command.into()
+}
+
+/// The times of an entry of three scripts at one shard.
+fn entry_times(machine: &mut Machine) -> Vec<u64> {
+    let replies = eval(machine, vec![unnamed("time"); 3]);
+    replies.into_iter().flat_map(times_of).collect()
+}
+
+#[test]
+fn each_script_sees_a_later_time_even_at_a_restored_replica() {
+    let mut machine = Machine { level: Level::FOUR, ..machine_with(SlotSet::all()) };
+    let mut times = entry_times(&mut machine);
+    times.extend(entry_times(&mut machine));
+    times.extend(entry_times(&mut restored(&mut machine)));
+    assert_eq!(times, Vec::from_iter((0..9).map(|us| 1_700_000_000_000_000 + us)));
+    let within = times_of(eval(&mut machine, vec![unnamed("time; incr a; time")]).remove(0));
+    assert_eq!(within, [1_700_000_000_000_006; 2], "it stands still within a script");
+}
+
+#[test]
+fn level_three_logs_no_time() {
+    let mut machine = machine_with(SlotSet::all());
+    assert_eq!(entry_times(&mut machine), [1_700_000_000_000_000; 3]);
+    assert_eq!(machine.script_clock.0, 0);
+}
+
+/// The scripts declare `a`, and reach the shard of `b` after they have read the time.
+#[test]
+fn a_script_over_shards_sees_a_later_time_than_the_scripts_of_each() {
+    for ahead_ms in [[40, 0, 0], [0, 0, 40], [0; 3]] {
+        let mut three = ThreeShards::at_level_four(ahead_ms);
+        let mut times = Vec::new();
+        for _ in 0..3 {
+            let mut of_b = unnamed("time");
+            let Command::Script(own) = &mut of_b.command else { panic!("a script") };
+            own.keys = vec!["b".into()];
+            times.extend(times_of(eval(&mut three.machines[0], vec![of_b]).remove(0)));
+            let run = three.run(vec![unnamed("time; incr a; incr b"); 2]);
+            times.extend(run.outcomes.iter().map(reply_of).flat_map(times_of));
+        }
+        assert!(times.len() == 9 && times.is_sorted_by(|a, b| a < b), "{ahead_ms:?}: {times:?}");
+        assert_eq!(three.exec("incr a; incr b"), numbers([7, 7]), "a repeated run counts once");
+    }
+}
+
+#[test]
+fn shards_in_the_same_state_pick_different_members() {
+    let members = Vec::from_iter((0..100).map(|n| n.to_string())).join(" ");
+    let popped = ["a", "b"].map(|key| {
+        let mut machine = Machine { level: Level::FOUR, ..machine_with(SlotSet::all()) };
+        redis(&mut machine, &format!("sadd {key} {members}"));
+        redis(&mut machine, &format!("spop {key} 10"))
+    });
+    assert_ne!(popped[0], popped[1]);
+}
+
+#[test]
+fn a_renamed_key_and_its_fields_keep_their_deadlines() {
+    let mut three = ThreeShards { held_us: 18_000, ..ThreeShards::at_level_four([0, 7, -30]) };
+    three.exec("hset a f v; pexpire a 90000; hpexpire a 50000 fields 1 f");
+    let deadlines = |key| format!("pexpiretime {key}; hpexpiretime {key} fields 1 f");
+    let first = three.exec(&deadlines("a"));
+    for pair in ["a", "b", "c", "a", "c", "b", "a"].windows(2) {
+        three.now_ms += 100;
+        three.exec(&format!("rename {} {}", pair[0], pair[1]));
+        assert_eq!(three.exec(&deadlines(pair[1])), first, "{pair:?}");
+    }
+}
+
+#[test]
+fn a_live_key_arrives_at_a_shard_whose_time_is_past_its_deadline() {
+    for write in ["set a v px 5", "hset a f v; hpexpire a 5 fields 1 f"] {
+        let mut three = ThreeShards::at_level_four([40, 0, 0]);
+        let replies = three.exec(&format!("{write}; rename a b; exists a; exists b"));
+        assert_eq!(replies[replies.len() - 2..], numbers([0, 1]), "{write}");
+    }
+}

@@ -1,0 +1,82 @@
+//! Requests that free room in one shard and fill it in another.
+
+use super::*;
+
+const QUOTA: u64 = 1 << 20;
+
+/// The shard of `b` is full. That of `a` has a list `a`, a set `{a}set` and a string `{a}text` of 100 kB each.
+fn beside_a_full_shard(policy: EvictionPolicy, entries_max: u64) -> ThreeShards {
+    let mut three = ThreeShards { quota: QUOTA, ..ThreeShards::at_level_four([0; 3]) };
+    for machine in &mut three.machines {
+        let settings = SetEviction { policy, entries_max, ..machine.eviction() };
+        machine.order.configure(settings);
+        machine.bytes_max = QUOTA;
+    }
+    let value = "v".repeat(1_000);
+    let full = &mut three.machines[0];
+    while full.bytes() + 2_000 < QUOTA && (entries_max == 0 || full.keys() < entries_max) {
+        let line = format!("set {{b}}{} {value}", full.keys());
+        redis(full, &line);
+    }
+    for start in ["rpush a", "sadd {a}set", "set {a}text"] {
+        redis(&mut three.machines[2], &format!("{start} {}", large()));
+    }
+    three
+}
+
+fn large() -> String {
+    "w".repeat(100_000)
+}
+
+/// Whether the request is served without an eviction.
+fn fits(three: &mut ThreeShards, write: Write) -> bool {
+    let request = CrossRequest { write, growth: 1, may_predate_loss: false };
+    let run = CrossBatch { requests: vec![request], closed_us: 0 }.run(None, three, &mut Commands);
+    assert!(three.commit(&run), "{run:?}");
+    !matches!(reply_of(&run.outcomes[0]), Reply::Refused(_))
+        && three.machines.iter().all(|machine| machine.removed().0 == 0)
+}
+
+#[test]
+fn a_move_into_a_full_shard_evicts_and_refuses_nothing() {
+    let moves = [
+        "rename a b".to_owned(),
+        "rename {a}text b; rename b {b}again".to_owned(),
+        "lmove a b left right".to_owned(),
+        format!("smove {{a}}set b {}", large()),
+        "copy a b db 1; del a".to_owned(),
+        format!("set b {}; del {{a}}text", large()),
+    ];
+    for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction, EvictionPolicy::VolatileLru] {
+        for (lines, entries_max) in moves.iter().flat_map(|lines| [(lines, 0), (lines, 20)]) {
+            for write in [write_of(lines), script(1, lines)] {
+                let mut three = beside_a_full_shard(policy, entries_max);
+                assert!(fits(&mut three, write), "{policy:?}, {entries_max} keys: {lines:.30}");
+            }
+        }
+    }
+}
+
+#[test]
+fn net_growth_and_level_three_get_no_credit() {
+    for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction] {
+        for lines in ["copy a b", "copy a {b}x; rename a b"] {
+            assert!(!fits(&mut beside_a_full_shard(policy, 0), write_of(lines)), "{lines}");
+        }
+        let mut three = beside_a_full_shard(policy, 0);
+        three.machines.iter_mut().for_each(|machine| machine.level = Level::THREE);
+        assert!(!fits(&mut three, write_of("rename {a}text b")), "{policy:?}");
+    }
+}
+
+/// INV-8: no quota moves here, and the source is full before each move.
+#[test]
+fn moves_from_a_refilled_shard_end() {
+    let mut three = beside_a_full_shard(EvictionPolicy::NoEviction, 20);
+    (0..17).for_each(|n| _ = redis(&mut three.machines[2], &format!("set {{a}}{n} v")));
+    let moved = (0..100).take_while(|n| {
+        redis(&mut three.machines[2], "set {a}0 v");
+        fits(&mut three, write_of(&format!("rename {{a}}0 {{b}}moved{n}")))
+    });
+    assert_eq!(moved.count(), 3);
+}
