@@ -100,6 +100,11 @@ impl Nodes {
         }
     }
 
+    /// The port of a node's Redis listener.
+    pub fn resp_port(&self, at: usize) -> u16 {
+        self.listen[at].resp.port()
+    }
+
     pub async fn client(&self, at: usize) -> Client {
         Client::connect(&self.resp[at]).await
     }

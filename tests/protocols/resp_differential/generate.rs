@@ -237,6 +237,25 @@ impl Generator {
         }
     }
 
+    /// Commands and transactions whose keys begin with `prefix`, and whose replies depend on no other key.
+    pub fn of_own_keys(&mut self, prefix: &str, count: usize) -> Vec<Words> {
+        let mut commands = Vec::new();
+        while commands.len() < count {
+            if self.chance(80) {
+                commands.push(self.keyed());
+                continue;
+            }
+            commands.push(Self::command("multi", []));
+            // Without `INCRBYFLOAT`, as in `transaction`.
+            commands.extend((0..3).map(|_| self.keyed()).filter(|of| of[0] != b"incrbyfloat"));
+            commands.push(Self::command("exec", []));
+        }
+        for word in commands.iter_mut().flatten().filter(|word| KEYS.contains(&&word[..])) {
+            *word = [prefix.as_bytes(), word].concat();
+        }
+        commands
+    }
+
     fn setting(&mut self) -> Words {
         let (key, value) = (self.key(), self.value());
         match self.below(8) {
