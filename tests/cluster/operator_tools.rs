@@ -57,12 +57,24 @@ async fn every_node_lists_the_alarm_of_one() {
     cluster.kill(dead);
     let listed = said(&ask(&cluster, full, &["alarm", "list"]));
     assert!(listed.contains(&format!("node {} does not answer", dead + 1)), "{listed}");
+    client.flush().await.unwrap();
+    until("only the silent node is left", FORMS, async || {
+        (ask(&cluster, full, &["alarm", "list"]).status.code() == Some(3)).then_some(())
+    })
+    .await;
 }
 
 /// The word and the titles of the findings, by the scripts that the node serves. `None` without Node.js.
 async fn console_verdict(cluster: &ProcessCluster, at: usize) -> Option<String> {
+    verdict_after(cluster, at, "").await
+}
+
+/// As `console_verdict`, after the JavaScript `change` has edited `status`.
+async fn verdict_after(cluster: &ProcessCluster, at: usize, change: &str) -> Option<String> {
     const PRINT: &str = "import { findings, verdict } from './findings.js';
-        const status = JSON.parse(process.argv[1]), found = findings(status, []);
+        const status = JSON.parse(process.argv[1]);
+        CHANGE
+        const found = findings(status, []);
         console.log(`${verdict(status, found).word}: ${found.map((it) => it.title)}`);";
     let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("package.json"), r#"{"type": "module"}"#).unwrap();
@@ -72,7 +84,8 @@ async fn console_verdict(cluster: &ProcessCluster, at: usize) -> Option<String> 
     }
     let (_, status) = cluster.page(at, "/admin/cluster/status").await;
     let mut node = Command::new("node");
-    node.args(["--input-type=module", "--eval", PRINT, &status]).current_dir(dir.path());
+    node.args(["--input-type=module", "--eval", &PRINT.replace("CHANGE", change), &status])
+        .current_dir(dir.path());
     let output = node.output().inspect_err(|error| skip::missing(format!("node: {error}"))).ok()?;
     assert!(output.status.success(), "{}", said(&output));
     Some(said(&output))
@@ -89,6 +102,8 @@ async fn the_console_tells_a_stopped_script_from_a_dead_node() {
     assert!(stopped.unwrap_err().to_string().contains("script_time_max"));
     let Some(verdict) = console_verdict(&cluster, 0).await else { return };
     assert!(verdict.starts_with("Healthy, with warnings: Node"), "{verdict}");
+    let low_disk = "status.nodes[0].warnings.push('disk: low');";
+    assert!(verdict_after(&cluster, 0, low_disk).await.unwrap().starts_with("Degraded"));
     cluster.kill(2);
     until("the console shows the dead node", FORMS, async || {
         let verdict = console_verdict(&cluster, 0).await?;

@@ -27,6 +27,9 @@ pub struct NodeStatus {
     /// Problems that need an operator, although the node serves.
     #[serde(default)]
     pub warnings: Vec<String>,
+    /// The `warnings` that do not impair the cluster, such as those about clients' requests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advisories: Vec<String>,
     /// Why the node refuses writes that add data; also in `warnings`. It stays ready, so that reads and deletes reach it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refuses_writes: Vec<String>,

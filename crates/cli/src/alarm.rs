@@ -3,8 +3,8 @@
 use std::io::{Write, stdout};
 use std::process::ExitCode;
 
-use anyhow::Context as _;
-use raftcache_admin_model::{Ack, AlarmsPage};
+use futures_util::future::join_all;
+use raftcache_admin_model::{Ack, AlarmsPage, NodeReport, NodeState};
 use raftcache_client::pb;
 use raftcache_core::cluster::machine::alarms::{Alarm, AlarmKind};
 use raftcache_core::cluster::table::ReplicaPlacement;
@@ -12,7 +12,7 @@ use raftcache_core::types::limits::ALARMS_MAX;
 use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
 
 use crate::status::{cluster_status, status_by_any_port};
-use crate::target::{Target, TargetArgs, refused};
+use crate::target::{Target, TargetArgs, page as status_page, refused};
 use crate::{block_on, exit, http_addr, render};
 
 #[derive(Debug, clap::Subcommand)]
@@ -49,16 +49,38 @@ pub fn run(command: Command) -> anyhow::Result<ExitCode> {
 /// Writes the active alarms of the cluster and of each node. Exit code 1 if there is one.
 ///
 /// # Errors
-/// If no node answers.
+/// If no node answers, or if no alarm is known and a node that should run is silent.
 pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<ExitCode> {
-    let status = status_by_any_port(target).await?;
+    let mut status = status_by_any_port(target).await?;
+    ask_named_nodes(target, &mut status.nodes).await;
     let page = AlarmsPage::new(status.table.alarms, &status.nodes);
     let none = page.alarms.is_empty()
         && page.move_stalled.is_none()
         && page.writes_refused.is_empty()
         && page.transactions_blocked.is_empty();
+    let mut members = status.table.nodes.iter().filter(|node| node.state == NodeState::Member);
+    if none && let Some(silent) = members.find(|node| page.silent_nodes.contains(&node.node)) {
+        return Err(exit::Error::Unavailable(format!(
+            "node {} does not answer at {}, so its own alarms are unknown; no other alarm is active",
+            silent.node.0, silent.grpc_addr
+        ))
+        .into());
+    }
     show(target, &page, out)?;
     Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
+}
+
+/// Asks the addresses of `--addr` for nodes that are silent at their advertised ones, as behind forwarded ports.
+async fn ask_named_nodes(target: &Target, reports: &mut [NodeReport]) {
+    if target.addrs.len() == 1 || reports.iter().all(|report| report.status.is_some()) {
+        return;
+    }
+    let pages = join_all(target.addrs.iter().map(|addr| status_page(addr, target))).await;
+    for page in pages.into_iter().flatten() {
+        if let Some(report) = reports.iter_mut().find(|report| report.node == page.status.node) {
+            report.status = Some(page.status);
+        }
+    }
 }
 
 /// Acknowledges alarms and writes those that are still active.
@@ -82,8 +104,15 @@ pub async fn run_ack(target: &Target, ack: Ack, out: &mut impl Write) -> anyhow:
     let answer = answer.into_inner();
     let alarms: Option<Vec<Alarm>> = answer.alarms.into_iter().map(alarm).collect();
     let newer = || exit::Error::Unavailable("the node sent an unknown kind of alarm".into());
-    let status = cluster_status(target).await.context("the alarms were acknowledged")?;
-    show(target, &AlarmsPage::new(alarms.ok_or_else(newer)?, &status.nodes), out)?;
+    let mut nodes = match cluster_status(target).await {
+        Ok(status) => status.nodes,
+        Err(error) => {
+            eprintln!("warning: the nodes' own alarms are unknown: {error:#}");
+            Vec::new()
+        }
+    };
+    ask_named_nodes(target, &mut nodes).await;
+    show(target, &AlarmsPage::new(alarms.ok_or_else(newer)?, &nodes), out)?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -116,10 +116,6 @@ impl StatusSource for NodeStatusSource {
         warnings.extend(above_quota::warnings(&table, &self.host.registry));
         warnings.extend(above_quota::eviction_warning(&table, &self.host.registry));
         warnings.extend(above_quota::tier_warning(&table, self.host.node, self.tier_bytes_max));
-        let levels = self.levels();
-        if levels.upgrade_pending {
-            warnings.push(format!("all nodes are upgraded, and the cluster is still at {}: run raftcache upgrade finish", levels.level));
-        }
         warnings
     }
 

@@ -309,14 +309,21 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         }
         status.warnings.extend_from_slice(&status.refuses_writes);
         status.warnings.extend_from_slice(&status.transactions_blocked);
-        status.warnings.extend(self.inner.oversized.warnings());
+        status.advisories.extend(self.inner.oversized.warnings());
         if shards.options.cache.compression != Codec::Off
             && status.ready
             && self.level() == Level::ONE
         {
             let warning = "cache.compression has no effect until `raftcache upgrade finish`";
-            status.warnings.push(warning.to_owned());
+            status.advisories.push(warning.to_owned());
         }
+        if status.levels.upgrade_pending {
+            let level = status.levels.level;
+            status.advisories.push(format!(
+                "all nodes are upgraded, and the cluster is still at {level}: run raftcache upgrade finish"
+            ));
+        }
+        status.warnings.extend_from_slice(&status.advisories);
         status
     }
 

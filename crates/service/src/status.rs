@@ -171,6 +171,7 @@ pub(crate) fn assemble(
         stops: source.stops(),
         not_ready_because,
         warnings,
+        advisories: Vec::new(),
         refuses_writes: source.refuses_writes(),
         transactions_blocked: source.transactions_blocked(),
         fatal_entries,

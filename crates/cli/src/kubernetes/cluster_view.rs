@@ -155,7 +155,9 @@ impl ClusterView {
         let replicas = (self.shards.len() * self.replicas_per_shard()).max(1) as u64;
         let share = node_memory_max.saturating_mul(pods) / replicas;
         let fitting = share - share % SHARD_MEMORY_MIN;
-        let fits = |shard: &GroupView| shard.unspillable_bytes.is_some_and(|held| held <= fitting);
+        // One collection may take only four fifths of it, and writes go on meanwhile.
+        let held_max = fitting / 5 * 4;
+        let fits = |shard: &GroupView| shard.unspillable_bytes.is_some_and(|held| held <= held_max);
         // Without a shard memory, the nodes have no tier yet, and nothing spills.
         if fitting == 0 || shard_memory_max == 0 {
             return Err(problem);
@@ -163,7 +165,7 @@ impl ClusterView {
         if !self.shards.iter().all(fits) {
             let fitting = size::print(fitting);
             return Err(format!(
-                "{problem}, or evict with raftcache eviction set --shard-memory {fitting}"
+                "{problem}, or accept evictions with raftcache eviction set --shard-memory {fitting}"
             ));
         }
         Ok(Some(fitting))
@@ -282,7 +284,7 @@ mod tests {
         view.shards = vec![view.shards[0].clone(); 6];
         let fit = |view: &ClusterView, mib: u64| view.fit_memory(3, mib << 20, 682 << 20);
         assert_eq!([fit(&view, 96), fit(&view, 116)], [Ok(None), Ok(Some(227 << 19))]);
-        for held in [Some(114 << 20), None] {
+        for held in [Some(92 << 20), None] {
             view.shards[5].unspillable_bytes = held;
             assert!(fit(&view, 116).unwrap_err().contains("eviction set --shard-memory"));
         }

@@ -127,7 +127,8 @@ async fn scale_down(
     let lowered_memory = match node_memory_max {
         Some(max) => {
             let eviction = admin.eviction().await.context("nothing was drained")?;
-            view.fit_memory(pods, eviction.shard_memory_max, max)
+            let old = eviction.shard_memory_max;
+            view.fit_memory(pods, old, max).map(|new| new.map(|new| (old, new)))
         }
         None => Ok(None),
     };
@@ -137,11 +138,12 @@ async fn scale_down(
         .and_then(|()| node_size_max.map_or(Ok(()), |max| view.check_size(pods, max)))
         .and(lowered_memory)
         .map_err(|problem| Error::Usage(format!("nothing was drained: {problem}")))?;
-    if let Some(bytes) = lowered_memory {
-        admin.set_shard_memory(bytes).await.context("nothing was drained")?;
+    if let Some((old, new)) = lowered_memory {
+        admin.set_shard_memory(new).await.context("nothing was drained")?;
+        let (old, new) = (size::print(old), size::print(new));
         eprintln!(
-            "lowered the shard memory to {}, which {pods} nodes can hold",
-            size::print(bytes)
+            "lowered the shard memory to {new}, which {pods} nodes can hold; \
+             with more nodes, raftcache eviction set --shard-memory {old} restores it"
         );
     }
     let (began, mut err) = (now(), stderr());

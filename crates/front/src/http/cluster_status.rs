@@ -57,6 +57,7 @@ struct Node {
     ready: bool,
     not_ready_because: Vec<String>,
     warnings: Vec<String>,
+    advisories: Vec<String>,
     refuses_writes: Vec<String>,
     transactions_blocked: Vec<String>,
     version: Option<String>,
@@ -194,6 +195,7 @@ impl Node {
             ready: status.is_some_and(|status| status.ready),
             not_ready_because: status.map(|s| s.not_ready_because.clone()).unwrap_or_default(),
             warnings: status.map(|status| status.warnings.clone()).unwrap_or_default(),
+            advisories: status.map(|status| status.advisories.clone()).unwrap_or_default(),
             refuses_writes: status.map(|s| s.refuses_writes.clone()).unwrap_or_default(),
             transactions_blocked: status
                 .map(|s| s.transactions_blocked.clone())

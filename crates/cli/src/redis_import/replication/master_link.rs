@@ -63,7 +63,9 @@ impl Absence {
     pub fn reason(self) -> &'static str {
         match self {
             Absence::Shutdown => "it shuts down",
-            Absence::TooFewReplicas => "it has fewer replicas than its min-replicas-to-write",
+            Absence::TooFewReplicas => {
+                "it has fewer replicas than its min-replicas-to-write, which must not count the import"
+            }
         }
     }
 }

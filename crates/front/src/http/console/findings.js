@@ -92,7 +92,8 @@ const ofNode = (node) => {
       advice: "A node that has just started needs a moment. Otherwise solve the problems above first, then read its log.", runbook: "Check health",
     },
     warnings.length > 0 && {
-      tone: "warn", isAdvisory: true, title: `Node ${id} has a warning`, detail: summary(warnings),
+      tone: "warn", isAdvisory: warnings.every((it) => node.advisories.includes(it)),
+      title: `Node ${id} has a warning`, detail: summary(warnings),
       advice: "Read its log, and run `raftcache doctor` on its machine.", runbook: "Look up a log message",
     },
     node.state === "maintenance" && {

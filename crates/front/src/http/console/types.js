@@ -26,6 +26,7 @@
  * @property {boolean} ready
  * @property {string[]} not_ready_because
  * @property {string[]} warnings
+ * @property {string[]} advisories
  * @property {string[]} refuses_writes
  * @property {string[]} transactions_blocked
  * @property {?string} version
