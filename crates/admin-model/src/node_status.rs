@@ -37,7 +37,7 @@ pub struct NodeStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub transactions_blocked: Vec<String>,
     /// The log entries at which replicas of this node have stopped; also in `warnings`. It stays ready for the other
-    /// shards.
+    /// shards, unless other nodes still serve that shard.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fatal_entries: Vec<FatalEntry>,
     /// The text of the alarm `move_stalled`, while it is active. Each node raises and ends it by itself.

@@ -249,6 +249,7 @@ impl Node {
         guards.push(task::spawn("memory guard", guard));
         guards.extend(balance_shards(&host, &controller, &service, move_alarm, &driver_cancel));
         guards.push(announce_long_work(&host, &controller, &service, &driver_cancel));
+        guards.extend(held_replicas::spawn(&host, &service, &driver_cancel));
         guards.push(task::spawn("feeders", feeders.run(driver_cancel.clone())));
         guards.push(local_users::spawn(config, &environment, &controller, &driver_cancel));
         let clocks = spawn_clock_poller(&host, &controller, environment.transport, &cancel);
@@ -528,6 +529,7 @@ async fn make_host(
         shortened,
         shortened_on_disk: Arc::new(parking_lot::Mutex::new(shortened_on_disk)),
         fatal_entries,
+        held_in_minority: parking_lot::Mutex::default(),
         damaged: parking_lot::Mutex::default(),
         unreachable_since: parking_lot::Mutex::default(),
         table: std::sync::OnceLock::new(),

@@ -90,6 +90,8 @@ pub struct Host {
     pub(crate) shortened_on_disk: Arc<Mutex<ShortenedReplicas>>,
     /// See `held_replicas`.
     pub(crate) fatal_entries: Option<Arc<FatalEntries>>,
+    /// Why held replicas make the node not ready. Held briefly.
+    pub(crate) held_in_minority: Mutex<Vec<String>>,
     /// Local replicas that failed the memory check. Held briefly.
     pub(crate) damaged: Mutex<BTreeSet<LogKey>>,
     /// Remote shards with no connected majority, and since when. Held briefly.

@@ -239,6 +239,7 @@ impl StatusSource for Host {
                 reasons.push(format!("replica {key} is lost: {}", replica.why));
             }
         }
+        reasons.extend(self.held_in_minority.lock().iter().cloned());
         // A rolling restart must wait until this node is a full voter again.
         let still = |group: GroupId| format!("{group} restarted just now and does not vote yet");
         let arriving = self.arriving();

@@ -27,7 +27,7 @@ impl<G: LocalGroup> Inner<G> {
     /// after that.
     ///
     /// # Errors
-    /// `InvalidArgument` if the shard can do without them, or if another node has more of its data.
+    /// `InvalidArgument` if the shard can do without them, or if another node may have more of its data.
     pub(crate) async fn give_up_stopped(
         &self,
         shard: ShardId,
@@ -85,6 +85,15 @@ fn replicas_to_give_up(
              Otherwise give the stopped node as much memory as the others, and restart it"
         ));
     }
+    // A node that is down, or still replays its log, may have applied and acknowledged the entry (INV-2).
+    let running = statuses.iter().flat_map(|status| &status.replicas).map(|it| it.replica);
+    let known = BTreeSet::from_iter(running.chain(lost | &replicas));
+    if let Some(unknown) = placement.replicas.iter().find(|it| !known.contains(&it.replica)) {
+        return Err(format!(
+            "may have more of its data on node {}, which is down or still starts: wait for that node, or replace it",
+            unknown.node.0
+        ));
+    }
     // How far each node gets without skipping an entry, and how far its log reaches.
     let passed = statuses.iter().flat_map(|status| {
         let own = status.replicas.iter().filter(|it| is_placed(it.replica));
@@ -137,7 +146,7 @@ mod tests {
         assert_eq!(decide(&of_last_generation, &[], 1), Ok(vec![]));
         let others_are_down = [stopped(1, 11, 50)];
         assert!(decide(&others_are_down, &[], 1).unwrap_err().contains("has a majority"));
-        assert_eq!(decide(&others_are_down, &[12], 1), Ok(vec![11]));
+        assert_eq!(decide(&others_are_down, &[12, 13], 1), Ok(vec![11]));
     }
 
     /// INV-2: a leader that has applied the entry has acknowledged it, and later ones.
@@ -148,6 +157,12 @@ mod tests {
             let statuses = with_third(third);
             assert!(decide(&statuses, &[], 1).unwrap_err().ends_with(&format!("--from {best}")));
             assert!(decide(&statuses, &[], best).unwrap().starts_with(&[11, 12]));
+        }
+        let starting = NodeStatus { node: NodeId(3), ..NodeStatus::default() };
+        let statuses = with_third(starting);
+        for answered in [&statuses[..], &statuses[..2]] {
+            assert!(decide(answered, &[], 2).unwrap_err().contains("node 3, which is down"));
+            assert_eq!(decide(answered, &[13], 2), Ok(vec![11, 12]));
         }
         for from in [2, 3] {
             assert_eq!(decide(&with_third(stopped(3, 13, 52)), &[], from), Ok(vec![11, 12, 13]));

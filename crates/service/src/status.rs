@@ -144,7 +144,7 @@ pub(crate) fn not_ready_because<G: Clone>(
             not_ready_because
                 .push(format!("the replica of {shard} is lost: another takes its place"));
         } else if !registry.contains(GroupId::of_shard(*shard))
-            // A fatal entry stops its shard on all nodes, and a load balancer must keep them for the other shards.
+            // The source judges these: a fatal entry may stop its shard on all nodes, which still serve the others.
             && !source.fatal_entries().iter().any(|entry| entry.replica == here.replica)
         {
             not_ready_because.push(format!("the replica of {shard} does not run yet"));

@@ -259,11 +259,12 @@ impl FatalEntries {
         false
     }
 
-    /// The fatal entries of a replica, held or not, in ascending order.
+    /// The entries at which a replica is held, in ascending order. A recovery skips only these, so that it too tries an
+    /// entry again after a restart.
     pub fn indexes(&self, key: LogKey) -> Vec<u64> {
         let marks = self.marks.lock();
         let own = marks.suspects.iter().filter(|suspect| suspect.entry.key == key);
-        let fatal = own.filter(|suspect| suspect.deaths >= FATAL_DEATHS);
+        let fatal = own.filter(|suspect| suspect.held_since.is_some());
         let mut indexes = Vec::from_iter(fatal.map(|suspect| suspect.entry.index));
         indexes.sort_unstable();
         indexes

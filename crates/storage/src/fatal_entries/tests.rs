@@ -85,11 +85,12 @@ async fn two_fatal_entries_are_both_held_until_the_next_restart() {
     let held = [A, B].map(|key| MarkedEntry { key, index: LAST - 1, last_index: LAST });
     assert_eq!(node.held(), held);
     node = FatalEntries::open(dir.path(), false).unwrap();
-    assert_eq!((node.held(), node.indexes(A)), (vec![], vec![LAST - 1]));
+    assert_eq!((node.held(), node.indexes(A)), (vec![], vec![]));
+    assert!(!node.recovery_marker(A).is_fatal(LAST - 1), "a recovery tries it again too");
     node = die_in(&dir, &node, A, LAST - 1).await;
     assert!(is_held(&node, A) && !is_held(&node, B), "one more death is enough");
     node.marker(B, LAST, LAST).on_replay_ended(LAST);
-    assert!(node.indexes(B).is_empty());
+    assert!(node.marks.lock().suspects.iter().all(|suspect| suspect.entry.key == A));
 }
 
 #[tokio::test(start_paused = true)]
