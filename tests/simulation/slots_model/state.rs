@@ -171,8 +171,15 @@ impl Entry {
     /// The same entry by the clock of the group that takes it over.
     pub fn here(self, rest: &Rest, sealed: u8) -> Self {
         let (log_time_ms, version) = (rest.time.into(), rest.version.into());
-        let manifest =
-            Manifest { parts: 0, keys: 0, digest: 0, log_time_ms, version, ages_ms: [0; 3] };
+        let manifest = Manifest {
+            parts: 0,
+            keys: 0,
+            digest: 0,
+            log_time_ms,
+            version,
+            ages_ms: [0; 3],
+            script_time_us: 0,
+        };
         let then = if self.ends == 0 { NEVER } else { self.ends.into() };
         let ends = match to_target_time(then, &manifest, sealed.into()) {
             NEVER => 0,

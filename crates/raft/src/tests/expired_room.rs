@@ -121,3 +121,18 @@ async fn an_idle_shard_reaps_a_backlog_at_once() {
     sleep(Duration::from_millis(300)).await;
     assert_eq!(stats(&leader).bytes, 80);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_write_above_the_quota_waits_for_the_room_that_other_shards_are_reaping() {
+    let (_cluster, leader) = start(EvictionPolicy::NoEviction, 0).await;
+    expire_keys(&leader).await;
+    let value = "w".repeat(12_000);
+    let writes = Vec::from_iter((0..100).map(|n| set(&format!("new{n}"), &value, Expiry::Never)));
+    let offer = async {
+        sleep(Duration::from_millis(500)).await;
+        let (bytes_max, step) = (2 * LIMIT, LIMIT / 16);
+        leader.quota().follow(LimitPlan { bytes_max, step, may_grow: false, keeps_limit: false });
+    };
+    let (replies, ()) = tokio::join!(leader.write(writes, soon()), offer);
+    assert!(replies.unwrap().iter().all(|reply| matches!(reply, Reply::Set { .. })));
+}

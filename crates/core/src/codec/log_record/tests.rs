@@ -362,8 +362,15 @@ fn golden_bytes_of_migrations() {
     };
     let records = Bytes::from_static(b"r");
     let part = Part { number: 300, positions: vec![(1, 2)], adds: true, records };
-    let manifest =
-        Manifest { parts: 1, keys: 2, digest: 3, log_time_ms: 4, version: 5, ages_ms: [6, 7, 8] };
+    let manifest = Manifest {
+        parts: 1,
+        keys: 2,
+        digest: 3,
+        log_time_ms: 4,
+        version: 5,
+        ages_ms: [6, 7, 8],
+        script_time_us: 0,
+    };
     let numbers: String = (2..=8).map(|number| format!("{number:02x}00000000000000")).collect();
     let begin = "1eac020201 01a902 0005".replace(' ', "");
     let of = |rest: &str| format!("{begin}{rest}");
@@ -372,6 +379,10 @@ fn golden_bytes_of_migrations() {
         (step(MigrationStep::Stage(part)), of("02ac02010100000002000000010172")),
         (step(MigrationStep::Fence), of("03")),
         (step(MigrationStep::Seal(manifest)), of(&format!("0401{numbers}"))),
+        (
+            step(MigrationStep::Seal(Manifest { script_time_us: 9, ..manifest })),
+            of(&format!("0481808080100900000000000000{numbers}")),
+        ),
         (step(MigrationStep::Own), of("05")),
         (step(MigrationStep::Drop), of("06")),
         (step(MigrationStep::Unfence), of("07")),

@@ -150,6 +150,7 @@ impl Machine {
                 log_time_ms: self.log_time_ms,
                 version: self.version,
                 ages_ms: self.retries.forgotten(),
+                script_time_us: self.script_clock.0,
             };
             let sessions = self.sessions_to_send(migration, &outgoing.slots);
             let feed_lease = self.feed.lease.remaining(self.log_time_ms);

@@ -14,8 +14,9 @@ use crate::types::{Refusal, RequestLimits};
 #[derive(Clone)]
 pub(super) struct OverlayBudget {
     protected: ProtectedBudget,
-    /// Logical bytes that the shard held before the first request.
-    first_bytes: u64,
+    /// What the shard held before the first request, and the protected logical bytes of that.
+    first: Footprint,
+    first_protected_bytes: u64,
     /// What the shard holds after the charged requests.
     pub(super) held: Footprint,
     /// The shard's limits with `credit`.
@@ -35,9 +36,11 @@ pub(super) struct OverlayBudget {
 impl OverlayBudget {
     pub(super) fn new(shard: &Machine) -> Self {
         let held = shard.charged_footprint();
+        let protected = shard.protected_budget();
         OverlayBudget {
-            protected: shard.protected_budget(),
-            first_bytes: held.bytes,
+            first: held,
+            first_protected_bytes: protected.used_bytes(),
+            protected,
             held,
             limit: shard.footprint_max(),
             part: shard.footprint_part(),
@@ -50,9 +53,12 @@ impl OverlayBudget {
         }
     }
 
-    /// Logical bytes that the charged requests add together.
+    /// Logical bytes that the charged requests add together: to all keys, to the protected ones, or to those that cannot
+    /// spill, whichever is most. A `Prepare` reserves that much of each.
     pub(super) fn growth(&self) -> u64 {
-        self.held.bytes.saturating_sub(self.first_bytes)
+        let added = self.held.saturating_sub(self.first);
+        let protected = self.protected.used_bytes().saturating_sub(self.first_protected_bytes);
+        added.bytes.max(added.unspillable).max(protected)
     }
 
     /// What the shard would hold after the current request.

@@ -25,6 +25,11 @@ pub(super) struct ProtectedBudget {
 }
 
 impl ProtectedBudget {
+    /// Logical bytes of the protected entries, with the charged requests.
+    pub(super) fn used_bytes(&self) -> u64 {
+        self.used.bytes
+    }
+
     /// Charges a request that changes its keys from the first entry of each pair to the second. `drains` says that it
     /// took elements elsewhere. `credit` is the room that it frees there, which raises the limits.
     ///

@@ -12,6 +12,8 @@ use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{MigrationId, RoutingEpoch, SlotSet};
 
 const WHAT: &str = "migration";
+/// Set above the 32 bits of a manifest's number of parts, if the time of scripts follows.
+const HAS_SCRIPT_TIME: u64 = 1 << 32;
 
 /// One step of a migration, at the source or the target. A step applies to all of its slots or to none, and only if
 /// they are in the state that it expects for this migration. So a late or repeated step changes nothing.
@@ -75,6 +77,8 @@ pub struct Manifest {
     /// Age of the source, then the ages up to which it has forgotten the requests of nodes and of callers;
     /// milliseconds.
     pub ages_ms: [u64; 3],
+    /// The last time that a script of the source has seen, microseconds since the Unix epoch; 0 below level 4.
+    pub script_time_us: u64,
 }
 
 impl MigrationStep {
@@ -127,7 +131,12 @@ impl Part {
 
 impl Manifest {
     pub fn encode(&self, out: &mut BytesMut) {
-        put_varint(out, self.parts.into());
+        if self.script_time_us == 0 {
+            put_varint(out, self.parts.into());
+        } else {
+            put_varint(out, u64::from(self.parts) | HAS_SCRIPT_TIME);
+            out.put_u64_le(self.script_time_us);
+        }
         for number in [self.keys, self.digest, self.log_time_ms, self.version] {
             out.put_u64_le(number);
         }
@@ -135,8 +144,12 @@ impl Manifest {
     }
 
     pub fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
-        let parts = get_number(input)?;
+        let flagged = get_varint(input, WHAT)?;
+        let parts = u32::try_from(flagged & !HAS_SCRIPT_TIME)
+            .map_err(|_| wire::Error::Malformed { what: WHAT })?;
+        let has_script_time = flagged & HAS_SCRIPT_TIME != 0;
         let mut next = || get_u64(input, WHAT);
+        let script_time_us = if has_script_time { next()? } else { 0 };
         let manifest = Manifest {
             parts,
             keys: next()?,
@@ -144,8 +157,10 @@ impl Manifest {
             log_time_ms: next()?,
             version: next()?,
             ages_ms: [next()?, next()?, next()?],
+            script_time_us,
         };
-        let is_sound = manifest.version <= VERSION_IMPORTED_MAX;
+        let is_sound =
+            manifest.version <= VERSION_IMPORTED_MAX && has_script_time == (script_time_us > 0);
         is_sound.then_some(manifest).ok_or(wire::Error::Malformed { what: WHAT })
     }
 }

@@ -129,6 +129,9 @@ impl Machine {
         let sealed = complete && self.ownership.seal(migration);
         if sealed {
             reached(Probe::SlotsSealed);
+            if self.level >= Level::FOUR && manifest.script_time_us > 0 {
+                self.script_clock.advance(manifest.script_time_us);
+            }
         }
         sealed
     }

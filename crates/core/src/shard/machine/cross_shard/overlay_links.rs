@@ -9,10 +9,10 @@ use super::overlay_message::{
 use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_host::ScriptShell;
 use crate::types::commands::ScriptSettings;
-use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
+use crate::types::{Level, Refusal, Reply, ShardId, Slot, SlotSet};
 
-/// The wall times of two shards differ by less, unless the wall clocks have just stepped.
-const WALL_ERROR_MS_MAX: u64 = 500;
+/// Each shard slews to within half of this of the wall clock. It bounds how early a moved key expires.
+const WALL_ERROR_MS_MAX: u64 = 100;
 
 /// What a batch needs from outside the core. The routing must not change during a run.
 pub trait HeldShards: ScriptShell {
@@ -46,7 +46,7 @@ struct OverlayLink {
     held_us: u64,
     /// It has answered an `Open`.
     is_opened: bool,
-    /// The wall time of its stamp, from that answer.
+    /// The wall time of its stamp, from that answer. `None` below level 4, where an overlay may not take a negative shift.
     wall_ms: Option<u64>,
 }
 
@@ -174,7 +174,8 @@ impl<'a> OverlayLinks<'a> {
             match answer.map_or(Err(BROKEN), |answer| answer.result) {
                 Ok(result) => {
                     if let TaskResult::Opened { rules, .. } = &result {
-                        (link.is_opened, link.wall_ms) = (true, rules.wall_ms);
+                        link.is_opened = true;
+                        link.wall_ms = rules.wall_ms.filter(|_| rules.level >= Level::FOUR);
                     }
                     results.push((shard, result));
                 }

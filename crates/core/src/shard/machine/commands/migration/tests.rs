@@ -502,3 +502,13 @@ fn golden_bytes_of_an_overdraft() {
     assert_eq!((&bytes[..], command.level()), (&[38, 0x80, 1, 0, 0, 0, 5, 6][..], Level::THREE));
     assert_eq!(SetEviction::read(&mut bytes.freeze().slice(1..)), Ok(settings));
 }
+
+#[test]
+fn the_time_of_scripts_moves_with_the_slots() {
+    let mut pair = Pair::new(&["a"]);
+    (pair.source.level, pair.target.level) = (Level::FOUR, Level::FOUR);
+    pair.source.script_clock.advance(5_000_007);
+    pair.begin();
+    assert_eq!(pair.finish(), Reply::Done);
+    assert_eq!(pair.target.script_clock.assign(4_960_000), 5_000_008);
+}

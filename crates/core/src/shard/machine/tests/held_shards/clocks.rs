@@ -91,6 +91,12 @@ fn a_renamed_key_and_its_fields_keep_their_deadlines() {
 }
 
 #[test]
+fn a_key_does_not_expire_early_at_a_shard_whose_time_is_far_ahead() {
+    let mut three = ThreeShards::at_level_four([300, 0, 0]);
+    assert_eq!(three.exec("set a v px 1000; rename a b; pttl b")[2..], numbers([1_000]));
+}
+
+#[test]
 fn a_live_key_arrives_at_a_shard_whose_time_is_past_its_deadline() {
     for write in ["set a v px 5", "hset a f v; hpexpire a 5 fields 1 f"] {
         let mut three = ThreeShards::at_level_four([40, 0, 0]);

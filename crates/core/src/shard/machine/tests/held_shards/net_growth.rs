@@ -80,3 +80,27 @@ fn moves_from_a_refilled_shard_end() {
     });
     assert_eq!(moved.count(), 3);
 }
+
+/// INV-8: a target that is above its part takes no second value.
+#[test]
+fn each_full_shard_takes_one_large_value_from_a_refilled_one() {
+    let mut three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
+    let moved = (0..5).take_while(|n| {
+        let source = &mut three.machines[2];
+        redis(source, &format!("set {{a}}third {}", "w".repeat(QUOTA as usize / 3)));
+        while source.bytes() + 2_000 < QUOTA {
+            let line = format!("set {{a}}{} {}", source.keys(), "v".repeat(1_000));
+            redis(source, &line);
+        }
+        fits(&mut three, write_of(&format!("rename {{a}}third {{b}}moved{n}")))
+    });
+    assert_eq!(moved.count(), 1);
+}
+
+#[test]
+fn a_batch_reserves_the_protected_bytes_that_it_adds() {
+    let mut three = beside_a_full_shard(EvictionPolicy::VolatileLru, 0);
+    three.exec("pexpire {a}text 9000");
+    let run = three.run(vec![write_of(&format!("del {{a}}text; set {{a}}lasts {}", large()))]);
+    assert!(run.shards[&SHARDS[2]].body.growth_bytes >= 100_000);
+}
