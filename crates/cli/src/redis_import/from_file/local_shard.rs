@@ -211,7 +211,7 @@ impl LocalShard {
             _ => return Err(CANNOT_RUN.to_owned()),
         };
         match reply {
-            RespValue::Error(text) => Err(text),
+            RespValue::Error(text) => Err(text.to_string()),
             _ => Ok(()),
         }
     }
@@ -260,7 +260,7 @@ impl LocalShard {
 
 fn error_text(reply: RespValue) -> String {
     match reply {
-        RespValue::Error(text) => text,
+        RespValue::Error(text) => text.to_string(),
         _ => CANNOT_RUN.to_owned(),
     }
 }
