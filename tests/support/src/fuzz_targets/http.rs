@@ -10,7 +10,7 @@ use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{
-    Answer, Command, Error, Found, Freshness, NodeId, Query, Reply, ShardAnswer, ShardOp,
+    Answer, Command, Error, Found, Freshness, NodeId, Query, Reply, Resource, ShardAnswer, ShardOp,
     TransactionStep, Value, ValueKind, Version, Write,
 };
 use raftcache_front::FrontLimits;
@@ -80,7 +80,7 @@ impl FakeService for Yes {
 
     /// Refuses, because a stream would never end.
     async fn watch(&self, _: WatchOptions, _: Instant, _: Instant) -> Result<FeedWatch, Error> {
-        Err(Error::exhausted("watchers", 0))
+        Err(Error::exhausted(Resource::Watchers, 0))
     }
 
     fn status(&self) -> NodeStatus {
