@@ -12,6 +12,7 @@ use super::manifest::MANIFEST;
 use super::save_settings::{SCRIPTS_FILE, SETTINGS_FILE, SettingsCopy};
 use super::store::{BackupStore, Location};
 use crate::exit::Error;
+use crate::interrupt;
 use crate::render::utc;
 
 /// A generated name: the time, and a random number for runs of the same second. Each `0` is a hexadecimal digit.
@@ -90,6 +91,7 @@ impl BackupSeries {
             if kept < self.keep.get() {
                 kept += usize::from(is_complete);
             } else if last_copy_of.is_empty() {
+                interrupt::check()?;
                 backup.discard()?;
                 report.pruned.push(location);
             } else {

@@ -44,6 +44,8 @@ pub(super) struct CheckedFiles {
     pub snapshot_keys: usize,
     /// The code of the snapshot's function libraries.
     pub libraries: Vec<Bytes>,
+    /// Of an unfinished command or transaction at the end.
+    pub bytes_left_out: u64,
     /// Lines for standard error.
     pub notes: Vec<String>,
     /// The server wrote the snapshot for an append-only directory.
@@ -104,10 +106,11 @@ impl CheckedFiles {
             whole_commands(CommandReader::new(input.read(start..input.length)?, start))?;
         if end < input.length {
             ensure!(is_last, "it ends inside {cut} at byte {end}, and is not the last file");
+            self.bytes_left_out = input.length - end;
             self.notes.push(format!(
                 "warning: {} ends inside {cut}; as in Redis, its last {} bytes, from byte {end} on, are left out",
                 input.name,
-                input.length - end
+                self.bytes_left_out
             ));
         }
         self.logs.push(CommandLog { input, range: start..end });
@@ -143,5 +146,11 @@ fn whole_commands(mut reader: CommandReader<Take<&File>>) -> anyhow::Result<(u64
             None => break,
         }
     }
+    ensure!(
+        !reader.cut_hides_command(),
+        "the command at byte {} has a length that reaches over later commands and the end of the file; if the file is only \
+         cut short, redis-check-aof --fix repairs it",
+        reader.offset()
+    );
     Ok(transaction_start.map_or((reader.offset(), "a command"), |start| (start, "a transaction")))
 }

@@ -65,6 +65,14 @@ impl<R: Read> CommandReader<R> {
         }
     }
 
+    /// Whether the argument that the end has cut holds the start of another command. Its length is then damaged.
+    pub fn cut_hides_command(&self) -> bool {
+        let lines = self.stream.input[..].split(|byte| *byte == b'\n');
+        lines.clone().zip(lines.skip(1)).any(|(line, next)| {
+            matches!(line, [b'*', b'1'..=b'9', .., b'\r']) && next.starts_with(b"$")
+        })
+    }
+
     /// False at the end of the input.
     fn refill(&mut self) -> io::Result<bool> {
         loop {

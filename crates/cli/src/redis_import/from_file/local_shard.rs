@@ -23,8 +23,8 @@ use raftcache_core::types::database::{DATABASES, client_key};
 use raftcache_core::types::script::{Abort, Interpreter, Invocation, ScriptHost};
 use raftcache_core::types::{
     Batch, ClockUpdate, CollectionType, Command, Consistency, Database, Error, EvictionPolicy,
-    Flush, FlushTarget, Level, Reply, RequestLimits, RespValue, SetEviction, ShardAnswer,
-    SizeLimits, SlotSet, TransactionStep, Write,
+    FlatElement, Flush, FlushTarget, Level, Reply, RequestLimits, RespValue, SetEviction,
+    ShardAnswer, SizeLimits, SlotSet, TransactionStep, Write,
 };
 
 use crate::redis_import::parse_number;
@@ -144,6 +144,19 @@ impl LocalShard {
         resolve(args)?.plan(args, &context).map_err(error_text)
     }
 
+    /// Whether the key holds a sorted set with more than one score.
+    pub fn has_several_scores(&mut self, database: u32, key: &Bytes) -> bool {
+        let [lowest, highest] = ["0", "-1"].map(|rank| {
+            let read = command!["ZRANGE", key, rank, rank, "WITHSCORES"];
+            let Ok(RespValue::Flat(pair)) = self.reply_to(database, &read, WallTime::Epoch) else {
+                return None;
+            };
+            let Some(FlatElement::Double(score)) = pair.iter().nth(1) else { return None };
+            Some(score)
+        });
+        lowest < highest
+    }
+
     pub fn key_count(&self) -> usize {
         self.machine.entries().count()
     }
@@ -195,6 +208,15 @@ impl LocalShard {
         args: &[Bytes],
         wall_time: WallTime,
     ) -> Result<(), String> {
+        self.reply_to(database, args, wall_time).map(drop)
+    }
+
+    fn reply_to(
+        &mut self,
+        database: u32,
+        args: &[Bytes],
+        wall_time: WallTime,
+    ) -> Result<RespValue, String> {
         let mut steps = Vec::new();
         let reply = match self.plan(database, args)?.lower(&mut steps) {
             Lowered::Joined(reply) => {
@@ -212,7 +234,7 @@ impl LocalShard {
         };
         match reply {
             RespValue::Error(text) => Err(text.to_string()),
-            _ => Ok(()),
+            reply => Ok(reply),
         }
     }
 

@@ -21,8 +21,8 @@ const PART_SUFFIXES: [&str; 3] = [".base.rdb", ".base.aof", ".incr.aof"];
 
 /// Tells what to do with a file of an append-only directory that comes without the others.
 pub(super) const LONE_PART: &str = "it is one file of an append-only directory, and no manifest beside it lists it, so \
-    writes would be missing; name the whole directory. If only this file is left, write a manifest beside it: \
-    echo 'file NAME seq 1 type b' > only.manifest";
+    writes would be missing; name the whole directory. If its manifest is lost, write one beside the files, with the \
+    line \"file NAME seq N type b\" for the base, and \"file NAME seq N type i\" for each increment";
 
 #[derive(Debug)]
 pub(super) struct AofManifest {
@@ -38,6 +38,13 @@ pub(super) struct AofManifest {
 fn plain_name(path: &Path) -> &[u8] {
     let name = path.file_name().unwrap_or_default().as_bytes();
     name.strip_suffix(b".gz").unwrap_or(name)
+}
+
+/// The server's `appendfilename` and the sequence number in the name of a base or an increment.
+fn split_part(name: &[u8]) -> Option<(&[u8], u64)> {
+    let rest = PART_SUFFIXES.iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()))?;
+    let dot = rest.iter().rposition(|byte| *byte == b'.')?;
+    Some((&rest[..dot], parse_number(&rest[dot + 1..])?))
 }
 
 fn is_manifest(path: &Path) -> bool {
@@ -155,16 +162,23 @@ impl AofManifest {
     /// A manifest may be cut short, or copied before a rewrite began. A server creates an increment before it lists it,
     /// but writes to it only afterwards.
     fn check_no_later_increment(&self) -> anyhow::Result<()> {
-        let prefix = plain_name(&self.path).strip_suffix(b"manifest").unwrap_or_default();
+        let own = plain_name(&self.path).strip_suffix(b".manifest").unwrap_or_default();
+        let listed =
+            self.current.iter().map(|name| split_part(name).map_or(&name[..], |part| part.0));
+        let stems = Vec::from_iter(listed.chain([own]));
         for entry in fs::read_dir(self.path.with_file_name("."))? {
             let path = entry?.path();
             let name = plain_name(&path);
-            let digits = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(b".incr.aof"));
-            let is_later = digits.and_then(parse_number::<u64>) > Some(self.last_sequence);
+            let Some((stem, sequence)) = split_part(name) else { continue };
+            let is_later = name.ends_with(b".incr.aof")
+                && stems.contains(&stem)
+                && sequence > self.last_sequence;
             ensure!(
                 !is_later || self.lists(name) || fs::metadata(&path)?.len() == 0,
-                "{} has later writes, and the manifest does not list it; copy the directory again, or move that file away",
-                path.display()
+                "{} has later writes, and the manifest does not list it; copy the directory again, or add the line \
+                 \"file {} seq {sequence} type i\"",
+                path.display(),
+                name.escape_ascii()
             );
         }
         Ok(())

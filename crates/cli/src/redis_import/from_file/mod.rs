@@ -26,6 +26,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::text::glob;
+use serde::Serialize;
 
 use self::checked_files::CheckedFiles;
 use self::replay::FileReplay;
@@ -56,9 +57,27 @@ pub(super) async fn run(
     let result = Box::pin(import.write_all(&files, &replay)).await;
     let FileImport { writer, progress, .. } = import;
     drop(progress);
-    let written = target.show(&writer.totals, ImportTotals::text, &mut stdout());
+    let totals = FileImportTotals { copies: &writer.totals, bytes_left_out: files.bytes_left_out };
+    let written = target.show(&totals, FileImportTotals::text, &mut stdout());
     result.context("the import is incomplete")?;
     after_output(written, writer.totals.is_complete())
+}
+
+#[derive(Serialize)]
+struct FileImportTotals<'a> {
+    #[serde(flatten)]
+    copies: &'a ImportTotals,
+    bytes_left_out: u64,
+}
+
+impl FileImportTotals<'_> {
+    fn text(&self) -> String {
+        let copies = self.copies.text();
+        match self.bytes_left_out {
+            0 => copies,
+            bytes => format!("{copies}{bytes} bytes were LEFT OUT: the last file is cut short\n"),
+        }
+    }
 }
 
 struct FileImport<'a> {

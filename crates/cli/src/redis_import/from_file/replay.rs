@@ -181,9 +181,17 @@ impl FileReplay {
         let args = std::mem::take(&mut write.args);
         let name = args[0].clone();
         let replaces = write.kind == WriteKind::Replaces;
+        let lexical_set = write.lexical_set_at.map(|at| &args[at]);
+        let is_undefined =
+            lexical_set.is_some_and(|key| self.shard.has_several_scores(write.database, key));
         let inherited = write.keys().find_map(|key| self.failed.get(key)).filter(|_| !replaces);
         let result = match inherited {
             Some(why) => Err(why.clone()),
+            None if is_undefined => Err(
+                "a range of names in a sorted set with several scores has no defined result; run BGREWRITEAOF, and \
+                 import again"
+                    .to_owned(),
+            ),
             // The arguments lack the unknown option.
             None if write.kind == WriteKind::Foreign && is(&name, "set") => {
                 Err("SET has an option that raftcache lacks".to_owned())

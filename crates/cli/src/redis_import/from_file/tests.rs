@@ -124,6 +124,13 @@ fn a_key_with_an_unknown_value_fails_until_it_is_replaced() {
 }
 
 #[test]
+fn a_range_of_names_is_replayed_only_where_its_result_is_defined() {
+    let lines = "ZADD same 1 a 1 b, ZADD mixed 2 a 1 b, ZRANGESTORE part mixed [a [a BYLEX, \
+        ZREMRANGEBYLEX same [a [a, ZREMRANGEBYLEX absent - +";
+    assert_eq!(keys_after("", lines), "0:mixed=SortedSet 0:part=! 0:same=SortedSet");
+}
+
+#[test]
 fn a_cut_leaves_out_the_last_command_or_transaction_and_warns() {
     let parts =
         [log("SET a 1"), b"#TS:1\r\n".to_vec(), log("MULTI, INCR a, FLUSHALL, SET b 2, EXEC")];
@@ -157,6 +164,7 @@ fn a_refusal_names_its_cause() {
         ([&file[..], &[b'e'; 41]].concat(), "follows the end"),
         ([&commands[..], &[0; 9]].concat(), "at byte 27 is damaged"),
         ([&commands[..], b"*1\r\n$1\r\nabc", &commands[..]].concat(), "at byte 27 is damaged"),
+        ([&b"*1\r\n$900\r\nabc\r\n"[..], &commands[..]].concat(), "reaches over later commands"),
         (snapshot(true, "a"), "name the whole directory"),
     ] {
         let error = read_bytes(&bytes).unwrap_err();
@@ -192,5 +200,7 @@ fn any_file_of_a_directory_stands_for_all() {
     fs::remove_file(dir.path().join("x.manifest")).unwrap();
     assert!(refusal().contains("name the whole directory"), "{}", refusal());
     fs::write(dir.path().join("only.manifest"), "file x.2.base.rdb seq 1 type b").unwrap();
+    assert!(refusal().contains("file x.3.incr.aof seq 3 type i"), "{}", refusal());
+    fs::remove_file(dir.path().join("x.3.incr.aof.gz")).unwrap();
     assert_eq!(read(dir.path()).unwrap().0, "0:a=1@5");
 }
