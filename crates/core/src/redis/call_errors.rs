@@ -36,11 +36,6 @@ fn with_kind(text: ErrorText) -> RespValue {
     RespValue::Error(ErrorText::new(text, known.map_or(ErrorKind::Other, |(_, kind)| *kind)))
 }
 
-/// Whether a command's reply says that an edit would have made its string too long.
-pub(crate) fn is_string_too_long(reply: &RespValue) -> bool {
-    matches!(reply, RespValue::Error(text) if text.as_str() == TOO_LONG)
-}
-
 /// Whether a command's reply says that its key has another type, or lacks the consumer group.
 pub(super) fn is_wrong_type_or_no_group(text: &ErrorText) -> bool {
     text.starts_with("WRONGTYPE ") || text.starts_with("NOGROUP ")

@@ -4,19 +4,19 @@
 use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
-use crate::redis::{call_errors, is_too_long_for_redis};
+use crate::redis::is_too_long_for_redis;
 use crate::types::commands::StopCause;
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::{Level, Refusal, RespValue};
+use crate::types::{Level, LimitSetting, Refusal, RespValue};
 
 impl ScriptRun<'_> {
-    /// From level 3 on, ends the script if an edit would have made a string too long.
+    /// From level 3 on, ends the script if `limits.value_max` has refused its command.
     pub(super) fn unless_too_long(
         &self,
         args: &[Bytes],
         reply: RespValue,
     ) -> Result<RespValue, Refusal> {
-        let is_too_long = call_errors::is_string_too_long(&reply);
+        let is_too_long = matches!(&reply, RespValue::Error(text) if text.exceeded_limit() == Some(LimitSetting::Value));
         match is_too_long && !is_too_long_for_redis(args) && self.level >= Level::THREE {
             true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
             false => Ok(reply),
