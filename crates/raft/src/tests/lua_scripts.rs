@@ -50,7 +50,9 @@ async fn start(settings: RaftSettings) -> (Cluster, NodeId, ShardGroup) {
 async fn a_large_script_is_postponed_while_another_holds_the_memory() {
     let (cluster, _, leader) = start(RaftSettings::default()).await;
     let budgets = &cluster.metrics.budgets;
-    budgets.limit_scripts(4 << 20, 1 << 20);
+    budgets.limit_scripts(8 << 20, 1 << 20);
+    // These leave small grants of less than 1 MiB.
+    let small_scripts = [(); 3].map(|()| budgets.scripts.small_grant());
     let run = async |text| leader.write(vec![eval(text)], soon()).await.unwrap().remove(0);
     let other = budgets.scripts.large_grant(usize::MAX, || 0);
     let large = [
@@ -62,7 +64,7 @@ async fn a_large_script_is_postponed_while_another_holds_the_memory() {
         assert_eq!(run(text).await, Reply::Refused(Refusal::RunAgain { growth: 0 }), "{text}");
     }
     assert_eq!(run("return redis.call('INCR', KEYS[1])").await, resp(RespValue::Integer(1)));
-    drop(other);
+    drop((other, small_scripts));
     for text in large {
         assert!(matches!(run(text).await, Reply::Resp(_)), "{text}");
     }
