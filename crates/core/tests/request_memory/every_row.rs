@@ -20,9 +20,12 @@ const ATTEMPTS_MAX: usize = 400;
 /// Commands in one request, and requests in one entry.
 const COMMANDS: usize = 42;
 
-/// Server rows do not reach a shard. Scripts are one of the ways below, with a memory limit of their own.
+/// Server rows and `HELP` do not reach a shard. Scripts are one of the ways below, with a memory limit of their own.
 fn reaches_shard(row: &Row) -> bool {
-    !matches!(row.run, Run::Server(_)) && row.subcommands.is_empty() && row.group != "scripting"
+    !matches!(row.run, Run::Server(_))
+        && row.subcommands.is_empty()
+        && row.group != "scripting"
+        && !row.name.ends_with("|help")
 }
 
 fn full_node(row: &Row, shards: usize) -> Node {

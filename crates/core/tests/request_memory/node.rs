@@ -299,7 +299,11 @@ impl Node {
                 TransactionStep::Read(query) => Reply::Read(Box::new(self.read(query))),
                 script => self.span(Command::Transaction(Transaction::new(vec![], vec![script]))),
             },
-            _ => self.write(Command::Transaction(Transaction::new(Vec::new(), steps))),
+            // `OBJECT ENCODING` has a step that fails on a collection.
+            _ => match self.write(Command::Transaction(Transaction::new(Vec::new(), steps))) {
+                Reply::Transaction(replies) => return replies.iter().any(has_succeeded),
+                reply => reply,
+            },
         };
         has_succeeded(&reply)
     }
