@@ -44,7 +44,8 @@ fn shard_of(slot: Slot) -> usize {
 
 fn machine_with(owned: SlotSet) -> Machine {
     let machine = Machine::new(MachineConfig { level: Level::THREE, owned, ..config(64 << 20) });
-    let sizes = SizeLimits { request_bytes: 2 << 20, ..SizeLimits::NONE };
+    // Its limit on memory fits the table of an `LCS` of two long strings.
+    let sizes = SizeLimits { request_bytes: 3 << 20, ..SizeLimits::NONE };
     let machine = machine.with_eviction(SetEviction { sizes, ..SetEviction::default() });
     Machine { wall_offset_ms: Some(1_700_000_000_000), ..machine }
 }
