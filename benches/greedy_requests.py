@@ -105,9 +105,10 @@ def check(cluster: Containers) -> bool:
     print(f"container of {cluster.limit_mib} MiB: maxmemory is {capacity // MIB} MiB; peaks {[peak_mib(node) for node in cluster.nodes]} MiB")
     refused = too_large(length)
     for number, (name, request) in enumerate((refused | large(length)).items()):
-        if name not in refused:
-            send(ports[0], [["SADD", SET.decode(), *(f"{n:.<100}" for n in range(MEMBERS))]])
         for clients in (1, CLIENTS):
+            if name not in refused:
+                # The last requests may have evicted it.
+                send(ports[0], [["SADD", SET.decode(), *(f"{n:.<100}" for n in range(MEMBERS))]])
             began, keys = time.monotonic(), [f"r{number}c{clients}-{client}-" for client in range(clients)]
             with ThreadPoolExecutor(clients) as threads:
                 replies = list(threads.map(send, ports * CLIENTS, map(request, keys)))
