@@ -116,6 +116,18 @@ fn freed_values_give_nothing_back() {
 }
 
 #[test]
+fn a_request_can_reuse_one_scratch_key() {
+    let _alone = alone();
+    let mut node = Node::empty(Level::FOUR);
+    assert!(node.alone(&line("setbit {b}day 12000000 1")));
+    node.script = vec![line("bitop not {b}scratch {b}day"); 14];
+    for request in [transaction(&node.script, Atomic), script()] {
+        let (peak, reply) = peak_of(|| node.write(request));
+        assert!(has_succeeded(&reply) && peak <= MEMORY_BYTES, "{reply:?}: {peak}");
+    }
+}
+
+#[test]
 fn edits_of_an_existing_bitmap_allocate_nothing() {
     let _alone = alone();
     let set_bit = |n| line(&format!("setbit {{b}}k {} 1", 32_000_000 - 1_000 * n));

@@ -31,6 +31,8 @@ pub(super) struct CallBudget {
     pub(super) entry_memory: usize,
     /// Bytes that the current request has allocated: see `request_memory`.
     pub(super) request_memory: usize,
+    /// The versions of the paged strings that calls of the current request have stored whole. Replacing one frees it.
+    pub(super) stored_strings: Vec<u64>,
     /// Set in a trial: the count that its transaction begins with.
     pub(super) trial_memory: usize,
     /// Set in a long entry, and in the overlay of scripts from level 3 on.

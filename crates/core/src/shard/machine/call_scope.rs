@@ -300,15 +300,28 @@ impl Db for CallScope<'_, &mut Machine> {
         if self.machine.wrong_kind(kept) {
             return Err(wrong_type());
         }
-        let freed = freed_at_once(found.map(|id| self.machine.keyspace.get(id)));
+        let old = found.map(|id| self.machine.keyspace.get(id));
+        let was_paged = old.is_some_and(|old| old.is_paged());
+        let freed = match old {
+            Some(old) if was_paged && self.machine.budget.stored_strings.contains(&old.version) => {
+                old.value_len()
+            }
+            other => freed_at_once(other),
+        };
         self.meter.charge_memory(value.len().saturating_sub(freed))?;
         let (kind, deadline_ms, version) =
             (ValueKind::Bytes, self.deadline_by(ttl, found), self.take_version());
         let parts = EntryParts { key, value, kind, deadline_ms, version };
+        let garbage = self.machine.garbage.trees.len();
         if self.machine.needs_pages(value.len()) {
             self.machine.put_paged(found, parts, None);
+            self.machine.budget.stored_strings.push(version);
         } else {
             self.machine.put_parts(found, parts);
+        }
+        // The old string is freed now, so that a request can reuse one scratch key.
+        if was_paged {
+            self.machine.garbage.trees.truncate(garbage);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! One limit on what a request allocates, over all its steps and shards (INV-8, docs/adr/0051-request-memory.md).
 //!
 //! A step is charged before it allocates: for padding, copies and computed results. Its arguments have their own limit.
-//! A freed value gives nothing back, because trees are dropped only after their log entry. The scratch memory of a call
+//! A deleted value gives nothing back, because trees are dropped only after their log entry. The scratch memory of a call
 //! counts while the call runs.
 //!
 //! Apply enforces the limit from level 4 on. Overlays and unlogged reads are no part of apply, and do so from level 3 on.

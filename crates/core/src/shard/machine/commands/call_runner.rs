@@ -31,6 +31,7 @@ impl Machine {
         }
         self.budget.request_work = 0;
         self.budget.request_memory = 0;
+        self.budget.stored_strings.clear();
         let run = |machine: &mut Machine| machine.call_step(call, true, version, &mut 0);
         // A refusal would leave half a script, or lose the elements of a pop.
         let reply = if is_decided { self.with_limits(UNLIMITED, run) } else { run(self) };

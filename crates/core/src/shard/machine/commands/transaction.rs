@@ -99,6 +99,7 @@ impl Machine {
     ) -> StepsRun {
         self.budget.request_work = 0;
         self.budget.request_memory = self.budget.trial_memory;
+        self.budget.stored_strings.clear();
         let mut next_version = first_version;
         // The sizes of all `Set`s were checked. Only a new lock leaves less room for a value.
         let lock_bytes = self.keyspace.locks().1;
