@@ -42,7 +42,15 @@ fn unpack(level: u8, name: &str, to: &Path) {
 pub async fn start_on(level: u8, name: &str) -> ProcessCluster {
     let flags = match name {
         "sled" => &["--set", "wal.engine=sled"][..],
-        "prepared" => &["--set", "wal.engine=raft-engine", "--set", "cluster.shards=auto"][..],
+        // With the harness's size for each shard, `auto` would mean six shards.
+        "prepared" => &[
+            "--set",
+            "wal.engine=raft-engine",
+            "--set",
+            "cluster.shards=auto",
+            "--maxmemory",
+            "128MiB",
+        ],
         _ => &["--set", "wal.engine=raft-engine"],
     };
     let mut cluster = ProcessCluster::prepare(one_node(flags));
