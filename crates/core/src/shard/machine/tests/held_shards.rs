@@ -266,7 +266,7 @@ fn numbers<const N: usize>(numbers: [i64; N]) -> [RespValue; N] {
 }
 
 /// `L`, `S`, `Z`, `X` and `T` stand for keys that mostly hold one type, `K` for any key, `V` for a value, `N` for a number.
-const SAMPLES: &str = "set T V; set T V px 25; append T V; incr T; pexpire K 35; pttl K; del K K; exists K K; mget T T; \
+const SAMPLES: &str = "set T V; set T V px 25; append T 7; incr T; pexpire K 35; pttl K; del K K; exists K K; mget T T; \
     mset T V T V; msetnx T V T V; rename K K; renamenx K K; copy K K; copy K K replace; copy K K db 1; dbsize; \
     sort L alpha store K; sort Z by {a}* get # get {c}*->x desc store L; sort_ro S alpha limit N 2; \
     pfadd K V; pfcount K K; pfmerge K K K; lcs T T idx; geoadd Z N N V; georadius Z N N 900 km store K; \
