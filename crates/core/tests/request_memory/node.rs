@@ -329,7 +329,7 @@ impl Node {
         let participants = Vec::from_iter(run.shards.keys().map(participant));
         for (shard, effects) in run.shards {
             let body = PrepareBody { after_index: HELD_INDEX, ..effects.body };
-            let participants = participants.iter().copied().collect();
+            let participants = participants.clone();
             let prepare = Prepare { batch, participants, epoch: RoutingEpoch(1), body };
             let record = Command::from(BatchRecord::Prepare(Arc::new(prepare)));
             self.apply(shard.0.into(), vec![record.into()], true);

@@ -112,13 +112,9 @@ impl<W> WaitList<W> {
         let (id, since_us) = ((from, check.waiter), now_us.saturating_sub_unsigned(check.age_us));
         for (WantedKey { key, wanted }, watch) in check.keys.iter().zip(watches) {
             let name = QueueName::of(check, key);
-            if !self.waiters.get(&id).is_some_and(|waiter| waiter.queues.contains(&name)) {
-                if !self.reserved.try_grow(place_bytes(&name)) {
-                    return Err(Error::exhausted(
-                        Resource::WaitList,
-                        self.reserved.budget().limit(),
-                    ));
-                }
+            let has_place = self.waiters.get(&id).is_some_and(|of| of.queues.contains(&name));
+            if !has_place && !self.reserved.try_grow(place_bytes(&name)) {
+                return Err(Error::exhausted(Resource::WaitList, self.reserved.budget().limit()));
             }
             let new = ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new() };
             let waiter = self.waiters.entry(id).or_insert(new);

@@ -199,7 +199,8 @@ impl LocalShard {
         let restore = ["RESTORE".into(), key.clone(), "0".into(), payload, "REPLACE".into()];
         self.execute(database, &restore, wall_time)?;
         let Some(at_ms) = expire_at_ms else { return Ok(()) };
-        self.execute(database, &command!["PEXPIREAT", key, at_ms.to_string()], WallTime::Epoch)
+        let expire = ["PEXPIREAT".into(), key.clone(), at_ms.to_string().into()];
+        self.execute(database, &expire, WallTime::Epoch)
     }
 
     fn execute(
