@@ -116,7 +116,9 @@ async fn a_server_that_is_full_or_refuses_fails_the_export() {
 async fn clusters_at_the_released_levels_are_exported() {
     let _turn = crate::half_a_turn().await;
     for level in crate::released_levels::RELEASED {
-        let Some(mut server) = RealServer::start(OLD_REDIS, None, &[]).await else { return };
+        // The data of level 3 has hash fields with TTLs, which Redis 7.0 lacks.
+        let program = if level >= 3 { REDIS } else { OLD_REDIS };
+        let Some(mut server) = RealServer::start(program, None, &[]).await else { return };
         let cluster = crate::released_levels::start_on(level, "raft-engine").await;
         ask::<()>(&mut super::connect(&cluster), "SET added v EX 9000");
         run(&cluster, &format!("export --skip-locks --to {}", server.url), 0, &[]);
