@@ -21,11 +21,14 @@ longest_wait() {
 
 # The long deadline keeps a time-out from hiding a wait. Level 1 has no scripts, so no measured run gets them.
 measured=(--workload "register,counter" --deadline 30s --no-scripts)
+faults=(--nemesis "upgrade,kill,partition" --old-binary "$OLD_BINARY" --fault 2s)
+# Requests span shards from level 3 on, and the shards of one request reach the new level one by one.
+if [[ "$("$OLD_BINARY" --version)" =~ \(level\ ([0-9]+) ]] && (( BASH_REMATCH[1] >= 3 )); then faults+=(--workload "all,cross"); fi
 figures=() status=0
 for durability in "$@"; do
-  run faults --nemesis upgrade,kill,partition --old-binary "$OLD_BINARY" --fault 2s
+  run faults "${faults[@]}"
   if [[ $durability == memory ]]; then
-    run snapshots --nemesis upgrade,kill,partition --old-binary "$OLD_BINARY" --fault 2s --default-log-size
+    run snapshots "${faults[@]}" --default-log-size
   fi
   run upgrade --nemesis upgrade --old-binary "$OLD_BINARY" --fault 1ms "${measured[@]}"
   run restart --nemesis restart --time 15s --fault 1ms "${measured[@]}"
