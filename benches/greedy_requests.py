@@ -16,7 +16,14 @@ from functools import partial
 
 from compare.protocols import resp
 from local_cluster import READY_S
-from memory_limit import MIB, NOISE, Containers, containers, has_equal_replicas, peak_mib
+from memory_limit import (
+    MIB,
+    NOISE,
+    Containers,
+    containers,
+    has_equal_replicas,
+    peak_mib,
+)
 from raw_client import RawClient, command
 
 CLIENTS = 12
