@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -183,7 +183,8 @@ impl Marks {
 /// The marks and the fatal entries of one data directory.
 #[derive(Debug)]
 pub struct FatalEntries {
-    file: File,
+    /// Opened for each write: an open file would keep an operator from remounting a full disk read-only.
+    path: PathBuf,
     /// Held for one write to the page cache.
     marks: Mutex<Marks>,
     /// A tokio lock: held while an entry is marked.
@@ -203,13 +204,13 @@ impl FatalEntries {
     pub fn open(dir: &Path, has_crashed: bool) -> io::Result<Arc<Self>> {
         let path = dir.join(FILE);
         let file =
-            File::options().read(true).write(true).create(true).truncate(false).open(path)?;
+            File::options().read(true).write(true).create(true).truncate(false).open(&path)?;
         let mut bytes = Vec::new();
-        (&file).take(BYTES_MAX).read_to_end(&mut bytes)?;
+        file.take(BYTES_MAX).read_to_end(&mut bytes)?;
         // A new file is empty, and a power loss may leave anything.
         let mut marks = Marks::decode(bytes.into()).unwrap_or_default();
         let entries = FatalEntries {
-            file,
+            path,
             marks: Mutex::default(),
             turn: Arc::default(),
             has_crashed,
@@ -225,7 +226,8 @@ impl FatalEntries {
     fn update(&self, change: impl FnOnce(&mut Marks)) {
         let mut marks = self.marks.lock();
         change(&mut marks);
-        if let Err(error) = self.file.write_all_at(&marks.encode(), 0)
+        let file = File::options().write(true).open(&self.path);
+        if let Err(error) = file.and_then(|file| file.write_all_at(&marks.encode(), 0))
             && !self.has_write_failed.swap(true, Ordering::Relaxed)
         {
             warn_unmarked(&error);
