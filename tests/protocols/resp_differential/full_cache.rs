@@ -89,7 +89,6 @@ async fn compare_moves(policy: &str) {
                 let result = pair.run(&command).await;
                 assert!(result.is_ok(), "{context}: {result:?}");
             }
-            // `KEYS` also removes the keys that Redis would still count after their expiry.
             let last = format!("EXISTS {};DEL {}", name(3), name(3));
             compare(&mut pair, &format!("{last};KEYS own:*;DBSIZE"), &context).await;
         }

@@ -250,6 +250,8 @@ impl Generator {
             commands.extend((0..3).map(|_| self.keyed()).filter(|of| of[0] != b"incrbyfloat"));
             commands.push(Self::command("exec", []));
         }
+        // Redis counts a key that was set with a past deadline until a command looks it up.
+        commands.push(Self::command("exists", KEYS.map(<[u8]>::to_vec)));
         for word in commands.iter_mut().flatten().filter(|word| KEYS.contains(&&word[..])) {
             *word = [prefix.as_bytes(), word].concat();
         }
