@@ -106,6 +106,18 @@ fn refused_scripts_of_one_entry_free_their_memory() {
 }
 
 #[test]
+fn the_values_of_an_mget_in_a_script_count_together() {
+    let _alone = alone();
+    let mut node = Node::empty(Level::FOUR);
+    assert!(node.alone(&line("setrange {b}k 4000000 x")));
+    for (count, fits) in [(3, true), (15, false)] {
+        node.script = vec![line(&format!("mget{}", " {b}k".repeat(count)))];
+        let (peak, reply) = peak_of(|| node.write(script()));
+        assert!(has_succeeded(&reply) == fits && peak <= PEAK_BYTES_MAX, "{reply:?}: {peak}");
+    }
+}
+
+#[test]
 fn freed_values_give_nothing_back() {
     let _alone = alone();
     let lines = [["setrange {b}k 4000000 x", "del {b}k"]; 18].concat();

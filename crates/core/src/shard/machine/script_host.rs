@@ -311,7 +311,7 @@ impl<'a> ScriptRun<'a> {
         if let Err(error) = self.prepare(&mut step) {
             return Ok(Err(error));
         }
-        result_within(self.step(step, &mut 0)?, &mut 0, self.settings.limits.script_memory_max)
+        self.call_replies().add(self.step(step, &mut 0)?)
     }
 
     fn prepare(&self, step: &mut TransactionStep) -> Result<(), Error> {
@@ -351,11 +351,11 @@ impl<'a> ScriptRun<'a> {
             results.push(self.prepare(step).map(|()| ShardAnswer::Written(Reply::Done)));
             matches!(results.last(), Some(Ok(_)))
         });
-        let (mut value_bytes, bytes_max) = (0, self.settings.limits.script_memory_max);
+        let mut replies = self.call_replies();
         let mut places = results.iter_mut().filter(|result| result.is_ok());
         self.keys.steps(steps, &mut |reply| {
             let place = places.next().expect("each prepared step has one reply");
-            *place = result_within(reply, &mut value_bytes, bytes_max)?;
+            *place = replies.add(reply)?;
             Ok(())
         })?;
         Ok(results)
@@ -515,19 +515,6 @@ impl ScriptHost for ScriptRun<'_> {
         }
         let result = self.check_time();
         self.halting(result)
-    }
-}
-
-/// The replies of one command count as the script's memory.
-fn result_within(
-    reply: Reply,
-    value_bytes: &mut usize,
-    bytes_max: usize,
-) -> Result<Result<ShardAnswer, Error>, Refusal> {
-    *value_bytes += reply.payload_bytes();
-    match *value_bytes > bytes_max {
-        true => Err(stopped(StopCause::Memory, bytes_max)),
-        false => Ok(ShardAnswer::from(reply).into_result()),
     }
 }
 

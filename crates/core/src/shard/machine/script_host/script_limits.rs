@@ -7,9 +7,41 @@ use super::{ScriptRun, stopped};
 use crate::redis::is_too_long_for_redis;
 use crate::types::commands::StopCause;
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::{Level, LimitSetting, Refusal, RespValue};
+use crate::types::{Error, Level, LimitSetting, Refusal, Reply, RespValue, ShardAnswer};
+
+/// Counts the replies of one command's steps, such as those of an `MGET`. The script holds them all at once.
+pub(super) struct CallReplies {
+    bytes: usize,
+    script_bytes_max: usize,
+    request_bytes_max: usize,
+}
+
+impl CallReplies {
+    /// Returns the result of the step that has given `reply`.
+    ///
+    /// # Errors
+    /// The replies exceed the memory of a request, or that of the script.
+    pub(super) fn add(&mut self, reply: Reply) -> Result<Result<ShardAnswer, Error>, Refusal> {
+        self.bytes += reply.payload_bytes();
+        if self.bytes > self.request_bytes_max {
+            return Err(stopped(StopCause::ReplySize, self.request_bytes_max));
+        }
+        if self.bytes > self.script_bytes_max {
+            return Err(stopped(StopCause::Memory, self.script_bytes_max));
+        }
+        Ok(ShardAnswer::from(reply).into_result())
+    }
+}
 
 impl ScriptRun<'_> {
+    pub(super) fn call_replies(&self) -> CallReplies {
+        CallReplies {
+            bytes: 0,
+            script_bytes_max: self.settings.limits.script_memory_max,
+            request_bytes_max: self.budget.memory_bytes,
+        }
+    }
+
     /// From level 3 on, ends the script if `limits.value_max` has refused its command.
     pub(super) fn unless_too_long(
         &self,
