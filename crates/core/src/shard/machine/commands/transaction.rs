@@ -73,8 +73,9 @@ impl Machine {
             }
         }
         // An eviction between the steps could make them do more than in the trial.
+        let evicts_after = has_calls || needs_trial || self.pays_net_growth(transaction);
         let StepsRun { mut replies, stopped, .. } =
-            if has_calls || needs_trial { self.evicting_after(run) } else { run(self) };
+            if evicts_after { self.evicting_after(run) } else { run(self) };
         // Only now, so that a pipeline pauses where its trial did.
         self.budget.entry_work += trial_work;
         match stopped {
@@ -88,6 +89,13 @@ impl Machine {
             Some(refusal) => replies.resize(steps.len(), Reply::Refused(refusal)),
         }
         Reply::Transaction(replies)
+    }
+
+    /// Whether a later step may pay for an earlier one, as the `DEL` of an old key does for the `SET` of a new one.
+    fn pays_net_growth(&self, transaction: &Transaction) -> bool {
+        self.level >= Level::FOUR
+            && transaction.mode == TransactionMode::Atomic
+            && transaction.steps.len() > 1
     }
 
     fn apply_steps(

@@ -58,6 +58,25 @@ fn a_move_into_a_full_shard_evicts_and_refuses_nothing() {
 }
 
 #[test]
+fn a_transaction_of_one_shard_evicts_only_for_its_net_growth() {
+    let cases = [
+        (Level::FOUR, "del {a}text", false),
+        (Level::FOUR, "set {a}text short", false),
+        (Level::FOUR, "del {a}absent", true),
+        (Level::THREE, "del {a}text", true),
+    ];
+    for (level, last, evicts) in cases {
+        let machine = &mut beside_a_full_shard(EvictionPolicy::Lru, 0).machines[2];
+        machine.level = level;
+        machine.bytes_max = machine.bytes() + 10_000;
+        let writes = vec![write_of(&format!("set {{a}}new {}; {last}", large()))];
+        machine.apply(&Batch { writes, ..Batch::default() }, &mut Vec::new());
+        assert!(machine.entry(b"{a}new").is_some() && machine.bytes() <= machine.bytes_max);
+        assert_eq!(machine.removed().0 > 0, evicts, "{level}: {last}");
+    }
+}
+
+#[test]
 fn net_growth_and_level_three_get_no_credit() {
     for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction] {
         for lines in ["copy a b", "copy a {b}x; rename a b"] {
