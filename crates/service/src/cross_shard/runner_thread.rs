@@ -15,11 +15,12 @@ use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
-    CrossBatch, CrossRequest, CrossRun, HeldShards, OverlayAnswer, OverlayRequest, ScriptOutcome,
-    ScriptShell,
+    CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, OverlayAnswer, OverlayRequest,
+    ScriptOutcome, ScriptShell,
 };
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::libraries::FunctionSource;
+use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Error, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
@@ -29,6 +30,7 @@ use raftcache_raft::script_context::{
 use tokio::runtime::Handle;
 use tokio::sync::Notify;
 
+use super::ShardLeaders;
 use super::holds::BatchHolds;
 
 /// Shards that were asked for a hold, each with its overlay if that is on this node.
@@ -71,6 +73,7 @@ impl RunnerThread {
         let shell = BatchShell {
             scripts: Arc::clone(scripts),
             table: Arc::clone(&holds.table),
+            leaders: Arc::clone(&holds.coordinator.leaders),
             growth: batch.requests.iter().map(CrossRequest::expected_growth).sum(),
             overlays: RefCell::new(overlays.into_iter().collect()),
             calls: sender,
@@ -142,6 +145,7 @@ impl RunnerThread {
 struct BatchShell {
     scripts: Arc<ScriptContext>,
     table: Arc<RoutingTable>,
+    leaders: Arc<ShardLeaders>,
     /// Expected at a shard that no request declares.
     growth: u64,
     overlays: RefCell<BTreeMap<ShardId, Option<LocalOverlay>>>,
@@ -188,6 +192,20 @@ impl HeldShards for BatchShell {
 
     fn all_shards(&self) -> Vec<ShardId> {
         self.table.shards.keys().copied().collect()
+    }
+
+    fn excess_bytes(&self) -> u64 {
+        let bytes_max = self.table.eviction.sizes.node_bytes;
+        // A migration and an unfinished batch may each show a key in two shards.
+        if self.table.evicts_any_key() || !self.table.migrations.is_empty() || bytes_max == 0 {
+            return 0;
+        }
+        let settled = |machine: &Machine| machine.prepared().is_none().then(|| machine.bytes());
+        let groups = self.table.shards.keys().filter_map(|shard| self.leaders.replica(*shard));
+        let bytes: u64 =
+            groups.filter_map(|group| group.replica().try_with_machine(settled)?).sum();
+        // Consumers may use the reserve to drain a full cache.
+        bytes.saturating_sub(bytes_max.saturating_add(bytes_max / DRAIN_RESERVE_SHARE))
     }
 
     fn quota(&self, shard: ShardId) -> u64 {

@@ -386,7 +386,8 @@ impl RequestTurn<'_, '_> {
             shards.push(shard);
             balances.push(*balance);
         }
-        Ok(shards.into_iter().zip(credits(&balances).into_iter().map(Into::into)).collect())
+        let credits = credits(&balances, self.links.shell.excess_bytes());
+        Ok(shards.into_iter().zip(credits.into_iter().map(Into::into)).collect())
     }
 
     fn admit_task(

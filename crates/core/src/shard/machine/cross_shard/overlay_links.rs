@@ -23,6 +23,11 @@ pub trait HeldShards: ScriptShell {
     /// The logical bytes that the routing gives a shard.
     fn quota(&self, shard: ShardId) -> u64;
 
+    /// The logical bytes by which this node's data is too large, if no eviction will remove them.
+    fn excess_bytes(&self) -> u64 {
+        0
+    }
+
     /// Whether the overlay of a held shard is on this node.
     fn is_local(&self, shard: ShardId) -> bool;
 

@@ -36,8 +36,8 @@ impl RoomBalance {
     }
 }
 
-/// The credit of each shard.
-pub(super) fn credits(balances: &[RoomBalance]) -> Vec<Footprint> {
+/// The credit of each shard. Freed room first pays for the `excess_bytes` of the whole node.
+pub(super) fn credits(balances: &[RoomBalance], excess_bytes: u64) -> Vec<Footprint> {
     let mut freed = Footprint::default();
     let mut unused = Footprint::default();
     for balance in balances {
@@ -46,6 +46,7 @@ pub(super) fn credits(balances: &[RoomBalance]) -> Vec<Footprint> {
         freed = freed.zip(balance.freed(), u64::saturating_add);
         unused = unused.zip(of_source, u64::saturating_add);
     }
+    freed.bytes = freed.bytes.saturating_sub(excess_bytes);
     let credit = |balance: &RoomBalance| {
         let tolerated = balance
             .part
@@ -71,7 +72,7 @@ mod tests {
             limit: bytes(before.max(160)),
             part: bytes(160),
         });
-        credits(&balances).iter().map(|credit| credit.bytes).collect()
+        credits(&balances, 0).iter().map(|credit| credit.bytes).collect()
     }
 
     #[test]

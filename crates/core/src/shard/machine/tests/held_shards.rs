@@ -109,6 +109,11 @@ impl HeldShards for ThreeShards {
         self.listed.clone()
     }
 
+    fn excess_bytes(&self) -> u64 {
+        let bytes: u64 = self.machines.iter().map(Machine::bytes).sum();
+        bytes.saturating_sub(self.quota.saturating_mul(3))
+    }
+
     fn quota(&self, _: ShardId) -> u64 {
         self.quota
     }

@@ -100,20 +100,37 @@ fn moves_from_a_refilled_shard_end() {
     assert_eq!(moved.count(), 3);
 }
 
-/// INV-8: a target that is above its part takes no second value.
-#[test]
-fn each_full_shard_takes_one_large_value_from_a_refilled_one() {
-    let mut three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
-    let moved = (0..5).take_while(|n| {
+fn fill(machine: &mut Machine, tag: &str) {
+    while machine.bytes() + 2_000 < QUOTA {
+        let line = format!("set {{{tag}}}{} {}", machine.keys(), "v".repeat(1_000));
+        redis(machine, &line);
+    }
+}
+
+/// Moves a third of a quota to each tag, and refills the source before each move. Returns how many moves fit.
+fn moves_with_refills(mut three: ThreeShards, tags: [&str; 2]) -> usize {
+    let moved = tags.iter().zip(0..).take_while(|(tag, n)| {
         let source = &mut three.machines[2];
         redis(source, &format!("set {{a}}third {}", "w".repeat(QUOTA as usize / 3)));
-        while source.bytes() + 2_000 < QUOTA {
-            let line = format!("set {{a}}{} {}", source.keys(), "v".repeat(1_000));
-            redis(source, &line);
-        }
-        fits(&mut three, write_of(&format!("rename {{a}}third {{b}}moved{n}")))
+        fill(source, "a");
+        fits(&mut three, write_of(&format!("rename {{a}}third {{{tag}}}moved{n}")))
     });
-    assert_eq!(moved.count(), 1);
+    moved.count()
+}
+
+/// INV-8: a target that is above its part takes no second value.
+#[test]
+fn a_full_shard_takes_one_large_value_from_a_refilled_one() {
+    let three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
+    assert_eq!(moves_with_refills(three, ["b", "b"]), 1);
+}
+
+/// INV-8: the excess does not grow with the number of shards.
+#[test]
+fn a_full_node_takes_one_large_value_from_a_refilled_shard() {
+    let mut three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
+    fill(&mut three.machines[1], "c");
+    assert_eq!(moves_with_refills(three, ["b", "c"]), 1);
 }
 
 #[test]
