@@ -12,14 +12,14 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, Reconfigure};
 use raftcache_core::cluster::quota_policy::{
-    CacheLimit, Demand, QuotaPool, Supply, claim_due, excess, may_grow, report_due,
+    CacheLimit, Demand, QuotaPool, Supply, claim_due, excess, may_grow, next_offer_at, report_due,
 };
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{
-    Command, Error, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
+    Command, Error, GroupId, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
 };
-use raftcache_raft::shard_group::{LimitPlan, ShardGroup};
+use raftcache_raft::shard_group::{Donor, LimitPlan, ShardGroup};
 use raftcache_service::{ShardUsage, SharedService};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -175,8 +175,10 @@ impl Quotas {
                     leads.then(|| leading.get_or_insert_with(|| LeaderState::new(&group)));
                 let awaits = state.as_mut().is_some_and(|state| state.awaits_source(&table, shard));
                 let may_grow = supply != Supply::None || awaits;
+                let donors =
+                    if leads && !may_grow { self.donors(&table, shard) } else { Vec::new() };
                 // Also on a follower, so that it has the plan before its first write as leader.
-                group.quota().follow(self.plan(&table, shard, may_grow, &group));
+                group.quota().follow_beside(self.plan(&table, shard, may_grow, &group), donors);
                 if let Some(state) = state
                     && let Err(error) = self.lead(&table, shard, supply, &group, state).await
                 {
@@ -216,6 +218,18 @@ impl Quotas {
         let reserved = reservation.filter(|_| !is_pressed).and_then(|limits| limits.get(&shard));
         let least = least.max(reserved.copied().unwrap_or(0));
         LimitPlan { bytes_max: usable.max(least), step, may_grow, keeps_limit }
+    }
+
+    /// The other shards on this node whose next offer `shard` could take.
+    fn donors(&self, table: &RoutingTable, shard: ShardId) -> Vec<Donor> {
+        if !may_grow(table, &table.shards[&shard]) || !table.target.is_empty() {
+            return Vec::new();
+        }
+        let donor = |(id, group): (GroupId, ShardGroup)| {
+            let offers_at = next_offer_at(table, id.shard().filter(|other| *other != shard)?)?;
+            Some(Donor { replica: group.replica().clone(), offers_at })
+        };
+        self.service.registry().all().into_iter().filter_map(donor).collect()
     }
 
     fn supply(&self, table: &Arc<RoutingTable>, shard: ShardId) -> Supply {

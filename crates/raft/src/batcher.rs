@@ -8,6 +8,7 @@
 
 mod callers;
 mod decide;
+pub(crate) mod donors;
 mod holds;
 mod inbox;
 pub(crate) mod limit;

@@ -36,6 +36,7 @@ pub use self::leaving::Leaving;
 use self::leaving::Throttle;
 use self::locked_reads::{ReadWait, refuse_locked, shown_version};
 use crate::barrier::Barrier;
+pub use crate::batcher::donors::Donor;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
 use crate::batcher::{BatchQueue, Batcher};
 use crate::cross_shard::recovery;

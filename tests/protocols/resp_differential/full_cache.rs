@@ -130,15 +130,6 @@ async fn expired_keys_go_before_a_refusal_or_an_eviction() {
         let size = client.ask(&words("DBSIZE")).await;
         ask_all(&mut client, &filling(80, "SET key:# SMALL")).await;
         expire_all(&mut client, "PEXPIRE key:# 100").await;
-        let service = nodes.served[0].node().service();
-        let is_offered = || {
-            let table = service.table();
-            // A shard that has never reported its spare room counts as empty.
-            let offers = |spare: u64| spare == 0 || spare >= table.quota_step();
-            let bytes: u64 = service.status().replicas.iter().map(|of| of.bytes).sum();
-            bytes < MAXMEMORY as u64 / 8 && table.shards.values().all(|of| offers(of.quota.spare))
-        };
-        nodes.until("the shards offer the room of their expired keys", is_offered).await;
         ask_all(&mut client, &[words(&format!("SET large {value}")), words("DEL large")]).await;
         assert_eq!(client.ask(&words("DBSIZE")).await, size, "{policy}");
         drop(client);

@@ -147,6 +147,17 @@ pub fn report_due(
     })
 }
 
+/// The logical bytes at or below which `report_due` makes a shard offer a further step; `None` if it has none to give.
+pub fn next_offer_at(table: &RoutingTable, shard: ShardId) -> Option<u64> {
+    let quota = table.shards.get(&shard).filter(|of| !of.waits)?.quota;
+    let step = table.quota_step();
+    let keeps = table.quota_floor(shard).max(table.claim_of(shard).write_bytes);
+    // With a step on offer already, the quota is missing on another node.
+    let may_offer = quota.spare < step;
+    let bytes = table.usable_quota(shard).checked_sub(step + step / 2)?;
+    (may_offer && bytes >= keeps).then_some(bytes)
+}
+
 /// What the leader of `shard` has to claim; `None` if the table shows it. Its largest key needs a quota of `key_bytes`, and
 /// its waiting write one of `write_bytes`.
 pub fn claim_due(

@@ -30,6 +30,7 @@ impl Batcher {
         {
             self.backlog.push_back(next);
         }
+        self.gate.prepare_check();
         let decision = self.replica.with_applied(|machine, applied_term, applied| {
             let replays = (applied_term != term).then_some(applied);
             let in_flight = self.in_flight.len();

@@ -19,6 +19,7 @@ use raftcache_core::types::{Command, MigrationStep, Write};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
+use super::donors::{Donor, DonorWatch};
 use super::{EntryForm, QueuedUnit};
 use crate::replica::Replica;
 
@@ -43,10 +44,17 @@ pub struct LimitPlan {
     pub keeps_limit: bool,
 }
 
+/// A plan and the donors of the same routing table.
+#[derive(Clone, PartialEq, Debug, Default)]
+struct QuotaOutlook {
+    plan: Option<LimitPlan>,
+    donors: Arc<[Donor]>,
+}
+
 /// Between a batcher and the task that reports to the controller.
 #[derive(Debug, Default)]
 pub struct QuotaLink {
-    plan: watch::Sender<Option<LimitPlan>>,
+    outlook: watch::Sender<QuotaOutlook>,
     demand: AtomicU64,
     arriving: AtomicU64,
     demand_changed: Notify,
@@ -55,12 +63,18 @@ pub struct QuotaLink {
 impl QuotaLink {
     /// Has the batcher follow this plan whenever its replica leads.
     pub fn follow(&self, plan: LimitPlan) {
-        self.plan.send_if_modified(|known| known.replace(plan) != Some(plan));
+        self.follow_beside(plan, Vec::new());
+    }
+
+    /// Has the batcher follow this plan, and expect quota from those `donors` that have room.
+    pub fn follow_beside(&self, plan: LimitPlan, donors: Vec<Donor>) {
+        let outlook = QuotaOutlook { plan: Some(plan), donors: donors.into() };
+        self.outlook.send_if_modified(|known| std::mem::replace(known, outlook) != *known);
     }
 
     /// See `LimitPlan::may_grow`.
     pub fn may_grow(&self) -> bool {
-        self.plan.borrow().is_some_and(|plan| plan.may_grow)
+        self.outlook.borrow().plan.is_some_and(|plan| plan.may_grow)
     }
 
     /// Logical bytes that the shard will hold after the write that waits for quota; 0 if none waits.
@@ -108,7 +122,10 @@ struct Hold {
 /// The batcher's side of the quota.
 pub(super) struct LimitGate {
     link: Arc<QuotaLink>,
-    plan: watch::Receiver<Option<LimitPlan>>,
+    outlook: watch::Receiver<QuotaOutlook>,
+    /// The plan of the last outlook that was read.
+    plan: Option<LimitPlan>,
+    donors: DonorWatch,
     /// Most that each entry in flight adds, logical bytes.
     in_flight: VecDeque<u64>,
     /// The same for the entry that is being built.
@@ -143,7 +160,9 @@ fn is_exclusive(writes: &[Write]) -> bool {
 impl LimitGate {
     pub(super) fn new(link: Arc<QuotaLink>, waited_seconds: Histogram) -> Self {
         LimitGate {
-            plan: link.plan.subscribe(),
+            outlook: link.outlook.subscribe(),
+            plan: None,
+            donors: DonorWatch::new(),
             link,
             in_flight: VecDeque::new(),
             taken: 0,
@@ -158,6 +177,20 @@ impl LimitGate {
         }
     }
 
+    fn read_outlook(&mut self) {
+        let QuotaOutlook { plan, donors } = self.outlook.borrow_and_update().clone();
+        self.plan = plan;
+        self.donors.replace(donors);
+    }
+
+    /// Gathers what `check` needs from outside the shard. Call it before taking the machine's lock.
+    pub(super) fn prepare_check(&mut self) {
+        if self.outlook.has_changed() {
+            self.read_outlook();
+        }
+        self.donors.look();
+    }
+
     /// Decides for a leader. `replays` is the applied index while entries of earlier terms are still to be applied.
     pub(super) fn check(
         &mut self,
@@ -165,8 +198,7 @@ impl LimitGate {
         replays: Option<u64>,
         backlog: &mut VecDeque<QueuedUnit>,
     ) -> Decision {
-        let plan = *self.plan.borrow_and_update();
-        let decision = match (plan, replays) {
+        let decision = match (self.plan, replays) {
             (None, _) if backlog.is_empty() => Decision::Wait,
             (None, _) => Decision::Propose(usize::MAX),
             (Some(_), Some(applied)) => Decision::WaitForApply(applied),
@@ -218,18 +250,15 @@ impl LimitGate {
         }
         let has_step = machine.charged_bytes() + plan.step <= limit;
         self.hold.take_if(|hold| hold.quota < plan.bytes_max || has_step && hold.until <= now());
-        // Only a write of half the limit waits for that.
-        let awaits_offers = !plan.may_grow && 2 * bytes < limit && now() < self.offers_until;
-        let holds =
-            (plan.may_grow || awaits_offers) && self.hold.is_none_or(|hold| now() < hold.until);
+        // After the shard has shrunk, only a write of half the limit waits.
+        let has_shrunk = !plan.may_grow && 2 * bytes < limit && now() < self.offers_until;
+        let offers_until = self.donors.expects_offer().or(has_shrunk.then_some(self.offers_until));
+        let holds = (plan.may_grow || offers_until.is_some())
+            && self.hold.is_none_or(|hold| now() < hold.until);
         match self.units_that_fit(machine, backlog, holds) {
             0 if self.in_flight.is_empty() => {
                 let until = self.hold_back(machine, backlog, plan.bytes_max);
-                Decision::WaitUntil(if awaits_offers {
-                    until.min(self.offers_until)
-                } else {
-                    until
-                })
+                Decision::WaitUntil(offers_until.map_or(until, |offers| offers.min(until)))
             }
             0 => Decision::Wait,
             units => {
@@ -309,7 +338,7 @@ impl LimitGate {
 
     /// The replica does not lead.
     pub(super) fn stand_by(&mut self) {
-        self.plan.mark_unchanged();
+        self.read_outlook();
         self.hold = None;
         self.release();
     }
@@ -387,7 +416,7 @@ impl LimitGate {
         };
         tokio::select! {
             biased;
-            Ok(()) = self.plan.changed() => {}
+            Ok(()) = self.outlook.changed() => self.read_outlook(),
             () = waited => {}
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::shard::machine::{Machine, MachineStats};
@@ -15,13 +16,15 @@ use tokio::time::sleep;
 
 use super::lua_scripts::eval;
 use crate::settings::RaftSettings;
-use crate::shard_group::{LimitPlan, ShardGroup};
+use crate::shard_group::{Donor, LimitPlan, ShardGroup};
 use crate::testing::kit::{Cluster, set, soon};
 
 const LIMIT: u64 = 1 << 20;
 /// Keys of 80 logical bytes that fill nine tenths of the limit.
 const KEYS: usize = 11_800;
 const TTL_MS: u64 = 20_000;
+const PLAN: LimitPlan =
+    LimitPlan { bytes_max: LIMIT, step: LIMIT / 16, may_grow: false, keeps_limit: false };
 
 fn stats(group: &ShardGroup) -> MachineStats {
     group.replica().with_machine(Machine::stats)
@@ -43,9 +46,7 @@ async fn write(leader: &ShardGroup, write: impl Into<Write>) -> Reply {
 
 async fn start(policy: EvictionPolicy, entries_max: u64) -> (Cluster, ShardGroup) {
     let cluster = Cluster::start(RaftSettings::default(), LIMIT).await;
-    let plan =
-        LimitPlan { bytes_max: LIMIT, step: LIMIT / 16, may_grow: false, keeps_limit: false };
-    cluster.groups.values().for_each(|group| group.quota().follow(plan));
+    cluster.groups.values().for_each(|group| group.quota().follow(PLAN));
     let (_, leader) = cluster.leader(&[]).await;
     write(&leader, Command::SetLevel(SetLevel { level: Level::MAX })).await;
     let settings = SetEviction { policy, entries_max, ..SetEviction::default() };
@@ -130,9 +131,52 @@ async fn a_write_above_the_quota_waits_for_the_room_that_other_shards_are_reapin
     let writes = Vec::from_iter((0..100).map(|n| set(&format!("new{n}"), &value, Expiry::Never)));
     let offer = async {
         sleep(Duration::from_millis(500)).await;
-        let (bytes_max, step) = (2 * LIMIT, LIMIT / 16);
-        leader.quota().follow(LimitPlan { bytes_max, step, may_grow: false, keeps_limit: false });
+        leader.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN });
     };
     let (replies, ()) = tokio::join!(leader.write(writes, soon()), offer);
     assert!(replies.unwrap().iter().all(|reply| matches!(reply, Reply::Set { .. })));
+}
+
+/// Fills a shard until it refuses, and names `other` as its donor.
+async fn full_beside(other: &ShardGroup) -> (Cluster, ShardGroup) {
+    let (cluster, full) = start(EvictionPolicy::NoEviction, 0).await;
+    while add_key(&full).await {}
+    let donor = Donor { replica: other.replica().clone(), offers_at: LIMIT / 2 };
+    full.quota().follow_beside(PLAN, vec![donor]);
+    (cluster, full)
+}
+
+async fn add_key(leader: &ShardGroup) -> bool {
+    let key = format!("key{}", stats(leader).keys);
+    matches!(write(leader, set(&key, &"w".repeat(12_000), Expiry::Never)).await, Reply::Set { .. })
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_full_shard_waits_for_the_room_of_keys_that_have_expired_in_another() {
+    let (others, other) = start(EvictionPolicy::NoEviction, 0).await;
+    let follower = others.groups.values().find(|group| !group.replica().is_leader()).unwrap();
+    let (_cluster, full) = full_beside(follower).await;
+    let before_expiry = async {
+        sleep(Duration::from_millis(TTL_MS / 2)).await;
+        let began = now();
+        assert!(!add_key(&full).await && began.elapsed() < Duration::from_millis(100));
+    };
+    tokio::join!(expire_keys(&other), before_expiry);
+    sleep(Duration::from_millis(10)).await;
+    let offer = async {
+        sleep(Duration::from_millis(500)).await;
+        full.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN });
+    };
+    assert!(tokio::join!(add_key(&full), offer).0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_donor_that_never_offers_delays_writes_once() {
+    let (_others, empty) = start(EvictionPolicy::NoEviction, 0).await;
+    let (_cluster, full) = full_beside(&empty).await;
+    let began = now();
+    for _ in 0..5 {
+        assert!(!add_key(&full).await);
+    }
+    assert_eq!(began.elapsed().as_secs(), 2);
 }

@@ -10,6 +10,8 @@ use crate::types::{Write, positions};
 
 /// Expired keys that fill one part in this many of the limit are worth a tick, however few they are.
 const BACKLOG_SHARE: u64 = 64;
+/// Expired keys whose sizes `frees_down_to` adds up. More of them count as enough: they are reaped within a few entries.
+const COUNTED_KEYS_MAX: usize = 4_096;
 
 /// The room that a leader's next entry needs.
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +77,18 @@ impl Machine {
             && (bytes > self.bytes_max / BACKLOG_SHARE
                 || self.has_more_expired_keys(REAP_STEP, log_time_ms)
                 || self.has_field_backlog(log_time_ms, std::iter::empty()))
+    }
+
+    /// Whether the shard holds at most `bytes_max` logical bytes without the keys that have expired at `log_time_ms`.
+    pub fn frees_down_to(&self, bytes_max: u64, log_time_ms: u64) -> bool {
+        let mut bytes = self.bytes() + self.staged_bytes();
+        for (count, id) in self.deadlines.due(log_time_ms).enumerate() {
+            if bytes <= bytes_max || count == COUNTED_KEYS_MAX {
+                return true;
+            }
+            bytes -= self.keyspace.get(id).bytes();
+        }
+        bytes <= bytes_max
     }
 
     /// False if the locks of a prepared batch keep a tick from reaping any.
