@@ -202,7 +202,7 @@ impl SecurityBuilder {
         Self { password: Some(Source::Value(password.into())), ..self }
     }
 
-    /// As [`Self::password`], from a file. Line ends and blank lines around the password are ignored.
+    /// Reads the [password](Self::password) from a file. Line ends and blank lines around the password are ignored.
     pub fn password_file(self, path: impl Into<PathBuf>) -> Self {
         Self { password: Some(Source::File(path.into())), ..self }
     }

@@ -131,7 +131,7 @@ async fn the_nodes_name_the_entry_and_a_recovery_keeps_all_other_writes() {
     assert_eq!((page.status.fatal_entries, page.table.alarms.len()), (vec![], 1), "INV-7");
 }
 
-/// The same deaths may come from an operator, or from a memory limit that is raised later.
+/// Deaths in one entry may also come from an operator, or from a memory limit that is raised later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restart_applies_the_entry_once_the_cause_is_gone() {
     let _turn = half_a_turn().await;

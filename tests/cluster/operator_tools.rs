@@ -69,7 +69,7 @@ async fn console_verdict(cluster: &ProcessCluster, at: usize) -> Option<String> 
     verdict_after(cluster, at, "").await
 }
 
-/// As `console_verdict`, after the JavaScript `change` has edited `status`.
+/// The console's verdict after the JavaScript `change` has edited `status`.
 async fn verdict_after(cluster: &ProcessCluster, at: usize, change: &str) -> Option<String> {
     const PRINT: &str = "import { findings, verdict } from './findings.js';
         const status = JSON.parse(process.argv[1]);

@@ -57,7 +57,7 @@ pub async fn run_status(target: &Target, out: &mut impl Write) -> anyhow::Result
     Ok(if status.healthy() { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
 
-/// As `cluster_status`, but also takes the address of an HTTP port.
+/// Fetches the cluster's status from the address of a gRPC port or an HTTP port.
 pub(crate) async fn status_by_any_port(target: &Target) -> anyhow::Result<ClusterStatus> {
     match cluster_status(target).await {
         Ok(status) => Ok(status),

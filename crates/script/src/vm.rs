@@ -51,7 +51,7 @@ impl LuaVm {
         Self::default()
     }
 
-    /// As `new`, but `math.random` starts from `seed`. Redis has one interpreter; ours must not repeat each other.
+    /// An interpreter whose `math.random` starts from `seed`. Redis has one interpreter; ours must not repeat each other.
     pub fn with_seed(seed: u64) -> Self {
         let vm = Self::new();
         vm.context.start_random_at(seed);

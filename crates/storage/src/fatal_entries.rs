@@ -36,7 +36,7 @@ const SUSPECTS_MAX: usize = 1024;
 const FATAL_DEATHS: u8 = 2;
 /// After a crash, so many entries before the commit index are marked. Apply rarely lags further.
 const MARKED_BEFORE_COMMIT: u64 = 1024;
-/// The same after the end of the log: the last entries before the crash may not have reached the disk.
+/// So many entries after the end of the log are marked: the last ones before the crash may not have reached the disk.
 const MARKED_AFTER_LOG: u64 = 64;
 /// The first hold lasts so long. Each further death doubles it, up to `HOLD_MAX`.
 const HOLD_MIN: Duration = Duration::from_secs(5 * 60);
@@ -111,7 +111,9 @@ impl Marks {
             return;
         };
         let Suspect { deaths, held_since, .. } = self.on_death(entry, 1);
-        let (shard, replica, index) = (entry.shard(), entry.key.replica.0, entry.index);
+        let shard = entry.shard();
+        let replica = entry.key.replica.0;
+        let index = entry.index;
         let action = "check for an out-of-memory kill, and see RaftcacheFatalEntry in the runbook";
         if held_since.is_some() {
             tracing::error!(

@@ -171,7 +171,7 @@ impl ClusterView {
         Ok(Some(fitting))
     }
 
-    /// As `check_size`, for the data that cannot spill to the tier. A `shard_memory_max` of 0 is no limit.
+    /// Checks the room for the data that cannot spill to the tier. A `shard_memory_max` of 0 is no limit.
     fn check_memory(
         &self,
         pods: u64,

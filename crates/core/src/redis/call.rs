@@ -90,7 +90,7 @@ pub trait View {
     /// the sizes of types.
     ///
     /// # Errors
-    /// As `charge_memory`.
+    /// If the request would exceed its memory.
     fn charge_scratch(&self, bytes: usize) -> Result<(), RespValue>;
 
     /// A number in `0..bound`, or 0. For a logged call it is the same on every replica and on a script's overlay.

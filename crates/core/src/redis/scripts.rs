@@ -160,7 +160,7 @@ pub fn as_step(
 /// `TIME` as a step of a transaction, so that it reads the clock of the transaction's shard.
 ///
 /// # Errors
-/// As `as_step`.
+/// If its arguments exceed a limit.
 pub fn time_step(row: &Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     run(Box::new(Script { read_only: true, ..of_command(row, args, context)? }), context)
 }

@@ -63,7 +63,7 @@ impl Bench {
         (peak, result)
     }
 
-    /// As `measure`, for a request that must change nothing if it is refused.
+    /// Measures a request that must change nothing if it is refused.
     fn atomic(&mut self, way: &str, template: &Template, run: impl FnOnce(&mut Node) -> Reply) {
         let is_refused = |node: &mut Node| matches!(run(node), Reply::Refused(_));
         if self.measure(way, template, is_refused).1 && self.node.is_none() {

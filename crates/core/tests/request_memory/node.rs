@@ -250,7 +250,7 @@ impl Node {
         replies
     }
 
-    /// As a leader does with the writes of one shard: one entry for all, and a long one for each that needs it.
+    /// Applies the writes of one shard as a leader does: one entry for all, and a long one for each that needs it.
     pub fn write_all(&mut self, commands: &[Command]) -> Vec<Reply> {
         let shard = shard_of(anchor(&commands[0]));
         if commands[0].has_script() {

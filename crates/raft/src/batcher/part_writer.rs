@@ -81,7 +81,7 @@ impl PartWriter {
         self.replica.with_machine(limits_with_parts)
     }
 
-    /// As `Machine::check_before_long`.
+    /// Refuses a write of level 3 whose long entry would exceed the memory of a request.
     pub(super) async fn check_before_long(&self, write: &Write) -> Result<(), Refusal> {
         self.replica.machine_free().await;
         self.replica.with_machine(|machine| machine.check_before_long(write))

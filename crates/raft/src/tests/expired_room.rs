@@ -64,7 +64,7 @@ async fn expire_keys(leader: &ShardGroup) {
     sleep(Duration::from_millis(TTL_MS + 1)).await;
 }
 
-/// The same for fields of hashes that stay.
+/// Returns just after the last field has expired. The hashes stay.
 async fn expire_fields(leader: &ShardGroup) {
     let pairs: String = (0..100).map(|n| format!(" {n} v")).collect();
     while stats(leader).bytes < LIMIT * 9 / 10 {

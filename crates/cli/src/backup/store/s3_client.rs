@@ -28,7 +28,7 @@ const RETRY: RetryConfig = RetryConfig {
 /// The first that is set counts.
 const ENDPOINT_VARIABLES: [&str; 3] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
 
-/// As for the AWS CLI, `when_required` leaves out the checksums of uploads. Some servers refuse them.
+/// The AWS CLI's variable. `when_required` leaves out the checksums of uploads. Some servers refuse them.
 const CHECKSUM_VARIABLE: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
 
 /// Runs the requests. Their callers block, also on the thread of the command's own runtime.

@@ -44,7 +44,7 @@ pub(super) struct CheckedFiles {
     pub snapshot_keys: usize,
     /// The code of the snapshot's function libraries.
     pub libraries: Vec<Bytes>,
-    /// Of an unfinished command or transaction at the end.
+    /// The bytes of an unfinished command or transaction at the end.
     pub bytes_left_out: u64,
     /// Lines for standard error.
     pub notes: Vec<String>,

@@ -30,7 +30,7 @@ pub(super) struct AofManifest {
     /// The base, and then the increments.
     current: Vec<Bytes>,
     replaced: Vec<Bytes>,
-    /// Of the last increment; 0 without one.
+    /// The sequence number of the last increment; 0 without one.
     last_sequence: u64,
 }
 
@@ -120,7 +120,9 @@ impl AofManifest {
     }
 
     fn parse(path: &Path, text: &[u8]) -> anyhow::Result<Self> {
-        let (mut base, mut increments, mut replaced) = (None, Vec::new(), Vec::new());
+        let mut base = None;
+        let mut increments = Vec::new();
+        let mut replaced = Vec::new();
         let mut last_sequence = 0;
         let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
         for (number, line) in (1..).zip(text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii)) {

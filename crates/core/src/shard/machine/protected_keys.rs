@@ -136,7 +136,7 @@ impl Machine {
             + if self.charges_staged() { self.staged_bytes() } else { self.prepared_growth().bytes }
     }
 
-    /// As `charged_bytes`, in the units of all limits.
+    /// The held and reserved amounts beside which a write must fit, in the units of all limits.
     pub(super) fn charged_footprint(&self) -> Footprint {
         let reserved =
             if self.charges_staged() { self.staged_footprint() } else { self.prepared_growth() };

@@ -34,7 +34,7 @@ pub(in crate::resp) struct TrackingTable {
     recent: RecentChanges,
     /// Of keys and prefixes.
     reserved: ReservedBytes,
-    /// Of the invalidations that wait for their connections.
+    /// The memory of the invalidations that wait for their connections.
     budget: ByteBudget,
 }
 

@@ -44,7 +44,7 @@ struct OverlayState {
     kept: BatchTotals,
     /// The replies to remember, without their writes.
     replies: Vec<PreparedRequest>,
-    /// Of the last `Admit`.
+    /// The shard's room around the request of the last `Admit`.
     balance: RoomBalance,
     /// See `PrepareBody::script_time_us`.
     script_time_us: u64,

@@ -66,7 +66,7 @@ struct ThreeShards {
     /// How long after a batch was closed its shards are held.
     held_us: u64,
     batches: u64,
-    /// Of each shard, logical bytes.
+    /// The quota of each shard, logical bytes.
     quota: u64,
 }
 
