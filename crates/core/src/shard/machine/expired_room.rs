@@ -86,7 +86,7 @@ impl Machine {
             if bytes <= bytes_max || count == COUNTED_KEYS_MAX {
                 return true;
             }
-            bytes -= self.keyspace.get(id).bytes();
+            bytes = bytes.saturating_sub(self.keyspace.get(id).bytes());
         }
         bytes <= bytes_max
     }
