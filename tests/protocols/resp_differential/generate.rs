@@ -250,12 +250,16 @@ impl Generator {
             commands.extend((0..3).map(|_| self.keyed()).filter(|of| of[0] != b"incrbyfloat"));
             commands.push(Self::command("exec", []));
         }
-        // Redis counts a key that was set with a past deadline until a command looks it up.
-        commands.push(Self::command("exists", KEYS.map(<[u8]>::to_vec)));
         for word in commands.iter_mut().flatten().filter(|word| KEYS.contains(&&word[..])) {
             *word = [prefix.as_bytes(), word].concat();
         }
-        commands
+        // Until a read removes it, `DBSIZE` and `MEMORY USAGE` of Redis count a key that was set with a past deadline.
+        let with_read = |command: Words| {
+            let is_timed = command[0] == b"set" && command.len() > 4;
+            let read = is_timed.then(|| Self::command("exists", [command[1].clone()]));
+            std::iter::once(command).chain(read)
+        };
+        commands.into_iter().flat_map(with_read).collect()
     }
 
     fn setting(&mut self) -> Words {
