@@ -253,8 +253,10 @@ impl LimitGate {
         // After the shard has shrunk, only a write of half the limit waits.
         let has_shrunk = !plan.may_grow && 2 * bytes < limit && now() < self.offers_until;
         let offers_until = self.donors.expects_offer().or(has_shrunk.then_some(self.offers_until));
-        let holds = (plan.may_grow || offers_until.is_some())
-            && self.hold.is_none_or(|hold| now() < hold.until);
+        let expects_quota = plan.may_grow || offers_until.is_some();
+        // A hold that outlived its reason would expire, and then keep writes from waiting for the next offer.
+        self.hold.take_if(|_| !expects_quota);
+        let holds = expects_quota && self.hold.is_none_or(|hold| now() < hold.until);
         match self.units_that_fit(machine, backlog, holds) {
             0 if self.in_flight.is_empty() => {
                 let until = self.hold_back(machine, backlog, plan.bytes_max);

@@ -129,12 +129,13 @@ async fn a_write_above_the_quota_waits_for_the_room_that_other_shards_are_reapin
     expire_keys(&leader).await;
     let value = "w".repeat(12_000);
     let writes = Vec::from_iter((0..100).map(|n| set(&format!("new{n}"), &value, Expiry::Never)));
-    let offer = async {
-        sleep(Duration::from_millis(500)).await;
-        leader.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN });
-    };
-    let (replies, ()) = tokio::join!(leader.write(writes, soon()), offer);
+    let (replies, ()) = tokio::join!(leader.write(writes, soon()), grant_later(&leader));
     assert!(replies.unwrap().iter().all(|reply| matches!(reply, Reply::Set { .. })));
+}
+
+async fn grant_later(leader: &ShardGroup) {
+    sleep(Duration::from_millis(500)).await;
+    leader.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN });
 }
 
 /// Fills a shard until it refuses, and names `other` as its donor.
@@ -163,11 +164,7 @@ async fn a_full_shard_waits_for_the_room_of_keys_that_have_expired_in_another() 
     };
     tokio::join!(expire_keys(&other), before_expiry);
     sleep(Duration::from_millis(10)).await;
-    let offer = async {
-        sleep(Duration::from_millis(500)).await;
-        full.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN });
-    };
-    assert!(tokio::join!(add_key(&full), offer).0);
+    assert!(tokio::join!(add_key(&full), grant_later(&full)).0);
 }
 
 #[tokio::test(start_paused = true)]
@@ -179,4 +176,7 @@ async fn a_donor_that_never_offers_delays_writes_once() {
         assert!(!add_key(&full).await);
     }
     assert_eq!(began.elapsed().as_secs(), 2);
+    sleep(Duration::from_secs(5)).await;
+    full.quota().follow(LimitPlan { may_grow: true, ..PLAN });
+    assert!(tokio::join!(add_key(&full), grant_later(&full)).0, "a later offer is awaited");
 }

@@ -10,7 +10,7 @@ use crate::types::{Write, positions};
 
 /// Expired keys that fill one part in this many of the limit are worth a tick, however few they are.
 const BACKLOG_SHARE: u64 = 64;
-/// Expired keys whose sizes `frees_down_to` adds up. More of them count as enough: they are reaped within a few entries.
+/// Expired keys whose sizes `frees_down_to` adds up.
 const COUNTED_KEYS_MAX: usize = 4_096;
 
 /// The room that a leader's next entry needs.
@@ -84,7 +84,8 @@ impl Machine {
         let mut bytes = self.bytes() + self.staged_bytes();
         for (count, id) in self.deadlines.due(log_time_ms).enumerate() {
             if bytes <= bytes_max || count == COUNTED_KEYS_MAX {
-                return true;
+                // In doubt, a wait is better than a refusal, but worse than an eviction.
+                return bytes <= bytes_max || self.eviction().policy.protects_keys();
             }
             bytes = bytes.saturating_sub(self.keyspace.get(id).bytes());
         }
