@@ -243,7 +243,7 @@ impl Machine {
         self.evicting_others_after(None, change)
     }
 
-    /// The same, and spares a key that the shard can hold.
+    /// Runs `change`, then evicts. Keeps `spared` if it fits the shard.
     pub(super) fn evicting_others_after<T>(
         &mut self,
         spared: Option<&[u8]>,

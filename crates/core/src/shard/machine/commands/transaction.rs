@@ -73,9 +73,8 @@ impl Machine {
             }
         }
         // An eviction between the steps could make them do more than in the trial.
-        let evicts_after = has_calls || needs_trial || self.pays_net_growth(transaction);
         let StepsRun { mut replies, stopped, .. } =
-            if evicts_after { self.evicting_after(run) } else { run(self) };
+            self.run_and_evict(transaction, has_calls || needs_trial, run);
         // Only now, so that a pipeline pauses where its trial did.
         self.budget.entry_work += trial_work;
         match stopped {
@@ -91,11 +90,24 @@ impl Machine {
         Reply::Transaction(replies)
     }
 
-    /// Whether a later step may pay for an earlier one, as the `DEL` of an old key does for the `SET` of a new one.
-    fn pays_net_growth(&self, transaction: &Transaction) -> bool {
-        self.level >= Level::FOUR
-            && transaction.mode == TransactionMode::Atomic
-            && transaction.steps.len() > 1
+    /// Runs the steps. From level 4 on, an atomic transaction always evicts afterwards, so that the `DEL` of an old key pays
+    /// for the `SET` of a new one. It spares the key that it has stored last, as that command would alone.
+    #[inline]
+    fn run_and_evict(
+        &mut self,
+        transaction: &Transaction,
+        evicts_after: bool,
+        run: impl FnOnce(&mut Machine) -> StepsRun,
+    ) -> StepsRun {
+        if self.level < Level::FOUR || transaction.mode != TransactionMode::Atomic {
+            return if evicts_after { self.evicting_after(run) } else { run(self) };
+        }
+        let stored = transaction.steps.iter().rev().find_map(|step| match step.write()? {
+            Command::Copy(copy) | Command::Rename(copy) => Some(&copy.to),
+            Command::Call(call) => call.target(),
+            other => other.key().filter(|_| other.may_increase_size()),
+        });
+        self.evicting_others_after(stored.map(|key| &key[..]), run)
     }
 
     fn apply_steps(

@@ -77,6 +77,16 @@ fn a_transaction_of_one_shard_evicts_only_for_its_net_growth() {
 }
 
 #[test]
+fn a_transaction_does_not_evict_the_key_that_it_has_stored() {
+    for store in ["set b", "rpush b"] {
+        let machine = &mut beside_a_full_shard(EvictionPolicy::Ttl, 0).machines[0];
+        let writes = vec![write_of(&format!("{store} {}; expire b 10", large()))];
+        machine.apply(&Batch { writes, ..Batch::default() }, &mut Vec::new());
+        assert!(machine.entry(b"b").is_some() && machine.bytes() <= QUOTA, "{store}");
+    }
+}
+
+#[test]
 fn net_growth_and_level_three_get_no_credit() {
     for policy in [EvictionPolicy::Lru, EvictionPolicy::NoEviction] {
         for lines in ["copy a b", "copy a {b}x; rename a b"] {
