@@ -200,7 +200,8 @@ impl HeldShards for BatchShell {
         if self.table.evicts_any_key() || !self.table.migrations.is_empty() || bytes_max == 0 {
             return 0;
         }
-        let settled = |machine: &Machine| machine.prepared().is_none().then(|| machine.bytes());
+        let settled =
+            |machine: &Machine| machine.prepared().is_none().then(|| machine.protected_bytes());
         let groups = self.table.shards.keys().filter_map(|shard| self.leaders.replica(*shard));
         let bytes: u64 =
             groups.filter_map(|group| group.replica().try_with_machine(settled)?).sum();

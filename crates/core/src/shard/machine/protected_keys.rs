@@ -129,6 +129,11 @@ impl Machine {
         }
     }
 
+    /// Logical bytes of the entries that are never evicted.
+    pub fn protected_bytes(&self) -> u64 {
+        self.protected().bytes
+    }
+
     /// Logical bytes beside which a write must fit, to cause no eviction and no refusal. Where keys are protected,
     /// staged ones count: `Own` can neither refuse nor evict them. Prepared ones always count.
     pub fn charged_bytes(&self) -> u64 {
