@@ -104,7 +104,7 @@ impl Machine {
         }
         let stored = transaction.steps.iter().rev().find_map(|step| match step.write()? {
             Command::Copy(copy) | Command::Rename(copy) => Some(&copy.to),
-            Command::Call(call) => call.target(),
+            Command::Call(call) if call.target().is_some() => call.target(),
             other => other.key().filter(|_| other.may_increase_size()),
         });
         self.evicting_others_after(stored.map(|key| &key[..]), run)
