@@ -5,13 +5,13 @@ use std::io::{Write, stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use raftcache_admin_model::{ShardRecovery, SlotsPage};
+use raftcache_admin_model::{ShardRecovery, SlotsPage, StatusPage};
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 use raftcache_client::pb::slots_change_request::Change;
-use raftcache_core::types::{GroupId, NodeId, ShardId};
+use raftcache_core::types::{Generation, GroupId, NodeId, ShardId};
 use tokio::time::timeout;
-use tonic::Request;
+use tonic::{Request, Status};
 
 use crate::admin_session::AdminSession;
 use crate::eviction_command::{loss_warning, staying_shards};
@@ -271,6 +271,7 @@ pub async fn run_recover(
         return run_list(target, out).await;
     };
     let mut admin = target.connect_node(from, RECOVER_TIMEOUT).await?;
+    let generation = generation_of(target, &mut admin, shard).await;
     let mut all: Option<ShardRecovery> = None;
     loop {
         let next = all.as_ref().and_then(|all| all.next).unwrap_or(0);
@@ -280,7 +281,14 @@ pub async fn run_recover(
         let mut request = Request::new(order);
         request.set_timeout(RECOVER_TIMEOUT);
         let answer = admin.shard_recover(request).await;
-        let answer = answer.map_err(|status| refused(&status, "done"))?.into_inner();
+        let answer = match answer {
+            Ok(answer) => answer.into_inner(),
+            Err(status) => {
+                let current = generation_of(target, &mut admin, shard).await;
+                let has_restarted = generation.is_some() && current > generation;
+                return Err(recovery_error(&status, has_restarted));
+            }
+        };
         let mut part: ShardRecovery = json(&answer.json)?;
         if let Some(before) = all {
             part.written += before.written;
@@ -297,6 +305,22 @@ pub async fn run_recover(
         }
         all = Some(part);
     }
+}
+
+/// `None` if the node does not answer, or knows no such shard.
+async fn generation_of(target: &Target, admin: &mut Admin, shard: ShardId) -> Option<Generation> {
+    let answer = admin.status(target.request(pb::StatusRequest {})).await.ok()?;
+    let page: StatusPage = json(&answer.into_inner().json).ok()?;
+    page.table.shards.into_iter().find(|it| it.shard == shard).map(|it| it.generation)
+}
+
+/// A recovery restarts a stopped shard before it knows whether the keys fit. Its refusal must not hide that (INV-5).
+fn recovery_error(status: &Status, has_restarted: bool) -> anyhow::Error {
+    if !has_restarted {
+        return refused(status, "done").into();
+    }
+    anyhow::Error::from(refused(status, "finished"))
+        .context("the shard has RESTARTED EMPTY, and lacks keys until you repeat this command")
 }
 
 /// Transfers the shard's leadership to `to`, waits for it, and writes the shards.
@@ -333,4 +357,20 @@ pub async fn run_transfer(
     let status = status?;
     target.show(&status.table.shards, |_| render::shards(&status), out)?;
     Ok(ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_recovery_tells_that_it_has_emptied_the_shard() {
+        let status = Status::invalid_argument("keys would be evicted");
+        let untouched = recovery_error(&status, false);
+        let emptied = recovery_error(&status, true);
+        assert!(!format!("{untouched:#}").contains("EMPTY"));
+        let text = format!("{emptied:#}");
+        assert!(text.contains("RESTARTED EMPTY") && text.contains("would be evicted"), "{text}");
+        assert_eq!(exit::code(&emptied), exit::code(&untouched));
+    }
 }
