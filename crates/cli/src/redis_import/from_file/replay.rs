@@ -192,6 +192,10 @@ impl FileReplay {
                  import again"
                     .to_owned(),
             ),
+            None if depends_on_server_order(&args) => Err(format!(
+                "{} with these options has no defined result; run BGREWRITEAOF, and import again",
+                name.escape_ascii()
+            )),
             // The arguments lack the unknown option.
             None if write.kind == WriteKind::Foreign && is(&name, "set") => {
                 Err("SET has an option that raftcache lacks".to_owned())
@@ -236,6 +240,18 @@ impl FileReplay {
         }
         Ok(())
     }
+}
+
+/// A geo search with `ANY` keeps the members that its server finds first. `SORT` with a `BY` pattern and `ALPHA` leaves
+/// equal weights in any order.
+fn depends_on_server_order(args: &[Bytes]) -> bool {
+    let has_option = |word: &str| args.iter().skip(2).any(|arg| is(arg, word));
+    if is(&args[0], "sort") {
+        let has_weights = args.windows(2).any(|pair| is(&pair[0], "by") && pair[1].contains(&b'*'));
+        return has_weights && has_option("alpha");
+    }
+    let searches = ["geosearchstore", "georadius", "georadiusbymember"];
+    searches.into_iter().any(|name| is(&args[0], name)) && has_option("count") && has_option("any")
 }
 
 /// The place of the argument that names the destination's database.

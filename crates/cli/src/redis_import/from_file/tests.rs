@@ -131,6 +131,17 @@ fn a_range_of_names_is_replayed_only_where_its_result_is_defined() {
 }
 
 #[test]
+fn a_result_that_depends_on_the_order_in_the_server_fails() {
+    let search = "g FROMLONLAT 1 1 BYRADIUS 500 km COUNT 1";
+    let lines = format!(
+        "GEOADD g 1 1 a 2 2 b, GEOSEARCHSTORE first {search} ANY, GEOSEARCHSTORE near {search}"
+    );
+    assert_eq!(keys_after("", &lines), "0:first=! 0:g=SortedSet 0:near=SortedSet");
+    let lines = "RPUSH l a b, SORT l ALPHA STORE names, SORT l BY w* ALPHA STORE ties";
+    assert_eq!(keys_after("", lines), "0:l=List 0:names=List 0:ties=!");
+}
+
+#[test]
 fn a_cut_leaves_out_the_last_command_or_transaction_and_warns() {
     let parts =
         [log("SET a 1"), b"#TS:1\r\n".to_vec(), log("MULTI, INCR a, FLUSHALL, SET b 2, EXEC")];
