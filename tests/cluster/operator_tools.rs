@@ -62,6 +62,9 @@ async fn every_node_lists_the_alarm_of_one() {
         (ask(&cluster, full, &["alarm", "list"]).status.code() == Some(3)).then_some(())
     })
     .await;
+    let listed = ask(&cluster, full, &["alarm", "list", "--json"]);
+    let page: serde_json::Value = serde_json::from_slice(&listed.stdout).unwrap();
+    assert_eq!(page["silent_nodes"], serde_json::json!([dead + 1]));
 }
 
 /// The word and the titles of the findings, by the scripts that the node serves. `None` without Node.js.

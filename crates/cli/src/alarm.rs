@@ -58,6 +58,7 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
         && page.move_stalled.is_none()
         && page.writes_refused.is_empty()
         && page.transactions_blocked.is_empty();
+    show(target, &page, out)?;
     let mut members = status.table.nodes.iter().filter(|node| node.state == NodeState::Member);
     if none && let Some(silent) = members.find(|node| page.silent_nodes.contains(&node.node)) {
         return Err(exit::Error::Unavailable(format!(
@@ -66,7 +67,6 @@ pub async fn run_list(target: &Target, out: &mut impl Write) -> anyhow::Result<E
         ))
         .into());
     }
-    show(target, &page, out)?;
     Ok(if none { ExitCode::SUCCESS } else { ExitCode::from(exit::NO) })
 }
 
