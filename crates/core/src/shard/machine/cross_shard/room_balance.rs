@@ -36,7 +36,7 @@ impl RoomBalance {
     }
 }
 
-/// The credit of each shard. Freed room first pays for the `excess_bytes` of the whole node.
+/// The credit of each shard. Beyond a shard's tolerance, freed room first pays for the `excess_bytes` of the whole node.
 pub(super) fn credits(balances: &[RoomBalance], excess_bytes: u64) -> Vec<Footprint> {
     let mut freed = Footprint::default();
     let mut unused = Footprint::default();
@@ -46,12 +46,14 @@ pub(super) fn credits(balances: &[RoomBalance], excess_bytes: u64) -> Vec<Footpr
         freed = freed.zip(balance.freed(), u64::saturating_add);
         unused = unused.zip(of_source, u64::saturating_add);
     }
-    freed.bytes = freed.bytes.saturating_sub(excess_bytes);
     let credit = |balance: &RoomBalance| {
         let tolerated = balance
             .part
             .zip(balance.part, |part, _| part.saturating_add(part.div_ceil(EXCESS_SHARE)));
-        let debt = balance.before.saturating_sub(tolerated).saturating_sub(unused);
+        let mut debt = balance.before.saturating_sub(tolerated).saturating_sub(unused);
+        if balance.after.bytes > tolerated.bytes {
+            debt.bytes = debt.bytes.max(excess_bytes);
+        }
         let credit = balance.shortfall().zip(freed.saturating_sub(debt), u64::min);
         freed = freed.saturating_sub(credit);
         credit

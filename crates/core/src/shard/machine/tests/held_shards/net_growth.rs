@@ -118,12 +118,12 @@ fn fill(machine: &mut Machine, tag: &str) {
 }
 
 /// Moves a third of a quota to each tag, and refills the source before each move. Returns how many moves fit.
-fn moves_with_refills(mut three: ThreeShards, tags: [&str; 2]) -> usize {
+fn moves_with_refills(three: &mut ThreeShards, tags: [&str; 2]) -> usize {
     let moved = tags.iter().zip(0..).take_while(|(tag, n)| {
         let source = &mut three.machines[2];
         redis(source, &format!("set {{a}}third {}", "w".repeat(QUOTA as usize / 3)));
         fill(source, "a");
-        fits(&mut three, write_of(&format!("rename {{a}}third {{{tag}}}moved{n}")))
+        fits(three, write_of(&format!("rename {{a}}third {{{tag}}}moved{n}")))
     });
     moved.count()
 }
@@ -131,8 +131,8 @@ fn moves_with_refills(mut three: ThreeShards, tags: [&str; 2]) -> usize {
 /// INV-8: a target that is above its part takes no second value.
 #[test]
 fn a_full_shard_takes_one_large_value_from_a_refilled_one() {
-    let three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
-    assert_eq!(moves_with_refills(three, ["b", "b"]), 1);
+    let mut three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
+    assert_eq!(moves_with_refills(&mut three, ["b", "b"]), 1);
 }
 
 /// INV-8: the excess does not grow with the number of shards.
@@ -140,7 +140,9 @@ fn a_full_shard_takes_one_large_value_from_a_refilled_one() {
 fn a_full_node_takes_one_large_value_from_a_refilled_shard() {
     let mut three = beside_a_full_shard(EvictionPolicy::NoEviction, 0);
     fill(&mut three.machines[1], "c");
-    assert_eq!(moves_with_refills(three, ["b", "c"]), 1);
+    assert_eq!(moves_with_refills(&mut three, ["b", "c"]), 1);
+    assert!(fits(&mut three, write_of("rename {a}10 {c}x; rename {a}11 {c}y; rename {a}12 {c}z")));
+    assert!(three.machines[1].bytes() > QUOTA, "small values still move");
 }
 
 #[test]
