@@ -17,7 +17,7 @@ use crate::types::limits::RIGHTS_BYTES_MAX;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Rights {
     root: Selector,
-    /// Those in parentheses.
+    /// The selectors in parentheses.
     further: Vec<Selector>,
 }
 
@@ -227,7 +227,7 @@ impl Rights {
     }
 }
 
-/// As in `ACL LIST`. The alternate form (`{:#}`) is the one to store and to send to other nodes.
+/// Formats the rights as `ACL LIST` does. The alternate form (`{:#}`) is the one to store and to send to other nodes.
 impl fmt::Display for Rights {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.root.fmt(f)?;

@@ -256,7 +256,7 @@ impl Selector {
     }
 }
 
-/// As in `ACL LIST`. The alternate form (`{:#}`) is the one to store and to send to other nodes.
+/// Formats the selector as `ACL LIST` does. The alternate form (`{:#}`) is the one to store and to send to other nodes.
 impl fmt::Display for Selector {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let reset = if self.has_all_channels() { "" } else { "resetchannels" };

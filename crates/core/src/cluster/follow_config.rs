@@ -135,6 +135,6 @@ pub enum FollowOrder {
     Start(StartFollow),
     Stop,
     Promote,
-    /// As `Start`, with the source's address for Redis clients. Needs level 3.
+    /// Starts to follow a source, and gives its address for Redis clients. Needs level 3.
     StartWithRedis(StartFollow, String),
 }

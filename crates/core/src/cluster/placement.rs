@@ -47,7 +47,7 @@ impl PartialOrd for NodeLoad {
 }
 
 impl NodeLoad {
-    /// Of a node that holds `replicas`, the last of which is the one in question.
+    /// The load of a node that holds `replicas`, the last of which is the one in question.
     fn of(sites: &Sites, node: NodeId, replicas: usize) -> Self {
         let weight = sites.get(&node).map_or(1, |site| site.weight.max(1));
         NodeLoad { held: (2 * replicas as u64).saturating_sub(1), weight: weight.into() }
@@ -384,7 +384,7 @@ mod tests {
     }
 
     proptest! {
-        /// As far as that can be: no node holds two replicas of a shard.
+        /// Replicas follow the weights only as far as possible: no node holds two replicas of a shard.
         #[test]
         fn nodes_hold_replicas_in_proportion_to_their_weights(
             weights in proptest::collection::vec(1u32..5, 2..9),

@@ -25,7 +25,7 @@ pub struct Fingerprints {
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRecord {
-    /// As `ACL LIST` shows them. Apply never parses them, so their grammar belongs to no level.
+    /// The user's rules, as `ACL LIST` shows them. Apply never parses them, so their grammar belongs to no level.
     pub rules: String,
     /// The user is removed when an ACL file without it is imported.
     pub is_from_file: bool,

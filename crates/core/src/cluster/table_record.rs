@@ -44,7 +44,7 @@ const RESIZES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'R'];
 const LIBRARIES_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'F'];
 const BACKUPS_TAG: [u8; 3] = [SETTINGS_TAG, 0, b'S'];
 
-/// Those of the cluster; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
+/// The cluster's settings; then for each shard those of its genesis, the epoch that it has applied, and its leader's pin.
 type SettingsRecord = (HotKeyConfig, EvictionConfig, Vec<ShardSettingsRecord>);
 type ShardSettingsRecord = (EvictionConfig, Vec<LostLimits>, RoutingEpoch, bool);
 
@@ -123,7 +123,7 @@ fn encode_keyspace_events(events: KeyspaceEvents, out: &mut Vec<u8>) {
     }
 }
 
-/// As `decode_settings`.
+/// Decodes the setting for keyspace events, if present. Returns the rest of the input; `None` if it is malformed.
 fn decode_keyspace_events<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&KEYSPACE_EVENTS_TAG) else { return Some(input) };
     (table.keyspace_events, rest) = postcard::take_from_bytes(rest).ok()?;
@@ -137,7 +137,7 @@ fn encode_memory(reports: &MemoryReports, out: &mut Vec<u8>) {
     }
 }
 
-/// As `decode_settings`.
+/// Decodes the memory reports, if present. Returns the rest of the input; `None` if it is malformed.
 fn decode_memory<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&MEMORY_TAG) else { return Some(input) };
     (table.memory, rest) = postcard::take_from_bytes(rest).ok()?;
@@ -151,7 +151,7 @@ fn encode_balancing(balancing: Balancing, out: &mut Vec<u8>) {
     }
 }
 
-/// As `decode_settings`.
+/// Decodes the record of balancing, if present. Returns the rest of the input; `None` if it is malformed.
 fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&BALANCING_TAG) else { return Some(input) };
     (table.balancing, rest) = postcard::take_from_bytes(rest).ok()?;
@@ -168,7 +168,7 @@ fn encode_resizes(table: &RoutingTable, out: &mut Vec<u8>) {
     }
 }
 
-/// As `decode_settings`.
+/// Decodes `replicas_epoch` and the running resizes, if present. Returns the rest of the input; `None` if it is malformed.
 fn decode_resizes<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(rest) = input.strip_prefix(&RESIZES_TAG) else { return Some(input) };
     let ((epoch, running), rest) =
@@ -188,7 +188,7 @@ fn encode_libraries(table: &RoutingTable, out: &mut Vec<u8>) {
     }
 }
 
-/// As `decode_settings`.
+/// Decodes the function libraries, if present. Returns the rest of the input; `None` if it is malformed.
 fn decode_libraries<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(rest) = input.strip_prefix(&LIBRARIES_TAG) else { return Some(input) };
     let ((libraries, in_force), rest) =
@@ -205,7 +205,7 @@ fn encode_backups(state: &BackupRestoreState, out: &mut Vec<u8>) {
     }
 }
 
-/// As `decode_settings`.
+/// Decodes the state of backups and restores, if present. Returns the rest of the input; `None` if it is malformed.
 fn decode_backups<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&BACKUPS_TAG) else { return Some(input) };
     (table.backups, rest) = postcard::take_from_bytes(rest).ok()?;

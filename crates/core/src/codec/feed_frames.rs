@@ -21,7 +21,7 @@ pub enum FeedCall {
 pub enum FeedReadMode {
     /// Only the leader, which keeps the shard recording.
     Leader = 0,
-    /// As `Leader`, but it waits briefly for an entry at the requested point.
+    /// Only the leader, which keeps the shard recording, and waits briefly for an entry at the requested point.
     LongPoll = 1,
     /// Any replica. It ignores `FeedRequest::confirm`.
     AnyReplica = 2,

@@ -132,7 +132,7 @@ pub fn get_clock(input: &mut Bytes) -> Result<ClockUpdate, Error> {
 /// Encodes writes alone.
 ///
 /// # Panics
-/// As `encode_batch`, but steps do not count: the leader logs a large transaction in parts.
+/// Panics as `encode_batch` does, but steps do not count: the leader logs a large transaction in parts.
 pub fn encode_writes(writes: &[Write]) -> Bytes {
     let mut out = BytesMut::with_capacity(16 + writes_bytes(writes));
     out.put_u8(WRITES_FORMAT);

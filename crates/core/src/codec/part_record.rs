@@ -43,7 +43,7 @@ pub fn needs_parts(bytes: usize, positions: usize) -> bool {
 
 impl ShardEntry {
     /// # Panics
-    /// As `encode_batch`.
+    /// Panics as `encode_batch` does.
     pub fn encode(&self) -> Bytes {
         let (tag, checksum, body) = match self {
             ShardEntry::Batch(batch) => return encode_batch(batch),
@@ -105,7 +105,7 @@ pub fn check_entry_format(payload: &[u8]) -> Result<(), Error> {
 /// The bytes that the parts of these writes carry.
 ///
 /// # Panics
-/// As `Command::encode`.
+/// Panics as `Command::encode` does.
 pub fn encode_commands(writes: &[Write]) -> Bytes {
     let commands = || writes.iter().map(|write| &write.command);
     let mut out = BytesMut::with_capacity(commands().map(Command::encoded_bytes).sum());

@@ -185,7 +185,7 @@ impl Trees {
         }
     }
 
-    /// As `Tree::search`. Not for lists.
+    /// The rank that this key has or would get in `elements`, and its element. Not for lists.
     pub fn find(&self, key: &[u8]) -> (usize, Option<Element<'_>>) {
         self.elements.search(self.order_of(key), key)
     }

@@ -28,9 +28,9 @@ pub enum Edit<'a> {
     Remove { rank: usize, count: usize },
     /// For strings: a part of one chunk, which may grow.
     Overwrite { rank: usize, offset: usize, bytes: &'a [u8] },
-    /// As `Put`, in the side tree.
+    /// Sets the value of a key in the side tree.
     SidePut { key: &'a [u8], value: &'a [u8] },
-    /// As `Remove`, in the side tree.
+    /// Removes `count` elements of the side tree, from `rank` on.
     SideRemove { rank: usize, count: usize },
 }
 

@@ -110,7 +110,7 @@ impl Large {
         if is_text { ValueKind::Text } else { ValueKind::Bytes }
     }
 
-    /// Of a string that was written by a fill.
+    /// The refill metadata of a string that was written by a fill.
     pub fn refill(&self) -> Option<RefillBytes> {
         self.0.string?.refill
     }
@@ -187,7 +187,7 @@ impl PagedString {
         }
     }
 
-    /// As `SETRANGE`.
+    /// Writes `data` at `offset`, and pads a shorter string with zeros, as `SETRANGE` does.
     pub fn write(&mut self, mut offset: usize, mut data: &[u8]) {
         self.grow(offset);
         let size = self.meta().chunk_bytes();

@@ -62,7 +62,7 @@ pub fn page_has_side(page: &[u8]) -> bool {
     page.get(1).is_some_and(|flags| flags & SIDE != 0)
 }
 
-/// As `Large::with_clock`, given the last page of the value. `None` if it has no clock.
+/// Changes the clock in the last page of a value, as `Large::with_clock` does in the value. `None` if it has no clock.
 pub fn change_page_clock(
     page: &[u8],
     change: impl FnOnce(ValueClock) -> ValueClock,
@@ -237,7 +237,7 @@ fn absorb_fragment(trees: &mut Trees, fragment: Option<&[u8]>, joins: bool) -> O
 /// The progress of an edit that is sent in fragments.
 #[derive(Clone, Copy, Debug)]
 struct SplitEdit {
-    /// As `compare` returns it.
+    /// How many elements of each value the edit consumes, as `compare` returns them.
     consumed: (usize, usize),
     offset: usize,
 }

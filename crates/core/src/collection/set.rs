@@ -16,7 +16,7 @@ impl<'a> SetRef<'a> {
         self.0.get(member).is_some()
     }
 
-    /// As `HashRef::scan`.
+    /// The next cursor, or 0 at the end, and about `count` members. It has the guarantees of `HashRef::scan`.
     pub fn scan(self, cursor: u64, count: usize) -> (u64, impl ElementIter<&'a [u8]>) {
         let (next, elements) = self.0.scan(cursor, count);
         (next, elements.map(read))

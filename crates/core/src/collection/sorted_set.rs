@@ -46,7 +46,7 @@ impl<'a> SortedSetRef<'a> {
         })
     }
 
-    /// As `HashRef::scan`. A change of its score does not move a member within a scan.
+    /// The next cursor and about `count` members, as in `HashRef::scan`. A new score does not move a member within a scan.
     pub fn scan(self, cursor: u64, count: usize) -> (u64, impl ElementIter<(&'a [u8], f64)>) {
         let (next, elements) = self.0.scan(cursor, count);
         (next, elements.map(read))

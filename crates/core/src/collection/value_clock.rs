@@ -49,7 +49,7 @@ impl ValueClock {
         ValueClock { start_ms: self.value_time_ms(from_ms), since_ms: signed(to_ms) }
     }
 
-    /// As `moved`. A clock that still waits at `from_ms` waits as long after `to_ms`.
+    /// Moves the clock as `moved` does. A clock that still waits at `from_ms` waits as long after `to_ms`.
     pub fn carried(self, from_ms: u64, to_ms: u64) -> Self {
         self.moved(from_ms, to_ms).delayed(self.since_ms.saturating_sub_unsigned(from_ms).max(0))
     }

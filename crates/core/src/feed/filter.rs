@@ -33,7 +33,7 @@ pub enum Detail {
     Values,
     /// The values of strings and collections.
     Replication,
-    /// As `Replication`, and an edited value may come as a `Content::Delta`. Needs level 3.
+    /// The values of strings and collections; an edited value may come as a `Content::Delta`. Needs level 3.
     Deltas,
 }
 

@@ -4,7 +4,7 @@ use crate::types::{Generation, ShardId};
 
 /// The number of an atomic group of effects. It is the same on every replica.
 ///
-/// As a reader's position it names the first group that is still unread.
+/// A reader's position is the point of the first group that is still unread.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Point {
     /// The log index.

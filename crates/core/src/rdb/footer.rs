@@ -26,7 +26,7 @@ pub fn unseal(payload: &[u8]) -> Result<(&[u8], u16), Error> {
     Ok((body, u16::from_le_bytes(*version)))
 }
 
-/// The same checksum over the pieces of a file.
+/// The CRC-64 of a file, computed piece by piece. A payload's footer uses the same algorithm.
 #[derive(Clone)]
 pub struct FileChecksum(Digest<'static, u64, Table<16>>);
 

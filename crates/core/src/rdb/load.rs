@@ -97,7 +97,7 @@ impl<'a> EncodedValue<'a> {
     /// The value of a payload of `DUMP`. It is measured into `size`.
     ///
     /// # Errors
-    /// As `measure`; `Footer`.
+    /// Fails as `measure` does, or with `Footer`.
     pub fn of_payload(
         payload: &'a [u8],
         value_bytes_max: usize,
@@ -134,7 +134,7 @@ impl<'a> EncodedValue<'a> {
         self.measure_parts(size, |_, _| {})
     }
 
-    /// As `measure`. `take` gets each part, with the size up to it.
+    /// Measures the value into `size`, and returns the bytes behind it. `take` gets each part, with the size up to it.
     fn measure_parts(
         self,
         size: &mut ValueSize,
@@ -181,7 +181,7 @@ pub struct ParsedPayload<'a> {
 
 impl<'a> ParsedPayload<'a> {
     /// # Errors
-    /// As `EncodedValue::of_payload`.
+    /// Fails as `EncodedValue::of_payload` does.
     pub fn new(
         payload: &'a [u8],
         value_bytes_max: usize,
@@ -212,7 +212,7 @@ impl<'a> ParsedPayload<'a> {
     }
 
     /// # Errors
-    /// As `EncodedValue::load`.
+    /// Fails as `EncodedValue::load` does.
     pub fn load(self, clock: RdbClock) -> Result<LoadedValue<'a>, Error> {
         match (self.string, self.builder) {
             (Some(string), _) => Ok(LoadedValue::String(string)),

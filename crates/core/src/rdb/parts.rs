@@ -29,9 +29,9 @@ pub(super) enum ValuePart<'a> {
     /// Follows all entries.
     Meta(StreamMeta),
     Group(&'a [u8], GroupPosition),
-    /// Of the last group. Without times, it was seen just now.
+    /// A consumer of the last group. Without times, it was seen just now.
     Consumer(&'a [u8], Option<ConsumerTimes>),
-    /// Of the last consumer.
+    /// A pending entry of the last consumer.
     Pending(RdbDelivery),
 }
 

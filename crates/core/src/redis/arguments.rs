@@ -181,8 +181,8 @@ impl<'a> ScanOptions<'a> {
         Self::from_options(args.chunks(2))
     }
 
-    /// As `parse`, for a hash or a sorted set. Also returns whether the scan shows values or scores: from level 3 on,
-    /// the keyword `names_only` leaves them out.
+    /// Parses the scan options of a hash or a sorted set. Also returns whether the scan shows values or scores: from level 3
+    /// on, the keyword `names_only` leaves them out.
     pub(super) fn of_pairs(
         args: &'a [Bytes],
         names_only: &'static str,

@@ -450,8 +450,8 @@ impl BitField {
         }
     }
 
-    /// As `fit`, for the argument of `SET`. Redis takes a negative number as too large if the field is unsigned, or
-    /// if the distance to the field's maximum overflows an `i64`.
+    /// The number to store for the argument of `SET`; `None` if the write fails. Redis takes a negative number as too large
+    /// if the field is unsigned, or if the distance to the field's maximum overflows an `i64`.
     fn fit_argument(self, number: i64, overflow: Overflow) -> Option<i64> {
         let (_, max) = self.min_max();
         let as_unsigned = !self.is_signed || (self.bits < 64 && max.checked_sub(number).is_none());

@@ -59,7 +59,7 @@ impl BlockingCommand {
         Some(BlockingCommand { awaited, timeout_ms, wanted, reader: None, call, count_at: None })
     }
 
-    /// As `of_pop`, but the second key is a destination.
+    /// Waits for one element in the first key; the second is a destination. The last argument is the timeout.
     pub(super) fn of_move(call: Arc<Call>, awaited: Awaited) -> Option<Self> {
         let mut command = Self::of_pop(call, awaited)?;
         command.wanted.truncate(1);

@@ -48,7 +48,7 @@ pub trait View {
         }
     }
 
-    /// As `collection`, of any type.
+    /// A collection of any type; `None` if the key is absent.
     ///
     /// # Errors
     /// `WRONGTYPE` for a string or a lock.
@@ -64,7 +64,7 @@ pub trait View {
     /// Charges an element of the reply, and copies it.
     ///
     /// # Errors
-    /// As `charge_reply`.
+    /// Fails as `charge_reply` does.
     fn bulk(&self, element: &[u8]) -> Result<RespValue, RespValue>;
 
     /// Counts elements that the call passes over in order. Work in proportion to the arguments needs no charge.
@@ -76,7 +76,7 @@ pub trait View {
     /// Counts elements that the call looks up, sorts, inserts or removes one by one.
     ///
     /// # Errors
-    /// As `charge_scan`.
+    /// Fails as `charge_scan` does.
     fn charge_lookups(&self, elements: usize, bytes: usize) -> Result<(), RespValue>;
 
     /// Counts bytes that a write is about to allocate for stored data that its arguments do not hold. `set_string` and
@@ -107,8 +107,8 @@ pub trait View {
     /// with `SideRef::value_time_ms`.
     fn log_time_ms(&self) -> u64;
 
-    /// As `log_time_ms` for a logged call. An unlogged read of level 3 gets the leader's clock, which also runs while
-    /// nothing is written.
+    /// The current time: log time for a logged call. An unlogged read of level 3 gets the leader's clock, which also runs
+    /// while nothing is written.
     fn now_ms(&self) -> u64;
 
     /// The wall time of the log entry, milliseconds since the Unix epoch.
@@ -127,7 +127,7 @@ pub trait Db: View {
     /// Counts the work of removing a range of elements. In a long entry, no range is too large by itself.
     ///
     /// # Errors
-    /// As `charge_scan`.
+    /// Fails as `charge_scan` does.
     fn charge_trim(&self, work_bytes: usize) -> Result<(), RespValue>;
 
     /// Checks that a string of this length can be stored, before it is built.
@@ -146,7 +146,7 @@ pub trait Db: View {
     /// that length. Keeps the deadline.
     ///
     /// # Errors
-    /// As `set_string`.
+    /// Fails as `set_string` does.
     fn edit_string(
         &mut self,
         key: &[u8],
@@ -192,7 +192,7 @@ pub trait Db: View {
         self.store_with(key, value, Ttl::Reset)
     }
 
-    /// As `store`, with any deadline.
+    /// Replaces a value of any type with a collection, as `store` does, but `ttl` decides the deadline.
     fn store_with(&mut self, key: &[u8], value: Collection, ttl: Ttl) -> Result<(), RespValue>;
 
     /// Checks that a collection of this logical size can be stored, before it is built.
@@ -212,7 +212,7 @@ pub trait Db: View {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ttl {
     Keep,
-    /// As for a new key.
+    /// The key gets the deadline that a new key would get.
     Reset,
     AfterMs(u64),
 }
@@ -221,7 +221,7 @@ pub enum Ttl {
 /// format. It must not panic whatever the arguments are; only their number is checked.
 pub type WriteFn = fn(&mut dyn Db, &[Bytes], &[Bytes]) -> Result<RespValue, RespValue>;
 
-/// As `WriteFn`, for a read.
+/// Runs a read on its keys and its other arguments. The rules of `WriteFn` apply.
 pub type ReadFn = fn(&dyn View, &[Bytes], &[Bytes]) -> Result<RespValue, RespValue>;
 
 /// Upper bound of the logical bytes of the value that the arguments encode, under this `limits.value_max`.
@@ -238,9 +238,9 @@ pub enum CallFn {
 pub enum TimeUse {
     /// The deadlines of all fields of a hash.
     AllFields,
-    /// Those of the fields among its arguments.
+    /// The deadlines of the fields among the read's arguments.
     NamedFields,
-    /// As `NamedFields`, and the reply has a remaining time.
+    /// The deadlines of the fields among the read's arguments, and the reply has a remaining time.
     Duration,
 }
 

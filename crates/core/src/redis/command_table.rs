@@ -82,7 +82,7 @@ pub fn subcommands() -> impl Iterator<Item = &'static Row> {
     commands().iter().flat_map(|row| row.subcommands)
 }
 
-/// The same for both cases of a letter.
+/// Hashes a command's name, ignoring the case of its letters.
 fn hash(name: &[u8]) -> u64 {
     let folded =
         name.iter().fold(0, |hash: u64, byte| hash.rotate_left(5) ^ u64::from(byte | 0x20));
@@ -107,7 +107,7 @@ pub fn find(name: &[u8]) -> Option<&'static Row> {
 /// Looks up the command or subcommand that `args` call. `None` for an unknown command.
 ///
 /// # Errors
-/// As Redis says it, if there is no such subcommand or the number of arguments is wrong.
+/// Redis's error if there is no such subcommand or the number of arguments is wrong.
 pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Row, RespValue>> {
     find(args.first()?).map(|command| command.resolve(args))
 }

@@ -87,7 +87,7 @@ pub(super) fn read<'a>(db: &'a dyn View, key: &[u8]) -> Result<LiveHash<'a>, Res
     Ok(stored.unwrap_or_default().live_at(db.log_time_ms()))
 }
 
-/// As `read`, for a command that must pass over the expired fields.
+/// The hash at `key`; empty if the key is absent. Charges for its expired fields, which the command must pass over.
 fn read_ranked<'a>(db: &'a dyn View, key: &[u8]) -> Result<LiveHash<'a>, RespValue> {
     let hash = read(db, key)?;
     if hash.has_deadlines() {

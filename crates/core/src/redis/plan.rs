@@ -134,7 +134,7 @@ impl Plan {
         Plan::Step { step, render: Box::new(render) }
     }
 
-    /// As `one`, for a step whose limits were not checked while it was parsed.
+    /// Checks the limits of a step, and plans it. For a step whose limits were not checked while it was parsed.
     pub(super) fn checked(
         step: TransactionStep,
         render: fn(Result<ShardAnswer, Error>) -> RespValue,

@@ -22,9 +22,9 @@ pub(super) enum IfAbandoned {
     /// No further attempt starts. For a move, whose element is safe in the destination, and for a delivery, whose
     /// entries stay pending.
     Cancel,
-    /// As `Cancel`, and the elements in the reply return to the call's key.
+    /// No further attempt starts, and the elements in the reply return to the call's key.
     PutBack(PopSource),
-    /// The same for a reply that begins with the key that the call chose. The function gets `Call::args`.
+    /// No further attempt starts, and the elements return to the key that begins the reply. The function gets `Call::args`.
     PutBackByKey(fn(&[Bytes]) -> PopSource),
 }
 

@@ -79,7 +79,7 @@ pub struct ChannelMessage {
     pub is_sharded: bool,
     pub channel: Bytes,
     pub payload: Bytes,
-    /// The same for all retries of a caller that has a request id.
+    /// An id that all retries of the message share, if the caller has a request id.
     pub retry_id: Option<u128>,
 }
 

@@ -68,7 +68,7 @@ pub fn meta(
     })
 }
 
-/// As `meta`, for a command on strings.
+/// Renders a key's metadata for a command on strings: `WRONGTYPE` for a collection. `render` gets `None` for a missing key.
 pub fn string_meta(
     result: Result<ShardAnswer, Error>,
     render: impl FnOnce(Option<&Meta>) -> RespValue,

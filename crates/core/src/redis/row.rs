@@ -71,7 +71,7 @@ pub struct Row {
     pub name: &'static str,
     /// Number of arguments, including the command and subcommand names. A negative arity is a minimum.
     pub arity: i32,
-    /// As `COMMAND` lists them.
+    /// The command's flags, as `COMMAND` lists them.
     pub flags: &'static [&'static str],
     /// It has the flag `write`.
     pub writes: bool,
@@ -322,16 +322,16 @@ impl Row {
     /// Returns this command, or the subcommand that `args[1]` names.
     ///
     /// # Errors
-    /// As Redis says it, if there is no such subcommand or the number of arguments is wrong.
+    /// Redis's error if there is no such subcommand or the number of arguments is wrong.
     pub fn resolve(&'static self, args: &[Bytes]) -> Result<&'static Row, RespValue> {
         let found = self.named(args)?;
         if found.has_arity(args.len()) { Ok(found) } else { Err(found.wrong_arity()) }
     }
 
-    /// As `resolve`, without the arity check.
+    /// Returns this command, or the subcommand that `args[1]` names, without the arity check.
     ///
     /// # Errors
-    /// As Redis says it, if there is no such subcommand.
+    /// Redis's error if there is no such subcommand.
     pub fn named(&'static self, args: &[Bytes]) -> Result<&'static Row, RespValue> {
         let Some(arg) = args.get(1).filter(|_| !self.subcommands.is_empty()) else {
             return Ok(self);
@@ -405,7 +405,7 @@ impl Row {
         self.access.get(at).or(self.access.last()).copied().unwrap_or_default()
     }
 
-    /// The same in one call.
+    /// How a call with these `args` uses the key at place `at` among its keys.
     pub fn key_access_in(&self, args: &[Bytes], at: usize) -> KeyAccess {
         self.access_of_call.map_or_else(|| self.key_access(at), |access| access(args))
     }

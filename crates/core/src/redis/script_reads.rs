@@ -10,9 +10,9 @@ use crate::types::limits::{REPLY_ELEMENT_BYTES, SCRIPT_READS_BYTES_MAX};
 /// Collects them for the scripts of one request.
 #[derive(Default)]
 pub(crate) struct ScriptReads {
-    /// Of the current script; `None` if it reports none.
+    /// The keys that the current script has read; `None` if it reports none.
     keys: Option<BTreeSet<Bytes>>,
-    /// Of all scripts.
+    /// Reply bytes of the keys that were collected for all scripts of the request.
     bytes: usize,
 }
 

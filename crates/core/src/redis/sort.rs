@@ -66,7 +66,7 @@ pub(crate) trait SortHost {
     /// The string of each stored key, or this field of its hash; `None` if that is absent or the key has another type.
     ///
     /// # Errors
-    /// As `run_plan`.
+    /// The request has ended. The sort must return this error.
     fn look_up(
         &mut self,
         keys: Vec<Bytes>,
@@ -76,7 +76,7 @@ pub(crate) trait SortHost {
     /// Counts memory that the sort keeps until it ends.
     ///
     /// # Errors
-    /// As `run_plan`.
+    /// The request has ended. The sort must return this error.
     fn charge_memory(&mut self, bytes: usize) -> Result<(), RespValue>;
 }
 

@@ -33,7 +33,7 @@ fn bytes<'a>(words: &[&'a str]) -> Vec<&'a [u8]> {
     words.iter().map(|word| word.as_bytes()).collect()
 }
 
-/// The same of text, and well formed.
+/// Plans a well-formed data command that is given as text.
 pub fn plan_of(words: &[&str]) -> Plan {
     planned(&bytes(words)).unwrap_or_else(|error| panic!("{words:?}: {error:?}"))
 }
@@ -70,7 +70,7 @@ pub fn error_of(words: &[&[u8]]) -> String {
     }
 }
 
-/// The same of text.
+/// The error of a wrong command that is given as text.
 pub fn error(words: &[&str]) -> String {
     error_of(&bytes(words))
 }
@@ -83,7 +83,7 @@ pub fn render(words: &[&str], result: Result<ShardAnswer, Error>) -> RespValue {
     }
 }
 
-/// The same of a command that is an operation of its own.
+/// Renders this result for a command that is an operation of its own.
 pub fn render_operation(words: &[&str], result: Result<Response, Error>) -> RespValue {
     match plan_of(words) {
         Plan::Operation { render, .. } => render(result),

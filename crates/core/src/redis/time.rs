@@ -19,7 +19,7 @@ pub struct Unit {
 }
 
 impl Unit {
-    /// Of the options `EX`, `PX`, `EXAT` and `PXAT`.
+    /// The unit of the option `EX`, `PX`, `EXAT` or `PXAT`; `None` for any other argument.
     pub fn of_option(arg: &[u8]) -> Option<Unit> {
         let unit = |seconds, relative| Some(Unit { seconds, relative });
         match arg {

@@ -217,7 +217,7 @@ impl<'a> EntryRef<'a> {
         self.tree()?.clone().into_string()
     }
 
-    /// As `value`, without joining the chunks of a paged string.
+    /// The plain value, without joining the chunks of a paged string.
     pub fn string_value(&self) -> StringValue {
         self.paged().map_or_else(|| StringValue::Flat(self.value()), StringValue::Paged)
     }
@@ -414,7 +414,7 @@ impl<'a> EntryRef<'a> {
         StoredValue { source, kind: self.kind }
     }
 
-    /// As `stored_value`, for a client's read, which counts towards promotion.
+    /// A copy of a small value, or a handle on a large one, for a client's read, which counts towards promotion.
     #[inline]
     pub(super) fn read_value(&self) -> StoredValue {
         if let Some(value) = self.tiered() {

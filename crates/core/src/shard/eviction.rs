@@ -307,7 +307,7 @@ impl VictimOrder {
         hashes.iter().for_each(|hash| self.history.ghosts[usize::from(list)].import(*hash));
     }
 
-    /// As `import_ghosts`, for a `SnapshotScanner`. Only `digest` is valid afterwards.
+    /// Adds ghosts of `list`, 0 or 1, to the digest alone, for a `SnapshotScanner`. Only `digest` is valid afterwards.
     pub(super) fn add_ghosts_to_digest(&mut self, list: u8, hashes: &[u32]) {
         hashes.iter().for_each(|hash| self.history.ghosts[usize::from(list)].add_to_digest(*hash));
     }

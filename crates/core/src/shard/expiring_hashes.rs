@@ -27,7 +27,7 @@ fn places(entry: &EntryRef<'_>, id: EntryId) -> [Option<HashPlace>; 2] {
 pub struct ExpiringHashes {
     /// By the deadline of their first field.
     by_first: BTreeSet<HashPlace>,
-    /// Those whose last field expires before their key, by that time. The value is the key's deadline.
+    /// The hashes whose last field expires before their key, by that time. The value is the key's deadline.
     by_last: BTreeMap<HashPlace, u64>,
 }
 

@@ -254,7 +254,7 @@ impl Keyspace {
         self.totals.bytes - self.totals.spillable_bytes
     }
 
-    /// The same for the entries that a volatile policy may evict.
+    /// The sum of `EntryRef::unspillable_bytes` over the entries that a volatile policy may evict.
     pub fn volatile_unspillable_bytes(&self) -> u64 {
         self.totals.volatile_bytes - self.totals.volatile_spillable_bytes
     }
@@ -352,7 +352,7 @@ impl Keyspace {
         self.places(first, last).map(|(position, id)| (position, self.get(id)))
     }
 
-    /// As `walk`, with ids in place of entries.
+    /// Entry ids at positions from `first` to `last`, in order. The order within a position differs between replicas.
     pub fn places(&self, first: u32, last: u32) -> impl Iterator<Item = (u32, EntryId)> {
         let places = self.places.iter_from(placed(first, 0));
         places
@@ -378,7 +378,7 @@ impl Keyspace {
         EntryRef { deadline_ms, version, ..self.get(id) }.to_entry()
     }
 
-    /// As `make`, with `rest` appended to the value.
+    /// Copies key and value, with `rest` appended to the value, into an entry that does not keep the batch's buffer alive.
     pub fn make_joined(&self, parts: EntryParts<'_>, rest: &[&[u8]]) -> Entry {
         Entry::new(self.seed, parts, rest)
     }

@@ -205,7 +205,7 @@ pub struct Machine {
     changes: last_changes::ChangeIndexes,
     expired_queues: expired_queues::ExpiredQueues,
     evictions: u64,
-    /// Those of keys without a deadline.
+    /// Evictions of keys without a deadline.
     lasting_evictions: u64,
     expirations: u64,
     expired_fields: u64,
@@ -488,7 +488,7 @@ impl Machine {
         found.is_some_and(|id| !self.keyspace.get(id).is_string())
     }
 
-    /// As `wrong_kind`, for a command that takes a value of any type under this condition.
+    /// Whether the key holds the wrong kind of value for a command that takes a value of any type under this condition.
     fn wrong_kind_for(&self, found: Option<EntryId>, condition: &Condition) -> bool {
         found.is_some_and(|id| is_wrong_kind_for(&self.keyspace.get(id), condition))
     }

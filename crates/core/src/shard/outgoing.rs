@@ -270,7 +270,7 @@ impl PartWriter {
 }
 
 impl FinalDelta {
-    /// As `into_parts_lazily`, but blocks on cold values.
+    /// Encodes the last parts, numbered from `number`, with the manifest that the target must match. Blocks on cold values.
     pub fn into_parts(self, number: u32) -> (Vec<Part>, Manifest) {
         let (parts, manifest) = self.into_parts_lazily(number);
         (parts.into_iter().map(Unfilled::fill_blocking).collect(), manifest)

@@ -67,7 +67,7 @@ impl MachineRestorer {
         Self::default()
     }
 
-    /// As `Machine::set_tier`, before the first chunk. The machine keeps the tier.
+    /// Lets the restored long strings spill. Call it before the first chunk. The machine keeps the tier.
     pub fn set_tier(&mut self, usage: Arc<TierUsage>) {
         self.tier = Some(usage);
     }

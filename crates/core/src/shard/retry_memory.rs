@@ -33,7 +33,7 @@ pub struct Ages {
     pub age_ms: u64,
     /// `Sessions::forgotten_ms` of the nodes' table.
     pub nodes_forgotten_ms: u64,
-    /// The same of the callers' table.
+    /// `Sessions::forgotten_ms` of the callers' table.
     pub callers_forgotten_ms: u64,
     /// `Sessions::inherited_forgotten_ms` of the nodes' and the callers' table.
     pub inherited_forgotten_ms: [u64; 2],
@@ -70,7 +70,7 @@ impl RetryMemory {
         self.peek(idempotency_key, slots) == RetryStatus::New
     }
 
-    /// As `lookup`, without a change.
+    /// Looks up a write by its idempotency key, and changes nothing.
     pub fn peek(&self, idempotency_key: &IdempotencyKey, slots: &Slots) -> RetryStatus {
         self.of(idempotency_key.origin).peek(idempotency_key, slots, self.age_ms)
     }
@@ -87,7 +87,7 @@ impl RetryMemory {
         self.of_mut(idempotency_key.origin).remember(idempotency_key, slots, reply, now);
     }
 
-    /// As `remember`, for a pop that can be put back.
+    /// Remembers the first reply to a pop that `lookup` called new, and that can be put back.
     pub fn remember_pop(
         &mut self,
         idempotency_key: &IdempotencyKey,

@@ -46,7 +46,7 @@ impl Slots {
         }
     }
 
-    /// As `of` and `are_in`, but it stops at the first such key of a transaction.
+    /// Whether one of the command's slots is in the set (see `are_in`). It stops at the first such key of a transaction.
     pub fn any_in(command: &Command, set: &SlotSet) -> bool {
         match command {
             Command::Transaction(steps) => steps.keys().any(|key| set.contains(slot_of(key))),

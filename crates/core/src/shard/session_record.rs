@@ -168,7 +168,7 @@ fn get_slots(input: &mut Bytes) -> Result<Slots, Error> {
     Ok(Slots::from_slots(slots.into_iter()))
 }
 
-/// As `reply_record`, except for two refusals whose tags are swapped in this format.
+/// Encodes a remembered reply as `reply_record` does, except for two refusals whose tags are swapped in this format.
 fn put_remembered(out: &mut BytesMut, reply: &Reply) {
     match reply {
         Reply::Refused(Refusal::TooLarge { bytes, bytes_max }) => {

@@ -64,7 +64,7 @@ pub struct Sessions {
     sessions: LruCache<u128, Arc<Session>, SessionHashing>,
     /// The highest age at which a dropped session was last used, plus 1; 0 while none was dropped.
     forgotten_ms: u64,
-    /// The same for the groups that slots migrated from. Unlike `forgotten_ms` it also applies to a session that is
+    /// The `forgotten_ms` of the groups that slots migrated from. Unlike this table's, it also applies to a session that is
     /// known here: the source may have dropped its part of that session.
     inherited_forgotten_ms: u64,
     totals: Totals,
@@ -78,7 +78,7 @@ pub struct Sessions {
 struct Totals {
     /// Wrapping sum of `Session::digest` over all sessions but the open one, and of `of_reply` over all replies.
     digest: u64,
-    /// Of `Session::bytes`.
+    /// Sum of `Session::bytes` over all sessions.
     bytes: usize,
     /// Replies that carry values, in the order of eviction.
     heavy: BTreeMap<Retention, HeavyReply>,
@@ -107,7 +107,7 @@ impl Totals {
         self.add_known(id, remembered, &remembered.reply.digested(), retention);
     }
 
-    /// As `add`, for a caller that still has the reply in full.
+    /// Adds a remembered reply to the sums, for a caller that still has the reply in full.
     fn add_known(
         &mut self,
         id: u128,
@@ -222,7 +222,7 @@ impl Sessions {
         self.forgotten_ms
     }
 
-    /// As `forgotten_ms`, for the groups that slots migrated from.
+    /// The highest age at which a dropped session was last used, plus 1, in the groups that slots migrated from; 0 for none.
     pub fn inherited_forgotten_ms(&self) -> u64 {
         self.inherited_forgotten_ms
     }
@@ -290,7 +290,7 @@ impl Sessions {
         status(session, idempotency_key, slots, now.age_ms, forgotten_ms)
     }
 
-    /// As `lookup` at this age of the group, without a change.
+    /// Looks up a write by its idempotency key at this age of the group, and changes nothing.
     pub fn peek(
         &self,
         idempotency_key: &IdempotencyKey,
@@ -325,7 +325,7 @@ impl Sessions {
         Some(&self.sessions.peek(&id.session)?.reply((id.sequence, part))?.reply)
     }
 
-    /// As `remember`, with the stored form of the reply.
+    /// Remembers the first reply to a write (see `remember`), given its stored form.
     pub fn remember_as(
         &mut self,
         idempotency_key: &IdempotencyKey,

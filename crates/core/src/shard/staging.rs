@@ -68,7 +68,7 @@ impl ArrivalClock {
         }
     }
 
-    /// As `deadline_ms`, for all times within a value.
+    /// Converts all times within a value to the target's log time.
     pub fn value_clock(&self, clock: ValueClock) -> ValueClock {
         match self.shift_ms {
             Some(shift_ms) => clock.delayed(shift_ms),

@@ -90,7 +90,7 @@ impl StoredReply {
         }
     }
 
-    /// As `weight`, with the values of a large reply.
+    /// Bytes of values that the reply counts for: its `weight`, plus the values of a large reply.
     pub fn bytes(&self) -> usize {
         self.weight() + self.large().map_or(0, LargeReply::bytes)
     }

@@ -112,7 +112,7 @@ struct SharedValue {
     stored_len: u32,
     plain_len: u32,
     stamp: AtomicU32,
-    /// Of the stored bytes at creation. More bits would make every value larger.
+    /// The checksum of the stored bytes at creation. More bits would make every value larger.
     checksum: u16,
     reads: AtomicU8,
 }
@@ -393,7 +393,7 @@ impl StoredValue {
         if range.len() < plain.len() { Bytes::copy_from_slice(&plain[range]) } else { plain }
     }
 
-    /// As `into_stored`, decompressed.
+    /// The decompressed bytes. Blocks on the tier if the value is still cold: see `into_stored`.
     #[inline]
     pub fn into_plain(self) -> Bytes {
         let (kind, stored) = (self.kind, self.into_stored());

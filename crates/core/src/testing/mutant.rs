@@ -92,7 +92,7 @@ pub enum Safeguard {
     CarriedOwnTerm,
     /// A carried confirmation counts only if its replica and the leader are a majority of the voters.
     CarriedMajority,
-    /// The same for both voter sets of a joint membership.
+    /// In a joint membership, a carried confirmation needs its replica and the leader to be a majority of both voter sets.
     CarriedBothSets,
     /// A carried confirmation counts only once the leader has applied the commit index that it announced.
     CarriedAnnouncedCommit,

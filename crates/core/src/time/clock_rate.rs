@@ -14,7 +14,7 @@ pub const MEASURED_US_MAX: u64 = 10_000_000;
 /// The ratio of two equal rates, in parts per million.
 pub const EVEN_PPM: u64 = 1_000_000;
 
-/// Of all messages within this time one counts, microseconds.
+/// The length of a bucket, microseconds. Only its least delayed message counts.
 const BUCKET_US: u64 = 500_000;
 /// Longest time a rate is measured over, in buckets.
 const BUCKETS_MAX: usize = 16;

@@ -87,7 +87,7 @@ pub enum BatchVote {
     Committed,
     /// Final: the shard will never prepare the batch.
     No(NoCause),
-    /// As `Committed`, but a swap of databases is still running, and the slots are still locked.
+    /// The batch is committed, but a swap of databases is still running, and the slots are still locked.
     Committing,
 }
 

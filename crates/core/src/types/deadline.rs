@@ -24,7 +24,7 @@ impl Deadline {
         Deadline::with_offset(log_ms, wall_offset_ms)
     }
 
-    /// As `new`, and keeps the offset also for never: a follower cluster needs it for the times within a value.
+    /// Expires at `log_ms`, and keeps the offset also for never: a follower cluster needs it for the times within a value.
     pub(crate) fn with_offset(log_ms: u64, wall_offset_ms: Option<i64>) -> Self {
         Deadline { log_ms, wall_offset_ms: wall_offset_ms.unwrap_or(i64::MIN) }
     }

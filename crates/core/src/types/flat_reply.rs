@@ -66,7 +66,7 @@ impl FlatReply {
         self.elements.slice_ref(string)
     }
 
-    /// The same reply as separate values, in the shape of RESP3.
+    /// Returns this reply as separate values, in the shape of RESP3.
     pub fn expand(&self) -> RespValue {
         let mut values = self.iter().map(|element| match element {
             FlatElement::Bulk(string) => RespValue::Bulk(self.share(string)),

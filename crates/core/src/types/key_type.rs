@@ -15,7 +15,7 @@ impl KeyType {
         CollectionType::ALL.into_iter().map(Some).chain([None]).map(KeyType)
     }
 
-    /// As `TYPE` reports it.
+    /// The type's name, as `TYPE` reports it.
     pub fn name(self) -> &'static str {
         self.0.map_or("string", CollectionType::name)
     }
@@ -45,7 +45,7 @@ impl CollectionMeta {
         CollectionMeta { of, encoding: at.expect("collections have the encodings of Redis") as u8 }
     }
 
-    /// As `OBJECT ENCODING` reports it.
+    /// The encoding's name, as `OBJECT ENCODING` reports it.
     pub fn encoding(self) -> &'static str {
         ENCODINGS[usize::from(self.encoding)]
     }

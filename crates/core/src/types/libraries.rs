@@ -74,7 +74,7 @@ pub enum Error {
 pub enum AddPolicy {
     /// A name in use is an error.
     Append,
-    /// As `Append`, unless the stored library is the same.
+    /// A name in use is an error, unless the stored library is the same.
     AppendOrRepeat,
     Replace,
     /// All others are removed.

@@ -96,7 +96,7 @@ pub const DRAIN_RESERVE_SHARE: u64 = 16;
 pub const REPLY_ELEMENT_BYTES: usize = 4;
 /// Counted against the limits on work for each element that a call passes over in order, besides its bytes.
 pub const WORK_SCAN_BYTES: usize = 16;
-/// The same for each element that a call looks up, sorts, inserts or removes.
+/// Counted against the limits on work for each element that a call looks up, sorts, inserts or removes, besides its bytes.
 pub const WORK_LOOKUP_BYTES: usize = 128;
 
 /// Keys of one call or script.

@@ -161,7 +161,7 @@ pub enum Consistency {
     },
     /// Any replica.
     Stale,
-    /// As `Quorum`, but the eviction policy does not learn of the read (`CLIENT NO-TOUCH`). Needs level 3.
+    /// Reads as `Quorum` does, but the eviction policy does not learn of the read (`CLIENT NO-TOUCH`). Needs level 3.
     NoTouch,
 }
 

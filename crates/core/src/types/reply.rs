@@ -117,7 +117,7 @@ pub enum Reply {
     },
     /// The reply of a call or a script, which may be a Redis error.
     Resp(PackedResp),
-    /// Of a record of a cross-shard batch. Level 3.
+    /// The participant's vote after a record of a cross-shard batch. Level 3.
     Vote(Box<BatchVote>),
     /// The remembered reply of a cross-shard request. Only a batch with these shards may return it. Level 3.
     Spanning { shards: ShardMask, reply: Box<Reply> },
@@ -345,21 +345,21 @@ impl From<Refusal> for Error {
 /// What a read found.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Answer {
-    /// Of `Get` and `GetRange`: the value (or its part), `None` if the key is absent.
+    /// The value for `Get`, or its part for `GetRange`; `None` if the key is absent.
     Value(Option<Found>),
-    /// Of `Inspect`, `None` if the key is absent.
+    /// The key's metadata for `Inspect`; `None` if the key is absent.
     Meta(Option<Meta>),
-    /// Of `Scan`.
+    /// The keys that a `Scan` found.
     Keys(Keys),
-    /// Of `Size`; of `LastChange`, the log index.
+    /// The number of keys for `Size`, or the log index for `LastChange`.
     Size(u64),
-    /// Of `Get` and `GetRange`: the key is a lock or a collection.
+    /// The key of a `Get` or a `GetRange` is a lock or a collection.
     WrongKind,
     /// For any query: the group does not serve the slots, according to the routing table of this epoch.
     NotOwner(RoutingEpoch),
-    /// Of `Call`: its reply, which may be a Redis error, and whether any of its keys exists.
+    /// The reply of a `Call`, which may be a Redis error, and whether any of its keys exists.
     Resp(PackedResp, bool),
-    /// Of `Call`: the reads before it have used up the work limit, so it must be sent again.
+    /// The `Call` must be sent again: the reads before it have used up the work limit.
     Deferred,
     /// Between nodes, from level 2 on: the value is on the disk, so the query must be sent again in a frame that may wait.
     Cold,

@@ -456,7 +456,7 @@ fn get_deadline(input: &mut Bytes) -> Result<Deadline, Error> {
 
 /// Begins the metadata of a collection. No kind of value has this tag.
 const COLLECTION_META: u8 = 0x80;
-/// The same for a compressed string.
+/// Begins the metadata of a compressed string. No kind of value has this tag.
 const COMPRESSED_META: u8 = 0x81;
 
 fn put_meta(out: &mut BytesMut, meta: Option<&Meta>) {

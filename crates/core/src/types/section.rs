@@ -16,7 +16,7 @@ pub struct Bound<S> {
     pub holds: bool,
     /// The default section with this key at its minimum; serialising it prints the minimum in the key's unit.
     pub least: S,
-    /// The same for the maximum.
+    /// The default section with this key at its maximum; serialising it prints the maximum in the key's unit.
     pub most: S,
 }
 

@@ -195,7 +195,7 @@ impl Default for SlotSet {
     }
 }
 
-/// As ranges, `0-99 7000 8000-8191`.
+/// Formats the slots as ranges: `0-99 7000 8000-8191`.
 impl fmt::Display for SlotSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (first, last)) in self.ranges().into_iter().enumerate() {

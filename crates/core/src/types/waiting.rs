@@ -23,7 +23,7 @@ pub struct GroupReader {
 /// One key of a waiter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WantedKey {
-    /// As it is stored.
+    /// The key in its stored form.
     pub key: Bytes,
     /// The most elements that the waiter pops. For a stream, the entry id after which it reads.
     pub wanted: u128,

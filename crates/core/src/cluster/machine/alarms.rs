@@ -81,7 +81,7 @@ pub struct Alarm {
     pub replicas: Vec<ReplicaPlacement>,
     /// Wall time of the controller's leader at the first event, milliseconds since 1970.
     pub first_unix_ms: u64,
-    /// The same at the last event.
+    /// Wall time of the controller's leader at the last event, milliseconds since 1970.
     pub last_unix_ms: u64,
     /// Number of events.
     pub count: u32,

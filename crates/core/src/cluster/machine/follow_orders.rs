@@ -33,7 +33,7 @@ pub struct RoleReport {
     pub shard: ShardId,
     pub generation: Generation,
     pub role: ShardRole,
-    /// Of its highest version, which is at least that of the source.
+    /// The epoch of the group's highest version, which is at least that of the source.
     pub version_epoch: u32,
     pub halted_slots: u16,
 }

@@ -26,7 +26,7 @@ pub struct LeaderShift {
 }
 
 impl LeaderShift {
-    /// As (shard, old leader, new leader).
+    /// The leadership transfers, each as (shard, old leader, new leader).
     pub fn transfers(self) -> impl Iterator<Item = (ShardId, NodeId, NodeId)> {
         let back = self.back.map(|shard| (shard, self.to, self.from));
         std::iter::once((self.shard, self.from, self.to)).chain(back)

@@ -55,7 +55,7 @@ pub fn plan(table: &RoutingTable, order: Option<Order>) -> Result<Plan, String> 
 /// The table after `order` and all moves and resizes that follow, without its slots.
 ///
 /// # Errors
-/// As `plan`.
+/// Why the order is invalid, with the name of the field.
 pub fn table_after(table: &RoutingTable, order: Order) -> Result<RoutingTable, String> {
     simulate(table, Some(order)).map(|(_, after)| after)
 }
@@ -123,7 +123,7 @@ pub struct SlotSource {
 /// Predicts the slots that migrate after `order`.
 ///
 /// # Errors
-/// As `plan`.
+/// Why the order is invalid, with the name of the field.
 pub fn plan_slots(table: &RoutingTable, order: Option<Order>) -> Result<SlotsPlan, String> {
     let mut machine = ClusterMachine::on_copy(table);
     machine.state.next_shard = next_shard(table);

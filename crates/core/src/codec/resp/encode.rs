@@ -160,7 +160,7 @@ impl Output {
         }
     }
 
-    /// As `cut`, and gives the tail an allocation of its own.
+    /// Moves the tail to `pieces`, and returns its length. The new tail gets an allocation of its own.
     #[cold]
     fn start_chunk(&mut self) -> usize {
         let bytes = self.cut();

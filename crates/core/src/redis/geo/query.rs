@@ -146,7 +146,7 @@ impl<'a> GeoParser<'a> {
         self.center.is_none_or(|(old, _)| old == source).then_some(()).ok_or_else(syntax_error)
     }
 
-    /// As `check_center`. Only the variant of `kind` counts.
+    /// Refuses an outline if its alternative was given before; it may be repeated. Only the variant of `kind` counts.
     fn check_outline(&self, kind: &Outline) -> Result<(), RespValue> {
         let is_same = self.outline.iter().all(|old| discriminant(old) == discriminant(kind));
         is_same.then_some(()).ok_or_else(syntax_error)

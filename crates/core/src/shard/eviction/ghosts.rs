@@ -66,7 +66,7 @@ impl Ghosts {
         self.span += 1;
     }
 
-    /// As `import`, without storing the hash. Only `digest` is valid afterwards.
+    /// Counts a hash or a hole as appended, without storing it. Only `digest` is valid afterwards.
     pub(super) fn add_to_digest(&mut self, hash: u32) {
         if hash != HOLE {
             self.sum = self.sum.wrapping_add(mix(item(hash, self.first.wrapping_add(self.span))));

@@ -55,7 +55,7 @@ pub(super) trait Eviction {
         false
     }
 
-    /// Of the oldest entries of all queues, the one with the highest score is the victim. Age breaks ties.
+    /// Scores the oldest entry of a queue. The highest score among all queues marks the victim. Age breaks ties.
     fn score(&self, _: &RankedQueues, _: &EvictionHistory, _: &Resident<'_>) -> i128 {
         0
     }

@@ -190,7 +190,7 @@ fn get_incomplete(input: &mut Bytes) -> Result<SlotSet, Error> {
 #[derive(Clone, Debug)]
 pub struct MovedCursor {
     pub cursor: Cursor,
-    /// Of the shard that they leave. Their deadlines keep their wall time.
+    /// The wall offset of the shard that the slots leave. Their deadlines keep their wall time.
     pub wall_offset_ms: Option<i64>,
     pub incomplete: SlotSet,
 }

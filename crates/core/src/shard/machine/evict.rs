@@ -38,7 +38,7 @@ impl Footprint {
         }
     }
 
-    /// Of data that cannot spill; an upper bound for any other.
+    /// The footprint of data that cannot spill; an upper bound for any other.
     pub(super) fn in_memory(bytes: u64, keys: u64) -> Self {
         Footprint { bytes, keys, unspillable: bytes }
     }
@@ -124,7 +124,7 @@ impl Machine {
         self.bytes_max.min(self.unspillable_max())
     }
 
-    /// Of incoming migrations and uploads, whose keys do not count yet, and of the prepared batch.
+    /// The footprint of incoming migrations and uploads, whose keys do not count yet, and of the prepared batch.
     pub(super) fn staged_footprint(&self) -> Footprint {
         let migrating: u64 =
             self.stagings.values().map(|staging| staging.unspillable_bytes()).sum();

@@ -78,8 +78,8 @@ impl Machine {
         self.read_feed_where(request, &mut |_| true).fill_blocking()
     }
 
-    /// As `read_feed`, and skips the effects on stored keys that are not wanted. Those cost no allocation. Only a
-    /// listing can need cold values.
+    /// Answers a feed request (see `read_feed`), and skips the effects on stored keys that are not wanted. Those cost no
+    /// allocation. Only a listing can need cold values.
     pub fn read_feed_where(
         &self,
         request: &FeedRequest,

@@ -78,7 +78,7 @@ impl Machine {
         }
     }
 
-    /// Of the entries that must fit the quota. Half of the limit at most, so that an insert always fits.
+    /// Logical bytes of the largest entry that must fit the quota. Half of the limit at most, so that an insert always fits.
     pub(super) fn largest_entry(&self) -> u64 {
         if self.level < Level::THREE { self.small_entry_max() } else { self.bytes_max / 2 }
     }

@@ -80,7 +80,7 @@ impl LateAnswer {
         self.finish_within(answers, usize::MAX);
     }
 
-    /// As `finish`, on a node that has memory for a call's reply of `reply_bytes_max` (INV-8).
+    /// Completes the answer (see `finish`), on a node that has memory for a call's reply of `reply_bytes_max` (INV-8).
     pub fn finish_within(self, answers: &mut [Answer], reply_bytes_max: usize) {
         match (self.read, &mut answers[self.index]) {
             (LateRead::Value(value, range), Answer::Value(Some(found))) => {
@@ -130,7 +130,7 @@ pub(super) fn part_of(value: Bytes, range: Option<Range<usize>>) -> Bytes {
 }
 
 impl Machine {
-    /// As `read_reply`. If a value is cold, the reply is a placeholder.
+    /// Runs a call none of whose keys is due (see `read_reply`). If a value is cold, the reply is a placeholder.
     pub(super) fn read_reply_lazily(
         &self,
         call: &Arc<Call>,

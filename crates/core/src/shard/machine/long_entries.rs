@@ -80,10 +80,10 @@ impl Machine {
         self.assembly.bytes()
     }
 
-    /// As `pin_values`. For a run entry it joins and decodes the parts.
+    /// Pins the values that `entry` may read (see `pin_values`). For a run entry it joins and decodes the parts.
     ///
     /// # Errors
-    /// As `apply_entry`.
+    /// Fails as `apply_entry` does.
     pub fn pin_entry(&self, entry: ShardEntry) -> Result<Vec<PinnedValue>, wire::Error> {
         let batch = match entry {
             ShardEntry::Batch(batch) | ShardEntry::Long(batch) => Some(batch),

@@ -64,7 +64,7 @@ impl Machine {
         Some(writer.finish())
     }
 
-    /// As `next_parts_lazily`, but blocks on cold values.
+    /// Reads the next parts of a migration (see `next_parts_lazily`), and blocks on cold values.
     pub fn next_parts(&mut self, migration: MigrationId, number: u32) -> Option<Vec<Part>> {
         let parts = self.next_parts_lazily(migration, number)?;
         Some(parts.into_iter().map(Unfilled::fill_blocking).collect())

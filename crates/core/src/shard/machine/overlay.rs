@@ -45,7 +45,7 @@ pub trait ShardSource {
 
 pub(super) struct Overlay {
     pub(super) machine: Machine,
-    /// Of the shard's last `SetEviction`.
+    /// The routing epoch of the shard's last `SetEviction`.
     pub(super) epoch: RoutingEpoch,
     /// The keys that were looked up in the shard. The overlay alone knows their state now.
     loaded: BTreeSet<Bytes>,
@@ -164,7 +164,7 @@ impl Overlay {
     /// another type. It loads none of the keys, so a million look-ups leave the overlay empty.
     ///
     /// # Errors
-    /// As `load` and `pin_values`, or the values exceed one reply.
+    /// Fails as `load` and `pin_values` do, or if the values exceed one reply.
     pub(super) fn look_up(
         &mut self,
         source: &impl ShardSource,
@@ -308,7 +308,7 @@ impl Overlay {
     /// Exchanges the loaded keys now, and the others when they are loaded. `roll_back` does not undo it.
     ///
     /// # Errors
-    /// As `load` and `pin_values`.
+    /// Fails as `load` and `pin_values` do.
     pub(super) fn swap(
         &mut self,
         source: &impl ShardSource,

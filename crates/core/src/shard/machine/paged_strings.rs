@@ -28,7 +28,7 @@ impl Machine {
         value_len > paging().0 && self.level >= Level::THREE
     }
 
-    /// As `put_parts`, for a plain value that `needs_pages`.
+    /// Replaces the entry at `found`, or inserts a new one, for a plain value that `needs_pages`.
     #[cold]
     pub(super) fn put_paged(
         &mut self,

@@ -23,7 +23,7 @@ impl Machine {
         if fits { Ok(()) } else { Err(Refusal::PopRepliesFull) }
     }
 
-    /// The same for a script that has made these writes on the overlay. `origin` is that of its request id.
+    /// Admits a script's reply and its writes on the overlay (for pops, `admit_pop`). `origin` is that of its request id.
     pub(super) fn admit_script(
         &self,
         origin: Option<Origin>,

@@ -41,7 +41,7 @@ impl Machine {
         }
     }
 
-    /// The same for the hashes of at most `GROUP` keys.
+    /// Prefetches the index and the records of at most `GROUP` keys, given their hashes.
     pub(super) fn prefetch_group(&self, hashes: &[u32]) {
         let (mut ids, mut found) = ([0; GROUP], 0);
         for id in hashes.iter().filter_map(|hash| self.keyspace.candidate(*hash)) {

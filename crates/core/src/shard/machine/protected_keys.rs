@@ -176,7 +176,7 @@ impl Machine {
         }
     }
 
-    /// As `execute`, under a policy that protects keys, on a follower, or beside a prepared batch.
+    /// Executes or refuses a write under a policy that protects keys, on a follower, or beside a prepared batch.
     #[inline(never)]
     pub(super) fn execute_if_fits(&mut self, write: &Write, version: u64) -> Reply {
         let command = &write.command;

@@ -65,7 +65,7 @@ fn copy_values(values: &[&[u8]], answers: &mut [Answer]) {
 pub struct MachineStats {
     /// Cache entries held, those that expired and are not yet reaped included.
     pub keys: u64,
-    /// Of them, entries with a deadline.
+    /// The cache entries among `keys` that have a deadline.
     pub keys_with_deadline: u64,
     /// Their average time to live, milliseconds.
     pub ttl_average_ms: u64,
@@ -128,7 +128,7 @@ impl Machine {
     /// entry, further calls are `Deferred`.
     ///
     /// # Errors
-    /// As for `read`.
+    /// `Due` if a deadline that decides an answer lies between log time and the leader's clock.
     pub fn read_all(
         &self,
         queries: &[Query],
@@ -141,11 +141,11 @@ impl Machine {
         Ok(answers)
     }
 
-    /// As `read_all`, but cold and compressed values are left out. `late` is set to the answers that the caller must
-    /// finish.
+    /// Answers each query (see `read_all`), but leaves out cold and compressed values. `late` is set to the answers that the
+    /// caller must finish.
     ///
     /// # Errors
-    /// As for `read`.
+    /// `Due` if a deadline that decides an answer lies between log time and the leader's clock.
     pub fn read_all_lazily(
         &self,
         queries: &[Query],
@@ -525,7 +525,7 @@ mod tests {
     use crate::shard::machine::tests::{apply, at, config, set};
     use crate::types::{Condition, Expiry, Get, Inspect};
 
-    /// Of the documentation of `GETRANGE`, and what lies outside.
+    /// The examples in the documentation of `GETRANGE`, and ranges outside the string.
     #[test]
     fn ranges_are_those_of_redis() {
         let text = "This is a string";

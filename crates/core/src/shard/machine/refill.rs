@@ -37,15 +37,15 @@ impl Machine {
     /// Looks a key up for a caller that may fill it. `leader_now_ms` as in `get`.
     ///
     /// # Errors
-    /// As `read`.
+    /// Fails as `read` does.
     pub fn refillable(&self, key: &[u8], leader_now_ms: u64) -> Result<Refillable, Due> {
         self.refillable_with(key, leader_now_ms, |entry| entry.value())
     }
 
-    /// As `refillable`, but a cold or compressed value is returned separately, and its data is left empty.
+    /// Looks a key up for a caller that may fill it. A cold or compressed value comes separately; its data is left empty.
     ///
     /// # Errors
-    /// As `read`.
+    /// Fails as `read` does.
     pub fn refillable_lazily(
         &self,
         key: &[u8],

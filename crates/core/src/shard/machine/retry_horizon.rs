@@ -108,7 +108,7 @@ impl Machine {
         }
     }
 
-    /// The same for one request of a cross-shard batch.
+    /// Lowers the age of one request of a cross-shard batch, by the rules of `limit_retry_ages`.
     pub(super) fn with_limited_age(&self, mut id: IdempotencyKey, slots: &Slots) -> IdempotencyKey {
         self.limit_age(&mut id, || slots.clone(), &mut None);
         id

@@ -104,8 +104,8 @@ impl ScriptBatch {
         self.run_after(&[], shell, interpreter)
     }
 
-    /// As `run`, in place of a run that gave the results `earlier`. A script that was killed there, or ran out of time,
-    /// stays stopped.
+    /// Runs the scripts (see `run`) in place of a run that gave the results `earlier`. A script that was killed there, or
+    /// ran out of time, stays stopped.
     pub fn run_after(
         &self,
         earlier: &[Write],
@@ -174,7 +174,7 @@ struct Attempt<'a> {
     failed: bool,
     /// The reply carries more than the log gets.
     has_attached: bool,
-    /// Of its request id.
+    /// The origin of the script's request id.
     origin: Option<Origin>,
 }
 

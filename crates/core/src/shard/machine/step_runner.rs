@@ -14,8 +14,8 @@ pub(super) enum AtLimit {
     Refuse,
     /// The earlier steps stay, and the node sends the others again. For a pipeline with calls.
     Pause,
-    /// As `Refuse` for so many first steps. A later one fails alone. For a transaction without calls: all steps, in a
-    /// long entry those up to its last write, and none at levels 1 and 2 or for a long `TransactionMode::Batch`.
+    /// So many first steps refuse the whole transaction; a later one fails alone. For a transaction without calls: all
+    /// steps, in a long entry those up to its last write, and none at levels 1 and 2 or for a long `TransactionMode::Batch`.
     RefuseFirst(usize),
 }
 
@@ -77,7 +77,7 @@ impl Machine {
         }
     }
 
-    /// As `step`. From level 3 on, a call that would make a string too long is refused, instead of replying with an error.
+    /// Runs one `step`. From level 3 on, a call that would make a string too long gets a refusal, not an error reply.
     pub(super) fn atomic_step(
         &mut self,
         step: &TransactionStep,

@@ -23,7 +23,7 @@ impl Machine {
         self.find_alive_hashed(self.keyspace.hash_of(key), key)
     }
 
-    /// As `find_alive`, for a caller that has the key's hash.
+    /// Finds a key that is alive, given its hash. One that has expired is reaped on the way (INV-4), except on a follower.
     #[inline]
     pub(super) fn find_alive_hashed(&mut self, hash: u32, key: &[u8]) -> Option<EntryId> {
         let id = self.keyspace.find(hash, key)?;
@@ -94,13 +94,13 @@ impl Machine {
         id
     }
 
-    /// As `replace`, for a large collection that changes in place: see `Keyspace::change_tree`. The caller evicts.
+    /// Changes a large collection in place, which counts as a use: see `Keyspace::change_tree`. The caller evicts.
     pub(super) fn change_tree(&mut self, id: EntryId, change: impl FnOnce(Large) -> (Large, u64)) {
         let (old_version, version) = self.rewrite_tree(id, change);
         self.promote(id, old_version, version);
     }
 
-    /// As `change_tree`, for a change that the eviction policy does not count as a use.
+    /// Changes a large collection in place; the eviction policy does not count that as a use. The caller evicts.
     pub(super) fn change_unused_tree(
         &mut self,
         id: EntryId,
@@ -310,12 +310,12 @@ impl Machine {
         }
     }
 
-    /// As `put`, for a plain entry. A small one needs no allocation.
+    /// Replaces the entry at `found` with a plain entry, or inserts that. A small one needs no allocation.
     pub(super) fn put_parts(&mut self, found: Option<EntryId>, parts: EntryParts<'_>) {
         self.put_hashed(found, self.keyspace.hash_of(parts.key), parts);
     }
 
-    /// As `put_parts`, for a caller that has the key's hash.
+    /// Replaces the entry at `found` with a plain entry, or inserts that, for a caller that has the key's hash.
     #[inline]
     pub(super) fn put_hashed(&mut self, found: Option<EntryId>, hash: u32, parts: EntryParts<'_>) {
         self.put_shaped(found, hash, parts, Shape::Plain);

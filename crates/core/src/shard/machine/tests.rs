@@ -208,7 +208,7 @@ fn watches_ask_for_any_condition_and_of_locks_only_for_versions() {
     }
 }
 
-/// As `SET` of Redis has it with `IFEQ` and `IFNE`.
+/// Conditions compare values as `IFEQ` and `IFNE` of Redis's `SET` do.
 #[test]
 fn values_are_compared_by_their_bytes() {
     let mut machine = Machine::new(config(1 << 20));

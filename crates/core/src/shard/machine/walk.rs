@@ -58,7 +58,7 @@ impl Machine {
         chunk
     }
 
-    /// As `snapshot_chunk_lazily`, but blocks on cold values.
+    /// The next snapshot chunk of about `bytes_max` bytes (see `snapshot_chunk_lazily`). Blocks on cold values.
     pub fn snapshot_chunk(&mut self, bytes_max: usize) -> Option<Bytes> {
         self.snapshot_chunk_lazily(bytes_max).map(Unfilled::fill_blocking)
     }

@@ -25,7 +25,7 @@ const SEGMENT_BYTES: usize = 64 * 1024;
 const SEGMENTS_MIN: usize = 8;
 /// Segments without attachments keep one part in this many of a full ring.
 const BARE_SHARE: usize = 8;
-/// The same for these and the segments without whole values together.
+/// Segments without attachments and those without whole values together keep one part in this many of a full ring.
 const AGED_SHARE: usize = 2;
 
 /// The fixed-size fields of a `KeyEffect`.

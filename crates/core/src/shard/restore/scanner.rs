@@ -29,7 +29,7 @@ impl SnapshotScanner {
     /// Returns the entries that end in this chunk, with locks and expired keys, and without staged ones.
     ///
     /// # Errors
-    /// As `MachineRestorer::push`.
+    /// Fails as `MachineRestorer::push` does.
     pub fn push(&mut self, chunk: Bytes) -> Result<Vec<ScannedEntry>, Error> {
         let mut entries = Vec::new();
         self.restorer.push_with(chunk, |state, record| {

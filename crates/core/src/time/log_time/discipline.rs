@@ -15,7 +15,7 @@ const BEHIND_US_MAX: u64 = WALL_MARGIN_US + 10 * MS;
 /// The rate of log time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Slew {
-    /// As the boot clock.
+    /// Log time runs at the rate of the boot clock.
     #[default]
     Even,
     /// Faster by `SLEW_PPM`.

@@ -50,7 +50,7 @@ pub const SLEW_PPM: u64 = 1_000;
 pub const WALL_MARGIN_US: u64 = AGREE_US / 4;
 /// How far an estimate may be ahead of the leader's log time, between two nodes close to one another.
 pub const BAND_US_MIN: u64 = 250 * MS;
-/// The same between nodes far from one another.
+/// How far an estimate may be ahead of the leader's log time, between two nodes far from one another.
 pub const BAND_US_MAX: u64 = SECOND;
 /// A new leader waits this long for more answers if those it has disagree, or are too few to tell how much time
 /// passed.

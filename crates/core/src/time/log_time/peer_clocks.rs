@@ -60,8 +60,8 @@ impl PeerClocks {
         self.measured_wall_us(own).filter(|_| rate.is_none())
     }
 
-    /// As `wall_us`, also if this node's clock runs at a wrong rate. The error then grows with the time since the
-    /// last answers.
+    /// The cluster's wall clock now, also if this node's clock runs at a wrong rate. The error then grows with the time
+    /// since the last answers.
     pub fn measured_wall_us(&self, own: OwnClocks) -> Option<i64> {
         self.walls.now_us(own.boot_us, own.wall_us, own.nodes)
     }

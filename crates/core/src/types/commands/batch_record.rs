@@ -46,7 +46,7 @@ pub enum BatchRecord {
 pub struct Prepare {
     pub batch: BatchId,
     pub participants: Vec<Participant>,
-    /// Of a routing table that has all participants. An older table cannot tell that one is lost.
+    /// The epoch of a routing table that has all participants. An older table cannot tell that one is lost.
     pub epoch: RoutingEpoch,
     pub body: PrepareBody,
 }

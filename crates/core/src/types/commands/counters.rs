@@ -24,7 +24,7 @@ pub struct Increment {
 pub struct IncrementFloat {
     /// 1..=`limits.key_max` bytes.
     pub key: Bytes,
-    /// As text, for example `-1.5e3`. At most `FLOAT_BYTES_MAX` bytes.
+    /// The number to add, as text, for example `-1.5e3`. At most `FLOAT_BYTES_MAX` bytes.
     pub delta: Bytes,
     /// Time to live if the key is created, milliseconds: `cache.default_ttl` of the node that receives the request.
     pub new_ttl_ms: Option<u64>,

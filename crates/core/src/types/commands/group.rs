@@ -43,7 +43,7 @@ pub struct Overdraft {
 
 impl Overdraft {
     pub const NONE: Self = Overdraft { entries: 0, memory: 0 };
-    /// As much as the shard's keys need.
+    /// An overdraft as large as the shard's keys need.
     pub const ANY: Self = Overdraft { entries: u64::MAX, memory: u64::MAX };
 }
 

@@ -6,7 +6,7 @@ use super::body::CommandBody;
 use super::fields::{get_key, put_key};
 use crate::types::{SLOTS, Slot, wire};
 
-/// Of one key: its hash and its slot, little-endian.
+/// Encoded bytes of one key: its hash and its slot, little-endian.
 const KEY_BYTES: usize = 6;
 
 /// Asks for a log index after which none of some keys has changed or expired. Only nodes send it, and no log holds it.

@@ -155,7 +155,7 @@ impl Machine {
             .unwrap_or_else(|refusal| PackedResp::new(&limit_error(refusal, self.level)))
     }
 
-    /// As `read_reply`. A reply above the request limit must also be within `bytes_max`.
+    /// Runs a call none of whose keys is due (see `read_reply`). A reply above the request limit must also fit `bytes_max`.
     pub(in crate::shard::machine) fn read_reply_up_to(
         &self,
         call: &Call,
@@ -181,8 +181,8 @@ impl Machine {
         PackedResp::new(&error)
     }
 
-    /// As `read_reply`, within the budget of an ordinary entry. A larger read leaves a late answer, and its reply here is a
-    /// placeholder.
+    /// Runs a call none of whose keys is due (see `read_reply`), within the budget of an ordinary entry. A larger read
+    /// leaves a late answer, and its reply here is a placeholder.
     pub(in crate::shard::machine) fn read_briefly(
         &self,
         call: &Arc<Call>,

@@ -138,7 +138,7 @@ impl Machine {
         }
     }
 
-    /// As `growth`, on a follower.
+    /// Upper bound of the logical bytes that these writes add on a follower: see `growth`.
     pub(in crate::shard::machine) fn replicated_growth(writes: &[Write]) -> u64 {
         let growth = |write: &Write| match &write.command {
             Command::Replicate(replicate) => u64::from(replicate.growth),

@@ -14,7 +14,7 @@ impl Machine {
         }
     }
 
-    /// As `set`, for a key whose slot is known to be owned.
+    /// Applies a `Set` to a key whose slot is known to be owned.
     #[inline]
     pub(in crate::shard::machine) fn set_owned(&mut self, set: &Set, version: u64) -> Reply {
         match self.too_large(&set.key, set.value.plain_len()) {
@@ -23,7 +23,7 @@ impl Machine {
         }
     }
 
-    /// As `set_owned`, for a value that is known not to be too large.
+    /// Applies a `Set` whose slot is known to be owned, and whose value is known not to be too large.
     pub(super) fn set_checked(&mut self, set: &Set, version: u64) -> Reply {
         let hash = self.keyspace.hash_of(&set.key);
         let found = self.find_alive_hashed(hash, &set.key);

@@ -20,7 +20,7 @@ impl Machine {
         }
     }
 
-    /// As `transaction`, if all its slots are known to be owned. No step changes that.
+    /// Applies a transaction (see `transaction`) whose slots are all known to be owned. No step changes that.
     pub(in crate::shard::machine) fn transaction_owned(
         &mut self,
         transaction: &Transaction,

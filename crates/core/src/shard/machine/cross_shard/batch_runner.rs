@@ -59,7 +59,7 @@ impl CrossRequest {
         self.expected_growth_at(&|_| true)
     }
 
-    /// The same for the shard that owns these slots.
+    /// Logical bytes that the request is expected to add to the shard that owns these slots, at most.
     pub fn expected_growth_at(&self, owns: &dyn Fn(Slot) -> bool) -> u64 {
         let of_write = |command: &Command| match command {
             Command::Script(script) => expected_growth(script),

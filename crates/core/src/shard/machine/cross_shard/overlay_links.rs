@@ -79,7 +79,7 @@ pub(super) struct RequestUse {
     pub(super) has_popped: bool,
     /// Other scripts hold the memory that its scripts need.
     pub(super) waits_for_memory: bool,
-    /// Of the operands of its spanning steps.
+    /// Bytes of the operands that were copied for the request's spanning steps.
     pub(super) copied_bytes: usize,
     pub(super) silent: Option<ShardId>,
     pub(super) sharing: Sharing,
@@ -198,7 +198,7 @@ impl<'a> OverlayLinks<'a> {
         refused.map_or(Ok(results), Err)
     }
 
-    /// As `ask`, for tasks that give a reply.
+    /// Gives distinct shards a task each, in one round trip, and returns their replies. Each task must give a reply.
     pub(super) fn replies(
         &mut self,
         tasks: Vec<(ShardId, OverlayTask)>,

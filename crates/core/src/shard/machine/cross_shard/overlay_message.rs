@@ -73,7 +73,7 @@ pub(super) enum OverlayTask {
     Size(Database),
     /// It cannot be rolled back, so its request is the last of the batch.
     Flush(Option<Database>),
-    /// As `Flush`.
+    /// A swap cannot be rolled back, so its request is the last of the batch.
     Swap(SwapDatabases),
     /// Decides whether the request fits the shard. Gives `Admitted`.
     Admit {

@@ -23,7 +23,7 @@ fn shard(owned: SlotSet) -> Machine {
     })
 }
 
-/// As a leader proposes it, 1 ms after the entry before.
+/// Applies a write as a leader proposes it, 1 ms after the entry before.
 fn propose(machine: &mut Machine, write: Write) -> Reply {
     let mut writes = vec![write];
     machine.limit_retry_ages(&mut writes);

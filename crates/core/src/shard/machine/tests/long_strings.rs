@@ -62,7 +62,7 @@ fn set_range(offset: usize, value: &str) -> Command {
     Command::SetRange(SetRange { key: "k".into(), offset, value, new_ttl_ms: None })
 }
 
-/// As a node without a value limit of its own plans it.
+/// A `SETBIT` call, as a node without a value limit of its own plans it.
 fn set_bit(offset: usize) -> Command {
     let Ok(Plan::Step { step: TransactionStep::Write(Command::Call(mut call)), .. }) =
         planned(&[b"setbit", b"k", offset.to_string().as_bytes(), b"1"])

@@ -122,7 +122,7 @@ fn one_trial_decides_on_memory_and_replies() {
     assert_eq!(work_of_refused(Level::TWO), 2 * once);
 }
 
-/// As `together`, through the log's encoding.
+/// Applies `lines` as a transaction in `mode`, through the log's encoding. All request limits but work are the lowest.
 fn in_mode(machine: &mut Machine, lines: &[&str], mode: TransactionMode) -> Reply {
     let steps = lines.iter().map(|line| step(line)).collect();
     let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });

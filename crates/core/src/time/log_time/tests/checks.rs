@@ -17,7 +17,7 @@ const TICK_US: u64 = 50 * MS;
 pub struct Promises {
     /// How early times to live may end beside 0.2 %, milliseconds.
     pub early_ms: u64,
-    /// The same for locks.
+    /// How early locks may expire beside 0.2 %, milliseconds.
     pub lock_early_ms: u64,
     /// Times to live end within `within_ms` after their time.
     pub not_late: bool,
@@ -34,7 +34,7 @@ pub struct Promises {
 pub struct Worst {
     pub early_ms: u64,
     pub late_ms: u64,
-    /// The same, less one way of a message for each change of the leader.
+    /// How late a key expired, less a message's one-way delay for each change of the leader.
     pub late_beside_elections_ms: u64,
     pub wall_ms: u64,
     /// How much a remaining time rose.
