@@ -199,7 +199,7 @@ impl ReplyBudget {
         self.recipient.as_deref()
     }
 
-    /// The same budget, for a caller that retries when there is capacity: failures do not count as refusals.
+    /// Returns this budget for a caller that retries when there is capacity: failures do not count as refusals.
     pub fn waiting(self) -> ReplyBudget {
         ReplyBudget { waits: true, ..self }
     }
@@ -209,12 +209,12 @@ impl ReplyBudget {
         self.waits
     }
 
-    /// The same budget, for a reply that is encoded while its values are still in memory: each value counts twice.
+    /// Returns this budget for a reply that is encoded while its values are still in memory: each value counts twice.
     pub fn counted_twice(self) -> ReplyBudget {
         ReplyBudget { copies: 2, ..self }
     }
 
-    /// The same budget, capped at `bytes_max`.
+    /// Returns this budget, capped at `bytes_max`.
     pub fn capped_at(&self, bytes_max: usize) -> ReplyBudget {
         ReplyBudget { bytes_max: bytes_max.min(self.bytes_max), ..self.clone() }
     }

@@ -88,7 +88,7 @@ impl SpareMemory {
         Ok(reservation)
     }
 
-    /// As `reserve`, without waiting.
+    /// Reserves `bytes` without waiting.
     ///
     /// # Errors
     /// `ResourceExhausted` if the bytes do not fit, or others wait.
@@ -120,7 +120,7 @@ impl SpareReservation {
     /// Reserves `more` bytes. Cancel safe.
     ///
     /// # Errors
-    /// As `SpareMemory::reserve`. The reservation is unchanged.
+    /// `ResourceExhausted` at the deadline, or after 10 s. The reservation is unchanged.
     pub async fn grow(&mut self, more: usize, deadline: Instant) -> Result<(), Error> {
         if self.try_grow(more).is_ok() {
             return Ok(());
@@ -131,10 +131,10 @@ impl SpareReservation {
         waited.map_err(|_| self.pool.exhausted())
     }
 
-    /// As `grow`, without waiting.
+    /// Reserves `more` bytes without waiting.
     ///
     /// # Errors
-    /// As `SpareMemory::try_reserve`.
+    /// `ResourceExhausted` if the bytes do not fit, or if the reservation is empty and others wait.
     pub fn try_grow(&mut self, more: usize) -> Result<(), Error> {
         let is_next = self.bytes() > 0 || self.pool.queue.try_lock().is_ok();
         if more == 0 || (is_next && self.take(more)) { Ok(()) } else { Err(self.pool.exhausted()) }

@@ -158,7 +158,7 @@ impl Authenticator {
     /// Checks credentials that a client has just sent. A wrong password is recorded and delayed.
     ///
     /// # Errors
-    /// As `verify`.
+    /// Fails as `verify` does.
     pub async fn log_in(
         &self,
         credentials: &Credentials,

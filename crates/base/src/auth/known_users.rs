@@ -253,7 +253,7 @@ impl KnownUsers {
         }
     }
 
-    /// As `check_arrival`, for a command that was checked at this `Authenticator::version` and then queued.
+    /// Refuses a queued command whose check, at this `Authenticator::version`, came before users that this node had missed.
     ///
     /// # Errors
     /// `NotReady`.

@@ -105,15 +105,15 @@ impl User {
     /// A new user with rules that are separated by spaces. The text of `rules` takes no hashing.
     ///
     /// # Errors
-    /// As `new` and `with_rules`.
+    /// Fails as `new` and `with_rules` do.
     pub fn parse(name: &str, rules: &str) -> Result<User, UserError> {
         User::new(name.as_bytes())?.with_rules(rules.split_ascii_whitespace().map(str::as_bytes))
     }
 
-    /// As `parse`, for text from outside that should be the result of `rules`.
+    /// Parses a user from outside text that should be the result of `User::rules`.
     ///
     /// # Errors
-    /// Also if a password would have to be hashed.
+    /// Fails as `parse` does, and if a password would have to be hashed.
     pub fn parse_stored(name: &str, rules: &str) -> Result<User, UserError> {
         let needs_hash = |word: &str| match word.as_bytes() {
             [b'#', hash @ ..] => PasswordHash::parse(hash).is_none(),

@@ -44,7 +44,7 @@ pub enum OrderOutcome {
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ClusterEvent {
-    /// The same in all copies. Below 2^53, so that JavaScript does not round it.
+    /// The event's id, equal in all its copies. Below 2^53, so that JavaScript does not round it.
     pub id: u64,
     /// The last occurrence, by the clock of `node`.
     pub time_unix_ms: u64,

@@ -28,7 +28,7 @@ pub enum ChannelFilter {
     /// A glob pattern.
     Matching(Bytes),
     Named(BTreeSet<Bytes>),
-    /// As `Named`, with the subscribers of matching patterns. Level 3.
+    /// The named channels, whose counts include the subscribers of matching patterns. Level 3.
     Receiving(BTreeSet<Bytes>),
 }
 

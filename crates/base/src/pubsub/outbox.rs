@@ -54,7 +54,7 @@ pub(super) struct Outbox {
 
 #[derive(Debug, Default)]
 struct OutboxState {
-    /// Those of the frame in flight come first. Invariant: a task runs `send_all` unless this is empty.
+    /// The batches to send, those of the frame in flight first. Invariant: a task runs `send_all` unless this is empty.
     batches: VecDeque<MessageBatch>,
     bytes: usize,
     is_late: bool,

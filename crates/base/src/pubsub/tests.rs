@@ -100,7 +100,7 @@ struct TwoBrokers {
     far: Arc<Broker>,
     link: Arc<DirectLink>,
     metrics: Arc<Metrics>,
-    /// Of channel `c`, at `far`.
+    /// A subscriber of channel `c`, at `far`.
     subscriber: Subscriber,
 }
 

@@ -45,7 +45,7 @@ pub fn runs_in_place() -> bool {
     !USES_THREADS.get() && !Handle::try_current().is_ok_and(has_workers)
 }
 
-/// As `run` if the work `is_heavy`, and otherwise in place.
+/// Runs `work` on a blocking thread (see `run`) if it `is_heavy`, and otherwise in place.
 pub async fn run_if<T: Send + 'static>(
     is_heavy: bool,
     work: impl FnOnce() -> T + Send + 'static,

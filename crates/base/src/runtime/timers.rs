@@ -28,7 +28,7 @@ pub struct Timers {
 }
 
 impl Timers {
-    /// As `tokio::time::timeout_at`.
+    /// Awaits `future` until `deadline`, as `tokio::time::timeout_at` does, but reuses timers.
     pub fn timeout_at<F: Future + Unpin>(
         &self,
         deadline: Instant,

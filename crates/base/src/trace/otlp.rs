@@ -36,7 +36,7 @@ const RETRIES_MAX: u32 = 3;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(1));
 /// Over all attempts. The default of the OpenTelemetry SDKs.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Of connecting and of a keepalive probe. Both fit into one export, so a dead connection is replaced.
+/// The time-out for connecting, and for a keepalive probe. Both fit into one export, so a dead connection is replaced.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a stopping node tries to send its last spans.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -128,7 +128,7 @@ pub struct StageTimes {
 }
 
 impl StageTimes {
-    /// Of a client's request. The parts of a request run concurrently, so its `last` wait is the one that delayed it.
+    /// The stage times of a client's request. Its parts run concurrently, so its `last` wait is the one that delayed it.
     pub(super) fn of_request([arrived, started, ended]: [Instant; 3], last: Option<&Wait>) -> Self {
         let mut times =
             StageTimes { stages_us: Default::default(), left_us: micros(arrived, ended) };
@@ -138,7 +138,7 @@ impl StageTimes {
         times
     }
 
-    /// Of a peer's frame.
+    /// The stage times of a peer's frame.
     pub fn of_frame(received: Instant, ended: Instant, last: Option<&Wait>) -> ServedTimes {
         let mut times =
             StageTimes { stages_us: Default::default(), left_us: micros(received, ended) };

@@ -99,7 +99,7 @@ pub fn report(began: Instant, kind: WaitKind) {
     let _ = SAMPLED.try_with(|sampled| sampled.push(wait));
 }
 
-/// As `report`, for rare waits: it reads the clock.
+/// Reports a wait of the current request in `stage` that has just ended. For rare waits: it reads the clock.
 pub fn report_stage(began: Instant, stage: Stage) {
     report(began, WaitKind::Stage(stage, now()));
 }

@@ -113,7 +113,7 @@ impl Collector {
 /// Reads headers in the form of `OTEL_EXPORTER_OTLP_HEADERS`, whose values may be percent-encoded.
 ///
 /// # Errors
-/// As `Collector::parse`. It quotes nothing: headers hold credentials.
+/// The problem, phrased to follow "KEY is VALUE, ". It quotes nothing: headers hold credentials.
 pub fn parse_headers(text: &str) -> Result<HeaderMap, String> {
     let header = |pair: &str| {
         let (name, value) = pair.split_once('=')?;

@@ -21,7 +21,7 @@ use super::{Error, FrameKind, Handler, PeerRefusal, Pieces, SharedTransport, Tra
 use crate::runtime::clock::{Instant, now};
 
 const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// As long as a direct connection may be silent by default.
+/// A probe may take as long as a direct connection may be silent by default.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const ENVELOPE_BYTES: usize = 21;
 /// Outcomes. A frame that was surely not served is refused instead.

@@ -127,7 +127,7 @@ impl SimNetwork {
         }
     }
 
-    /// As `reset`, and one redial is refused, whether `to` runs or not.
+    /// Breaks the connection that `from` opened to `to`, and refuses one redial, whether `to` runs or not.
     pub fn refuse_redial(&self, from: NodeId, to: NodeId) {
         self.reset(from, to);
         self.inner.lock().nodes.entry(from).or_default().refused.send_modify(|refused| {

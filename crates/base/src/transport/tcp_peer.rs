@@ -46,7 +46,7 @@ impl TcpTransport {
         Self::secured(self_node, metrics, options, Arc::default())
     }
 
-    /// As `new`, with proofs in each handshake.
+    /// A transport that knows no peer yet, with the proofs of `security` in each handshake.
     pub fn secured(
         self_node: NodeId,
         metrics: Arc<Metrics>,
