@@ -41,7 +41,7 @@ pub trait Disk: Send + Sync + Debug + 'static {
     /// Creates a file, or empties one.
     fn create(&self, path: &Path) -> io::Result<Box<dyn FileWriter>>;
 
-    /// As `create`. Only its owner may read a new file, where files have owners.
+    /// Creates a file, or empties one. Only its owner may read a new file, where files have owners.
     fn create_private(&self, path: &Path) -> io::Result<Box<dyn FileWriter>> {
         self.create(path)
     }
@@ -115,7 +115,7 @@ pub fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_with(disk, path, bytes, &|path| disk.create(path))
 }
 
-/// As `replace`, for a file that only its owner may read.
+/// Replaces a small file atomically (see `replace`) with one that only its owner may read.
 pub fn replace_private(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_with(disk, path, bytes, &|path| disk.create_private(path))
 }

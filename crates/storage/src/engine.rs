@@ -107,7 +107,7 @@ pub trait Engine: Send + Sync + Sized + 'static {
         0
     }
 
-    /// As `reclaim`, but replaces every file. `write` waits meanwhile.
+    /// Reclaims disk space by replacing every file. `write` waits meanwhile.
     fn rewrite_all(&self) {}
 
     /// Deletes the files that are no longer needed, and rewrites records that pin old ones. Runs on

@@ -154,7 +154,7 @@ impl<E: Engine> EngineWal<E> {
         Self::open_with(path, metrics, mode, &E::Sizes::default())
     }
 
-    /// As `open`, with sizes of the engine's files other than its defaults.
+    /// Opens or creates the store (see `open`), with sizes of the engine's files other than its defaults.
     pub fn open_with(
         path: &Path,
         metrics: Arc<Metrics>,

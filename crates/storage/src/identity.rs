@@ -232,10 +232,10 @@ pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<IdentityFile>, Error> 
     }
 }
 
-/// As `read`, and checks that the directory belongs to `node`.
+/// Reads the identity file of `dir`, and checks that it belongs to `node`; `None` if there is none. Changes nothing.
 ///
 /// # Errors
-/// As `read`; `OtherNode` if it belongs to another node.
+/// Fails as `read` does, or with `OtherNode` if the directory belongs to another node.
 pub fn read_as(disk: &dyn Disk, dir: &Path, node: NodeId) -> Result<Option<IdentityFile>, Error> {
     let found = read(disk, dir)?;
     match found.as_ref().filter(|found| found.node != node) {

@@ -240,9 +240,9 @@ impl fmt::Debug for SnapshotFile {
 
 /// A snapshot being read. Stays readable while a newer one replaces it.
 pub struct SnapshotFile {
-    /// As given to `SnapshotWriter::commit`.
+    /// The snapshot's metadata, as given to `SnapshotWriter::commit`.
     pub meta: Bytes,
-    /// As given to `SnapshotFiles::begin`.
+    /// The snapshot's name, as given to `SnapshotFiles::begin`.
     pub name: String,
     /// Bytes of all chunks.
     pub len: u64,

@@ -107,7 +107,7 @@ impl SnapshotWriter {
     /// Reads the sealed file to its end, and opens it again.
     ///
     /// # Errors
-    /// As `SnapshotFiles::verify`.
+    /// Fails as `SnapshotFiles::verify` does.
     pub fn open_verified(&self) -> Result<SnapshotFile, Error> {
         assert!(self.sealed, "only a whole snapshot is read");
         let path = &self.temporary;

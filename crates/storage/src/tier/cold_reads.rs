@@ -16,14 +16,14 @@ pub async fn read_many(values: &[TieredValue]) -> Result<Vec<Bytes>, Error> {
     Ok(merge(found, read_pool::read(records).await?))
 }
 
-/// As [`read_many`], for snapshots and migrations. It takes no thread from requests.
+/// Reads values for snapshots and migrations. Unlike [`read_many`], it takes no thread from requests.
 pub async fn read_bulk(values: &[TieredValue]) -> Result<Vec<Bytes>, Error> {
     let mut records = Vec::new();
     let found = find(values, &mut records)?;
     Ok(merge(found, bulk_read::read(records).await?))
 }
 
-/// As [`read_many`], for a record that belongs to no value.
+/// Reads a record that belongs to no value, on the threads that [`read_many`] uses if the value log holds it.
 pub async fn read_record(record: &Arc<dyn ColdRecord>) -> Result<Bytes, Error> {
     match (Arc::clone(record) as Arc<dyn Any + Send + Sync>).downcast() {
         Ok(record) => Ok(read_pool::read(vec![record]).await?.remove(0)),

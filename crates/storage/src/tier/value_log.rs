@@ -95,7 +95,7 @@ impl ValueLog {
         self.append_as(values, RecordLifetime::Unknown).await
     }
 
-    /// As `append`, for records that are dropped soon and about in the order of their writes. The caller logs
+    /// Appends values (see `append`) whose records are dropped soon and about in the order of their writes. The caller logs
     /// failures.
     pub async fn append_short_lived(
         &self,

@@ -23,9 +23,9 @@ pub(super) struct Case {
 pub(super) enum Fault {
     /// The newest file ends somewhere in its last batch, or is zero from there on.
     Cut,
-    /// The same, of a batch that was never acknowledged.
+    /// The newest file ends, or turns to zeros, somewhere in a last batch that was never acknowledged.
     CutUnflushed,
-    /// Of a batch that was never acknowledged only some sectors were written.
+    /// A batch was never acknowledged, and only some of its sectors were written.
     Reordered,
     /// Bits changed anywhere.
     Flipped,
