@@ -27,7 +27,7 @@ const LOG_NOTICE: u8 = 2;
 pub(crate) struct Context {
     pub(crate) limits: Limits,
     pub(crate) resp: Cell<Resp>,
-    /// Of the latest error.
+    /// The position of the latest error.
     pub(crate) position: Cell<Position>,
     log_lines: Cell<usize>,
     copies: Cell<CopyLimit>,

@@ -220,7 +220,7 @@ impl ScriptHost for LoadHost<'_> {
 struct LoadedLibrary {
     name: String,
     functions: Vec<(FunctionInfo, Function)>,
-    /// Of its bytecode.
+    /// The size of the library's bytecode.
     bytes: usize,
 }
 
