@@ -35,7 +35,7 @@ pub struct EvictionPage {
 pub struct EvictionOrder {
     pub policy: Option<String>,
     pub entries_max: Option<u64>,
-    /// Of the whole cache, for example `2GiB`.
+    /// The size limit of the whole cache, for example `2GiB`.
     pub size: Option<String>,
     pub shard_size: Option<String>,
     pub shard_memory: Option<String>,

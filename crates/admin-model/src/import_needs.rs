@@ -57,11 +57,11 @@ impl ImportNeeds {
         imported(entries, slots, log_time_ms).iter().for_each(|entry| self.add(entry));
     }
 
-    /// As `add_all`, without the keys that exist: an import skips those. Each call of `exist` gets one or more stored keys
-    /// of one database.
+    /// Adds the keys of `slots` that are alive at `log_time_ms`, without locks and without the keys that exist: an import
+    /// skips those. Each call of `exist` gets one or more stored keys of one database.
     ///
     /// # Errors
-    /// Those of `exist`.
+    /// Fails as `exist` does.
     pub async fn add_absent<'a, E, F: Future<Output = Result<Vec<bool>, E>>>(
         &mut self,
         entries: impl Iterator<Item = EntryRef<'a>>,

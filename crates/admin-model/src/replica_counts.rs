@@ -35,7 +35,7 @@ pub struct ReplicasPage {
     pub groups: usize,
     /// The groups that have yet to be resized.
     pub left: usize,
-    /// Those of them whose replicas are changing now.
+    /// The groups whose replicas are changing now. They also count in `left`.
     pub running: Vec<GroupChange>,
     /// Why none of them can be resized now.
     pub blocked_by: Option<String>,

@@ -77,7 +77,7 @@ impl ShardUsage {
         self.held(CacheLimit::Size)
     }
 
-    /// The same in the unit of any limit.
+    /// The usage of each shard of which a replica answered, in the unit of `limit`.
     pub fn held(&self, limit: CacheLimit) -> BTreeMap<ShardId, u64> {
         let amount = |of: &ReplicaUsage| match limit {
             CacheLimit::Size => of.bytes,

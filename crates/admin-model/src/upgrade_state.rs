@@ -27,7 +27,7 @@ pub struct UpgradePage {
 pub struct NodeBuild {
     pub node: NodeId,
     pub version: Option<String>,
-    /// As `NodeStatus::build`.
+    /// An id that differs between builds of one version. Builds below level 3 report none.
     pub build: Option<String>,
     /// The highest level of the build.
     pub level_max: Option<Level>,
