@@ -113,7 +113,7 @@ impl BatchQueue {
         self.enqueue(writes, false, EntryForm::Shared, deadline)
     }
 
-    /// As `write`; the caller says whether any of the writes has a script.
+    /// Queues writes as one unit and waits for their replies. The caller says whether any of the writes has a script.
     pub(crate) async fn enqueue(
         &self,
         writes: Vec<Write>,

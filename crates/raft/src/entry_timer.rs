@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::{EntryTimes, micros};
 
-/// As many as `raft.batches_in_flight` allows.
+/// The number of entries whose times are kept: the most that `raft.batches_in_flight` allows.
 const ENTRIES_KEPT: usize = 64;
 
 /// The latest times, each with its entry's index, at the index modulo the length. parking_lot: held for a copy.

@@ -90,7 +90,7 @@ impl LongWork {
         &self.0.overlays
     }
 
-    /// The same for building the reply of a large read.
+    /// A node builds the reply of one large read at a time, which bounds their memory and processors.
     pub(crate) async fn turn_to_read(&self) -> OwnedMutexGuard<()> {
         Arc::clone(&self.0.reading).lock_owned().await
     }

@@ -109,7 +109,7 @@ impl Recorded for Vote {
 pub struct MembershipRecord {
     /// Two sets in a joint configuration.
     voters: Vec<BTreeSet<ReplicaId>>,
-    /// Of voters and learners.
+    /// The node of each voter and learner.
     nodes: BTreeMap<ReplicaId, NodeId>,
 }
 
@@ -165,7 +165,7 @@ pub enum PayloadRecord {
     Membership(MembershipRecord),
 }
 
-/// As it follows a vote request. Logs and appends use `entry_codec`.
+/// The encoding of an entry that follows a vote request. Logs and appends use `entry_codec`.
 impl Recorded for Entry {
     type Record = (LogIdRecord, PayloadRecord);
 

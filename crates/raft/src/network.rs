@@ -104,13 +104,14 @@ struct FollowerState {
     shortened: bool,
     /// Kept across the follower's restarts.
     acknowledged: Acknowledged,
-    /// Of the newest append that it acknowledged: the term, and when it was sent, in microseconds of the boot clock.
+    /// The term and send time of the newest append that the follower acknowledged, in microseconds of the boot clock.
     /// That clock counts through a suspend, as the promises of the others do.
     acked: Option<(u64, u64)>,
     lease: FollowerLease,
-    /// Of the first append since its last answer: the term, and when it was sent.
+    /// The term and send time of the first append since the follower's last answer.
     unanswered: Option<(u64, Instant)>,
-    /// The same since its last answer that can count for a majority: no refusal, and not of a shortened log.
+    /// The term and send time of the first append since the follower's last answer that can count for a majority.
+    /// A refusal cannot count, nor can an answer from a shortened log.
     uncounted: Option<(u64, Instant)>,
     /// Index of the snapshot from which the follower is catching up. It needs the log from there.
     catches_up_from: Option<u64>,
@@ -219,7 +220,7 @@ impl NetworkContext {
         Some(Duration::from_micros(at.saturating_sub(newest)))
     }
 
-    /// The same in milliseconds, rounded up because it is an upper bound.
+    /// The age of the newest append that a majority acknowledged (`quorum_age`), rounded up because it is an upper bound.
     pub(crate) fn quorum_age_ms(&self, term: u64) -> Option<u64> {
         u64::try_from(self.quorum_age(term)?.as_micros().div_ceil(1_000)).ok()
     }

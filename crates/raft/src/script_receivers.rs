@@ -27,7 +27,7 @@ enum CountState {
 pub(crate) struct ScriptReceivers {
     /// Plain channels, then sharded ones.
     kinds: [ChannelCounts; 2],
-    /// Of the current entry's channels.
+    /// The bytes counted for the channels that the current entry uses.
     used_bytes: usize,
 }
 

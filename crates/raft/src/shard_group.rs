@@ -342,7 +342,7 @@ impl ShardGroup {
         Ok(found)
     }
 
-    /// As `read`, but leaves cold and compressed values to `late`.
+    /// Reads keys at a consistency, as `read` does, but leaves cold and compressed values to `late`.
     pub fn read_lazily(
         &self,
         queries: &[Query],
@@ -353,7 +353,8 @@ impl ShardGroup {
         self.read_carrying(queries, consistency, None, deadline, late)
     }
 
-    /// As `read_lazily`, with the `Replica::confirmation` that the reads' origin took after they began.
+    /// Reads keys as `read_lazily` does. `carried` is the `Replica::confirmation` that the reads' origin took after
+    /// they began.
     pub async fn read_carrying(
         &self,
         queries: &[Query],

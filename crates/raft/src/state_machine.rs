@@ -16,9 +16,9 @@ pub enum Applied {
     /// Blank and membership entries.
     #[default]
     Nothing,
-    /// Of a shard's group, one for each write of the batch.
+    /// The replies of a shard's group, one for each write of the batch.
     Replies(Vec<Reply>),
-    /// Of the controller, encoded by it.
+    /// The controller's reply, in its own encoding.
     Opaque(Bytes),
 }
 

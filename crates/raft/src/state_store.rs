@@ -41,7 +41,7 @@ use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 /// Entries that are applied before other tasks get the thread. At a start openraft replays the whole log without
 /// waiting for anything: the node would not respond meanwhile, and its watchdog would kill it.
 const APPLIED_IN_A_ROW_MAX: usize = 16;
-/// The same in time: an ordinary entry with 10,000 elements takes many milliseconds.
+/// How long apply runs before other tasks get the thread. An ordinary entry with 10,000 elements takes many milliseconds.
 const APPLY_TURN_MAX: Duration = Duration::from_millis(2);
 /// A smaller entry applies in about the time of a yield: see `StateStore::yield_to_append`.
 const YIELD_BYTES_MIN: u64 = 2 * 1024;
@@ -75,7 +75,7 @@ pub struct StateStore<M: StateMachine> {
     on_demand_build: Option<OnDemandBuild>,
     /// Has the budget of a walk, and the commit index.
     log: Option<LogStore>,
-    /// Of the last walk, until apply finds that it has ended.
+    /// The pace of the last walk, until apply finds that the walk has ended.
     pace: Option<Arc<WalkPace>>,
     /// The commit index after the last yield of `yield_to_append`.
     yielded_for: u64,
@@ -319,7 +319,7 @@ impl<M: StateMachine> StateStore<M> {
         Ok(applied)
     }
 
-    /// As `apply_one`, outside the runtime. The shard serves reads until it is this entry's turn.
+    /// Applies a long entry outside the runtime. The shard serves reads until it is this entry's turn.
     async fn apply_long(&self, entry: Entry, own: bool) -> Result<Applied, io::Error> {
         let (key, index, began) = (self.key, entry.log_id.index, now());
         let _working = self.long_work.begin(key.group);
@@ -537,7 +537,7 @@ mod tests {
         StateStore::new(key, ClusterStateMachine::default(), files, Arc::default(), storage)
     }
 
-    /// As many as openraft replays in one call.
+    /// Applies 64 blank entries, as many as openraft replays in one call.
     async fn apply_64(store: &mut StateStore<ClusterStateMachine>) -> Result<(), io::Error> {
         let blank =
             |index| Ok((Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }, None));

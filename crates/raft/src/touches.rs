@@ -58,7 +58,7 @@ impl Touches {
         self.extend([hash]);
     }
 
-    /// The same for several keys.
+    /// Remembers that the keys with these hashes were read.
     pub fn extend(&self, hashes: impl IntoIterator<Item = u32>) {
         let mut pending = self.pending.lock();
         for hash in hashes {

@@ -106,7 +106,7 @@ pub(super) enum Decision {
     Hold,
     /// Wait for a write, an answer or another plan.
     Wait,
-    /// The same, at most until then.
+    /// Wait for a write, an answer or another plan, at most until this time.
     WaitUntil(Instant),
     /// Wait until more entries than these are applied.
     WaitForApply(u64),
@@ -128,7 +128,7 @@ pub(super) struct LimitGate {
     donors: DonorWatch,
     /// Most that each entry in flight adds, logical bytes.
     in_flight: VecDeque<u64>,
-    /// The same for the entry that is being built.
+    /// The most that the entry being built adds, in logical bytes.
     taken: u64,
     /// An entry in flight changes the limit or adds slots, so the machine does not show the state that the next entry
     /// meets.

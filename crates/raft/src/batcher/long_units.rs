@@ -72,7 +72,7 @@ impl BatchQueue {
                 && self.parts.is_reserved()
     }
 
-    /// As `enqueue`, with the shard's assembly reserved. Logs a large unit in parts, unless its scripts must run first.
+    /// Enqueues writes with the shard's assembly reserved. Logs a large unit in parts, unless its scripts must run first.
     pub(crate) fn write_reserved(
         &self,
         writes: Vec<Write>,

@@ -119,7 +119,7 @@ impl PartWriter {
         }
     }
 
-    /// As `Machine::growth`, with pauses for other tasks and for apply.
+    /// An upper bound of the logical bytes that `writes` add (`Machine::growth`). Pauses for other tasks and for apply.
     pub(super) async fn growth(&self, writes: &[Write]) -> u64 {
         self.replica.machine_free().await;
         if self.replica.with_machine(Machine::is_follower) {
@@ -191,7 +191,7 @@ impl PartWriter {
     }
 }
 
-/// As `PartWriter::limits`.
+/// The shard's request limits; `None` if its level has no parts.
 pub(super) fn limits_with_parts(machine: &Machine) -> Option<RequestLimits> {
     (machine.level() >= Level::THREE).then(|| machine.request_limits())
 }

@@ -19,7 +19,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(600);
 /// Sends `message` once to the replica of `group` on `node`.
 ///
 /// # Errors
-/// Those of `ShardGroup::participate`. `NoLeader` if the frame was not delivered, and `Lost` if it may have been.
+/// Fails as `ShardGroup::participate` does. `NoLeader` if the frame was not delivered, and `Lost` if it may have been.
 pub fn call(
     transport: &SharedTransport,
     node: NodeId,

@@ -26,7 +26,7 @@ pub(crate) struct SpilledRun {
     pub(crate) term: u64,
     /// The entries that are still in the log. Invariant: not empty, and all are in the record.
     pub(crate) indexes: Range<u64>,
-    /// Of all entries in the record, which is freed as a whole.
+    /// The size of all entries in the record, which is freed as a whole.
     pub(crate) bytes: u64,
 }
 

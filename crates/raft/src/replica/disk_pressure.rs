@@ -124,7 +124,7 @@ impl<M: StateMachine> Replica<M> {
     /// end: a peer that did not know yet may have given a leadership back.
     ///
     /// # Errors
-    /// As `hand_over`.
+    /// Fails as `hand_over` does.
     pub async fn leave(&self, deadline: Instant) -> Result<(), Error> {
         self.inner.pressure.leaves.store(true, Ordering::Release);
         self.hand_over(deadline).await
@@ -247,7 +247,7 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// The same for any write that adds data.
+    /// Checks that the disk has space for a write that adds data.
     pub(crate) fn check_disk_growth(&self) -> Result<(), Error> {
         self.check_space(SpaceNeed::Data)
     }

@@ -98,7 +98,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Hands leadership to the most up-to-date other voter and waits until it is gone from here.
-    /// Those that answered their last heartbeat come first.
+    /// Voters that answered their last heartbeat come first.
     /// Does nothing if this replica does not lead, or is the only voter.
     pub async fn hand_over(&self, deadline: Instant) -> Result<(), Error> {
         self.hand_over_to(None, deadline).await

@@ -51,7 +51,7 @@ impl<M: StateMachine> Replica<M> {
         look(&self.inner.machine.read().machine)
     }
 
-    /// As `with_machine`; `None` during a long entry.
+    /// Reads the machine as applied now; `None` during a long entry. Keep `look` short: applies wait.
     pub fn try_with_machine<T>(&self, look: impl FnOnce(&M) -> T) -> Option<T> {
         let _guard = OnPanic(|| self.suspect());
         self.inner.machine.read_unless_busy().map(|state| look(&state.machine))

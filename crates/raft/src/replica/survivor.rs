@@ -143,7 +143,7 @@ async fn apply_behind<M: StateMachine>(
     Ok(())
 }
 
-/// As `ReplicaTier::pin_for_apply`, which loads nothing for a stopped replica.
+/// Pins values and loads the cold ones. `ReplicaTier::pin_for_apply` would load nothing for a stopped replica.
 async fn load_pinned(
     tier: &ReplicaTier,
     pin: impl Fn() -> Vec<PinnedValue>,

@@ -59,7 +59,7 @@ impl ShardGroup {
     /// Reads a key, or hands out the right to fill it, or waits for the token's holder. Only on the leader.
     ///
     /// # Errors
-    /// As a linearizable read; `WrongKind` for a lock; `ResourceExhausted` if too many wait.
+    /// Fails as a linearizable read does. `WrongKind` for a lock; `ResourceExhausted` if too many callers wait.
     pub async fn get_or_fill(
         &self,
         request: &GetOrFill,

@@ -90,7 +90,7 @@ impl ShardGroup {
         self.await_throttle(&is_covered, deadline).await
     }
 
-    /// The same before a hold.
+    /// Waits until the throttle lets a cross-shard batch hold this shard.
     pub(super) async fn pass_batch_throttle(&self, deadline: Instant) -> Result<(), Error> {
         if !self.inner.throttle.covers_batches.load(Ordering::Relaxed) {
             return Ok(());

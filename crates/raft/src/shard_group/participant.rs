@@ -30,7 +30,7 @@ impl ShardGroup {
     /// Serves a message of a coordinator or of a recovery. Votes come from this leader's apply. Ends by `deadline`.
     ///
     /// # Errors
-    /// As `write`, and `NotReady` if the message is for another generation. An error is no vote.
+    /// Fails as `write` does, or with `NotReady` if the message is for another generation. An error is no vote.
     pub fn participate(
         &self,
         message: Message,

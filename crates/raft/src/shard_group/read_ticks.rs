@@ -12,7 +12,8 @@ use super::{ShardGroup, late};
 
 /// At most one tick entry in this time, however many reads meet a due key.
 const TICK_INTERVAL: Duration = Duration::from_millis(50);
-/// The same if hash fields have deadlines. A key is due once, but `HLEN` can meet another due field with every read.
+/// The least time between tick entries if hash fields have deadlines. A key is due once, but `HLEN` can meet another
+/// due field with every read.
 const FIELD_TICK_INTERVAL: Duration = Duration::from_millis(2);
 
 impl ShardGroup {

@@ -16,7 +16,7 @@ impl ShardGroup {
     /// before the call. Only on the leader.
     ///
     /// # Errors
-    /// As for a linearizable read; as for a write if the shard does not record yet.
+    /// Fails as a linearizable read does, or as a write does if the shard does not record yet.
     pub async fn prepare_feed(
         &self,
         mode: FeedMode,

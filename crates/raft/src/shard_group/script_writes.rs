@@ -50,7 +50,7 @@ impl ShardGroup {
         self.inner.script_control.busy_function()
     }
 
-    /// As `write`, after its checks.
+    /// Runs writes that include scripts or script kills, and returns their replies. `write` has already checked them.
     pub(super) async fn write_with_scripts(
         &self,
         mut writes: Vec<Write>,

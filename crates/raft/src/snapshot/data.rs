@@ -31,7 +31,7 @@ pub enum SnapshotData<M: StateMachine> {
         /// The machine restored from the file.
         machine: Box<M>,
     },
-    /// As `Received`, but loaded only after the old machine is dropped.
+    /// A snapshot that was received and checked. It is loaded only after the old machine is dropped.
     Verified { writer: Box<SnapshotWriter>, file: Box<SnapshotFile> },
 }
 

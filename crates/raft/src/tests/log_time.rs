@@ -268,7 +268,7 @@ async fn an_idle_shard_proposes_six_entries_a_minute_if_something_ends_and_none_
 /// would expire early by as much.
 #[derive(Default)]
 struct Stamps {
-    /// Of each entry: when it was sent, and its log time.
+    /// The send time and the log time of each entry.
     entries: Vec<(Instant, u64)>,
 }
 
@@ -304,7 +304,7 @@ fn lock_for_1_ms() -> Write {
 enum Relief {
     /// The other follower returns.
     FollowerReturns,
-    /// The same, and takes over.
+    /// The other follower returns, and becomes the leader.
     FollowerLeads,
     /// The busy one takes over, and then the others do.
     BusyOneLeads,

@@ -151,7 +151,7 @@ impl ReplicaTier {
     /// Loads values for writes that are about to be proposed. Past the node's bound it leaves them to apply.
     ///
     /// # Errors
-    /// As `load_for_read`.
+    /// Fails as `load_for_read` does.
     pub(crate) async fn prefetch(
         &self,
         pins: &[PinnedValue],

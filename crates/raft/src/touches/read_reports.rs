@@ -23,7 +23,7 @@ const KEYS_MAX: usize = 512;
 const BYTES_MAX: usize = 64 * 1024;
 /// Time between two reports while the shard is written.
 const INTERVAL: Duration = Duration::from_millis(50);
-/// The same while it is not: then nothing is evicted, and the leader logs few touches.
+/// Time between two reports while the shard is not written: then nothing is evicted, and the leader logs few touches.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The next report of one replica.

@@ -48,7 +48,7 @@ fn value_len(id: usize) -> usize {
     50 + (id * 7_919) % 200
 }
 
-/// The same bytes as the machine's, an exact order, room made for each insert and no more.
+/// A model cache in exact LRU order. It counts bytes as the machine does, and evicts only what each insert needs.
 struct ExactLru {
     entries: LruCache<usize, u64>,
     bytes: u64,

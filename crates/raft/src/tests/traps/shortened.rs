@@ -43,7 +43,7 @@ async fn copied(cluster: &mut Cluster) -> (NodeId, NodeId, NodeId, DiskCopy) {
     (leader, follower, third, copy)
 }
 
-/// The same, and the follower is started again on the copy. Leader, follower, and the third.
+/// Restarts a follower on a disk copy that lacks entries it has acknowledged. Returns leader, follower, and the third.
 async fn restored(cluster: &mut Cluster) -> (NodeId, NodeId, NodeId) {
     let (leader, follower, third, copy) = copied(cluster).await;
     cluster.nodes[&follower].disk.restore(copy);
