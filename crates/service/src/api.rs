@@ -148,7 +148,7 @@ pub trait Messaging: Send + Sync {
     /// Opens a watch. One from now gets every write that begins after the return. The caller checks the rights.
     ///
     /// # Errors
-    /// As `admit_pubsub`; too many watches; a watch from now has not reached all its shards by the deadline.
+    /// Fails as `admit_pubsub` does, with too many watches, or if a watch from now has not reached all its shards in time.
     async fn watch(
         &self,
         options: WatchOptions,
@@ -169,13 +169,13 @@ pub trait Scripting: Send + Sync {
     /// Stores a script at the controller: afterwards `find_script` finds it at every node, until it is evicted.
     ///
     /// # Errors
-    /// As `flush_scripts`; `InvalidArgument` above `limits.script_size_max`.
+    /// Fails as `flush_scripts` does, or with `InvalidArgument` above `limits.script_size_max`.
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error>;
 
     /// A script from this node's cache, or else from the controller's leader. That one is then cached.
     ///
     /// # Errors
-    /// As `flush_scripts`, but always `Rejected`.
+    /// Fails as `flush_scripts` does, but the outcome is always `Rejected`.
     async fn find_script(
         &self,
         sha: ScriptSha,

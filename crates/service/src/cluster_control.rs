@@ -118,7 +118,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<ScriptLookup, Error>>;
 
-    /// As `Admin::controller_contents`.
+    /// Reads the settings and scripts linearizably, on the controller's leader. With `stale_ok`, any node answers.
     fn contents(
         &self,
         stale_ok: bool,
@@ -144,7 +144,7 @@ pub trait ClusterControl: Send + Sync + 'static {
         deadline: Instant,
     ) -> BoxFuture<'static, Result<Option<RoutingEpoch>, Error>>;
 
-    /// As `Admin::change_follow`.
+    /// Changes the cluster's role as a follower. Returns once every shard has logged the change.
     fn change_follow(
         &self,
         order: FollowOrder,
@@ -164,7 +164,7 @@ pub trait ClusterControl: Send + Sync + 'static {
     /// The users of this node.
     fn users(&self) -> Arc<KnownUsers>;
 
-    /// As `AccessControl::change_users`.
+    /// Changes the cluster's users, and returns how many were set or removed. See `AccessControl::change_users`.
     fn change_users(
         &self,
         change: UserChange,

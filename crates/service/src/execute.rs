@@ -211,7 +211,7 @@ impl<G: LocalGroup> Service<G> {
     /// Runs an internal command at a shard's leader. Does not follow slots to another shard.
     ///
     /// # Errors
-    /// As for any operation.
+    /// Fails as any other operation does.
     pub async fn run_internal(
         &self,
         shard: ShardId,

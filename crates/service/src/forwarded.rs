@@ -199,7 +199,7 @@ async fn serve<G: LocalGroup>(
     }
 }
 
-/// As `truncate_to_fit`. Loads and decompresses only the values that fit.
+/// Keeps the first answers that fit the budget, and loads and decompresses only those. Returns the sizes of the rest.
 async fn finish_to_fit(
     answers: &mut Vec<Answer>,
     late: LateAnswers,

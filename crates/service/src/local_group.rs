@@ -36,7 +36,7 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         deadline: Instant,
     ) -> impl Future<Output = Result<(Vec<Answer>, Freshness), Error>> + Send;
 
-    /// As `read`, but leaves cold and compressed values to `late`.
+    /// Reads keys at a consistency, as `read` does, but leaves cold and compressed values to `late`.
     fn read_lazily(
         &self,
         queries: &[Query],
@@ -48,7 +48,7 @@ pub trait LocalGroup: Clone + Send + Sync + 'static {
         self.read(queries, consistency, deadline)
     }
 
-    /// As `read_lazily`, with the `confirmation` of the node that forwarded the reads.
+    /// Reads keys as `read_lazily` does. `carried` is the `confirmation` of the node that forwarded the reads.
     fn read_carrying(
         &self,
         queries: &[Query],

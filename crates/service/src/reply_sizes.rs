@@ -20,7 +20,7 @@ use crate::registry::Registry;
 /// Reserved for the reply of a script, whose size is unknown. A log entry holds few large replies, so the scripts
 /// behind them find the budget exhausted.
 const SCRIPT_REPLY_BYTES: usize = 256;
-/// The same for a call that returns elements. Apply bounds the replies of a request and of a log entry.
+/// Reserved for the reply of a call that returns elements. Apply bounds the replies of a request and of a log entry.
 const CALL_REPLY_BYTES: usize = 32;
 /// Keys that are looked up under one hold of the machine's lock.
 const LENGTHS_AT_ONCE: usize = 4_096;

@@ -90,7 +90,7 @@ impl RequestIds {
         Ok(IssuedId { ids: Cow::Borrowed(self), number: self.issue()? })
     }
 
-    /// As `take`, for an id that may outlive its request.
+    /// Issues an unused id that may outlive its request.
     pub(crate) fn take_owned(&self) -> Result<IssuedId<'static>, Error> {
         Ok(IssuedId { ids: Cow::Owned(self.clone()), number: self.issue()? })
     }

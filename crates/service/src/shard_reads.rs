@@ -268,7 +268,7 @@ impl<G: LocalGroup> Shards<G> {
         Ok(answer)
     }
 
-    /// As `read_here`, but yields first, and neither loads nor decompresses a value that the reply budget already refuses.
+    /// Yields, then reads the first queries locally. Neither loads nor decompresses a value that the reply budget refuses.
     async fn read_more_here(
         &self,
         local: &G,

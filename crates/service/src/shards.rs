@@ -161,7 +161,7 @@ impl<G: LocalGroup> Shards<G> {
         self.run_noting_target(unit, None)
     }
 
-    /// As `run`. Sets `last` to the target of the last attempt.
+    /// Runs a unit to its end or its deadline. Sets `last` to the target of the last attempt.
     pub(crate) async fn run_noting_target(
         &self,
         unit: &Unit,

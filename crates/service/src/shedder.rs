@@ -143,10 +143,10 @@ impl Shedder {
         )
     }
 
-    /// As `admit`, for `weight` commands that go to no shard.
+    /// Admits `weight` commands that go to no shard. Call it only before the first attempt (INV-5).
     ///
     /// # Errors
-    /// As `admit`.
+    /// Fails as `admit` does.
     pub fn admit_keyless(
         &self,
         weight: usize,

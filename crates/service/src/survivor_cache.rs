@@ -51,7 +51,7 @@ impl SurvivorPermit {
     /// the replica ignores its own `load`.
     ///
     /// # Errors
-    /// Those of `load`.
+    /// Fails as `load` does.
     pub async fn machine(
         &mut self,
         key: LogKey,

@@ -1,8 +1,40 @@
 //! Blocking commands, for all protocols (docs/adr/0029-blocking.md).
 //!
-//! A [`Waiter`] runs one command at the client's node. Once a second it checks its keys at their leaders, which keep it
-//! in a `wait_list` and wake it when it has its turn. It then hands its caller an ordinary pop. So only the log decides
-//! who gets an element, and a lost or wrong wake-up costs only time. [`Waiters`] holds a node's part of both sides.
+//! A blocked client waits at its own node, and the leaders of its keys tell that node when to send an ordinary pop. Waits
+//! are not replicated. Only the log decides who gets an element, so a lost or wrong wake-up costs only time. [`Waiters`]
+//! holds a node's part of both sides.
+//!
+//! # From `BLPOP` to its reply
+//!
+//! A path starts with its crate and leaves out `src/`. A bare file name is in this folder.
+//!
+//! 1. **Parse.** The front end finds the keys and the timeout (`core/redis/blocking_command.rs`), and drives one [`Waiter`]
+//!    (`front/resp/pipeline/block.rs` for Redis clients, `front/generic_call.rs` for the others).
+//! 2. **Check.** The waiter checks its keys at their leaders, at once and then every second (`waiter.rs`). A remote leader
+//!    gets a peer frame (`core/types/waiting.rs`, `core/codec/wait_frames.rs`, `node/handler.rs`).
+//! 3. **Queue.** The leader queues the waiter by age (`wait_list.rs`). It reads the keys only after that, so it misses no
+//!    change (`waiters.rs`). A place expires unless a check renews it. The same checks fill the queues of a new leader.
+//! 4. **Wake.** Apply reports a changed key (`raft/key_watches.rs`). A waiter has its turn if the key holds more elements
+//!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`).
+//! 5. **Pop.** [`Waiter::next`] returns the pop, and the front end runs it like any write (`service/shards.rs`). The shard
+//!    remembers the reply (`core/shard/machine/pop_replies.rs`). If another client was faster, [`Waiter::finish`] resumes
+//!    the wait. Under a caller's request id it replies nil instead, because an id has only one reply.
+//! 6. **Deliver.** The front end confirms the delivery of the reply (`front/resp/pipeline/pop_delivery.rs`,
+//!    `base/reply_budget/delivery.rs`). The node then lets the shard forget the reply (`service/acknowledger.rs`). A gRPC
+//!    caller with a request id acknowledges the reply with a receipt (`front/grpc/receipts.rs`).
+//!
+//! `XREAD` waits in the same way, but ends with a read, so its waiters take nothing from each other.
+//!
+//! # When no element reaches the client
+//!
+//! - **The timeout passes.** The reply is nil, but only after a linearizable read has found the keys empty (INV-1).
+//! - **The elements expire before the pop.** The leader ends the wait with nil (`core/shard/machine/expired_queues.rs`).
+//! - **The node stops, or a shard is silent for `OUTAGE_MAX`.** The wait ends with a `Rejected` error.
+//! - **The client leaves while it waits.** Dropping the waiter gives up its places.
+//! - **The client leaves during the pop, or the outcome is `Unknown`.** From level 3 on, the node logs `PutBack`
+//!   (`service/abandoned_pops.rs`, `core/redis/pops.rs`). The shard adds the elements of the remembered reply again
+//!   (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since (`core/shard/popped_keys.rs`). A pop
+//!   under a caller's request id is never put back, because a retry can fetch its reply (INV-6).
 
 mod wait_list;
 mod waiter;

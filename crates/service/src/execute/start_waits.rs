@@ -23,7 +23,7 @@ impl<G: LocalGroup> Inner<G> {
             && self.level() >= Level::THREE
     }
 
-    /// As `wait_for_level`, and fails if the cluster lacks the level.
+    /// Waits until the routing table has the level. Fails if the cluster is known to lack it.
     pub(super) async fn require_level(
         &self,
         needed: Level,

@@ -9,7 +9,7 @@ use raftcache_core::types::SlotSet;
 
 /// An update ends with the atomic group that reaches this size.
 const UPDATE_BYTES: u32 = 64 << 10;
-/// The same for a follower cluster, which logs each update as one entry.
+/// An update for a follower cluster ends with the atomic group that reaches this size. The follower logs it as one entry.
 const REPLICATION_UPDATE_BYTES: u32 = 256 << 10;
 
 section! {

@@ -143,7 +143,7 @@ impl Feeders {
         stop.drop_guard()
     }
 
-    /// Of the shards that this node leads.
+    /// The feeder status of each shard that this node leads.
     pub fn status(&self) -> Vec<FeederStatus> {
         let table = Arc::clone(&self.tables.borrow());
         let groups = self.led_groups(&table.follow);

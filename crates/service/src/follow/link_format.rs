@@ -21,7 +21,7 @@ use raftcache_core::types::{RoutingEpoch, Slot, SlotSet};
 pub(super) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// The request names the format of the whole stream.
 const FORMAT: u8 = 1;
-/// The same with deltas, and with an address in the greeting. A follower asks for it from level 3 on.
+/// The stream format with deltas, and with an address in the greeting. A follower asks for it from level 3 on.
 const EXTENDED_FORMAT: u8 = 2;
 /// The extended format with the libraries of functions, and the causes of level 3.
 const LIBRARIES_FORMAT: u8 = 3;

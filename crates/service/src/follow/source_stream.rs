@@ -93,7 +93,7 @@ struct SourceStream {
     trees: VecDeque<(Slot, TreeRequest)>,
     /// Slots to list again. A second rewind must not forget those of the first.
     gone: SlotSet,
-    /// As in the request, and then the epoch of the last ones that were sent.
+    /// Libraries are sent if they changed after this epoch: first the request's, then that of the last ones sent.
     libraries_after: Option<RoutingEpoch>,
 }
 

@@ -25,7 +25,7 @@ pub struct StartFollowing {
     /// The only addresses that the cluster dials.
     pub from: Vec<String>,
     pub access: SourceAccess,
-    /// Of the whole cluster, after compression.
+    /// The limit on the replication rate of the whole cluster, after compression.
     pub bytes_per_second: u64,
     pub replace_keys: bool,
     pub accept_data_loss: bool,

@@ -49,7 +49,7 @@ impl<G: LocalGroup> Shards<G> {
         Ok(None)
     }
 
-    /// As `reads`, with each hot key read once. Reads of several keys join no round: they must see one state.
+    /// Runs the queries, and reads each hot key once. Reads of several keys join no round: they must see one state.
     pub(crate) async fn hot_reads(
         &self,
         read: HotRead<'_>,

@@ -41,7 +41,7 @@ pub struct Subject {
     pub access: KeyAccess,
     pub is_prefix: bool,
     pub database: u8,
-    /// As the client wrote it.
+    /// The key or prefix as the client wrote it.
     pub name: Vec<u8>,
 }
 

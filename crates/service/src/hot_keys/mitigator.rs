@@ -56,7 +56,7 @@ impl Mitigator {
         }
     }
 
-    /// As `admit`, for all steps or none.
+    /// Refuses all steps if a key of one is above its rate. Call it only before the first attempt (INV-5).
     pub(crate) fn admit_steps(&self, hot: &HotSet, steps: &[TransactionStep]) -> Result<(), Error> {
         let limited = steps.iter().filter(|step| !step.write().is_some_and(is_by_holder));
         let keys = limited.flat_map(|step| step.keys().zip(repeat(step.write().is_some())));

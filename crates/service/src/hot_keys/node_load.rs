@@ -28,7 +28,7 @@ pub struct OperationMix {
 pub struct ProcessLoad {
     /// The cores that the node's workers can use.
     pub cores: u16,
-    /// Of these cores.
+    /// The process's CPU use, in percent of `cores`.
     pub cpu_percent: u16,
     /// The share of the time in which the busiest shard that it leads applies entries.
     pub apply_percent: u16,

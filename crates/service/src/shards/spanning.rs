@@ -38,10 +38,10 @@ impl<G: LocalGroup> Shards<G> {
             && self.router.reads_and_level().1 >= Level::THREE
     }
 
-    /// As `run`, for keys of any shards.
+    /// Runs a unit whose keys may belong to several shards, to its end or its deadline.
     ///
     /// # Errors
-    /// Also `CrossShard`, unless `may_span`.
+    /// Fails as `run` does. Also `CrossShard`, unless `may_span`.
     pub(crate) async fn run_spanning(&self, unit: &Unit) -> StepResult {
         let (shards, command) = (self.shards_of(&unit.operation), unit.command());
         let reaches_others =

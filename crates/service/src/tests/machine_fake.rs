@@ -155,7 +155,7 @@ impl Pair {
         self.ask_as(node, operation, None).await
     }
 
-    /// The same under the caller's id.
+    /// Runs an operation at node 0 or 1, under the caller's request id.
     pub(crate) async fn ask_as(
         &self,
         node: usize,
@@ -165,7 +165,7 @@ impl Pair {
         self.ask_named(node, operation, request_id.map(Into::into), &ReplyBudget::default()).await
     }
 
-    /// The same with a reply budget.
+    /// Runs an operation at node 0 or 1, with a reply budget.
     pub(crate) async fn ask_in(
         &self,
         node: usize,
