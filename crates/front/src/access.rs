@@ -26,13 +26,13 @@ pub enum Category {
     Data,
     /// A user who may run `INFO`, or give orders.
     Monitor,
-    /// As `Monitor`; everybody with `auth.open_metrics`.
+    /// A user who may run `INFO`, or give orders. With `auth.open_metrics`, everybody.
     Metrics,
     /// A user with `@admin`, and with this access to all keys.
     Admin(Option<Access>),
     /// A user who reads all keys, with `@admin` or this right.
     Copy(CopyRight),
-    /// As `Monitor`, or a user who takes backups and must find the leaders.
+    /// A user who may run `INFO` or give orders, or who takes backups and must find the leaders.
     Topology,
 }
 
@@ -72,7 +72,7 @@ impl Sender<'_> {
     /// `None` if the cluster has no users. The header is then ignored: it may be meant for a proxy.
     ///
     /// # Errors
-    /// As `Authenticator::verify`.
+    /// Fails as `Authenticator::verify` does.
     pub async fn user(self, auth: &Authenticator) -> Result<Option<Arc<User>>, Error> {
         let version = auth.version();
         if version == 0 {
@@ -103,7 +103,7 @@ impl Sender<'_> {
     /// Checks the sender's rights, and returns its user.
     ///
     /// # Errors
-    /// As `user`; `PermissionDenied`.
+    /// Fails as `user` does, or with `PermissionDenied`.
     pub async fn authorize(
         self,
         auth: &Authenticator,
@@ -125,7 +125,7 @@ impl Sender<'_> {
     /// Checks that the sender may call an RPC or route of this category.
     ///
     /// # Errors
-    /// As `authorize`.
+    /// Fails as `authorize` does.
     pub async fn admit(self, auth: &Authenticator, category: Category) -> Result<(), Error> {
         if category == Category::Probe || (category == Category::Metrics && auth.has_open_metrics())
         {
@@ -138,7 +138,7 @@ impl Sender<'_> {
     /// head.
     ///
     /// # Errors
-    /// As `authorize`.
+    /// Fails as `authorize` does.
     pub async fn audit(
         self,
         auth: &Authenticator,
@@ -150,10 +150,10 @@ impl Sender<'_> {
             .map(|(origin, _)| origin)
     }
 
-    /// As `audit`, for an order that needs other rights. Also returns the user.
+    /// Logs an order with its user and address, if `check` accepts the user's current rights. Also returns the user.
     ///
     /// # Errors
-    /// As `authorize`.
+    /// Fails as `authorize` does.
     pub async fn audit_if(
         self,
         auth: &Authenticator,

@@ -92,7 +92,7 @@ pub(crate) async fn run(
 /// Loads a library of a backup. Returns false if its name is in use.
 ///
 /// # Errors
-/// As `run`; `InvalidArgument` if the cluster refuses this library.
+/// Fails as `run` does, or with `InvalidArgument` if the cluster refuses this library.
 pub(crate) async fn restore_absent(
     service: &dyn Execute,
     code: Bytes,

@@ -122,7 +122,7 @@ impl OrderEvent<'_> {
         self.end_with(result, |_| None)
     }
 
-    /// As `end`, for an answer that can itself report that work was left out.
+    /// Takes the outcome from `result`, and returns that unchanged. `shortfall` finds the work that an `Ok` left out.
     pub fn end_with<T, E: OrderFailure>(
         mut self,
         result: Result<T, E>,

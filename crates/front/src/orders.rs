@@ -68,7 +68,7 @@ impl Perform for Ack {
 pub enum NodeAnswer {
     /// The nodes as they are then.
     Changed(NodesPage),
-    /// Of a dry run.
+    /// The moves that a dry run has planned.
     Planned(MovesPage),
 }
 
@@ -159,7 +159,7 @@ impl Perform for NodeOrder {
 impl Perform for LeaderOrder {
     type Answer = WithPlan<ShardsPage, MovesPage>;
 
-    /// As `NodeOrder::perform`; answers the shards as they are placed then.
+    /// Submits the leader transfer to the controller's leader. Returns the shards as they are placed then.
     ///
     /// # Errors
     /// If there can be no such shard or node; what the service says.
@@ -177,7 +177,7 @@ impl Perform for LeaderOrder {
 impl Perform for RebalanceOrder {
     type Answer = MovesPage;
 
-    /// As `NodeOrder::perform`; answers what moves.
+    /// Orders the controller to spread the leaders. Returns the planned moves.
     ///
     /// # Errors
     /// What the service says.
@@ -215,7 +215,7 @@ impl Perform for ReplicasOrder {
 impl Perform for SlotsOrder {
     type Answer = WithPlan<SlotsPage, SlotsPlan>;
 
-    /// As `NodeOrder::perform`; answers what is on its way then.
+    /// Submits the order to the controller's leader. Returns the slots that are migrating then.
     ///
     /// # Errors
     /// If there can be no such shard, or several things are ordered; what the service says.
@@ -248,7 +248,7 @@ async fn planned_slots(slots: SlotsOrder, service: &dyn Admin) -> Result<SlotsPl
     Ok(plan)
 }
 
-/// As `SlotsOrder::perform`; answers the table that shows the order.
+/// Submits an order about slots to the controller's leader. Returns the routing table that shows the order.
 pub(crate) async fn change_slots(
     slots: SlotsOrder,
     service: &dyn Admin,

@@ -49,7 +49,7 @@ pub(crate) async fn finish_script(broker: Option<&Arc<Broker>>, reply: RespValue
 /// `PUBLISH` through `Call`. Nodes recognise a retry by its request id and its contents.
 ///
 /// # Errors
-/// As `admit`.
+/// Fails as `admit` does.
 pub(crate) async fn publish_once(
     service: &dyn Execute,
     message: ChannelMessage,

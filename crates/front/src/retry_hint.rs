@@ -57,7 +57,7 @@ impl RetryHint {
         }
     }
 
-    /// As `on_result`, given the request's errors.
+    /// Counts a request that ended at `at`, and sets the hints of the refusals among its `errors`. A batch counts once.
     pub(crate) fn on_end<'e>(
         &self,
         errors: impl IntoIterator<Item = &'e mut Error>,

@@ -20,7 +20,7 @@ impl Perform for FinishOrder {
     /// Performs the order. The page says whether every shard has followed.
     ///
     /// # Errors
-    /// As `Admin::finish_upgrade`.
+    /// Fails as `Admin::finish_upgrade` does.
     async fn perform(self, service: &dyn Admin, deadline: Instant) -> Result<Self::Answer, Error> {
         service.finish_upgrade(deadline).await?;
         Ok(upgrade_page(service, deadline).await)

@@ -64,10 +64,10 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
     }
 }
 
-/// As `check`, for a request whose values are pieces of collections, or compressed strings.
+/// Checks a restore request whose values are pieces of collections, or compressed strings.
 ///
 /// # Errors
-/// Also `InvalidArgument` for a malformed piece, and `LevelTooLow` at level 1.
+/// Fails as `check` does. Also `InvalidArgument` for a malformed piece, and `LevelTooLow` at level 1.
 pub(super) fn check_pieces(
     request: pb::RestoreRequest,
     metadata: &MetadataMap,

@@ -94,9 +94,9 @@ struct Completion {
 /// What a request counts for while it is in flight.
 #[derive(Clone, Copy)]
 struct Weight {
-    /// Of the request.
+    /// The size of the request.
     bytes: usize,
-    /// Of the value that is expected back; 0: none is.
+    /// The size of the value that is expected in the reply; 0 if none is.
     reply_bytes: usize,
 }
 

@@ -53,7 +53,7 @@ struct ClusterStatusPage {
 struct Node {
     #[serde(flatten)]
     at: NodeSummary,
-    /// As the node reported; `error` is set if it did not answer.
+    /// Whether the node reported that it is ready; `error` is set if it did not answer.
     ready: bool,
     not_ready_because: Vec<String>,
     warnings: Vec<String>,

@@ -58,7 +58,7 @@ pub(super) fn request_id(
 /// The request id of a Redis command, from its arguments; `None` if the caller sent no key.
 ///
 /// # Errors
-/// As `request_id`.
+/// Fails as `request_id` does.
 pub(super) fn request_id_of_call(
     headers: &HeaderMap,
     database: Database,

@@ -61,7 +61,7 @@ fn as_base64<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Err
 
 #[derive(Serialize)]
 struct KeyFacts {
-    /// As `MEMORY USAGE`.
+    /// The key's size, as `MEMORY USAGE` reports it.
     bytes: u64,
     value_bytes: u64,
     expires_at_ms: Option<u64>,

@@ -35,7 +35,7 @@ pub(super) async fn flush(State(http): Shared, request: Request) -> Response {
 struct ScanPage<'a> {
     /// The next cursor; `null` at the end. A string, because it has more bits than JavaScript's numbers.
     cursor: Option<String>,
-    /// Those that are UTF-8.
+    /// The page's keys that are valid UTF-8.
     keys: Vec<&'a str>,
     /// The others.
     #[serde(skip_serializing_if = "Vec::is_empty")]

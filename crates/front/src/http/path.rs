@@ -41,7 +41,7 @@ pub(super) struct Parameters {
 }
 
 impl Parameters {
-    /// Those of `uri`, which must be among `allowed`.
+    /// Parses the query parameters of `uri`, which must be among `allowed`.
     ///
     /// # Errors
     /// If one is not, comes twice, or has a malformed escape.
@@ -74,7 +74,7 @@ impl Parameters {
         self.given.iter().find(|(given, _)| *given == name).map(|(_, value)| value)
     }
 
-    /// The same, as text.
+    /// The value of a parameter as text, if it is given.
     ///
     /// # Errors
     /// If it is not UTF-8.
@@ -83,7 +83,7 @@ impl Parameters {
         text.map_err(|_| validate::invalid(name, "is not UTF-8"))
     }
 
-    /// The same, as a whole number.
+    /// The value of a parameter as an integer, if it is given.
     ///
     /// # Errors
     /// If it is none.

@@ -37,7 +37,7 @@ struct Tag {
     weak: bool,
     /// `None`: a tag this server never gave.
     version: Option<Version>,
-    /// Of the bytes alone.
+    /// Whether the tag is for the value's raw bytes, and not for its JSON form.
     raw: bool,
 }
 
@@ -113,7 +113,7 @@ pub(super) fn of_put(headers: &HeaderMap) -> Result<Precondition, Error> {
 /// The condition of a DELETE.
 ///
 /// # Errors
-/// As [`of_put`]; `If-None-Match` has no meaning here.
+/// Fails as [`of_put`] does for `If-Match`. Any `If-None-Match` is refused: it has no meaning here.
 pub(super) fn of_delete(headers: &HeaderMap) -> Result<Precondition, Error> {
     if headers.contains_key(header::IF_NONE_MATCH) {
         return Err(invalid("if-none-match", "is not allowed for DELETE"));
@@ -163,7 +163,7 @@ pub(super) struct OfGet {
 }
 
 impl OfGet {
-    /// Those of a request.
+    /// Parses the `If-Match` and `If-None-Match` headers of a read.
     ///
     /// # Errors
     /// If a header is malformed.

@@ -138,7 +138,7 @@ pub struct Problem {
     /// Relative to the server; what it says there is the same every time.
     #[serde(rename = "type")]
     pub kind: String,
-    /// The same for every problem of the type.
+    /// A summary that every problem of this type shares.
     pub title: &'static str,
     pub status: u16,
     /// What happened this time.

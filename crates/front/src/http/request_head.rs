@@ -69,7 +69,7 @@ impl RequestHead {
         Ok(self.call_within(front, timeout))
     }
 
-    /// As `call`, with the default time-out.
+    /// The context of an operation with the default time-out, whatever the request's header asks for.
     pub(super) fn call_by_default(&self, front: &FrontEnd) -> RequestContext<'_> {
         self.call_within(front, None)
     }

@@ -31,7 +31,7 @@ pub(super) fn duration(field: &'static str, text: &str) -> Result<Duration, Erro
 /// A time to live in seconds, or `keep`.
 ///
 /// # Errors
-/// As [`duration`]; or if it is zero or above the limit.
+/// Fails as [`duration`] does, or if the time is zero or above the limit.
 pub(super) fn expiry(limits: &FrontLimits, text: &str) -> Result<Expiry, Error> {
     if text == KEEP {
         return Ok(Expiry::Keep);

@@ -109,7 +109,8 @@ impl ChangeRelay {
         opened.unwrap_or_else(|| Err(Reason::DeadlineBeforePropose.into()))
     }
 
-    /// As `wait_open`, for a caller that stays correct without the feed: one lost shard must not keep clients out.
+    /// Waits up to `SILENCE_MAX` until every later write will be relayed. The caller holds a demand, and must stay correct
+    /// without the feed: one lost shard must not keep clients out.
     pub(super) async fn wait_open_briefly(&self) {
         if let Err(error) = self.wait_open(now() + SILENCE_MAX).await {
             tracing::debug!(%error, "a Redis client continues without the change feed");

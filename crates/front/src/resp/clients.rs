@@ -363,7 +363,7 @@ impl Client {
         self.state.lock().user.clone()
     }
 
-    /// The same user with the rules that it has now.
+    /// The user of the last command, with the rules that it has now.
     pub(super) fn current_user(&self, auth: &Authenticator) -> Option<Arc<User>> {
         auth.user(self.user()?.name().as_bytes())
     }

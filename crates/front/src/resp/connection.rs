@@ -48,7 +48,7 @@ pub(super) struct RespConnection {
     spare: Option<SpareReservation>,
     /// Bytes of the batch of commands being executed.
     batch_bytes: usize,
-    /// As reported to `activity`: a command is executing, or a reply is unsent.
+    /// The state last reported to `activity`: whether a command is executing, or a reply is unsent.
     busy: bool,
 }
 
@@ -286,7 +286,7 @@ impl RespConnection {
         self.activity.set_subscribed(self.wire.pushes.is_some());
     }
 
-    /// As `Wire::next`. A change of the users ends the wait too, because a subscriber may never send a command.
+    /// Waits for the wire's next event or a change of the users, because a subscriber may never send a command.
     async fn next_subscribed(&mut self) -> io::Result<Event> {
         let (front, Session { subscriptions, login, .. }) = (&self.resp.front, &mut self.session);
         let next = self.wire.next(front.limits.resp.output_size_max);

@@ -142,7 +142,7 @@ pub(super) fn context<'a>(resp: &Resp, session: &'a mut Session, writes: bool) -
     }
 }
 
-/// As `context`, with a copy of the session's limits, so that the session is not borrowed.
+/// The `context` for planning a command, with a copy of the session's limits, so that the session is not borrowed.
 pub(super) fn context_under<'a>(
     limits: &'a Limits,
     resp: &Resp,

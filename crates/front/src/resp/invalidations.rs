@@ -91,7 +91,7 @@ impl Invalidations {
 }
 
 impl InvalidationBatch {
-    /// As in Redis, a connection in RESP2 gets messages only while it is a subscriber.
+    /// Renders the invalidations. As in Redis, a connection in RESP2 gets them only while it is a subscriber.
     pub(super) fn render(
         &self,
         protocol: Protocol,

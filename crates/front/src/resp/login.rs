@@ -18,7 +18,7 @@ const STALE: u64 = u64::MAX;
 
 pub(super) struct Login {
     client: Arc<Client>,
-    /// Of the last `AUTH` that succeeded. They are checked again whenever the users change.
+    /// The credentials of the last `AUTH` that succeeded. They are checked again whenever the users change.
     credentials: Option<Credentials>,
     users_version: u64,
     /// `None` if the cluster has no users.

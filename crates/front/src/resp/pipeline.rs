@@ -53,7 +53,7 @@ pub(super) struct Pipeline<'a, O> {
     /// How long the current request has waited for the node. Time spent on this connection's own commands does not
     /// count.
     waited: Duration,
-    /// Of the commands in `queue`, in their order.
+    /// The steps of the commands in `queue`, in their order.
     steps: Vec<TransactionStep>,
     /// The consistency of the reads in `steps`; `None` without reads.
     reads: Option<Consistency>,
@@ -65,7 +65,7 @@ pub(super) struct Pipeline<'a, O> {
     continues: bool,
     /// A command in `queue` has steps in several slots.
     has_split_command: bool,
-    /// Of the next request, unless its sender is a cluster client.
+    /// When the next request is atomic over several shards. Does not apply to a cluster client.
     span: ShardSpan,
 }
 

@@ -245,7 +245,7 @@ mod tests {
         assert!(own_slots(&resp).is_empty());
     }
 
-    /// As Redis prints an IPv6 address: without brackets, also before a port.
+    /// Redis prints an IPv6 address without brackets, also before a port.
     #[tokio::test]
     async fn an_ipv6_address_has_no_brackets() {
         let (resp, service) = front(FrontLimits::default());

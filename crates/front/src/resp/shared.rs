@@ -34,7 +34,7 @@ impl Resp {
         self.front.limits.resp.standalone && !self.is_cluster_port
     }
 
-    /// As `INFO` and `HELLO` name it.
+    /// The server mode that `INFO` and `HELLO` report.
     pub(super) fn mode(&self) -> &'static str {
         if self.is_standalone() { "standalone" } else { "cluster" }
     }

@@ -89,7 +89,7 @@ pub(super) struct Exec {
     pub(super) operation: Option<Operation>,
     /// The commands, in their order, by their names.
     commands: Vec<(&'static str, PendingReply)>,
-    /// Of its `PUBLISH` commands.
+    /// The messages of the transaction's `PUBLISH` commands.
     pub(super) messages: Vec<ChannelMessage>,
     /// The places of those commands.
     publishers: Vec<usize>,

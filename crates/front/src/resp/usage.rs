@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// As in Redis, the last bucket ends at about a second, and also counts all slower calls.
+/// The number of latency buckets. As in Redis, the last one ends at about a second, and also counts all slower calls.
 const BUCKETS: usize = 21;
 
 /// What is counted of one command.
@@ -14,7 +14,7 @@ pub(super) struct Calls {
     pub(super) time: Duration,
     /// Refused before anything was done: a wrong number of arguments, `MOVED`.
     pub(super) rejected: u64,
-    /// Of the calls, those answered with an error.
+    /// The calls that ran and were answered with an error.
     pub(super) failed: u64,
     /// Calls by their time. Bucket `n` ends at 2^n microseconds.
     buckets: [u64; BUCKETS],

@@ -151,7 +151,7 @@ impl Wire {
         has_any
     }
 
-    /// As `poll_write`, and refills an empty output with invalidations. They do not wait for a slow command.
+    /// Writes the output, and refills an empty output with invalidations. They do not wait for a slow command.
     #[inline]
     fn poll_write_invalidations(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         let written = self.poll_write(cx)?;
@@ -162,7 +162,7 @@ impl Wire {
         }
     }
 
-    /// As `poll_write`, and refills an empty output with pushes. Only waits between replies use it.
+    /// Writes the output, and refills an empty output with pushes. Only waits between replies use it.
     fn poll_write_pushes(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<()>> {
         let written = self.poll_write_invalidations(cx)?;
         let Some(feed) = self.pushes.clone().filter(|_| written.is_ready()) else {

@@ -121,7 +121,7 @@ pub struct Activity {
 }
 
 impl Activity {
-    /// Of a connection accepted now, with at most `operations_max` operations in flight, whose replies
+    /// The activity of a connection accepted now, with at most `operations_max` operations in flight, whose replies
     /// are counted in `replies`.
     pub fn new(
         timeouts: ConnTimeouts,

@@ -96,7 +96,7 @@ impl JsonClient {
         self.call_with(method, json, |_| {}).await
     }
 
-    /// The same with metadata or a deadline.
+    /// Calls `method` with JSON, as grpcurl does. `prepare` can add metadata or a deadline.
     pub async fn call_with(
         &self,
         method: &str,
@@ -106,7 +106,7 @@ impl JsonClient {
         self.call_described(&self.method(method).await?, json, prepare).await
     }
 
-    /// The same without reflection.
+    /// Calls the method of `descriptor` with JSON, without reflection. `prepare` can add metadata or a deadline.
     pub async fn call_described(
         &self,
         descriptor: &MethodDescriptor,

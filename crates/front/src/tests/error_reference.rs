@@ -60,7 +60,7 @@ These messages of `resource_exhausted` mean a full disk. Writes resume when ther
     )
 }
 
-/// As gRPC spells it: `OUT_OF_RANGE`.
+/// The status code of `reason` as gRPC spells it: `OUT_OF_RANGE`.
 fn grpc_code(reason: &Reason) -> String {
     let mut name = String::new();
     for letter in format!("{:?}", code(reason)).chars() {

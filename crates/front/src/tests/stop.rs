@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use crate::testing::fake::{FrontEnds, eventually};
 use crate::{FrontLimits, serve_resp};
 
-/// Of each protocol.
+/// The number of clients for each protocol.
 const CLIENTS: usize = 8;
 const ROUNDS: usize = 5;
 

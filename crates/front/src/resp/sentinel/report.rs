@@ -18,13 +18,13 @@ pub(in crate::resp) struct SentinelReport {
     pub(super) is_used: bool,
     /// The node may have named the report's receiver to a client as its master.
     pub(super) has_named_receiver: bool,
-    /// Of `advertise.resp`.
+    /// The host of the node's `advertise.resp`.
     pub(in crate::resp) host: String,
     pub(in crate::resp) port: u16,
 }
 
 impl SentinelReport {
-    /// As in `+switch-master`.
+    /// The host and the port with a space between them, as in `+switch-master`.
     pub(super) fn host_and_port(&self) -> String {
         format!("{} {}", self.host, self.port)
     }

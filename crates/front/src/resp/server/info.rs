@@ -133,7 +133,7 @@ fn server(resp: &Resp, status: &NodeStatus) -> Fields {
     ])
 }
 
-/// As Redis writes sizes for people.
+/// Formats a size as Redis does for people, for example `1.50M`.
 pub(super) fn human(bytes: u64) -> String {
     let units = [(1 << 40, "T"), (1 << 30, "G"), (1 << 20, "M"), (1 << 10, "K")];
     let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);

@@ -13,7 +13,8 @@ pub(super) fn is_setting(name: &[u8]) -> bool {
     is(name, SIZE) || is(name, POLICY)
 }
 
-/// As in Redis, `maxmemory` is the data of one node: of the fullest, or below level 3 of this `node`.
+/// Parses the eviction settings of `CONFIG SET`. As in Redis, `maxmemory` is the data of one node: of the fullest, or
+/// below level 3 of this `node`.
 pub(super) fn parse(
     pairs: &[[Bytes; 2]],
     table: &RoutingTable,

@@ -10,7 +10,7 @@ use raftcache_core::types::RespValue;
 use crate::resp::clients::{Client, Clients};
 use crate::validate::invalid;
 
-/// Of one connection. Each is compared with all others.
+/// The most prefixes that one connection may track. Each is compared with all others.
 const PREFIXES_MAX: usize = 256;
 const PREFIX_BYTES_MAX: usize = 1024;
 

@@ -32,7 +32,7 @@ pub(in crate::resp) struct TrackingTable {
     prefix_bytes: usize,
     own_writes: BTreeMap<Bytes, OwnWrites>,
     recent: RecentChanges,
-    /// Of keys and prefixes.
+    /// The memory reserved for the tracked keys and prefixes.
     reserved: ReservedBytes,
     /// The memory of the invalidations that wait for their connections.
     budget: ByteBudget,
