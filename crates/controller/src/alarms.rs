@@ -13,7 +13,7 @@ impl Controller {
     /// Raises an alarm, which stays active until an operator acknowledges it. Idempotent.
     ///
     /// # Errors
-    /// As `propose`; `InvalidArgument` for an invalid alarm.
+    /// Fails as `propose` does, or with `InvalidArgument` for an invalid alarm.
     pub async fn raise_alarm(&self, raise: RaiseAlarm, deadline: Instant) -> Result<(), Error> {
         self.propose_for_epoch(ClusterCommand::RaiseAlarm(raise), deadline).await.map(|_| ())
     }

@@ -20,7 +20,7 @@ impl Controller {
     /// Returns once every shard has applied the change.
     ///
     /// # Errors
-    /// As `order`. After `DeadlineAfterPropose` the remaining shards still follow.
+    /// Fails as `order` does. After `DeadlineAfterPropose` the remaining shards still follow.
     pub(crate) async fn change_eviction(
         &self,
         change: EvictionChange,

@@ -20,7 +20,7 @@ impl Controller {
     /// Returns once every shard has logged the resulting role.
     ///
     /// # Errors
-    /// As `order`. `Lost` names the shards that have yet to log it; they still will.
+    /// Fails as `order` does. `Lost` names the shards that have yet to log the change; they still will.
     pub async fn change_follow(
         &self,
         order: FollowOrder,

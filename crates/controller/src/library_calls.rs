@@ -17,7 +17,7 @@ impl Controller {
     /// Returns the epoch of the edit; `None` if the libraries or the cluster's role had changed, and it was not applied.
     ///
     /// # Errors
-    /// As `propose`. `Lost` if another edit hides the outcome.
+    /// Fails as `propose` does, or with `Lost` if another edit hides the outcome.
     pub async fn edit_libraries(
         &self,
         edit: LibraryEdit,

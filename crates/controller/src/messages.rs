@@ -28,7 +28,7 @@ pub struct Hello {
 pub struct ControlRequest {
     /// How long the sender waits, milliseconds.
     pub timeout_ms: u64,
-    /// As `codec::cluster_record` encodes it. In a script frame, the 20 bytes of the script's SHA-1.
+    /// The command, encoded by `codec::cluster_record`. In a script frame, the 20 bytes of the script's SHA-1.
     pub command: Bytes,
 }
 
@@ -106,7 +106,7 @@ pub struct UsersMessage {
     pub cluster_id: u128,
     /// The sender has caught up with the cluster's users since it started.
     pub is_confirmed: bool,
-    /// As `StoredUsers::encode` writes them.
+    /// The users, encoded by `StoredUsers::encode`.
     pub users: Bytes,
 }
 

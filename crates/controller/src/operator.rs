@@ -15,7 +15,7 @@ impl Controller {
     /// Acknowledges alarms. Returns those that are still active, once the local table reflects the change.
     ///
     /// # Errors
-    /// As `propose`; `InvalidArgument` if an alarm never existed, and then none is acknowledged.
+    /// Fails as `propose` does. `InvalidArgument` if an alarm never existed, and then none is acknowledged.
     pub async fn acknowledge(
         &self,
         which: AckAlarms,
@@ -28,7 +28,7 @@ impl Controller {
     /// Reports replicas that an operator gives up. Returns the table that reflects it.
     ///
     /// # Errors
-    /// As `propose`.
+    /// Fails as `propose` does.
     pub async fn report_lost(
         &self,
         replicas: Vec<ReplicaId>,
@@ -42,7 +42,7 @@ impl Controller {
     /// Executes an operator's order. Returns the table that reflects it.
     ///
     /// # Errors
-    /// As `propose`; `InvalidArgument` if the order is invalid, and then nothing is changed.
+    /// Fails as `propose` does. `InvalidArgument` if the order is invalid, and then nothing is changed.
     pub async fn order(
         &self,
         mut order: Order,

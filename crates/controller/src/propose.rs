@@ -44,7 +44,7 @@ impl Controller {
         Ok(self.propose_to_leader(command, deadline).await?.reply)
     }
 
-    /// As `propose`, and also returns which leader applied the command.
+    /// Proposes `command` with the retries of `propose`. Returns the reply, and the leader that applied the command.
     pub(crate) async fn propose_to_leader(
         &self,
         command: &ClusterCommand,
@@ -196,7 +196,7 @@ impl Controller {
     /// A table with every change from before this call.
     ///
     /// # Errors
-    /// As `propose`, but always `Rejected`: only a no-op is proposed.
+    /// Fails as `propose` does, but the outcome is always `Rejected`: only a no-op is proposed.
     pub async fn current_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
         self.propose_for_table(NO_OP, deadline).await.map_err(|error| match error.outcome() {
             Outcome::Unknown => Reason::DeadlineBeforePropose.into(),

@@ -19,7 +19,7 @@ impl Controller {
     /// Stores a script. Returns the routing epoch at which it was stored.
     ///
     /// # Errors
-    /// As `propose`.
+    /// Fails as `propose` does.
     pub async fn load_script(
         &self,
         load: LoadScript,
@@ -31,7 +31,7 @@ impl Controller {
     /// Drops all scripts, and waits until this node's table shows that.
     ///
     /// # Errors
-    /// As `propose`.
+    /// Fails as `propose` does.
     pub async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
         self.propose_for_table(ClusterCommand::FlushScripts, deadline).await?;
         Ok(())

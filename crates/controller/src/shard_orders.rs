@@ -34,7 +34,7 @@ impl Controller {
     /// Creates the shards of `order`, counted from those that exist when it takes effect.
     ///
     /// # Errors
-    /// As `order`. `Lost` if shards were created and it is not known by which order.
+    /// Fails as `order` does, or with `Lost` if shards were created and it is not known by which order.
     pub(crate) async fn create_shards(
         &self,
         order: Order,

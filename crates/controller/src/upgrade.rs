@@ -50,7 +50,7 @@ impl Controller {
         self.raise_cluster(self.inner.settings.level_max, deadline).await
     }
 
-    /// As `finish_upgrade`, to `level`.
+    /// Raises the cluster to `level`. Waits and fails as `finish_upgrade` does.
     pub(crate) async fn raise_cluster(
         &self,
         level: Level,
