@@ -18,7 +18,7 @@ const FLUSHES_MAX: usize = 50;
 const PROBE_TIME: Duration = Duration::from_secs(1);
 /// Every write in durability `wal` waits for a flush.
 const FLUSH_P50_MAX: Duration = Duration::from_millis(10);
-/// As in the manual.
+/// The disk space that the manual recommends, as a multiple of the data.
 const DISK_TIMES_DATA: u64 = 6;
 
 /// Blocks on the device.

@@ -7,7 +7,7 @@ use raftcache_base::diagnostics::finding::Finding;
 use raftcache_core::text::units::size;
 use raftcache_storage::tier::TierSettings;
 
-/// As in the manual: the tier also holds dead space and old log entries.
+/// The tier's size that the manual recommends, as a multiple of the data. It also holds dead space and old log entries.
 const TIER_TIMES_DATA: u64 = 2;
 
 /// `data_bytes` is the size of the node's replicas when they are full. Blocks on the device.

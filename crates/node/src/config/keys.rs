@@ -110,7 +110,7 @@ impl Config {
         Config::default().bounds().map(|bounds| (bounds.key, bounds.range)).collect()
     }
 
-    /// As `ranges`, and whether each value is within its range.
+    /// The allowed range of each key that has one, and whether the key's value is within it.
     pub(super) fn bounds(&self) -> impl Iterator<Item = KeyRange> {
         let sections = [
             bounds("cluster", &self.cluster),

@@ -33,7 +33,7 @@ pub struct Sources {
 /// One key set by a flag.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Override {
-    /// As shown to the user, for example `--node-id`.
+    /// The flag as it is shown to the user, for example `--node-id`.
     pub flag: String,
     /// Key, for example `node.id`.
     pub key: String,
@@ -97,7 +97,7 @@ const OLD_ELECTION_MAX: &str = "1500ms";
 /// Reads the file, the flags and the environment of this process.
 ///
 /// # Errors
-/// Those of [`load`].
+/// Fails as [`load`] does.
 pub fn load_for_process(file: Option<PathBuf>, flags: Vec<Override>) -> Result<Loaded, Error> {
     let (env, not_unicode) = variables::of_process();
     let mut loaded = load(&Sources { file, env, flags })?;

@@ -9,7 +9,7 @@ use super::keys::{HIDDEN, is_secret};
 use super::rules::Validator;
 use super::{Config, Error, Problem, spelling};
 
-/// As `spelling::readings`, but a secret is the text itself, with any quotes, brackets and spaces.
+/// The candidate values for a key's text (`spelling::readings`). A secret keeps any quotes, brackets and spaces.
 pub(super) fn readings_of(key: &str, text: &str) -> Vec<Value> {
     if is_secret(key) {
         // An env file with Windows line ends leaves one on every value.
