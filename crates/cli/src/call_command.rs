@@ -120,7 +120,7 @@ fn raw(reply: &CallReply) -> Vec<u8> {
     }
 }
 
-/// As `POST /call` has it, but with `value_bytes` as `raftcache get` has it.
+/// The reply in the JSON of `POST /call`. A value that is not UTF-8 becomes `value_bytes`, as in `raftcache get`.
 fn to_json(reply: &CallReply) -> serde_json::Value {
     let list = |items: &[CallReply]| items.iter().map(to_json).collect::<Vec<_>>();
     match reply {

@@ -267,7 +267,7 @@ pub fn write_new(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
         .with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// As `raftcache cert create --dir DIR`, without output.
+/// Creates the certificates that `raftcache cert create --dir DIR` would, and prints nothing.
 pub fn create_for_localhost(dir: &Path) -> anyhow::Result<()> {
     let (nodes, hosts, clients) = Default::default();
     CreateArgs { dir: dir.to_owned(), nodes, hosts, clients, days: DAYS_DEFAULT }.create().map(drop)

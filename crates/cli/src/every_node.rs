@@ -44,7 +44,7 @@ pub async fn connect(
     Ok((connect_admin(addr, target, reply_timeout).await?, page))
 }
 
-/// As [`refused`], for a call that an older build does not have.
+/// The error for a failed call that an older build does not have. Any other failure goes to [`refused`].
 pub fn call_failed(status: &Status, done: &str) -> Error {
     match status.code() {
         Code::Unimplemented => Error::Unavailable(format!("its build is too old (not {done})")),

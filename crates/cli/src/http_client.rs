@@ -24,7 +24,7 @@ impl HttpClient<'_> {
     /// One node's page.
     ///
     /// # Errors
-    /// As `call`; if the node answers something else.
+    /// Fails as `call` does, or if the node's answer is not a status page.
     pub async fn fetch(self, http_addr: &str) -> anyhow::Result<StatusPage> {
         let (code, body) = self.get(http_addr, "/status").await?;
         if code != 200 {
@@ -39,7 +39,7 @@ impl HttpClient<'_> {
     /// `GET path`.
     ///
     /// # Errors
-    /// As `call`.
+    /// Fails as `call` does.
     pub async fn get(self, http_addr: &str, path: &str) -> anyhow::Result<(u16, Bytes)> {
         self.call(http_addr, Method::GET, path, Bytes::new()).await
     }

@@ -33,7 +33,7 @@ pub enum KeyFormat {
     Plain,
     /// With control characters escaped, for a terminal.
     Escaped,
-    /// As a JSON object.
+    /// Each key is printed as a JSON object.
     Json,
 }
 

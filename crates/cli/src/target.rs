@@ -277,7 +277,7 @@ async fn admin_with_page(addr: &str, target: &Target) -> anyhow::Result<(Admin, 
 /// Whether a node takes requests, and if it does not, why.
 ///
 /// # Errors
-/// As `page`.
+/// Fails as `page` does.
 pub(crate) async fn health(addr: &str, target: &Target) -> anyhow::Result<pb::HealthResponse> {
     let mut client = CacheServiceClient::new(connect(addr, target, target.timeout).await?);
     let answer = client.health(pb::HealthRequest {}).await;

@@ -220,7 +220,7 @@ pub async fn run_create(
 /// returns the number of shards that have lost their majority, each of which gets a warning.
 ///
 /// # Errors
-/// As `run_create`.
+/// Fails as `run_create` does.
 pub async fn copy_cluster(
     target: &Target,
     location: &Location,

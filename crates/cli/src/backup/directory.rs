@@ -23,7 +23,7 @@ use crate::render::utc;
 /// Entries that file systems create on an empty volume, apart from hidden files; and our lock.
 const IGNORED_NAMES: [&str; 6] =
     ["lost+found", "System Volume Information", "$RECYCLE.BIN", "#recycle", "@eaDir", LOCK];
-/// Of the libraries, and of each attachment.
+/// The size limit of the libraries' file, and of each attachment.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 /// An older backup is not resumed: its first parts would be much older than the rest.
 const RESUME_AGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-/// Of each run during a merge.
+/// The read buffer of each sorted run during a merge.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
 /// The memory of a buffered record beside its bytes: its place in the list, and the allocator's rounding.

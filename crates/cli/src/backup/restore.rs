@@ -76,7 +76,7 @@ pub struct Restored {
     pub settings: Option<RestoredSettings>,
 }
 
-/// The same for the libraries of functions.
+/// The result of `raftcache backup restore` for the libraries of functions, also as JSON.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize)]
 pub struct RestoredLibraries {
     pub written: u64,

@@ -24,9 +24,9 @@ use crate::render::{aligned, utc};
 /// The contents of a verified backup.
 #[derive(Clone, Debug)]
 pub struct Inventory {
-    /// Of all parts together.
+    /// The key counts of all parts together.
     pub counts: KeyCounts,
-    /// Of the keys that a restore would write now.
+    /// The space needed by the keys that a restore would write now.
     pub needs: ImportNeeds,
     /// The highest version that any shard had assigned.
     pub version: Version,
@@ -40,11 +40,11 @@ pub struct Inventory {
     pub largest_queue_bytes: u64,
     /// The compressed values that a restore would write.
     pub compressed: u64,
-    /// The same for paged strings.
+    /// The paged strings that a restore would write.
     pub paged: u64,
     /// The code of each library of functions.
     pub libraries: Vec<Bytes>,
-    /// The same for values with a side tree.
+    /// The values with a side tree (consumer groups or expiring fields) that a restore would write.
     pub with_side: u64,
 }
 

@@ -65,7 +65,7 @@ pub(super) struct ShardState {
     pub(super) log_time_ms: u64,
     /// The clock of `requests`.
     pub(super) age_ms: u64,
-    /// Of nodes, and of callers.
+    /// The remembered requests: first those of nodes, then those of callers.
     pub(super) requests: [RequestMemory; 2],
     /// The version of the last removal in each bucket of the key hash, and then that of the last flush.
     pub(super) removals: Vec<u64>,

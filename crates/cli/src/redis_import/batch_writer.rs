@@ -50,7 +50,7 @@ pub(crate) struct BatchWriter {
     target: Target,
     /// The eviction counters at the start.
     before: ImportCheck,
-    /// Of each shard, when it was first seen.
+    /// The generation of each shard when it was first seen.
     generations: BTreeMap<ShardId, Generation>,
     checked_at: Instant,
     batch: Vec<ImportedKey>,

@@ -31,7 +31,7 @@ pub(crate) struct ImportedKey {
 
 #[derive(Debug)]
 pub(crate) enum ImportedValue {
-    /// As in an RDB file: without type and footer.
+    /// A value encoded as in an RDB file, without type byte and footer.
     Encoded(RdbType, Bytes),
     String(Bytes),
     /// Its log time is the wall time. With the reason if it lacks a part of the source's value.

@@ -155,7 +155,8 @@ impl KeyReader {
         .await
     }
 
-    /// The same deadline before and after a `DUMP` is that of its value. A transaction for each key would cost more.
+    /// Reads keys with `DUMP`. A deadline that is equal before and after a `DUMP` belongs to the dumped value.
+    /// A transaction for each key would cost more.
     async fn dump_all(&self, keys: &[Bytes]) -> anyhow::Result<Vec<Option<KeyRead>>> {
         let (mut asks, is_absolute) = (Pipeline::new(), self.has_deadlines.get());
         let expiry = if is_absolute { "PEXPIRETIME" } else { "PTTL" };

@@ -189,7 +189,7 @@ impl RedisConnection {
         }
     }
 
-    /// As `send`.
+    /// Sends commands in one pipeline. Returns one reply for each, errors included. Fails as `send` does.
     pub async fn pipeline(&mut self, commands: &[Vec<Bytes>]) -> Result<Vec<Value>, Error> {
         let mut pipeline = Pipeline::new();
         for command in commands {
@@ -201,7 +201,7 @@ impl RedisConnection {
         self.send(&pipeline).await
     }
 
-    /// As `pipeline`, but fails at the first error reply. Returns the last reply.
+    /// Sends commands in one pipeline, and returns the last reply. Fails with the first error reply, if there is one.
     pub async fn ask_all(&mut self, commands: &[Vec<Bytes>]) -> anyhow::Result<Value> {
         let mut replies = self.pipeline(commands).await?;
         for (command, reply) in commands.iter().zip(&replies) {

@@ -19,7 +19,7 @@ pub struct RedisMasters<'a> {
     server: &'a RedisServer,
     slot_ranges: BTreeMap<String, BTreeSet<(i64, i64)>>,
     owner_of_slot: Vec<usize>,
-    /// Of each master at the start. Every later connection must reach the same process.
+    /// The run id of each master at the start. Every later connection must reach the same process.
     run_ids: Vec<Option<String>>,
     /// By master and database.
     connections: BTreeMap<(usize, u32), RedisConnection>,

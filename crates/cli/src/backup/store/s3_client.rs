@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 use super::s3_retry::{TransientFaultConnector, xml_element};
 use crate::exit::Error;
 
-/// Of one request, unless `AWS_TIMEOUT` is set.
+/// The timeout of one S3 request, unless `AWS_TIMEOUT` is set.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Outlasts a short restart of the server.
 const RETRY: RetryConfig = RetryConfig {
@@ -110,7 +110,8 @@ impl fmt::Debug for S3Client {
     }
 }
 
-/// As `AmazonS3Builder::from_env`. As with the AWS CLI, `AWS_CA_BUNDLE` counts and an endpoint may be `http://`.
+/// Configures the client from `AWS_*` variables, as `AmazonS3Builder::from_env` does. Like the AWS CLI, it also reads
+/// `AWS_CA_BUNDLE` and accepts an `http://` endpoint.
 fn configure(variables: &BTreeMap<String, String>) -> Result<AmazonS3Builder, String> {
     // These go into headers, where the library panics at a line break.
     for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"] {

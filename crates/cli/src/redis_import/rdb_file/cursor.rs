@@ -41,7 +41,7 @@ impl<R: Read> FileCursor<R> {
         self.passed + self.at as u64
     }
 
-    /// Of all bytes before the cursor.
+    /// The checksum of all bytes before the cursor.
     pub fn checksum(&mut self) -> u64 {
         self.cut();
         self.checksum.value()

@@ -15,7 +15,7 @@ pub(in crate::redis_import) struct CommandStream {
     pub input: BytesMut,
     /// The source's offset behind the last whole command.
     pub offset: u64,
-    /// Of the unfinished command.
+    /// The arguments read so far of the unfinished command.
     args: Vec<Bytes>,
     args_left: usize,
     bytes: usize,

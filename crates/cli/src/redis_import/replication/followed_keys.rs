@@ -35,7 +35,7 @@ impl FollowedKeys {
         self.database.is_none_or(|only| only == database)
     }
 
-    /// Those that raftcache has.
+    /// The followed databases that raftcache has.
     pub fn databases(&self) -> impl Iterator<Item = u32> {
         (0..DATABASES as u32).filter(|database| self.has_database(*database))
     }
