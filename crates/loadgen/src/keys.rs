@@ -75,7 +75,7 @@ enum Kind {
 }
 
 impl Keys {
-    /// Of so many keys, at least 1.
+    /// A distribution over `keys` keys, at least 1.
     pub fn new(distribution: Distribution, keys: u64) -> Self {
         let kind = match distribution {
             Distribution::Uniform => Kind::Uniform,

@@ -203,7 +203,7 @@ async fn load(
     crew.done().await
 }
 
-/// As many connections in all as the other ways take, spread over the nodes.
+/// The smart client's options. It takes as many connections in all as the other clients, spread over the nodes.
 fn smart_options(target: &Target, connections: usize) -> raftcache_client::Options {
     raftcache_client::Options {
         connections: connections.min(64).div_ceil(target.addrs.len().max(1)),

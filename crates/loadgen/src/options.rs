@@ -16,7 +16,7 @@ macro_rules! names {
         pub enum $type { $($(#[$variant_doc])* $variant),+ }
 
         impl $type {
-            /// As it is typed and shown.
+            /// The name that the user types and sees.
             pub fn name(self) -> &'static str {
                 match self { $($type::$variant => $name),+ }
             }
@@ -57,7 +57,7 @@ names! {
         Pipeline = "pipeline",
         /// The client that knows the leaders, over `Pipeline` streams.
         Smart = "smart",
-        /// The same over unary calls.
+        /// The client that knows the leaders, over unary calls.
         SmartUnary = "smart-unary",
         /// RESP, as any Redis client speaks it.
         Resp = "resp",

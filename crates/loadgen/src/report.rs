@@ -32,7 +32,7 @@ pub struct Run {
     pub cpu: Option<Duration>,
     /// Latencies of successful operations, microseconds. At a rate, from the time they were due.
     pub latencies: Histogram<u64>,
-    /// Of the successful ones, reads that found nothing.
+    /// The successful reads that found nothing.
     pub missed: u64,
     /// Failed operations.
     pub errors: u64,

@@ -22,7 +22,7 @@ const LATENCY_US_MAX: u64 = 600_000_000;
 pub struct Tally {
     /// Latencies of successful operations, microseconds.
     pub latencies: Histogram<u64>,
-    /// Of these, reads that found nothing.
+    /// The successful reads that found nothing.
     pub missed: u64,
     /// Failed operations while measuring.
     pub errors: u64,

@@ -25,7 +25,7 @@ pub struct Workload {
     keys: Keys,
     reads: f64,
     sizes: Sizes,
-    /// As long as the largest value; values are cut from it without a copy.
+    /// A buffer as long as the largest value. Values are cut from it without a copy.
     text: Bytes,
 }
 
