@@ -205,7 +205,7 @@ impl Client {
     /// faster if they share one `{hash tag}`.
     ///
     /// # Errors
-    /// As [`Client::set`]; `cross_shard` if the keys belong to several shards of a cluster below level 3.
+    /// Fails as [`Client::set`] does, or with `cross_shard` if the keys belong to several shards of a cluster below level 3.
     pub async fn atomic(&self, batch: &Batch, watches: &[Watch]) -> Result<Transacted, Error> {
         let steps: Vec<&Step> = batch.steps.iter().collect();
         let watched = watches.first().map(|watch| slot_of(&watch.key));
@@ -241,7 +241,7 @@ impl Client {
         reads.into_iter().map(|read| Ok(read?.found)).collect()
     }
 
-    /// As [`Client::multi_get`], with the given consistency.
+    /// Reads many keys with the given consistency. The results are not one snapshot.
     pub async fn multi_get_with<K: AsRef<[u8]>>(
         &self,
         keys: impl IntoIterator<Item = K>,

@@ -153,10 +153,10 @@ impl Client {
         Client::connect_with(options, Security::default()).await
     }
 
-    /// As [`Client::connect`], with TLS or a user.
+    /// Connects with TLS or as a user, and fetches the routing table as [`Client::connect`] does.
     ///
     /// # Errors
-    /// As [`Client::connect`]; also `tls`, `unauthenticated` and `wrong_password`.
+    /// Fails as [`Client::connect`] does, or with `tls`, `unauthenticated` or `wrong_password`.
     pub async fn connect_with(options: Options, security: Security) -> Result<Client, Error> {
         options.check().map_err(|problem| Error::rejected("invalid_argument", problem))?;
         // A busy node's handshake and first check of a password can outlast an attempt, and no retry follows here.

@@ -18,7 +18,7 @@ impl Client {
     /// The old name of [`Client::get_or_fill`].
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     #[deprecated(note = "use `get_or_fill`")]
     pub async fn get_or_lease(
         &self,

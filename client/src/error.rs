@@ -54,15 +54,15 @@ impl Error {
 pub struct Failure {
     /// The outcome of this attempt alone.
     pub outcome: Outcome,
-    /// As in [`Error`].
+    /// The short stable name of the failure. [`Error::reason`] lists the names.
     pub reason: String,
-    /// As in [`Error`].
+    /// A description of the failure for people.
     pub message: String,
-    /// As in [`Error`].
+    /// The request's field that is at fault, if one is. For a script that a limit has stopped, the limit's setting.
     pub field: String,
-    /// As in [`Error`].
+    /// How long to wait before a retry, if the node gave a hint.
     pub retry_after: Option<Duration>,
-    /// The same request can succeed later, or at another node.
+    /// Whether the request can succeed unchanged later, or at another node.
     pub retryable: bool,
     /// The leader's node id and address, if the answering node knew them.
     pub leader: Option<(u64, String)>,

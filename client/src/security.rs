@@ -42,7 +42,7 @@ impl Security {
     /// Takes all settings from the variables that [`SecurityBuilder::env`] lists.
     ///
     /// # Errors
-    /// As [`SecurityBuilder::build`].
+    /// Fails as [`SecurityBuilder::build`] does.
     pub fn from_env() -> Result<Security, Error> {
         Security::builder().env().build()
     }
@@ -162,7 +162,7 @@ impl SecurityBuilder {
         Self { ca: Some(Source::Value(pem.into())), ..self }
     }
 
-    /// As [`Self::ca_pem`], from a file.
+    /// Trusts only the CA certificates in this PEM file.
     pub fn ca_file(self, path: impl Into<PathBuf>) -> Self {
         Self { ca: Some(Source::File(path.into())), ..self }
     }
@@ -172,7 +172,7 @@ impl SecurityBuilder {
         Self { cert: Some(Source::Value(pem.into())), ..self }
     }
 
-    /// As [`Self::cert_pem`], from a file.
+    /// The PEM file with the client's certificate, followed by its chain. Without a password, its common name is the user.
     pub fn cert_file(self, path: impl Into<PathBuf>) -> Self {
         Self { cert: Some(Source::File(path.into())), ..self }
     }
@@ -182,7 +182,7 @@ impl SecurityBuilder {
         Self { key: Some(Source::Value(pem.into())), ..self }
     }
 
-    /// As [`Self::key_pem`], from a file.
+    /// The PEM file with the certificate's private key, unless the certificate's PEM holds the key.
     pub fn key_file(self, path: impl Into<PathBuf>) -> Self {
         Self { key: Some(Source::File(path.into())), ..self }
     }

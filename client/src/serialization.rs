@@ -100,7 +100,7 @@ impl Client {
     /// Reads a key, linearizably, and deserializes it by [`Value::parse_json`].
     ///
     /// # Errors
-    /// As [`Client::get`], or `deserialize`.
+    /// Fails as [`Client::get`] does, or with `deserialize`.
     #[cfg(feature = "json")]
     pub async fn get_json<T: DeserializeOwned>(
         &self,
@@ -112,7 +112,7 @@ impl Client {
     /// Sets a key to JSON. For an expiry or a condition, pass [`Value::json`] to [`Client::set_with`].
     ///
     /// # Errors
-    /// As [`Client::set`], or `serialize`.
+    /// Fails as [`Client::set`] does, or with `serialize`.
     #[cfg(feature = "json")]
     pub async fn set_json<T: Serialize + ?Sized>(
         &self,
@@ -125,7 +125,7 @@ impl Client {
     /// Reads a key, linearizably, and deserializes it by [`Value::parse_msgpack`].
     ///
     /// # Errors
-    /// As [`Client::get`], or `deserialize`.
+    /// Fails as [`Client::get`] does, or with `deserialize`.
     #[cfg(feature = "msgpack")]
     pub async fn get_msgpack<T: DeserializeOwned>(
         &self,
@@ -137,7 +137,7 @@ impl Client {
     /// Sets a key to MessagePack. For an expiry or a condition, pass [`Value::msgpack`] to [`Client::set_with`].
     ///
     /// # Errors
-    /// As [`Client::set`], or `serialize`.
+    /// Fails as [`Client::set`] does, or with `serialize`.
     #[cfg(feature = "msgpack")]
     pub async fn set_msgpack<T: Serialize + ?Sized>(
         &self,

@@ -54,7 +54,7 @@ impl Client {
     /// Adds to a 64-bit integer. An absent key counts from 0.
     ///
     /// # Errors
-    /// As [`Client::set`]; `not_integer` and `overflow` if the value or the sum is no such number.
+    /// Fails as [`Client::set`] does, or with `not_integer` or `overflow` if the value or the sum is no 64-bit integer.
     pub async fn increment(&self, key: impl AsRef<[u8]>, delta: i64) -> Result<Counted, Error> {
         let key = messages::key(key);
         let (slot, message) = (slot_of(&key), increment(key, delta));
@@ -66,7 +66,7 @@ impl Client {
     /// is text such as `-1.5e3`, so that no digit is lost on the way.
     ///
     /// # Errors
-    /// As [`Client::set`]; `not_float` and `not_finite` if one of them, or the sum, is no such number.
+    /// Fails as [`Client::set`] does, or with `not_float` or `not_finite` if an operand or the sum is no finite number.
     pub async fn increment_float(
         &self,
         key: impl AsRef<[u8]>,
@@ -82,12 +82,12 @@ impl Client {
 }
 
 impl Batch {
-    /// As [`Client::increment`].
+    /// Queues an increment of a 64-bit integer. See [`Client::increment`].
     pub fn increment(&mut self, key: impl AsRef<[u8]>, delta: i64) -> &mut Self {
         self.write(key, |key| Part::Increment(increment(key, delta)))
     }
 
-    /// As [`Client::increment_float`].
+    /// Queues an increment of a decimal number. See [`Client::increment_float`].
     pub fn increment_float(
         &mut self,
         key: impl AsRef<[u8]>,

@@ -157,7 +157,7 @@ impl Client {
         self.typed("RPOP", key).write(|reply| nullable(reply, bulk)).await
     }
 
-    /// As [`Client::lpop`], but waits up to `timeout` for an element. `Duration::MAX` waits forever. Dropping the
+    /// Removes and returns the head, waiting up to `timeout` for an element. `Duration::MAX` waits forever. Dropping the
     /// future can lose an element, which [`Client::blmove`] avoids.
     pub async fn blpop(
         &self,
@@ -167,7 +167,7 @@ impl Client {
         self.typed("BLPOP", key).block(timeout, popped).await
     }
 
-    /// As [`Client::blpop`], for the tail.
+    /// Removes and returns the tail, waiting up to `timeout` for an element. The notes of [`Client::blpop`] apply.
     pub async fn brpop(
         &self,
         key: impl AsRef<[u8]>,
@@ -191,7 +191,7 @@ impl Client {
             .await
     }
 
-    /// As [`Client::lmove`], but waits up to `timeout` for an element.
+    /// Moves an element to another list, and returns it. Waits up to `timeout` for an element.
     pub async fn blmove(
         &self,
         key: impl AsRef<[u8]>,
@@ -382,7 +382,7 @@ impl Client {
         self.typed("ZRANGE", key).number(start).number(stop).arg("WITHSCORES").read(scored).await
     }
 
-    /// As [`Client::zrange`], but the highest score has rank 0.
+    /// The members with ranks from `start` to `stop`, and their scores. The highest score has rank 0.
     pub async fn zrevrange(
         &self,
         key: impl AsRef<[u8]>,

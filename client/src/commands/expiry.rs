@@ -79,7 +79,7 @@ impl Client {
     /// Sets when a key expires. A time in the past deletes the key.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn expire(&self, key: impl AsRef<[u8]>, ends: Ends) -> Result<Expired, Error> {
         self.expire_with(key, ends, ExpireOptions::default()).await
     }
@@ -88,7 +88,7 @@ impl Client {
     /// error.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn expire_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -101,7 +101,7 @@ impl Client {
     /// Removes a key's expiry. Counts as applied if the key exists, even if it had no expiry.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn persist(&self, key: impl AsRef<[u8]>) -> Result<Expired, Error> {
         self.change_end(key, Expiry::Persist(true), ExpireOptions::default()).await
     }
@@ -109,7 +109,7 @@ impl Client {
     /// Marks a key as recently used, so that it is among the last to be evicted.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn touch(&self, key: impl AsRef<[u8]>) -> Result<Expired, Error> {
         self.change_end(key, Expiry::Touch(true), ExpireOptions::default()).await
     }
@@ -128,7 +128,7 @@ impl Client {
 }
 
 impl Batch {
-    /// As [`Client::expire_with`].
+    /// Queues a change of a key's expiry. See [`Client::expire_with`].
     pub fn expire(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -139,13 +139,13 @@ impl Batch {
         self.write(key, |key| Part::Expire(expire(key, expiry, options)))
     }
 
-    /// As [`Client::persist`].
+    /// Queues the removal of a key's expiry. See [`Client::persist`].
     pub fn persist(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
         let (expiry, options) = (Expiry::Persist(true), ExpireOptions::default());
         self.write(key, |key| Part::Expire(expire(key, expiry, options)))
     }
 
-    /// As [`Client::touch`].
+    /// Queues a touch, which marks a key as recently used. See [`Client::touch`].
     pub fn touch(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
         let (expiry, options) = (Expiry::Touch(true), ExpireOptions::default());
         self.write(key, |key| Part::Expire(expire(key, expiry, options)))

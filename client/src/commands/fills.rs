@@ -90,7 +90,7 @@ impl Client {
     /// is lost, nobody fills the key until the token expires; a retry waits like any other caller.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn get_or_fill(
         &self,
         key: impl AsRef<[u8]>,
@@ -112,7 +112,7 @@ impl Client {
     /// Sets a key under the token of [`Client::get_or_fill`].
     ///
     /// # Errors
-    /// As [`Client::set`]; `outdated_token` if the key has changed or the token has expired. Call
+    /// Fails as [`Client::set`] does, or with `outdated_token` if the key has changed or the token has expired. Call
     /// [`Client::get_or_fill`] again then.
     pub async fn fill(
         &self,

@@ -129,7 +129,7 @@ impl Client {
     /// `ACL DELUSER` and the changes of `FUNCTION` are not retried once they may have been applied.
     ///
     /// # Errors
-    /// As [`Client::set`]: the outcome can be `Unknown` for a read too. `invalid_argument` for `KEYS`, `RANDOMKEY` and
+    /// Fails as [`Client::set`] does: even a read's outcome can be `Unknown`. `invalid_argument` for `KEYS`, `RANDOMKEY` and
     /// commands about the connection or the server, except `ACL`.
     pub async fn call(
         &self,
@@ -138,10 +138,10 @@ impl Client {
         self.call_with(args, GetOptions::default()).await
     }
 
-    /// As [`Client::call`], with the consistency of a command that only reads. Writes and scripts ignore it.
+    /// Runs a Redis command as [`Client::call`] does. A read has the given consistency; writes and scripts ignore it.
     ///
     /// # Errors
-    /// As [`Client::call`].
+    /// Fails as [`Client::call`] does.
     pub async fn call_with(
         &self,
         args: impl IntoIterator<Item = impl AsRef<[u8]>>,

@@ -108,15 +108,15 @@ impl Client {
     /// Reads a key's version, length and expiry, without its value.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn inspect(&self, key: impl AsRef<[u8]>) -> Result<Option<About>, Error> {
         Ok(self.inspect_with(key, GetOptions::default()).await?.found)
     }
 
-    /// As [`Client::inspect`], with the given consistency.
+    /// Reads a key's version, length and expiry with the given consistency.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn inspect_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -131,7 +131,7 @@ impl Client {
     /// Deletes a key.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
         self.delete_with(key, DeleteOptions::default()).await
     }
@@ -139,7 +139,7 @@ impl Client {
     /// Deletes a key if it still has this version.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn compare_and_delete(
         &self,
         key: impl AsRef<[u8]>,
@@ -151,7 +151,7 @@ impl Client {
     /// Deletes a key if a condition holds.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn delete_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -166,7 +166,7 @@ impl Client {
     /// Deletes a key and returns its previous entry.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn get_and_delete(
         &self,
         key: impl AsRef<[u8]>,
@@ -182,17 +182,17 @@ impl Client {
 }
 
 impl Batch {
-    /// As [`Client::inspect`].
+    /// Queues a read of a key's version, length and expiry. See [`Client::inspect`].
     pub fn inspect(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
         self.read(key, |key| Part::Inspect(inspect(key, GetOptions::default())))
     }
 
-    /// As [`Client::delete`].
+    /// Queues the deletion of a key. See [`Client::delete`].
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
         self.delete_with(key, DeleteOptions::default())
     }
 
-    /// As [`Client::delete_with`].
+    /// Queues a conditional deletion of a key. See [`Client::delete_with`].
     pub fn delete_with(&mut self, key: impl AsRef<[u8]>, options: DeleteOptions) -> &mut Self {
         self.write(key, |key| Part::Delete(delete(key, options)))
     }

@@ -94,7 +94,7 @@ impl Client {
     /// lock.
     ///
     /// # Errors
-    /// As [`Client::set`]; `wrong_kind` if the key holds a value.
+    /// Fails as [`Client::set`] does, or with `wrong_kind` if the key holds a value.
     pub async fn lock(
         &self,
         key: impl AsRef<[u8]>,
@@ -110,7 +110,7 @@ impl Client {
     /// Renews a lock, so that it expires after the given time from now.
     ///
     /// # Errors
-    /// As [`Client::lock`].
+    /// Fails as [`Client::lock`] does.
     pub async fn renew(
         &self,
         key: impl AsRef<[u8]>,
@@ -127,7 +127,7 @@ impl Client {
     /// Releases a lock.
     ///
     /// # Errors
-    /// As [`Client::lock`].
+    /// Fails as [`Client::lock`] does.
     pub async fn unlock(
         &self,
         key: impl AsRef<[u8]>,
@@ -142,7 +142,7 @@ impl Client {
 }
 
 impl Batch {
-    /// As [`Client::lock`].
+    /// Queues an attempt to take a lock. See [`Client::lock`].
     pub fn lock(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -152,7 +152,7 @@ impl Batch {
         self.write(key, |key| Part::Lock(lock(key, owner.as_ref(), time)))
     }
 
-    /// As [`Client::renew`].
+    /// Queues the renewal of a lock. See [`Client::renew`].
     pub fn renew(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -163,7 +163,7 @@ impl Batch {
         self.write(key, |key| Part::Renew(renew(key, owner.as_ref(), token, time)))
     }
 
-    /// As [`Client::unlock`].
+    /// Queues the release of a lock. See [`Client::unlock`].
     pub fn unlock(
         &mut self,
         key: impl AsRef<[u8]>,

@@ -7,7 +7,7 @@ use crate::error::{Error, Failure};
 use crate::shared::task::spawn;
 
 impl Client {
-    /// As `run`, for a `Call`. If the response has a receipt, returns it in the background.
+    /// Runs the task of a `Call`. If the response has a receipt, sends it back to the cluster in the background.
     pub(crate) async fn run_call<T>(
         &self,
         task: Task,

@@ -36,7 +36,7 @@ impl Scan {
     /// for the same page.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn page(&mut self) -> Result<Option<Vec<Bytes>>, Error> {
         if self.ended {
             return Ok(None);
@@ -62,7 +62,7 @@ impl Scan {
     /// Collects all remaining keys in memory.
     ///
     /// # Errors
-    /// As [`Scan::page`]. The keys collected so far are lost.
+    /// Fails as [`Scan::page`] does. The keys collected so far are lost.
     pub async fn all(mut self) -> Result<Vec<Bytes>, Error> {
         let mut keys = Vec::new();
         while let Some(page) = self.page().await? {
@@ -82,7 +82,7 @@ impl Client {
     /// Counts the unexpired keys. The count is not one snapshot across shards.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn size(&self, consistency: Consistency) -> Result<u64, Error> {
         let (consistency, max_staleness) = messages::consistency(consistency);
         let ask = Ask::Size(pb::SizeRequest { consistency, max_staleness });
@@ -96,7 +96,7 @@ impl Client {
     /// Removes every key, including locks. Atomic unless the node's `resp.cross_shard` is `per-shard`.
     ///
     /// # Errors
-    /// As [`Client::set`]. With `per-shard`, some shards may be empty then and others not.
+    /// Fails as [`Client::set`] does. With `per-shard`, some shards may be empty then and others not.
     pub async fn flush(&self) -> Result<(), Error> {
         let ticket = self.ticket()?;
         let ask = Ask::Flush(pb::FlushRequest { request_id: Some(ticket.id()) });

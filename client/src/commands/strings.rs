@@ -140,7 +140,7 @@ impl Client {
     /// Reads a key with the given consistency.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn get_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -156,7 +156,7 @@ impl Client {
     /// byte.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn get_range(
         &self,
         key: impl AsRef<[u8]>,
@@ -166,10 +166,10 @@ impl Client {
         Ok(self.get_range_with(key, start, end, GetOptions::default()).await?.found)
     }
 
-    /// As [`Client::get_range`], with the given consistency.
+    /// Reads a part of a value with the given consistency. [`Client::get_range`] explains the offsets.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn get_range_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -198,7 +198,7 @@ impl Client {
     /// Sets a key with a condition and an expiry. A failed condition is not an error.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn set_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -214,7 +214,7 @@ impl Client {
     /// Sets a key and returns its previous entry.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn get_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -231,7 +231,7 @@ impl Client {
     /// Sets a key if it still has this version.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn compare_and_set(
         &self,
         key: impl AsRef<[u8]>,
@@ -245,7 +245,7 @@ impl Client {
     /// Appends bytes to a value. An absent key is created.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn append(
         &self,
         key: impl AsRef<[u8]>,
@@ -260,7 +260,7 @@ impl Client {
     /// Overwrites a part of a value. A value that is too short is padded with zero bytes.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn set_range(
         &self,
         key: impl AsRef<[u8]>,
@@ -275,23 +275,23 @@ impl Client {
 }
 
 impl Batch {
-    /// As [`Client::get`].
+    /// Queues a read of a key. See [`Client::get`].
     pub fn get(&mut self, key: impl AsRef<[u8]>) -> &mut Self {
         self.read(key, |key| Part::Get(get(key, GetOptions::default())))
     }
 
-    /// As [`Client::get_range`].
+    /// Queues a read of a part of a value. See [`Client::get_range`].
     pub fn get_range(&mut self, key: impl AsRef<[u8]>, start: i64, end: i64) -> &mut Self {
         let range = (start, end);
         self.read(key, |key| Part::GetRange(get_range(key, range, GetOptions::default())))
     }
 
-    /// As [`Client::set`].
+    /// Queues a write of a key. See [`Client::set`].
     pub fn set(&mut self, key: impl AsRef<[u8]>, value: impl Into<Value>) -> &mut Self {
         self.set_with(key, value, SetOptions::default())
     }
 
-    /// As [`Client::set_with`].
+    /// Queues a write of a key, with a condition and an expiry. See [`Client::set_with`].
     pub fn set_with(
         &mut self,
         key: impl AsRef<[u8]>,
@@ -301,12 +301,12 @@ impl Batch {
         self.write(key, |key| Part::Set(set(key, value.into(), options)))
     }
 
-    /// As [`Client::append`].
+    /// Queues an append to a value. See [`Client::append`].
     pub fn append(&mut self, key: impl AsRef<[u8]>, value: impl Into<Value>) -> &mut Self {
         self.write(key, |key| Part::Append(append(key, value.into())))
     }
 
-    /// As [`Client::set_range`].
+    /// Queues a write over a part of a value. See [`Client::set_range`].
     pub fn set_range(
         &mut self,
         key: impl AsRef<[u8]>,

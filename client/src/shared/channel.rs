@@ -59,7 +59,7 @@ impl Channel {
         })
     }
 
-    /// As `lazy`, without credentials. TLS trusts the system's root certificates.
+    /// A channel without credentials, which connects at its first call. TLS trusts the system's root certificates.
     #[cfg(feature = "server")]
     pub fn anonymous(
         endpoint: &Endpoint,
@@ -71,12 +71,12 @@ impl Channel {
         Ok(Channel::lazy(endpoint, &security, connect_timeout))
     }
 
-    /// The same connection, with this header on each call.
+    /// A channel that shares this connection, and sends the `traceparent` header with each call.
     pub(crate) fn with_traceparent(&self, traceparent: Arc<HeaderValue>) -> Channel {
         Channel { traceparent: Some(traceparent), ..self.clone() }
     }
 
-    /// The same connection. Each call tells the node that it accepts a reply of this many bytes.
+    /// Keeps the connection, and makes each call tell the node that it accepts a reply of `reply_max` bytes.
     pub(crate) fn with_reply_max(self, reply_max: Option<usize>) -> Channel {
         Channel { reply_max, ..self }
     }

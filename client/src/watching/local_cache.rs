@@ -125,7 +125,7 @@ impl LocalCache {
     /// Reads a key from memory, or else linearizably. Absent keys are cached too.
     ///
     /// # Errors
-    /// As [`Client::get`].
+    /// Fails as [`Client::get`] does.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Found>, Error> {
         let (state, key, asked) = (&*self.state, key.as_ref(), now());
         let lookup = match key.starts_with(&state.options.prefix) {
@@ -150,7 +150,7 @@ impl LocalCache {
     /// Sets a key. Later reads of this cache see the write.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn set(
         &self,
         key: impl AsRef<[u8]>,
@@ -159,10 +159,10 @@ impl LocalCache {
         self.set_with(key, value, SetOptions::default()).await
     }
 
-    /// As [`LocalCache::set`], with a condition and an expiry.
+    /// Sets a key with a condition and an expiry. Later reads of this cache see the write.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn set_with(
         &self,
         key: impl AsRef<[u8]>,
@@ -177,7 +177,7 @@ impl LocalCache {
     /// Deletes a key. Later reads of this cache see the write.
     ///
     /// # Errors
-    /// As [`Client::set`].
+    /// Fails as [`Client::set`] does.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<Deleted, Error> {
         let deleted = self.state.client.delete(key.as_ref()).await;
         self.invalidate(key);
