@@ -21,7 +21,7 @@ pub enum Library {
 }
 
 impl Library {
-    /// As its flag and `foreign.py` call it.
+    /// The library's name in its flag and in `foreign.py`.
     const fn name(self) -> &'static str {
         match self {
             Library::RedisPy => "redis-py",

@@ -27,7 +27,7 @@ use raftcache_jepsen::{binary, demo, nemesis, report, upgrade};
 const FAULTS_TOLD: usize = 12;
 /// Default of `--time`.
 const TIME: Duration = Duration::from_secs(60);
-/// The same for an upgrade, which ends by itself.
+/// Default of `--time` for an upgrade, which ends by itself.
 const UPGRADE_TIME: Duration = Duration::from_secs(600);
 
 /// Tests a raftcache cluster under faults, and checks what its clients saw.

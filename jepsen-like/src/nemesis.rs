@@ -53,7 +53,7 @@ pub enum Nemesis {
 }
 
 impl Nemesis {
-    /// Those that go together, on any cluster that is ours.
+    /// The faults that can be combined, on any cluster that this tool starts.
     pub const USUAL: [Nemesis; 4] =
         [Nemesis::Kill, Nemesis::Restart, Nemesis::Pause, Nemesis::Partition];
 
@@ -299,7 +299,7 @@ async fn move_to_leader(cluster: &Cluster, faults: &mut [(Nemesis, usize)]) {
     faults[0].1 = leader;
 }
 
-/// Those of `kinds` that are done to nodes in turn, each once.
+/// The faults among `kinds` that are done to nodes in turn, each listed once.
 pub fn of_nodes(kinds: &[Nemesis]) -> Vec<Nemesis> {
     let first = |(at, kind): &(usize, &Nemesis)| !kinds[..*at].contains(kind);
     let once = kinds.iter().enumerate().filter(first).map(|(_, kind)| *kind);

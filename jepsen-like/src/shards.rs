@@ -25,7 +25,7 @@ enum Step {
     Grow,
     /// The first gives half of its slots to a new one.
     Split,
-    /// As many as there were.
+    /// Removes shards until the cluster has as many as at the start.
     Shrink,
 }
 
@@ -38,7 +38,7 @@ struct Seen {
     shards: Vec<u64>,
     /// No slot is on its way, or about to be.
     rests: bool,
-    /// Of the table that says so.
+    /// The epoch of the routing table that the other fields come from.
     epoch: u64,
 }
 

@@ -28,7 +28,7 @@ type One = Timed<Transaction>;
 #[derive(Default)]
 struct List<'a> {
     key: u32,
-    /// As the longest read saw it, and that read.
+    /// The elements that the longest read saw. `seen_by` is that read.
     elements: Vec<i64>,
     seen_by: Option<&'a One>,
     /// Who appended what.

@@ -20,7 +20,7 @@ pub enum QueueStep {
     Empty,
     /// A pop or a move with an unknown outcome.
     MayHaveTaken,
-    /// As `MayHaveTaken`, for a pop whose element its node may return to the queue.
+    /// A pop with an unknown outcome, whose element its node may return to the queue.
     MayHavePutBack,
     /// Read the destination of the moves.
     Moved(Vec<i64>),

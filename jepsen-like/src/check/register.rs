@@ -21,7 +21,7 @@ pub enum Step {
     Read(Option<i64>),
     /// The value is there from now on.
     Write {
-        /// Of this write alone.
+        /// The value to write, which no other write uses.
         value: i64,
         /// It was given a time to live.
         mortal: bool,
@@ -30,7 +30,7 @@ pub enum Step {
     Swap {
         /// Expected.
         from: i64,
-        /// Of this write alone.
+        /// The value to write, which no other write uses.
         to: i64,
         /// Whether it was; nothing if that is not known.
         done: Option<bool>,

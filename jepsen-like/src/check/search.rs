@@ -16,7 +16,7 @@ const SHRINK: Duration = Duration::from_secs(10);
 
 /// What must be known of an operation to make a failing part smaller.
 pub trait Shrink: Clone {
-    /// The same operation if its answer had not come yet: it may have happened, or may yet. Nothing, if it
+    /// This operation as if its answer had not come yet: it may have happened, or may yet. `None` if it
     /// changes nothing.
     fn open(&self) -> Option<Self>;
 

@@ -63,7 +63,7 @@ pub enum WatchStep {
 pub struct Coverage {
     /// Pairs of a watcher and an acknowledged write that began after its watch.
     pub expected: usize,
-    /// Those that were delivered as changes.
+    /// The `expected` pairs whose write was delivered as a change.
     pub delivered: usize,
     /// Tags that continued with a change after a resume.
     pub resumed: usize,

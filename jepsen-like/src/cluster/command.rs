@@ -16,7 +16,8 @@ pub fn output(program: &str, args: &[&str], limit: Duration) -> anyhow::Result<S
     run(Command::new(program).args(args), limit)
 }
 
-/// As [`output`]. Errors leave out the environment, which may hold a password.
+/// Runs `command` and returns its standard output, within the limits of [`output`]. Errors leave out the environment,
+/// which may hold a password.
 pub fn run(command: &mut Command, limit: Duration) -> anyhow::Result<String> {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     let line = Vec::from_iter(words.map(|word| word.to_string_lossy())).join(" ");

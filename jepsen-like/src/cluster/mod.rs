@@ -38,7 +38,7 @@ pub struct Node {
     pub http: String,
     /// For Redis clients; nothing if it is not known.
     pub resp: Option<String>,
-    /// The same for all nodes of a cluster.
+    /// The client settings, which all nodes of a cluster share.
     pub clients: Arc<ClientSettings>,
 }
 
@@ -254,7 +254,7 @@ fn nothing_can_be_done<T>() -> anyhow::Result<T> {
 pub struct Table(pb::RoutingResponse);
 
 impl Table {
-    /// As the node at this gRPC address knows it.
+    /// Fetches the routing table of the node at this gRPC address.
     ///
     /// # Errors
     /// If it does not answer.

@@ -50,7 +50,7 @@ enum PortState {
 pub enum Reset {
     /// Both ends get a reset, and can connect again.
     BothEnds,
-    /// The same, but the node's port refuses connections. The node can connect to the others.
+    /// Both ends get a reset, and the node's port refuses connections. The node can connect to the others.
     Refusing,
     /// The node's port refuses connections, and only the other ends get a reset. To them it looks dead.
     OneSided,
@@ -421,7 +421,7 @@ mod tests {
         listen(address).unwrap();
     }
 
-    /// Of 2,000 pieces 1,500 pass at once and 31 are lost, in the mean.
+    /// On average, 1,500 of 2,000 pieces pass at once and 31 are lost.
     #[tokio::test]
     async fn a_lossy_link_holds_some_pieces_up_and_loses_a_few() {
         let mut pieces = tokio::task::JoinSet::new();

@@ -30,7 +30,7 @@ impl Ends {
 /// A stretch of time.
 #[derive(Clone, Default, Debug)]
 pub struct Slice {
-    /// Of what ended in it.
+    /// The outcomes of the operations that ended in this slice.
     pub ends: Ends,
     /// Half of the answers came within this, microseconds; nothing if there was none.
     pub half_us: Option<u64>,

@@ -400,7 +400,7 @@ impl Http {
         replies(commands, &answer)?.into_iter().collect()
     }
 
-    /// As `store` of `grpc`.
+    /// Sets a key if the lock is held under this token. Returns whether it was.
     pub async fn store(
         &mut self,
         lock: &str,

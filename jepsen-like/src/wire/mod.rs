@@ -57,7 +57,7 @@ impl Failure {
         }
     }
 
-    /// The same of something that changes nothing.
+    /// This failure for an operation that changes nothing, whose outcome is never unknown.
     #[must_use]
     pub fn of_read(self) -> Failure {
         Failure { unknown: false, ..self }

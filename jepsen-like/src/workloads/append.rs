@@ -41,7 +41,7 @@ fn step(ops: Vec<Op>, answer: Option<&Value>) -> serde_json::Result<Option<Trans
 /// No circle of transactions that would each have to come before the next.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, kind: Kind) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(kind, step)?, cycles::check))
 }

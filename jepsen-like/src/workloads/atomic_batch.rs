@@ -1,7 +1,7 @@
 //! Several keys at once, over all shards: each is read or written by itself, and is linearizable by itself.
 //! A history has each of them as an operation of its own; those of one batch have one process and one time.
 
-/// The same as of `register`, without `swap` and `delete_if`.
+/// The operations of `register`. This workload uses neither `swap` nor `delete_if`.
 pub use super::register::Op;
 use super::{Caller, Keys, Kind, Values, Workload, number};
 use crate::check::{Search, Verdict, judge, register};
@@ -11,7 +11,7 @@ use crate::wire::{Answered, Command, Failure, Reply};
 /// Linearizable, key by key.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     let keys = history.by_key(Kind::Batch, super::register::step)?;
     Ok(judge(&keys, |steps| register::check(steps, search)))

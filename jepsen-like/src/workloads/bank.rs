@@ -111,12 +111,12 @@ impl Shrink for Step {
 /// The sum is always 0, and all of it is linearizable.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, kind: Kind, search: &Search) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(kind, step)?, |steps| check_bank(steps, search)))
 }
 
-/// As [`check`], for one bank.
+/// Checks one bank: its sum is always 0, and its history is linearizable.
 pub fn check_bank(steps: &[Timed<Step>], search: &Search) -> Finding {
     sums(steps).and(|| search.order::<Bank>(steps))
 }

@@ -54,7 +54,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
 /// A read claims no more age than was asked for, and sees what had been acknowledged before that age.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Bounded, step)?, of_key))
 }

@@ -146,7 +146,7 @@ pub struct Caller {
 pub struct Call {
     operation: Option<Operation>,
     book: Arc<Book>,
-    /// Of its caller.
+    /// The caller's count of operations that were rejected, or ended without an outcome.
     failures: Arc<AtomicU64>,
 }
 
@@ -248,7 +248,7 @@ impl Caller {
             .map_err(|numbers| Failure::unknown(format!("a script answered {numbers:?}")))
     }
 
-    /// As [`Caller::begin`], for an operation that a script performs.
+    /// Begins an operation on `key` that a script performs, over the process's own connection.
     pub fn begin_script(&self, key: &str, op: &impl Serialize) -> Call {
         let mut call = self.begin(key, op);
         if let Some(operation) = &mut call.operation {
@@ -262,7 +262,7 @@ impl Caller {
         self.call(key, op, &self.wire)
     }
 
-    /// The same, by the client that speaks gRPC.
+    /// Begins an operation on `key`, over the gRPC client.
     pub fn begin_grpc(&self, key: &str, op: &impl Serialize) -> Call {
         self.call(key, op, &Wire::Grpc(Grpc(self.client.clone())))
     }

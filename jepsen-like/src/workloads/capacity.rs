@@ -53,7 +53,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Access>> {
 /// No key is absent after a write of it was acknowledged, and each key is linearizable.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     let of_key = |steps: &[Timed<Access>]| {
         let plain = |one: &Timed<Access>| {
@@ -115,7 +115,7 @@ pub fn tags(table: &Table) -> anyhow::Result<[String; 2]> {
 
 #[derive(Debug)]
 pub struct Clients {
-    /// Those of the tags come first.
+    /// The workload's keys. The keys with hash tags come first.
     keys: Vec<String>,
     /// How many of them [`Clients::next_key`] has given out.
     taken: AtomicUsize,

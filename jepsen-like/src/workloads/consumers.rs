@@ -75,7 +75,7 @@ fn entries(reply: &[String]) -> Vec<(&str, i64)> {
 }
 
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Consumers, Op::step)?, deliveries::check))
 }

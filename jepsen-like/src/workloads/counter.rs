@@ -50,7 +50,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
 /// Linearizable, which for a counter that tells its sums takes no search.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Counter, step)?, of_key))
 }

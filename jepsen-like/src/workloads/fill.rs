@@ -21,9 +21,9 @@ pub enum Op {
     GetOrFill,
     /// `{"fill": {"token": 7, "value": 5}}`. `result` is null.
     Fill {
-        /// As it was given.
+        /// The fill token that `GetOrFill` returned.
         token: u64,
-        /// Of this fill alone.
+        /// The value to store, which no other fill uses.
         value: i64,
     },
     /// `"delete"`. `result` says whether the key was there.
@@ -69,7 +69,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
 /// Linearizable; and no fill is older than what it is stored over.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     let model = |one: &Timed<Step>| {
         let step = match one.step {

@@ -18,7 +18,7 @@ const ACCOUNTS: usize = 20;
 /// Every read has the sum 0. A follower lags, so reads have no order.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Follower, step)?, sums))
 }

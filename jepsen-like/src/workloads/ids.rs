@@ -25,7 +25,7 @@ fn step(_: Op, answer: Option<&Value>) -> serde_json::Result<Option<Option<bool>
 /// One caller a number, and nobody was refused before somebody had asked for it.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Ids, step)?, of_key))
 }

@@ -20,7 +20,7 @@ pub enum Op {
     Push(i64),
     /// Answers the element, or null.
     Pop,
-    /// As `Pop`, and appends the element to the queue's destination.
+    /// Pops an element and appends it to the queue's destination. Answers the element, or null.
     Move,
     /// Answers the elements of the destination.
     ReadMoved,
@@ -42,7 +42,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<QueueStep>>
 /// See [`fifo`].
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, kind: Kind) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(kind, step)?, fifo::check))
 }

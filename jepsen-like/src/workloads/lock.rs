@@ -27,7 +27,7 @@ pub enum Op {
     },
     /// `{"renew": {"token": 7, "ttl_ms": 3000}}`. `result` says whether it is still held.
     Renew {
-        /// As it was given.
+        /// The token that was granted with the lock.
         token: u64,
         /// For how long from now on.
         ttl_ms: u64,
@@ -87,7 +87,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> {
 
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Lock, step)?, of_lock))
 }

@@ -38,7 +38,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<SeenAppends
 /// No read of a pipeline sees fewer appends than the one before it, or than were acknowledged before the pipeline.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::Pipeline, step)?, of_key))
 }

@@ -39,7 +39,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<JobStep>> {
 }
 
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     Ok(judge(&history.by_key(Kind::CrossPop, step)?, check_jobs))
 }

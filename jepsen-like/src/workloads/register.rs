@@ -46,7 +46,7 @@ pub fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<Step>> 
 /// Linearizable, key by key.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     let keys = history.by_key(super::Kind::Register, step)?;
     Ok(judge(&keys, |steps| register::check(steps, search)))

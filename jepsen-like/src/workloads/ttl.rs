@@ -17,7 +17,7 @@ use crate::history::{Error, History, Timed};
 pub enum Op {
     /// `{"write": {"value": 5, "ttl_ms": 3000}}`
     Write {
-        /// Of this write alone.
+        /// The value to write, which no other write uses.
         value: i64,
         /// How long it lives.
         ttl_ms: u64,
@@ -63,7 +63,7 @@ fn micros(time: Duration) -> i64 {
 /// Linearizable where values may expire, and none expires at a wrong time.
 ///
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History, search: &Search) -> Result<Verdict, Error> {
     let model = |one: &Timed<Step>| Timed {
         step: match one.step {

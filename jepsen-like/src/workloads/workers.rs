@@ -55,7 +55,7 @@ fn step(op: Op, answer: Option<&Value>) -> serde_json::Result<Option<WorkerStep>
 }
 
 /// # Errors
-/// As [`History::by_key`].
+/// Fails as [`History::by_key`] does.
 pub fn check(history: &History) -> Result<Verdict, Error> {
     let crashes = history.faults.iter().filter(|fault| CRASHES.contains(&fault.fault.as_str()));
     let excused_until = crashes.map(|fault| fault.until_us.cast_signed()).max().unwrap_or(0);
