@@ -28,7 +28,7 @@
 //! # When no element reaches the client
 //!
 //! - **The timeout passes.** The reply is nil, but only after a linearizable read has found the keys empty (INV-1).
-//! - **The elements expire before the pop.** The leader ends the wait with nil (`core/shard/machine/expired_queues.rs`).
+//! - **The elements expire before the pop.** From level 3 on, the reply is nil (`core/shard/machine/expired_queues.rs`).
 //! - **The node stops, or a shard is silent for `OUTAGE_MAX`.** The wait ends with a `Rejected` error.
 //! - **The client leaves while it waits.** Dropping the waiter gives up its places.
 //! - **The client leaves during the pop, or the outcome is `Unknown`.** From level 3 on, the node logs `PutBack`

@@ -23,7 +23,7 @@ impl Machine {
         self.find_alive_hashed(self.keyspace.hash_of(key), key)
     }
 
-    /// Finds a key that is alive, given its hash. One that has expired is reaped on the way (INV-4), except on a follower.
+    /// Finds a key that is alive, given its hash. An expired one is reaped on the way (INV-4), except in a follower cluster.
     #[inline]
     pub(super) fn find_alive_hashed(&mut self, hash: u32, key: &[u8]) -> Option<EntryId> {
         let id = self.keyspace.find(hash, key)?;
