@@ -53,9 +53,15 @@ use std::io;
 use std::process::ExitCode;
 
 use anyhow::Context as _;
+use futures_util::future::LocalBoxFuture;
 
 /// Runs an async command. A bare `io::Error` from it counts as a failure to write its output.
 pub fn block_on(work: impl Future<Output = anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
+    block_on_boxed(Box::pin(work))
+}
+
+/// Runs a command whose type is erased, so that tokio's schedulers are compiled once for all commands.
+fn block_on_boxed(work: LocalBoxFuture<'_, anyhow::Result<ExitCode>>) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let error = match runtime.context("cannot start the runtime")?.block_on(work) {
         Ok(code) => return Ok(code),
