@@ -1,4 +1,7 @@
 //! The HTTP client of the command line.
+//!
+//! It runs hyper over the client's [`Stream`], which applies the TLS server name and explains TLS failures as it does
+//! for gRPC. reqwest cannot take such a socket.
 
 use std::time::Duration;
 
