@@ -13,6 +13,7 @@ use raftcache_service::Operation;
 use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
 
 use super::Pipeline;
+use super::request::OverBudget;
 use crate::resp::clients::BlockedClient;
 use crate::resp::reply_sink::ReplySink;
 use crate::resp::session::ReplyMode;
@@ -141,13 +142,19 @@ impl<O: ReplySink> Pipeline<'_, O> {
     ) -> Result<Option<RespValue>, Error> {
         // The longest deadline, because the client has asked to wait.
         let mut deadline = Some(now() + self.resp.front.limits.clients.deadline_max);
-        let (budget, has_output) = (self.reply_budget(usize::MAX), self.sink.len() > 0);
-        match Box::pin(self.execute_until(operation, &mut deadline, &budget)).await {
-            Err(error) if has_output && is_over_budget(&error) => {
-                waiter.step_aside();
-                if self.drain(0).await { Ok(None) } else { Err(error) }
-            }
-            result => waiter.finish(result.inspect_err(|error| budget.refused(error))),
+        let budget = self.reply_budget(usize::MAX);
+        let is_alone = self.sink.len() == 0;
+        let error = match Box::pin(self.execute_until(operation, &mut deadline, &budget)).await {
+            Err(error) if is_over_budget(&error) => error,
+            result => return waiter.finish(result),
+        };
+        if !is_alone {
+            waiter.step_aside();
+        }
+        match self.drain_for_retry(budget, is_alone, &error).await {
+            OverBudget::Refused => waiter.finish(Err(error)),
+            OverBudget::Drained => Ok(None),
+            OverBudget::Closed => Err(error),
         }
     }
 }

@@ -10,6 +10,7 @@ use raftcache_core::redis::lowering::missing_result;
 use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
 use raftcache_service::{Multi, Operation, Response, ShardSpan, Shedder};
 
+use super::request::OverBudget;
 use super::{Pipeline, QueuedReply};
 use crate::resp::parts::{Part, StepBatch};
 use crate::resp::reply_sink::ReplySink;
@@ -77,7 +78,12 @@ impl<O: ReplySink> Pipeline<'_, O> {
             self.resize_parts(&part, left_out.is_none());
             if let Some(error) = left_out {
                 deadline = None;
-                Box::pin(self.prepare_retry(&mut work, (budget, is_alone), &error)).await;
+                self.encode_ready(&mut work);
+                match Box::pin(self.drain_for_retry(budget, is_alone, &error)).await {
+                    OverBudget::Refused => work.fail_first(1, &error),
+                    OverBudget::Drained => {}
+                    OverBudget::Closed => work.fail_first(usize::MAX, &Reason::Stopping.into()),
+                }
             }
         }
     }
@@ -101,26 +107,6 @@ impl<O: ReplySink> Pipeline<'_, O> {
             *value_replies_max = (part.value_replies / 2).max(1);
         } else if part.value_replies == *value_replies_max {
             *value_replies_max = value_replies_max.saturating_mul(2);
-        }
-    }
-
-    /// A reply did not fit. Waits until the client has read the earlier ones, or fails the command if there are none.
-    async fn prepare_retry(
-        &mut self,
-        work: &mut StepBatch,
-        (budget, is_alone): (ReplyBudget, bool),
-        error: &Error,
-    ) {
-        self.encode_ready(work);
-        if is_alone {
-            budget.refused(error);
-            return work.fail_first(1, error);
-        }
-        // Hold no budget while waiting for the client.
-        drop(budget);
-        if !self.drain(0).await {
-            // The node stops, or nobody reads the answers any more.
-            work.fail_first(usize::MAX, &Reason::Stopping.into());
         }
     }
 

@@ -16,6 +16,17 @@ use crate::front_end::RequestContext;
 use crate::resp::redirect::is_cluster_client;
 use crate::resp::reply_sink::ReplySink;
 
+/// What follows after a reply did not fit its budget.
+#[derive(Clone, Copy)]
+pub(super) enum OverBudget {
+    /// No earlier reply took up the budget, so the error is final.
+    Refused,
+    /// The earlier replies are written, so a retry may fit.
+    Drained,
+    /// The node stops, or the client reads no more replies.
+    Closed,
+}
+
 impl<'a, O: ReplySink> Pipeline<'a, O> {
     /// The reply budget of one request. Each request has its own, so work that outlives its deadline releases only
     /// its own reservation.
@@ -34,29 +45,35 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         drained
     }
 
-    /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
-    pub(super) async fn execute(&mut self, operation: Operation) -> Result<Response, Error> {
-        let budget = self.reply_budget(usize::MAX);
-        if self.sink.len() > 0 {
-            let again = operation.clone();
-            match self.execute_until(operation, &mut None, &budget).await {
-                Err(error) if is_over_budget(&error) => {
-                    self.drain(0).await;
-                }
-                done => return done,
-            }
-            return self.execute_alone(again, &budget).await;
+    /// Handles the `error` of a reply that did not fit `budget`. Counts a refusal if the command had the output to itself.
+    /// Otherwise drops `budget`, and waits until the earlier replies are written.
+    pub(super) async fn drain_for_retry(
+        &mut self,
+        budget: ReplyBudget,
+        is_alone: bool,
+        error: &Error,
+    ) -> OverBudget {
+        if is_alone {
+            budget.refused(error);
+            return OverBudget::Refused;
         }
-        self.execute_alone(operation, &budget).await
+        drop(budget);
+        if self.drain(0).await { OverBudget::Drained } else { OverBudget::Closed }
     }
 
-    async fn execute_alone(
-        &mut self,
-        operation: Operation,
-        budget: &ReplyBudget,
-    ) -> Result<Response, Error> {
-        let done = self.execute_until(operation, &mut None, budget).await;
-        done.inspect_err(|error| budget.refused(error))
+    /// Runs one operation. If its reply does not fit the budget, drains the output and retries once.
+    pub(super) async fn execute(&mut self, mut operation: Operation) -> Result<Response, Error> {
+        let budget = self.reply_budget(usize::MAX);
+        let mut retry = (self.sink.len() > 0).then(|| operation.clone());
+        loop {
+            let error = match self.execute_until(operation, &mut None, &budget).await {
+                Err(error) if is_over_budget(&error) => error,
+                done => return done,
+            };
+            // Even if draining fails, a dispatched command is answered.
+            self.drain_for_retry(budget.clone(), retry.is_none(), &error).await;
+            operation = retry.take().ok_or(error)?;
+        }
     }
 
     /// Sets `deadline` if there is none yet.
