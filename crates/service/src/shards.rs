@@ -7,6 +7,7 @@ mod spanning;
 use std::sync::Arc;
 
 use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::reply_budget::delivery::Recipient;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::SpareMemory;
 use raftcache_base::trace::{self, Stage, Tracer};
@@ -16,7 +17,7 @@ use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallerRequestId, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId, Origin, Query,
-    Reason, RequestId, Sent, ShardAnswer, ShardOp, Slot, Write,
+    Reason, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
 use crate::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
@@ -130,14 +131,12 @@ fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
 }
 
 /// The state of a unit across its attempts.
-struct Run<'a> {
+struct Run<'a, G: LocalGroup> {
     unit: &'a Unit,
     /// The unit's caller, once long work has extended its deadline.
     extended: Option<Box<Caller>>,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
-    /// In its place, the id of an `OpenPop`.
-    pop_id: Option<RequestId>,
     began: Instant,
     attempts: Attempts,
     /// The leader hint of the last reply.
@@ -150,6 +149,8 @@ struct Run<'a> {
     leader_only: bool,
     /// The nodes that had no quorum since the last pause, while the cluster's breaker is open.
     without_quorum: Vec<NodeId>,
+    /// A pop and its client. The pop's request id outlives this request, so that the node can put the elements back.
+    pop: Option<(Box<OpenPop<G>>, &'a Recipient)>,
 }
 
 impl<G: LocalGroup> Shards<G> {
@@ -167,13 +168,12 @@ impl<G: LocalGroup> Shards<G> {
         unit: &Unit,
         mut last: Option<&mut Target>,
     ) -> StepResult {
-        let mut pop = OpenPop::of(self, unit)?;
-        let mut run = Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id));
+        let mut run = Run::new(unit, OpenPop::of(self, unit)?);
         let mut first_time = Some(run.began);
         loop {
             let at = self.router.locate(unit.route);
-            let is_late = first_time.take().unwrap_or_else(now) >= run.caller().deadline;
-            if is_unwanted(unit) || is_late && !run.extend(&self.busy, at.as_ref().ok()) {
+            let time = first_time.take().unwrap_or_else(now);
+            if run.must_end(time, &self.busy, at.as_ref().ok()) {
                 let error = run.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }
@@ -198,26 +198,16 @@ impl<G: LocalGroup> Shards<G> {
             if let Some(last) = &mut last {
                 **last = target;
             }
-            if let Some((pop, _)) = &mut pop {
-                pop.may_be_applied = true;
-            }
+            run.before_attempt();
             let error = match self.attempt(&mut run, &at, target).await {
                 Some(Ok(answer)) => {
-                    let bytes = || answer.payload_bytes();
-                    if let Some((pop, client)) = pop {
-                        pop.on_answer(client, at.shard, bytes());
-                    } else if let (Some(id), ShardOp::Write(write)) = (&run.issued, &unit.operation)
-                    {
-                        self.acknowledger.on_answer(id.id(), at.shard, &write.command, bytes);
-                    }
+                    run.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
                     return Ok(answer);
                 }
                 Some(Err(error)) => error,
                 None => self.no_target_error(&at),
             };
-            if let Some((pop, client)) = &mut pop {
-                pop.on_failure(client, &error, &run.attempts);
-            }
+            run.on_failure(&error);
             if self.leaves_shard(unit, &error) {
                 break;
             }
@@ -228,10 +218,10 @@ impl<G: LocalGroup> Shards<G> {
             }
             self.measures.retried.inc();
         }
-        Box::pin(self.coordinate(&mut run, &mut pop)).await
+        Box::pin(self.coordinate(&mut run)).await
     }
 
-    fn target(&self, run: &mut Run<'_>, at: &Located<G>) -> Target {
+    fn target(&self, run: &mut Run<'_, G>, at: &Located<G>) -> Target {
         if let Some(hint) = run.hint.take() {
             return self.router.to_hint(at, hint);
         }
@@ -245,7 +235,7 @@ impl<G: LocalGroup> Shards<G> {
     /// Makes one attempt; `None` if there is no target.
     async fn attempt<'a>(
         &'a self,
-        run: &mut Run<'a>,
+        run: &mut Run<'a, G>,
         at: &Located<G>,
         target: Target,
     ) -> Option<Result<ShardAnswer, Error>> {
@@ -336,7 +326,7 @@ impl<G: LocalGroup> Shards<G> {
     /// Learns from a failed attempt and decides what follows.
     fn after_failure(
         &self,
-        run: &mut Run<'_>,
+        run: &mut Run<'_, G>,
         at: &Located<G>,
         target: Target,
         error: Error,
@@ -394,7 +384,7 @@ impl<G: LocalGroup> Shards<G> {
     /// While the cluster's breaker is open, each connected replica is asked once, without a pause.
     fn decide_in_outage(
         &self,
-        run: &mut Run<'_>,
+        run: &mut Run<'_, G>,
         at: &Located<G>,
         target: Target,
         error: &Error,
@@ -422,7 +412,7 @@ impl<G: LocalGroup> Shards<G> {
     /// Waits until another attempt makes sense, at most until the deadline.
     async fn pause(
         &self,
-        run: &mut Run<'_>,
+        run: &mut Run<'_, G>,
         at: &Located<G>,
         target: Target,
         believed: Option<NodeId>,
@@ -472,11 +462,11 @@ impl<G: LocalGroup> Shards<G> {
     }
 }
 
-impl<'a> Run<'a> {
-    fn new(unit: &'a Unit, pop_id: Option<RequestId>) -> Self {
+impl<'a, G: LocalGroup> Run<'a, G> {
+    fn new(unit: &'a Unit, pop: Option<(Box<OpenPop<G>>, &'a Recipient)>) -> Self {
         let attempts = match &unit.operation {
             ShardOp::Write(_) => {
-                Attempts::of_write(unit.caller.request_id.is_some() || pop_id.is_some())
+                Attempts::of_write(unit.caller.request_id.is_some() || pop.is_some())
             }
             ShardOp::Read { .. } | ShardOp::GetOrFill(_) => Attempts::of_read(),
         };
@@ -484,7 +474,6 @@ impl<'a> Run<'a> {
             unit,
             extended: None,
             issued: None,
-            pop_id,
             began: now(),
             attempts,
             hint: None,
@@ -492,6 +481,7 @@ impl<'a> Run<'a> {
             doubt_local: false,
             leader_only: false,
             without_quorum: Vec::new(),
+            pop,
         }
     }
 
@@ -499,9 +489,45 @@ impl<'a> Run<'a> {
         self.extended.as_deref().unwrap_or(&self.unit.caller)
     }
 
+    /// Whether no attempt may start at `time`: the client of a pop has left, or the deadline has passed for good.
+    #[inline]
+    fn must_end(&mut self, time: Instant, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
+        is_unwanted(self.unit) || time >= self.caller().deadline && !self.extend(busy, at)
+    }
+
+    /// Marks a pop as possibly applied, so that it is put back if the request is dropped during the attempt.
+    #[inline]
+    fn before_attempt(&mut self) {
+        if let Some((pop, _)) = &mut self.pop {
+            pop.may_be_applied = true;
+        }
+    }
+
+    /// Tells a pop the outcome of a failed attempt.
+    fn on_failure(&mut self, error: &Error) {
+        if let Some((pop, client)) = &mut self.pop {
+            pop.on_failure(client, error, &self.attempts);
+        }
+    }
+
+    /// Lets `shard` free the reply to a write under the node's own id. The reply of a pop waits for its delivery.
+    #[inline]
+    fn on_answer(
+        &mut self,
+        acknowledger: &Acknowledger<G>,
+        shard: ShardId,
+        reply_bytes: impl FnOnce() -> usize,
+    ) {
+        if let Some((pop, client)) = self.pop.take() {
+            pop.on_answer(client, shard, reply_bytes());
+        } else if let (Some(issued), ShardOp::Write(write)) = (&self.issued, &self.unit.operation) {
+            acknowledger.on_answer(issued.id(), shard, &write.command, reply_bytes);
+        }
+    }
+
     /// Extends a deadline that has passed during long work. False if the run must end.
     #[cold]
-    fn extend<G>(&mut self, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
+    fn extend(&mut self, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
         // A unit that began late has waited for an earlier one of its request, on any shard.
         let group = at.map(|at| at.group).filter(|_| self.began < self.unit.caller.deadline);
         let Some(caller) = self.caller().extended(busy, group) else { return false };
@@ -540,12 +566,12 @@ impl<'a> Run<'a> {
         with_id: bool,
     ) -> Result<Option<IdempotencyKey>, Error> {
         let caller = &self.unit.caller;
-        if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop_id.is_none()
-        {
+        if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop.is_none() {
             self.issued = Some(ids.take()?);
             self.attempts.has_request_id();
         }
-        let own = self.issued.as_ref().map(IssuedId::id).or(self.pop_id);
+        let pop_id = self.pop.as_ref().map(|(pop, _)| pop.id);
+        let own = self.issued.as_ref().map(IssuedId::id).or(pop_id);
         let (id, origin, sent) = match (caller.request_id, own) {
             (Some(caller_id), _) => (caller_id.id, Origin::Caller, caller_id.sent),
             (None, Some(id)) => (id, Origin::Node, Sent::First),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use raftcache_base::reply_budget::delivery::Recipient;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::trace::{self, Stage};
@@ -17,7 +16,7 @@ use raftcache_core::types::{
 use tokio::time::sleep_until;
 
 use super::{Caller, Run, Shards, StepResult, Unit};
-use crate::abandoned_pops::{OpenPop, is_unwanted};
+use crate::abandoned_pops::OpenPop;
 use crate::attempts::RetryDecision;
 use crate::local_group::LocalGroup;
 use crate::reply_sizes::{self, Reservation};
@@ -27,8 +26,6 @@ use crate::router::{Located, Route, Target};
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(64));
 /// Nodes that turn out not to lead a shard, before the leader of the next shard is asked to coordinate.
 const MISSES_PER_SHARD: u32 = 4;
-
-type PopWithClient<'a, G> = Option<(Box<OpenPop<G>>, &'a Recipient)>;
 
 impl<G: LocalGroup> Shards<G> {
     /// Whether the caller's requests may go to the coordinator.
@@ -64,9 +61,8 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     async fn run_at_coordinator(&self, unit: &Unit) -> StepResult {
-        let mut pop = OpenPop::of(self, unit)?;
-        let mut run = Run::new(unit, pop.as_ref().map(|(pop, _)| pop.id));
-        self.coordinate(&mut run, &mut pop).await
+        let mut run = Run::new(unit, OpenPop::of(self, unit)?);
+        self.coordinate(&mut run).await
     }
 
     /// Whether a unit continues at the coordinator, because its shard lacks one of its keys.
@@ -83,30 +79,23 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
-    pub(super) async fn coordinate<'a>(
-        &'a self,
-        run: &mut Run<'a>,
-        pop: &mut PopWithClient<'_, G>,
-    ) -> StepResult {
+    pub(super) async fn coordinate<'a>(&'a self, run: &mut Run<'a, G>) -> StepResult {
         let is_first = run.unit.caller.request_id.is_none_or(|id| id.sent == Sent::First);
         let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
-        let (began, mut backoff, mut misses, mut awaited) = (now(), BACKOFF, 0, ShardId::default());
+        let began = now();
+        let mut backoff = BACKOFF;
+        let mut misses = 0;
+        let mut awaited = ShardId::default();
         let result = loop {
-            if is_unwanted(run.unit)
-                || now() >= run.caller().deadline && !run.extend::<G>(&self.busy, None)
-            {
+            if run.must_end(now(), &self.busy, None) {
                 break Err(run.attempts.expired(Some(awaited)));
             }
-            if let Some((pop, _)) = pop.as_mut() {
-                pop.may_be_applied = true;
-            }
+            run.before_attempt();
             let error = match self.submit(run, misses, first_epoch).await {
                 Ok(answer) => break Ok(answer),
                 Err(error) => error,
             };
-            if let Some((pop, client)) = pop.as_mut() {
-                pop.on_failure(client, &error, &run.attempts);
-            }
+            run.on_failure(&error);
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
                 awaited = group.shard().unwrap_or(awaited);
             }
@@ -125,7 +114,7 @@ impl<G: LocalGroup> Shards<G> {
         trace::report_stage(began, Stage::CrossShard);
         let answer = result.map_err(|error| self.measures.refused(error))?;
         self.measures.answered(&answer);
-        self.acknowledge(run, pop.take(), answer.payload_bytes());
+        self.acknowledge(run, answer.payload_bytes());
         Ok(answer)
     }
 
@@ -147,7 +136,7 @@ impl<G: LocalGroup> Shards<G> {
     /// Makes one attempt.
     async fn submit<'a>(
         &'a self,
-        run: &mut Run<'a>,
+        run: &mut Run<'a, G>,
         misses: u32,
         first_epoch: RoutingEpoch,
     ) -> StepResult {
@@ -191,17 +180,15 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// The anchor's shard remembers a reply. Each shard of a pop does, for its put-back.
-    fn acknowledge(&self, run: &Run<'_>, pop: PopWithClient<'_, G>, bytes: usize) {
+    fn acknowledge(&self, run: &mut Run<'_, G>, bytes: usize) {
         let (Some(command), table) = (run.unit.command(), self.router.table()) else { return };
         let shard = table.owner(anchor(command)).unwrap_or_default();
-        if let Some((mut pop, client)) = pop {
+        if let Some((pop, _)) = &mut run.pop {
             let slots = Slots::of(command);
             let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
             pop.other_shards = BTreeSet::from_iter(owners.filter(|owner| *owner != shard));
-            pop.on_answer(client, shard, bytes);
-        } else if let Some(issued) = &run.issued {
-            self.acknowledger.on_answer(issued.id(), shard, command, || bytes);
         }
+        run.on_answer(&self.acknowledger, shard, || bytes);
     }
 }
 
