@@ -14,7 +14,8 @@ use raftcache_jepsen::check::Finding;
 use raftcache_jepsen::check::fifo::{self, QueueStep};
 use raftcache_jepsen::history::Timed;
 use raftcache_service::Operation;
-use raftcache_service::blocking::{WaitOptions, run_blocking};
+use raftcache_service::blocking::WaitOptions;
+use raftcache_service::testing::run_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

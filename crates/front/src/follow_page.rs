@@ -10,8 +10,8 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase};
 use raftcache_core::text::units::size;
 use raftcache_core::types::{Error, GroupId, ShardId};
-use raftcache_service::Admin;
-use raftcache_service::follow::{SourceAccess, StartFollowing};
+use raftcache_service::follow::SourceAccess;
+use raftcache_service::{Admin, StartFollowing};
 use serde::Deserialize;
 
 use crate::order_event::OrderSummary;

@@ -24,8 +24,8 @@ use raftcache_core::types::{
     CallerRequestId, Consistency, Database, Error, ErrorKind, Level, OperationKind, Outcome,
     Reason, Reply, RespValue, ShardAnswer, ShardOp, TransactionStep,
 };
-use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
-use raftcache_service::{Multi, Operation, Response};
+use raftcache_service::blocking::{WaitOptions, WaitStep};
+use raftcache_service::{Multi, Operation, Response, admit_waiter};
 
 use crate::access::Authorization;
 use crate::cross_shard::has_several_slots;
@@ -153,7 +153,7 @@ async fn block(
     budget: &ReplyBudget,
 ) -> Result<RespValue, Error> {
     let options = WaitOptions { deadline: Some(call.deadline), request_id: request.request_id };
-    let mut waiter = Waiter::new(&*front.service, command, options)?;
+    let mut waiter = admit_waiter(&*front.service, command, options)?;
     let sender = call.unchecked_sender().unwrap_or_default();
     loop {
         let step = waiter.next().await?;

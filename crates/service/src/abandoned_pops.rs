@@ -27,11 +27,11 @@ use raftcache_core::types::{
 use tokio::task::JoinHandle;
 
 use crate::attempts::Attempts;
-use crate::execute::Inner;
 use crate::local_group::LocalGroup;
 use crate::metrics::ServiceMetrics;
+use crate::request::Caller;
 use crate::request_ids::IssuedId;
-use crate::shards::{Caller, Shards, Unit};
+use crate::shards::{Shards, Unit};
 
 /// A frame that gets no answer must not use up the whole time of a put-back.
 const RUN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -94,7 +94,7 @@ pub(crate) fn is_unwanted(unit: &Unit) -> bool {
 
 /// A pop under one of the node's request ids, from its first attempt to its delivery. Dropping it abandons it.
 pub(crate) struct OpenPop<G: LocalGroup> {
-    service: Weak<Inner<G>>,
+    shards: Weak<Shards<G>>,
     /// Taken on drop.
     issued: Option<IssuedId<'static>>,
     pub(crate) id: RequestId,
@@ -128,7 +128,7 @@ impl<G: LocalGroup> OpenPop<G> {
         }
         let issued = shards.ids.take_owned().map_err(|error| shards.measures.refused(error))?;
         let pop = OpenPop {
-            service: shards.acknowledger.service(),
+            shards: shards.acknowledger.shards(),
             id: issued.id(),
             issued: Some(issued),
             part: unit.caller.part,
@@ -166,10 +166,10 @@ impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
     fn confirm(mut self: Box<Self>) {
         self.may_be_applied = false;
         if let Some((shard, bytes @ 1..)) = self.answered
-            && let Some(service) = self.service.upgrade()
+            && let Some(shards) = self.shards.upgrade()
         {
             for shard in self.other_shards.iter().copied().chain([shard]) {
-                service.shards.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
+                shards.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
             }
         }
     }
@@ -178,8 +178,8 @@ impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
 impl<G: LocalGroup> Drop for OpenPop<G> {
     fn drop(&mut self) {
         let Some(issued) = self.issued.take().filter(|_| self.may_be_applied) else { return };
-        let Some(service) = self.service.upgrade() else { return };
-        let (shards, commands) = (&service.shards, put_backs(&self.command, self.id, self.part));
+        let Some(shards) = self.shards.upgrade() else { return };
+        let commands = put_backs(&self.command, self.id, self.part);
         let mut tasks = shards.abandoned.tasks.lock();
         if tasks.len() >= tasks.capacity().min(ABANDONED_POPS_MAX) {
             tasks.retain(|task| !task.is_finished());
@@ -190,7 +190,7 @@ impl<G: LocalGroup> Drop for OpenPop<G> {
         {
             return shards.abandoned.count(PutBackResult::Failed);
         }
-        tasks.push(spawn("put back", take_back(Arc::clone(&service), issued, commands)));
+        tasks.push(spawn("put back", take_back(Arc::clone(&shards), issued, commands)));
     }
 }
 
@@ -201,11 +201,11 @@ impl<G: LocalGroup> std::fmt::Debug for OpenPop<G> {
 }
 
 async fn take_back<G: LocalGroup>(
-    service: Arc<Inner<G>>,
+    shards: Arc<Shards<G>>,
     issued: IssuedId<'static>,
     commands: Vec<PutBack>,
 ) {
-    let (shards, deadline) = (&service.shards, now() + Duration::from_millis(PUT_BACK_MS_MAX));
+    let deadline = now() + Duration::from_millis(PUT_BACK_MS_MAX);
     let slots = Vec::from_iter(commands.iter().map(|command| slot_of(&command.key)));
     let mut result = PutBackResult::NothingTaken;
     for command in commands {

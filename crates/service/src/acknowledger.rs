@@ -5,7 +5,7 @@
 //! replies pinned until they are overdue.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -23,8 +23,8 @@ use raftcache_core::types::limits::{
 use raftcache_core::types::{Command, Level, Origin, RequestId, ShardId, Slot};
 use tokio::task::JoinHandle;
 
-use crate::execute::Inner;
 use crate::local_group::LocalGroup;
+use crate::shards::Shards;
 
 /// Bytes of replies that make a batch. An idle node leaves less than this pinned.
 const BATCH_BYTES: usize = POP_REPLIES_BYTES_MAX / 32;
@@ -51,25 +51,19 @@ struct Receipts {
 }
 
 pub(crate) struct Acknowledger<G> {
-    service: OnceLock<Weak<Inner<G>>>,
+    /// The owner of this acknowledger, through which it sends.
+    shards: Weak<Shards<G>>,
     // parking_lot: never held across an await.
     receipts: Mutex<Receipts>,
 }
 
 impl<G: LocalGroup> Acknowledger<G> {
-    pub(crate) fn new() -> Self {
-        Acknowledger { service: OnceLock::new(), receipts: Mutex::default() }
+    pub(crate) fn new(shards: Weak<Shards<G>>) -> Self {
+        Acknowledger { shards, receipts: Mutex::default() }
     }
 
-    /// Shares the service with its acknowledger, which sends through it.
-    pub(crate) fn attach(service: Inner<G>) -> Arc<Inner<G>> {
-        let service = Arc::new(service);
-        service.shards.acknowledger.service.get_or_init(|| Arc::downgrade(&service));
-        service
-    }
-
-    pub(crate) fn service(&self) -> Weak<Inner<G>> {
-        self.service.get().cloned().unwrap_or_default()
+    pub(crate) fn shards(&self) -> Weak<Shards<G>> {
+        Weak::clone(&self.shards)
     }
 
     /// Nobody needs the reply of this pop. Its size may be unknown, so it is freed at once.
@@ -98,8 +92,8 @@ impl<G: LocalGroup> Acknowledger<G> {
     }
 
     fn pins_large_replies(&self) -> bool {
-        let service = self.service.get().and_then(Weak::upgrade);
-        service.is_some_and(|service| service.shards.router.table().level >= Level::THREE)
+        let shards = self.shards.upgrade();
+        shards.is_some_and(|shards| shards.router.table().level >= Level::THREE)
     }
 
     /// A caller has acknowledged a reply.
@@ -122,9 +116,9 @@ impl<G: LocalGroup> Acknowledger<G> {
         receipts.bytes = 0;
         receipts.batches.retain(|task| !task.is_finished());
         if receipts.batches.len() < BATCHES_MAX
-            && let Some(service) = self.service.get().and_then(Weak::upgrade)
+            && let Some(shards) = self.shards.upgrade()
         {
-            receipts.batches.push(spawn("acknowledge", send(service, batch)));
+            receipts.batches.push(spawn("acknowledge", send(shards, batch)));
         }
     }
 
@@ -136,8 +130,9 @@ impl<G: LocalGroup> Acknowledger<G> {
     }
 }
 
-async fn send<G: LocalGroup>(service: Arc<Inner<G>>, batch: Vec<Receipt>) {
-    let (shards, mut by_shard) = (&service.shards, BTreeMap::<ShardId, Vec<_>>::new());
+async fn send<G: LocalGroup>(shards: Arc<Shards<G>>, batch: Vec<Receipt>) {
+    let shards = &*shards;
+    let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
     let table = shards.router.table();
     for Receipt { id, shard, slot } in batch {
         let moved_to = slot.and_then(|slot| table.owner(slot)).filter(|owner| *owner != shard);

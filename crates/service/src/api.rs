@@ -1,4 +1,4 @@
-//! The request type that all front ends build, and its response.
+//! The service's interface for front ends.
 
 use std::sync::Arc;
 
@@ -7,44 +7,25 @@ use futures_util::future::BoxFuture;
 use raftcache_admin_model::NodeStatus;
 use raftcache_base::auth::{Authenticator, UserChange};
 use raftcache_base::pubsub::Broker;
-use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::trace::Tracer;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::types::libraries::{self, Libraries, LibraryChange};
-pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};
 use raftcache_core::types::script::{BusyFunction, ScriptSha, ScriptSource};
 use raftcache_core::types::{
-    CallerRequestId, Error, Level, NodeId, RequestId, RequestLimits, ShardId, Slot,
+    Error, Level, NodeId, Reason, RequestId, RequestLimits, ShardId, Slot,
 };
 
 use crate::admission::Permit;
-use crate::blocking::Waiters;
+use crate::blocking::{WaitOptions, Waiter, Waiters};
 use crate::busy_shards::BusyShards;
 use crate::eviction_forecast::EvictionChanged;
 use crate::feed::{FeedWatch, WatchOptions};
+use crate::request::{Request, Response};
 use crate::shedder::Shedder;
-
-/// One operation of a client.
-#[derive(Clone, Debug)]
-pub struct Request {
-    pub operation: Operation,
-    /// The id under which the caller may retry. Without one, the node uses its own for internal retries.
-    pub request_id: Option<CallerRequestId>,
-    /// The earliest arrival time that the front end knows; the time since counts as queue delay.
-    pub arrived: Instant,
-    /// When the caller stops waiting.
-    pub deadline: Instant,
-    /// Seconds that the service may add to `deadline`, for a large request or long work; 0 if the caller has set it.
-    pub extension_s: u16,
-    pub span: ShardSpan,
-    /// The trace id that logs carry on every node; 0 if the request is not traced.
-    pub trace: u128,
-    /// The budget that the response is charged to.
-    pub budget: ReplyBudget,
-}
 
 /// The data path: the one entry of all front ends, which hold no semantics. Operators' calls are in
 /// [`Admin`](crate::Admin).
@@ -78,6 +59,19 @@ impl std::fmt::Debug for dyn Execute {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Execute")
     }
+}
+
+/// Admits a blocking command at a service.
+///
+/// # Errors
+/// `LevelTooLow`; `ResourceExhausted` if the node has too many blocked clients.
+pub fn admit_waiter(
+    service: &dyn Execute,
+    command: BlockingCommand,
+    options: WaitOptions,
+) -> Result<Waiter, Error> {
+    service.level().allows(command.level())?;
+    Waiter::admit(service.waiters().ok_or(Reason::NotReady)?, command, options)
 }
 
 /// What this node knows of itself and of the cluster.

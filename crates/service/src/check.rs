@@ -12,7 +12,7 @@ use raftcache_core::types::{
     Write,
 };
 
-use crate::api::{Multi, Operation};
+use crate::request::{Multi, Operation};
 
 /// `stamp` and `check`, with the node's settings lowered to the cluster's limits.
 #[inline]

@@ -16,8 +16,8 @@ use raftcache_core::types::libraries::LibraryEdit;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId, RoutingEpoch, ShardId};
 
-use crate::follow::SourceDialer;
-use crate::shard_recovery::Survivor;
+use crate::source_dialer::SourceDialer;
+use crate::survivor_cache::Survivor;
 
 /// The controller's answer to a look-up of a script.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,9 +9,8 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Command, GroupId, Level, ShardOp, TransactionStep};
 
-use crate::api::{Operation, Request};
 use crate::busy_shards::BusyShards;
-use crate::shards::Caller;
+use crate::request::{Caller, Operation, Request};
 
 /// A slow cluster takes a second for this many bytes, and for this many steps.
 const BYTES_PER_SECOND: usize = 2 << 20;

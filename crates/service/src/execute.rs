@@ -29,9 +29,6 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::trace::Tracer;
 use raftcache_base::transport::{PeerRefusal, SharedTransport};
-use raftcache_core::cluster::eviction_config::EvictionChange;
-use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
-use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::compression::Codec;
@@ -44,12 +41,8 @@ use raftcache_raft::metrics::RaftMetrics;
 
 use crate::abandoned_pops::AbandonedPops;
 use crate::acknowledger::Acknowledger;
-use crate::admin_api::Admin as _;
 use crate::admission::{Admission, Permit};
-use crate::api::{
-    AccessControl, ClusterView, Configure, Execute, Messaging, Operation, Request, Response,
-    Scripting,
-};
+use crate::api::{AccessControl, ClusterView, Execute, Messaging, Scripting};
 use crate::blocking::Waiters;
 use crate::busy_shards::BusyShards;
 use crate::check::{choose_read_mode, compress, stamp_and_check};
@@ -65,12 +58,13 @@ use crate::local_group::LocalGroup;
 use crate::measure::Measures;
 use crate::metrics::ServiceMetrics;
 use crate::registry::Registry;
+use crate::request::{Caller, Operation, Request, Response};
 use crate::request_ids::RequestIds;
 use crate::router::Router;
 use crate::script_routing::prepare_scripts;
 use crate::script_store::ScriptStore;
 use crate::service_options::Options;
-use crate::shards::{Caller, Shards, Unit};
+use crate::shards::{Shards, Unit};
 use crate::shedder::Shedder;
 use crate::status::{self, StatusSource};
 
@@ -95,7 +89,7 @@ pub struct ServiceParts<G> {
 
 /// The service of a node. Clones are handles to the same one.
 pub struct Service<G> {
-    inner: Arc<Inner<G>>,
+    pub(crate) inner: Arc<Inner<G>>,
 }
 
 impl<G> Clone for Service<G> {
@@ -107,9 +101,9 @@ impl<G> Clone for Service<G> {
 pub(crate) struct Inner<G> {
     admission: Admission,
     shedder: Option<Arc<Shedder>>,
-    pub(crate) shards: Shards<G>,
+    pub(crate) shards: Arc<Shards<G>>,
     pub(crate) control: Arc<dyn ClusterControl>,
-    hot_keys: Arc<HotKeys>,
+    pub(crate) hot_keys: Arc<HotKeys>,
     scripts: ScriptStore,
     broker: Arc<Broker>,
     waiters: Arc<Waiters>,
@@ -159,7 +153,7 @@ impl<G: LocalGroup> Service<G> {
                 &metrics,
             ),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
-            shards: Shards {
+            shards: Arc::new_cyclic(|shards| Shards {
                 marks: Default::default(),
                 spare: metrics.budgets.spare.clone(),
                 node,
@@ -169,7 +163,7 @@ impl<G: LocalGroup> Service<G> {
                 spanning_scripts: Default::default(),
                 busy,
                 ids: RequestIds::new(seed),
-                acknowledger: Acknowledger::new(),
+                acknowledger: Acknowledger::new(shards.clone()),
                 abandoned: AbandonedPops::new(&metrics),
                 measures: Measures::new(&metrics),
                 mitigator: Mitigator::new(&metrics),
@@ -177,7 +171,7 @@ impl<G: LocalGroup> Service<G> {
                 options,
                 status: parts.status,
                 long_scan: tokio::sync::Mutex::default(),
-            },
+            }),
             users: parts.control.users(),
             control: parts.control,
             hot_keys,
@@ -188,7 +182,7 @@ impl<G: LocalGroup> Service<G> {
             oversized: Arc::clone(&metrics.oversized),
             backing_up: Arc::default(),
         };
-        Service { inner: Acknowledger::attach(inner) }
+        Service { inner: Arc::new(inner) }
     }
 
     /// The groups of this node.
@@ -447,30 +441,9 @@ impl<G: LocalGroup> Scripting for Service<G> {
     }
 }
 
-#[async_trait]
-impl<G: LocalGroup> Configure for Service<G> {
-    async fn change_eviction(
-        &self,
-        change: EvictionChange,
-        deadline: Instant,
-    ) -> Result<crate::EvictionChanged, Error> {
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
-        let (checked, usage) =
-            tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
-        checked?;
-        let table = self.order(Order::SetEviction(change), deadline).await?;
-        Ok(crate::EvictionChanged::logged(table, &usage))
-    }
-
-    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
-        self.inner.wait_for_level(Level::TWO, until).await?;
-        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
-    }
-}
-
 impl<G: LocalGroup> Inner<G> {
     fn not_ready_because(&self) -> Vec<String> {
-        let Shards { node, router, status, .. } = &self.shards;
+        let Shards { node, router, status, .. } = &*self.shards;
         let (registry, stopping) = (router.registry(), self.admission.is_stopping());
         status::not_ready_because(*node, &router.table(), registry, stopping, status.as_ref())
     }

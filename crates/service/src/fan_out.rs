@@ -16,10 +16,10 @@ use raftcache_core::types::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::api::{Response, ScanRequest, ShardSpan};
 use crate::local_group::LocalGroup;
+use crate::request::{Caller, Response, ScanRequest, ShardSpan};
 use crate::router::{Route, RoutingVersion};
-use crate::shards::{Caller, Shards, Unit};
+use crate::shards::{Shards, Unit};
 
 /// Longest pause before a retry while slots migrate.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);

@@ -23,9 +23,9 @@ use raftcache_core::types::{
     ShardOp, TransactionStep,
 };
 
-use crate::api::{Multi, Operation, Request, Response};
 use crate::execute::Inner;
 use crate::local_group::LocalGroup;
+use crate::request::{Multi, Operation, Request, Response};
 
 /// Least pause before refused entries are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);

@@ -12,9 +12,9 @@ use raftcache_core::types::{
     ShardAnswer, TransactionStep, Value, ValueKind,
 };
 
-use crate::api::{Multi, Operation, Request, Response};
 use crate::execute::Inner;
 use crate::local_group::LocalGroup;
+use crate::request::{Multi, Operation, Request, Response};
 
 /// Keys to import.
 #[derive(Debug)]

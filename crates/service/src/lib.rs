@@ -39,6 +39,7 @@ mod placed;
 mod rate_limit;
 mod registry;
 mod reply_sizes;
+mod request;
 mod request_ids;
 mod router;
 mod script_routing;
@@ -49,6 +50,7 @@ mod shard_reads;
 mod shard_recovery;
 mod shards;
 mod shedder;
+mod source_dialer;
 mod spanning_scripts;
 mod status;
 mod survivor_cache;
@@ -65,25 +67,28 @@ pub use raftcache_core::types::commands::fields::Limits;
 pub use admin_api::Admin;
 pub use admission::{Admission, AdmissionLimits, Permit};
 pub use api::{
-    AccessControl, ClusterView, Configure, Execute, LibraryStore, Messaging, Multi, Operation,
-    Request, Response, ScanRequest, Scripting, ShardSpan,
+    AccessControl, ClusterView, Configure, Execute, LibraryStore, Messaging, Scripting,
+    admit_waiter,
 };
 pub use cluster_control::{ClusterControl, ControllerContents, NoController, ScriptLookup};
 pub use cross_shard::Coordinator;
 pub use eviction_forecast::EvictionChanged;
 pub use execute::{Service, ServiceParts};
-pub use hot_keys::mitigator::is_by_holder;
+pub use feed::feed_replica::FeedReplica;
+pub use follow::start_following::StartFollowing;
 pub use import::{Import, Imported};
 pub use import_keys::{ImportBatch, ImportEffect, ImportForm, ImportWrite};
 pub use local_group::LocalGroup;
 pub use node_service::{NodeService, SharedService};
+pub use rate_limit::is_by_holder;
 pub use registry::Registry;
+pub use request::{Multi, Operation, Request, Response, ScanRequest, ShardSpan};
 pub use script_store::ScriptStore;
 pub use service_options::{ForwardLimits, Options};
-pub use shard_recovery::{RecoverShard, Survivor, SurvivorState};
+pub use shard_recovery::RecoverShard;
 pub use shedder::{Demand, Shedder};
 pub use status::StatusSource;
-pub use survivor_cache::{SurvivorCache, SurvivorPermit};
+pub use survivor_cache::{Survivor, SurvivorCache, SurvivorPermit, SurvivorState};
 
 #[cfg(test)]
 mod tests;

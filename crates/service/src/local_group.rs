@@ -17,7 +17,7 @@ use raftcache_raft::long_work::LongWorkGuard;
 use raftcache_raft::replica::Chunks;
 use raftcache_raft::shard_group::ShardGroup;
 
-use crate::feed::FeedReplica;
+use crate::feed::feed_replica::FeedReplica;
 
 /// A group's replica on this node. Clones are handles to the same replica.
 pub trait LocalGroup: Clone + Send + Sync + 'static {

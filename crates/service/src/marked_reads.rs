@@ -25,8 +25,9 @@ use raftcache_core::types::{
 use crate::local_group::LocalGroup;
 use crate::multi::{refuse_behind_first, result_of_step};
 use crate::placed::Placed;
+use crate::request::{Caller, StepResult};
 use crate::router::Route;
-use crate::shards::{Caller, Shards, StepResult, Unit};
+use crate::shards::{Shards, Unit};
 
 /// Rounds before the reads join a batch.
 const ROUNDS_MAX: usize = 3;

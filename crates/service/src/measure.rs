@@ -7,8 +7,8 @@ use raftcache_core::types::{
     Answer, Error, FillAnswer, OperationKind, Reason, Reply, ShardAnswer, TransactionStep,
 };
 
-use crate::api::Operation;
 use crate::metrics::ServiceMetrics;
+use crate::request::Operation;
 
 /// All threads share a counter, so even adding 0 is costly.
 fn add(counter: &IntCounter, count: usize) {

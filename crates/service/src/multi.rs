@@ -15,16 +15,16 @@ use raftcache_core::types::{
     ShardId, ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
 };
 
-use crate::api::{Multi, Response, ShardSpan};
 use crate::attempts::lacks_space;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::hot_reads::HotRead;
 use crate::hot_keys::mitigator::is_shared;
 use crate::local_group::LocalGroup;
 use crate::placed::Placed;
+use crate::request::{Caller, Multi, Response, ShardSpan, StepResult};
 use crate::router::Route;
 use crate::script_routing::route_keyless;
-use crate::shards::{Caller, Shards, StepResult, Unit};
+use crate::shards::{Shards, Unit};
 
 impl<G: LocalGroup> Shards<G> {
     pub(crate) async fn multi(

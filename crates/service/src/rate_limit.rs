@@ -12,7 +12,13 @@ use governor::nanos::Nanos;
 use governor::state::{NotKeyed, StateStore};
 use governor::{Quota, RateLimiter};
 use raftcache_base::runtime::clock::Instant;
+use raftcache_core::types::Command;
 use raftcache_core::types::error::RETRY_AFTER;
+
+/// The callers that wait for a lock or a fill must not use up the rate of its holder.
+pub fn is_by_holder(command: &Command) -> bool {
+    matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_))
+}
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RateLimit {

@@ -10,9 +10,9 @@ use raftcache_core::types::{
     Write,
 };
 
-use crate::api::{Operation, Response, ShardSpan};
 use crate::local_group::LocalGroup;
-use crate::shards::{Caller, Shards, Unit};
+use crate::request::{Caller, Operation, Response, ShardSpan};
+use crate::shards::{Shards, Unit};
 
 /// Fits the scripts of an operation to the cluster's level, before its size is checked.
 #[inline]

@@ -11,7 +11,7 @@ use raftcache_core::types::{Answer, Consistency, Error, GroupId, NodeId, Query, 
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use raftcache_raft::shard_group::ShardGroup;
 
-use crate::feed::FeedReplica;
+use crate::feed::feed_replica::FeedReplica;
 use crate::local_group::LocalGroup;
 use crate::router::{Route, Router, Target};
 

@@ -24,8 +24,9 @@ use crate::forward::UnansweredReads;
 use crate::local_group::LocalGroup;
 use crate::placed::Placed;
 use crate::reply_sizes::{self, Reservation};
+use crate::request::{Caller, StepResult};
 use crate::router::{Route, Target};
-use crate::shards::{Caller, Shards, StepResult, Unit};
+use crate::shards::{Shards, Unit};
 
 /// Queries in a further round at the local replica. Those beyond the work limit are looked up again.
 const ROUND_QUERIES_MAX: usize = 1_024;

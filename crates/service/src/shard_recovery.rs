@@ -3,7 +3,6 @@
 //! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
 //! loss are kept.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,33 +19,12 @@ use raftcache_storage::tier;
 use crate::execute::Inner;
 use crate::import::{Import, Imported};
 use crate::local_group::LocalGroup;
-use crate::survivor_cache::SurvivorPermit;
+use crate::survivor_cache::{Survivor, SurvivorState};
 
 /// A batch starts only if at least this much time is left, which is more than a batch takes.
 const PORTION_TIME: Duration = Duration::from_secs(2);
 /// Entries that are imported together.
 const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 * 1024 };
-
-/// A replica that was set aside.
-#[derive(Debug)]
-pub struct Survivor {
-    pub permit: SurvivorPermit,
-    pub replica: ReplicaId,
-    /// When it was set aside, milliseconds since 1970.
-    pub set_aside_unix_ms: u64,
-    /// The indexes of its fatal log entries, which `state` lacks.
-    pub skipped_entries: Vec<u64>,
-    /// `None` if it could not be loaded within this request.
-    pub state: Option<SurvivorState>,
-}
-
-/// The contents of a `Survivor`.
-#[derive(Debug)]
-pub struct SurvivorState {
-    pub machine: Arc<Machine>,
-    /// What log time would be now if it had gone on, milliseconds.
-    pub log_time_ms: u64,
-}
 
 /// The request of `Admin::recover_shard`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -213,6 +191,8 @@ fn undecided_writes(machine: &Machine) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use raftcache_core::shard::machine::MachineConfig;
     use raftcache_core::types::batch_commit::{BatchDecision, BatchId, Participant};
     use raftcache_core::types::commands::{

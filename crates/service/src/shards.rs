@@ -6,7 +6,6 @@ mod spanning;
 
 use std::sync::Arc;
 
-use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::reply_budget::delivery::Recipient;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::SpareMemory;
@@ -16,13 +15,12 @@ use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallerRequestId, Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId, Origin, Query,
-    Reason, Sent, ShardAnswer, ShardId, ShardOp, Slot, Write,
+    Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId, Origin, Query, Reason, Sent,
+    ShardAnswer, ShardId, ShardOp, Slot, Write,
 };
 
 use crate::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use crate::acknowledger::Acknowledger;
-use crate::api::ShardSpan;
 use crate::attempts::{Attempts, RetryDecision, waits_at_leader};
 use crate::busy_shards::BusyShards;
 use crate::cross_shard::Coordinator;
@@ -32,6 +30,7 @@ use crate::local_group::LocalGroup;
 use crate::marked_reads::ReadMarks;
 use crate::measure::Measures;
 use crate::reply_sizes::{self, Reservation};
+use crate::request::{Caller, StepResult};
 use crate::request_ids::{IssuedId, RequestIds};
 use crate::router::{Located, Route, Router, Target};
 use crate::service_options::Options;
@@ -41,8 +40,6 @@ use crate::status::StatusSource;
 /// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
 /// notice.
 pub(crate) const NOT_CONNECTED_MS: u64 = 500;
-
-pub(crate) type StepResult = Result<ShardAnswer, Error>;
 
 /// The shards, as this node reaches them.
 pub(crate) struct Shards<G> {
@@ -64,31 +61,6 @@ pub(crate) struct Shards<G> {
     pub(crate) status: Arc<dyn StatusSource>,
     /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.
     pub(crate) long_scan: tokio::sync::Mutex<()>,
-}
-
-/// The caller's context of an operation.
-#[derive(Clone, Debug)]
-pub(crate) struct Caller {
-    /// The caller's id. The parts of one request that go to different groups share it.
-    pub(crate) request_id: Option<CallerRequestId>,
-    /// The part number: the position of the part's first operation in the request. Groups remember each part
-    /// separately.
-    pub(crate) part: u16,
-    pub(crate) deadline: Instant,
-    /// See `Request::extension_s`.
-    pub(crate) extension_s: u16,
-    pub(crate) span: ShardSpan,
-    pub(crate) trace: u128,
-    /// The budget that the answer is charged to.
-    pub(crate) budget: ReplyBudget,
-}
-
-impl Caller {
-    /// The context of the node's own operations.
-    pub(crate) fn internal(deadline: Instant) -> Self {
-        let (budget, span) = (ReplyBudget::default(), ShardSpan::Needed);
-        Caller { request_id: None, part: 0, deadline, extension_s: 0, span, trace: 0, budget }
-    }
 }
 
 /// One operation on one shard, with its route.

@@ -17,9 +17,8 @@ use raftcache_core::types::request::Operation;
 use raftcache_core::types::{Error, Reason, Resource, ShardOp};
 
 use crate::admission::AdmissionLimits;
-use crate::hot_keys::mitigator::is_by_holder;
 use crate::metrics::ServiceMetrics;
-use crate::rate_limit::RateLimit;
+use crate::rate_limit::{RateLimit, is_by_holder};
 
 /// Users, and addresses, whose rates are remembered (INV-8). The one that was quiet longest gets a new burst.
 const TRACKED_MAX: NonZeroUsize = NonZeroUsize::new(65_536).expect("not zero");

@@ -9,7 +9,7 @@ use futures_util::future::{BoxFuture, Shared, join};
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::task;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Error, LogKey, Reason, Resource};
+use raftcache_core::types::{Error, LogKey, Reason, ReplicaId, Resource};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::{sleep, timeout_at};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -20,6 +20,27 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(15);
 type MachineLoad = Shared<BoxFuture<'static, Result<Arc<Machine>, Error>>>;
 /// A tokio lock: held for a request.
 type SurvivorSlot = Mutex<Option<CachedSurvivor>>;
+
+/// A replica that was set aside.
+#[derive(Debug)]
+pub struct Survivor {
+    pub permit: SurvivorPermit,
+    pub replica: ReplicaId,
+    /// When it was set aside, milliseconds since 1970.
+    pub set_aside_unix_ms: u64,
+    /// The indexes of its fatal log entries, which `state` lacks.
+    pub skipped_entries: Vec<u64>,
+    /// `None` if it could not be loaded within this request.
+    pub state: Option<SurvivorState>,
+}
+
+/// The contents of a `Survivor`.
+#[derive(Debug)]
+pub struct SurvivorState {
+    pub machine: Arc<Machine>,
+    /// What log time would be now if it had gone on, milliseconds.
+    pub log_time_ms: u64,
+}
 
 #[derive(Debug)]
 struct CachedSurvivor {

@@ -1,5 +1,6 @@
 //! Fakes that run a [`Service`](crate::Service) over real state machines, without Raft.
 
+mod blocking_call;
 mod fake_service;
 
 use std::sync::Arc;
@@ -23,11 +24,12 @@ use raftcache_core::types::{
 };
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch, KeyWatches};
 
-use crate::feed::FeedReplica;
+use crate::feed::feed_replica::FeedReplica;
 use crate::{
     LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
 };
 
+pub use blocking_call::run_blocking;
 pub use fake_service::FakeService;
 
 /// How a [`MachineGroup`] behaves.

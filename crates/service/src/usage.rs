@@ -15,9 +15,9 @@ use raftcache_core::types::{
     Answer, Error, Inspect, Query, Reason, RequestLimits, ShardAnswer, ShardId, TransactionStep,
 };
 
-use crate::api::{Multi, Operation, Response};
 use crate::execute::Inner;
 use crate::local_group::LocalGroup;
+use crate::request::{Multi, Operation, Response};
 
 /// Longest wait for the status of another node.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -40,8 +40,6 @@ mod wait_list;
 mod waiter;
 mod waiters;
 
-#[cfg(any(test, feature = "testing"))]
-pub use waiter::run_blocking;
 pub use waiter::{WaitOptions, WaitStep, Waiter};
 pub use waiters::Waiters;
 

@@ -17,11 +17,12 @@ use raftcache_core::types::*;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::WaitOptions;
 use super::waiter::OUTAGE_MAX;
 use super::waiters::permits_of;
-use super::{WaitOptions, run_blocking};
 use crate::Execute as _;
 use crate::metrics::ServiceMetrics;
+use crate::testing::run_blocking;
 use crate::tests::machine_fake::Pair;
 
 const TICK: Duration = Duration::from_millis(10);

@@ -21,7 +21,7 @@ use tokio::time::sleep_until;
 
 use super::wait_list::PLACE_TTL_US;
 use super::waiters::{FRAME_TIMEOUT, Waiters, Wakeup};
-use crate::api::{Execute, Multi, Operation, Response};
+use crate::request::{Multi, Operation, Response};
 
 /// The most that a lost notice, a new leader or a move delays a waiter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -95,18 +95,7 @@ struct CheckRound {
 }
 
 impl Waiter {
-    /// # Errors
-    /// `LevelTooLow`; `ResourceExhausted` if the node has too many blocked clients.
-    pub fn new(
-        service: &dyn Execute,
-        command: BlockingCommand,
-        options: WaitOptions,
-    ) -> Result<Self, Error> {
-        service.level().allows(command.level())?;
-        Self::admit(service.waiters().ok_or(Reason::NotReady)?, command, options)
-    }
-
-    fn admit(
+    pub(crate) fn admit(
         waiters: Arc<Waiters>,
         command: BlockingCommand,
         mut options: WaitOptions,
@@ -452,46 +441,4 @@ fn reply_of(response: Response) -> Result<RespValue, Error> {
         }
     }
     Ok(if streams.is_empty() { RespValue::NullArray } else { RespValue::NestedMap(streams) })
-}
-
-/// Runs a blocking command in database 0, without a front end.
-///
-/// # Panics
-/// If `args` is no well-formed blocking command.
-#[cfg(any(test, feature = "testing"))]
-pub async fn run_blocking(
-    service: &dyn Execute,
-    args: &[bytes::Bytes],
-    options: WaitOptions,
-) -> Result<RespValue, Error> {
-    use raftcache_core::redis::{command_table, plan::Context};
-    use raftcache_core::types::{Database, limits::DEADLINE_MS_MAX};
-
-    let (limits, consistency) = (&Default::default(), Consistency::Linearizable);
-    let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
-    let command =
-        command_table::find(&args[0]).and_then(|row| BlockingCommand::parse(row, args, &context));
-    let mut waiter = Waiter::new(service, command.expect("a blocking command"), options)?;
-    loop {
-        let (operation, request_id) = match waiter.next().await? {
-            WaitStep::Blocked => continue,
-            WaitStep::TimedOut => return Ok(RespValue::NullArray),
-            WaitStep::Run(operation, request_id) => (*operation, request_id),
-        };
-        let (arrived, budget) = (now(), Default::default());
-        let deadline = options.deadline.unwrap_or(arrived + Duration::from_millis(DEADLINE_MS_MAX));
-        let request = crate::Request {
-            operation,
-            request_id,
-            arrived,
-            deadline,
-            extension_s: 0,
-            span: Default::default(),
-            trace: 0,
-            budget,
-        };
-        if let Some(reply) = waiter.finish(Box::pin(service.execute(request)).await)? {
-            return Ok(reply);
-        }
-    }
 }

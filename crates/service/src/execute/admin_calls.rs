@@ -8,18 +8,23 @@ use bytes::Bytes;
 use raftcache_admin_model::{ImportCheck, NodeStatus, ShardRecovery, ShardUsage, Verified};
 use raftcache_base::diagnostics::finding::Finding;
 use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::follow_config::FollowOrder;
+use raftcache_core::cluster::keyspace_events::KeyspaceEvents;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::cluster::machine::alarms::{AckAlarms, Alarm};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, Level, NodeId, ShardId, Version};
 use raftcache_raft::replica::Chunks;
 
-use super::Service;
 use crate::admin_api::Admin;
+use crate::api::Configure;
 use crate::breakers::Breakers;
 use crate::cluster_control::ControllerContents;
-use crate::follow::{self, Replication, StartFollowing};
+use crate::eviction_forecast::EvictionChanged;
+use crate::execute::Service;
+use crate::follow::start_following::StartFollowing;
+use crate::follow::{self, Replication};
 use crate::hot_keys::HotView;
 use crate::import::{Import, Imported};
 use crate::import_keys::{ImportBatch, ImportEffect};
@@ -146,7 +151,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     fn breakers(&self) -> Breakers {
-        let Shards { node, router, status, mitigator, .. } = &self.inner.shards;
+        let Shards { node, router, status, mitigator, .. } = &*self.inner.shards;
         let (table, at) = (router.table(), now());
         let peers = table.nodes.keys().filter(|peer| *peer != node);
         let peers = peers.map(|peer| router.breakers.show(*peer, router.is_connected(*peer), at));
@@ -175,5 +180,26 @@ impl<G: LocalGroup> Admin for Service<G> {
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
         self.inner.shards.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
+    }
+}
+
+#[async_trait]
+impl<G: LocalGroup> Configure for Service<G> {
+    async fn change_eviction(
+        &self,
+        change: EvictionChange,
+        deadline: Instant,
+    ) -> Result<EvictionChanged, Error> {
+        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        let (checked, usage) =
+            tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
+        checked?;
+        let table = self.order(Order::SetEviction(change), deadline).await?;
+        Ok(EvictionChanged::logged(table, &usage))
+    }
+
+    async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
+        self.inner.wait_for_level(Level::TWO, until).await?;
+        self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
     }
 }

@@ -14,9 +14,9 @@ use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Consistency, Database, Error, GroupId, Level, Reason, RoutingEpoch};
 
 use super::{Inner, Service};
-use crate::LocalGroup;
 use crate::api::LibraryStore;
-use crate::shards::Caller;
+use crate::local_group::LocalGroup;
+use crate::request::Caller;
 
 /// `FUNCTION STATS` leaves out a node that takes longer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);

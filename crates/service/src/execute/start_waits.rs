@@ -7,8 +7,10 @@ use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::{Error, GroupId, Level, Reason, RequestLimits};
 
 use super::Inner;
+use crate::admission::Permit;
+use crate::local_group::LocalGroup;
+use crate::request::Operation;
 use crate::shards::NOT_CONNECTED_MS;
-use crate::{LocalGroup, Operation, Permit};
 
 /// How often a request at a starting node checks what has no change notification.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -34,7 +36,7 @@ impl<G: LocalGroup> Inner<G> {
     }
 
     /// Waits until the table has the level, or the cluster is known to lack it.
-    pub(super) async fn wait_for_level(
+    pub(crate) async fn wait_for_level(
         &self,
         needed: Level,
         deadline: Instant,
@@ -54,7 +56,7 @@ impl<G: LocalGroup> Inner<G> {
 
     /// Holds a request until this node has caught up with the cluster's users, and refuses it if they differ from those
     /// that it was checked against.
-    pub(super) async fn confirm_users(
+    pub(crate) async fn confirm_users(
         &self,
         arrived: Instant,
         deadline: Instant,

@@ -5,7 +5,7 @@
 //! not woken. A watch that starts, lists or falls behind reads the shard's ring itself (`catch_up_read`).
 
 mod catch_up_read;
-mod feed_replica;
+pub(crate) mod feed_replica;
 mod feed_watch;
 mod filter_index;
 mod hub;
@@ -16,7 +16,6 @@ mod tail;
 mod tail_state;
 mod watch_options;
 
-pub use feed_replica::FeedReplica;
 pub use feed_watch::{FeedWatch, WatchUpdate};
 pub use hub::FeedHub;
 pub use watch_options::{FeedLimits, WatchOptions, WatchStart};

@@ -12,7 +12,7 @@ use raftcache_core::feed::{
 use raftcache_core::types::{Error, FeedMode, GroupId, NodeId, Reason, ShardAnswer};
 use tokio::time::timeout;
 
-use super::feed_replica::FeedReplica;
+use crate::feed::feed_replica::FeedReplica;
 use crate::router::Target;
 use crate::shard_access::ShardAccess;
 

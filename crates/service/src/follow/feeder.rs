@@ -27,11 +27,11 @@ use raftcache_core::types::{
 use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::sleep;
 
-use super::dialer::SourceAccess;
 use super::link_format::{LinkMessage, LinkRequest, LinkStep};
 use super::source_connection::SourceConnection;
-use crate::ClusterControl;
+use crate::cluster_control::ClusterControl;
 use crate::metrics::follow_metrics::FollowMetrics;
+use crate::source_dialer::SourceAccess;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);

@@ -18,7 +18,7 @@ use raftcache_core::types::limits::UPDATE_BYTES_MAX;
 use raftcache_core::types::wire::{self, Error, get_u8, get_u32, get_u64, get_varint, put_varint};
 use raftcache_core::types::{RoutingEpoch, Slot, SlotSet};
 
-pub(super) const CHUNK_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const CHUNK_BYTES_MAX: usize = 64 * 1024;
 /// The request names the format of the whole stream.
 const FORMAT: u8 = 1;
 /// The stream format with deltas, and with an address in the greeting. A follower asks for it from level 3 on.

@@ -7,13 +7,13 @@ mod dialer;
 mod feeder;
 mod feeders;
 pub mod link_format;
-mod source_connection;
+pub(crate) mod source_connection;
 mod source_stream;
-mod start_following;
+pub(crate) mod start_following;
 
-pub use dialer::{GrpcDialer, LinkStream, SourceAccess, SourceDialer};
+pub use crate::source_dialer::{LinkStream, SourceAccess, SourceDialer};
+pub use dialer::GrpcDialer;
 pub use feeders::Feeders;
 pub use raftcache_admin_model::{FeederState, FeederStatus};
 pub use source_stream::Replication;
 pub(crate) use source_stream::replicate;
-pub use start_following::StartFollowing;

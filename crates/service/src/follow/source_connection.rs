@@ -7,10 +7,10 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
 use tokio::time::timeout;
 
-use super::dialer::{LinkStream, SourceAccess, SourceDialer};
 use super::link_format::{
     ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees, work_bytes,
 };
+use crate::source_dialer::{LinkStream, SourceAccess, SourceDialer};
 
 /// A healthy source reports progress four times a second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ pub(super) struct Received {
     pub(super) bytes: u64,
 }
 
-pub(super) struct SourceConnection {
+pub(crate) struct SourceConnection {
     chunks: LinkStream,
     joiner: ChunkJoiner,
     bytes: u64,
@@ -43,7 +43,7 @@ pub(super) struct SourceConnection {
 
 impl SourceConnection {
     /// Falls back to earlier formats until the source's build reads one.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         dialer: &dyn SourceDialer,
         addr: &str,
         access: &SourceAccess,

@@ -20,7 +20,7 @@ use tokio::time::timeout_at;
 use super::link_format::{
     CHUNK_BYTES_MAX, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees, work_bytes,
 };
-use crate::Execute;
+use crate::api::Execute;
 use crate::feed::{FeedWatch, WatchOptions, WatchStart, WatchUpdate};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);

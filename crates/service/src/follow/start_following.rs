@@ -13,11 +13,12 @@ use raftcache_core::types::validate::invalid;
 use raftcache_core::types::{Consistency, Database, Error, KeyScope, Level, SlotSet};
 use tokio::time::timeout_at;
 
-use super::dialer::{SourceAccess, SourceDialer};
-use super::link_format::{CHUNK_BYTES_MAX, LinkRequest, SourceIdentity};
-use super::source_connection::SourceConnection;
 use crate::execute::Inner;
-use crate::{LocalGroup, Operation, Response};
+use crate::follow::link_format::{CHUNK_BYTES_MAX, LinkRequest, SourceIdentity};
+use crate::follow::source_connection::SourceConnection;
+use crate::local_group::LocalGroup;
+use crate::request::{Operation, Response};
+use crate::source_dialer::{SourceAccess, SourceDialer};
 
 /// The arguments of `Admin::start_following`.
 #[derive(Clone, Debug)]

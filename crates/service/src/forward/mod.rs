@@ -36,7 +36,7 @@ use self::payload::{CounterGuard, Delivered, Outgoing, Payload, detach_unless_la
 pub(crate) use self::to_coordinator::coordinating_group;
 pub(crate) use self::unanswered_reads::UnansweredReads;
 use crate::reply_sizes::{self, Reservation};
-use crate::shards::{Caller, StepResult};
+use crate::request::{Caller, StepResult};
 
 /// Sends operations to other nodes.
 #[derive(Debug)]

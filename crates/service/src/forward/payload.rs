@@ -20,7 +20,7 @@ use raftcache_core::types::{
 use tokio::sync::oneshot;
 
 use crate::reply_sizes::{Reservation, may_be_applied};
-use crate::shards::StepResult;
+use crate::request::StepResult;
 
 /// Answers up to this size never wait behind long ones.
 const SHORT_BYTES_MAX: usize = 16 * 1024;

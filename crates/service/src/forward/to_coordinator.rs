@@ -13,7 +13,7 @@ use tokio::time::timeout_at;
 
 use super::Forwarder;
 use super::lanes::{left_ms, response_of};
-use crate::shards::Caller;
+use crate::request::Caller;
 
 /// Set in the group of a frame for the coordinator. Level 3.
 const FOR_COORDINATOR: u32 = 1 << 31;

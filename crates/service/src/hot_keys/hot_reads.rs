@@ -17,7 +17,8 @@ use crate::hot_keys::HotSet;
 use crate::hot_keys::mitigator::is_shared;
 use crate::hot_keys::read_rounds::RoundRole;
 use crate::local_group::LocalGroup;
-use crate::shards::{Caller, Shards, StepResult, Unit};
+use crate::request::{Caller, StepResult};
+use crate::shards::{Shards, Unit};
 
 /// Longest wait for a copy on this node's disk tier. Two loads promote it.
 const COPY_WAIT_MAX: Duration = Duration::from_millis(10);

@@ -11,14 +11,14 @@ use raftcache_admin_model::BreakerState;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::{
-    Command, Consistency, Error, Query, Reason, Resource, ShardOp, TransactionStep,
+    Consistency, Error, Query, Reason, Resource, ShardOp, TransactionStep,
 };
 
 use crate::breakers::KeyBreaker;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::read_rounds::ReadRounds;
 use crate::metrics::ServiceMetrics;
-use crate::rate_limit::RateLimit;
+use crate::rate_limit::{RateLimit, is_by_holder};
 
 /// How far a key may run ahead of its rate.
 const BURST: Duration = Duration::from_millis(100);
@@ -110,11 +110,6 @@ pub(crate) fn is_shared(hot: &HotSet, query: &Query, consistency: Consistency) -
         && !consistency.any_replica()
         && consistency != Consistency::NoTouch
         && matches!(query, Query::Get(get) if hot.is_hot_for_reads(&get.key))
-}
-
-/// The callers that wait for a lock or a fill must not use up the rate of its holder.
-pub fn is_by_holder(command: &Command) -> bool {
-    matches!(command, Command::Renew(_) | Command::Unlock(_) | Command::Fill(_))
 }
 
 /// The breakers of keys. It holds only keys that were hot a moment before the last one was added (INV-8).

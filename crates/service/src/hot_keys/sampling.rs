@@ -18,7 +18,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::load_report::{KeyAccess, LoadReport, Subject};
 use super::node_load::OperationMix;
 use super::sketch::Sketch;
-use crate::api::{Operation, Response};
+use crate::request::{Operation, Response};
 
 /// Samples per second of a key at the threshold.
 const SAMPLES_AT_THRESHOLD: u64 = 16;

@@ -7,8 +7,9 @@ use raftcache_core::shard::session::Slots;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Error, Reason, Sent, ShardAnswer, ShardOp, Write};
 
-use super::{Caller, Shards, Unit};
+use super::{Shards, Unit};
 use crate::local_group::LocalGroup;
+use crate::request::Caller;
 use crate::router::Route;
 
 impl<G: LocalGroup> Shards<G> {

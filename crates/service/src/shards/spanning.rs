@@ -15,11 +15,12 @@ use raftcache_core::types::{
 };
 use tokio::time::sleep_until;
 
-use super::{Caller, Run, Shards, StepResult, Unit};
+use super::{Run, Shards, Unit};
 use crate::abandoned_pops::OpenPop;
 use crate::attempts::RetryDecision;
 use crate::local_group::LocalGroup;
 use crate::reply_sizes::{self, Reservation};
+use crate::request::{Caller, StepResult};
 use crate::router::{Located, Route, Target};
 
 /// The shortest pauses. The coordinator refuses a request at once while one of its shards grants no hold.

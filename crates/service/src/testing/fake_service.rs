@@ -29,7 +29,8 @@ use crate::blocking::Waiters;
 use crate::breakers::Breakers;
 use crate::cluster_control::ControllerContents;
 use crate::feed::{FeedWatch, WatchOptions};
-use crate::follow::{Replication, StartFollowing};
+use crate::follow::Replication;
+use crate::follow::start_following::StartFollowing;
 use crate::hot_keys::HotView;
 use crate::import_keys::{ImportBatch, ImportEffect};
 use crate::{

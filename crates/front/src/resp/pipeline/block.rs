@@ -9,8 +9,8 @@ use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::redis::row::Row;
 use raftcache_core::types::{Error, Reason, RespValue};
-use raftcache_service::Operation;
 use raftcache_service::blocking::{WaitOptions, WaitStep, Waiter};
+use raftcache_service::{Operation, admit_waiter};
 
 use super::Pipeline;
 use super::request::OverBudget;
@@ -31,7 +31,7 @@ impl<O: ReplySink> Pipeline<'_, O> {
         // A pause or a kill may come during the wait, and concerns the next command.
         self.session.yields = true;
         let mut waiter =
-            match Waiter::new(&*self.resp.front.service, command, WaitOptions::default()) {
+            match admit_waiter(&*self.resp.front.service, command, WaitOptions::default()) {
                 Ok(waiter) => waiter,
                 Err(error) => return error_reply(&error),
             };

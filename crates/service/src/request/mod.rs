@@ -1,0 +1,55 @@
+//! The request that all front ends build, and the context that follows it to its shards.
+//!
+//! The service validates the operation of a [`Request`] (`check`). The other fields become a `Caller`, whose default
+//! deadline may grow (`deadlines`). The values of the answer are charged to that caller's budget (`reply_sizes`).
+
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::Instant;
+pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};
+use raftcache_core::types::{CallerRequestId, Error, ShardAnswer};
+
+pub(crate) type StepResult = Result<ShardAnswer, Error>;
+
+/// One operation of a client.
+#[derive(Clone, Debug)]
+pub struct Request {
+    pub operation: Operation,
+    /// The id under which the caller may retry. Without one, the node uses its own for internal retries.
+    pub request_id: Option<CallerRequestId>,
+    /// The earliest arrival time that the front end knows; the time since counts as queue delay.
+    pub arrived: Instant,
+    /// When the caller stops waiting.
+    pub deadline: Instant,
+    /// Seconds that the service may add to `deadline`, for a large request or long work; 0 if the caller has set it.
+    pub extension_s: u16,
+    pub span: ShardSpan,
+    /// The trace id that logs carry on every node; 0 if the request is not traced.
+    pub trace: u128,
+    /// The budget that the response is charged to.
+    pub budget: ReplyBudget,
+}
+
+/// The caller's context of an operation.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    /// The caller's id. The parts of one request that go to different groups share it.
+    pub(crate) request_id: Option<CallerRequestId>,
+    /// The part number: the position of the part's first operation in the request. Groups remember each part
+    /// separately.
+    pub(crate) part: u16,
+    pub(crate) deadline: Instant,
+    /// See `Request::extension_s`.
+    pub(crate) extension_s: u16,
+    pub(crate) span: ShardSpan,
+    pub(crate) trace: u128,
+    /// The budget that the answer is charged to.
+    pub(crate) budget: ReplyBudget,
+}
+
+impl Caller {
+    /// The context of the node's own operations.
+    pub(crate) fn internal(deadline: Instant) -> Self {
+        let (budget, span) = (ReplyBudget::default(), ShardSpan::Needed);
+        Caller { request_id: None, part: 0, deadline, extension_s: 0, span, trace: 0, budget }
+    }
+}
