@@ -7,7 +7,7 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Order, Reconfigure};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::types::{Command, Error, Level, Reason, SetEviction, ShardId};
+use raftcache_core::types::{Command, Error, Reason, SetEviction, ShardId};
 use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::timeout_at;
 
@@ -61,7 +61,7 @@ impl Controller {
         group: &ShardGroup,
     ) -> Result<bool, Error> {
         let placement = &table.shards[&shard];
-        if placement.level < Level::TWO {
+        if !placement.level.has_eviction_settings() {
             return Ok(true);
         }
         let mut may_be_behind = table.lineage() > 0;

@@ -30,7 +30,7 @@ impl Controller {
         if tables.borrow().shards.is_empty() {
             return Err(Reason::NotReady.into());
         }
-        tables.borrow().level.allows(Level::TWO)?;
+        tables.borrow().level.allows(Level::FOLLOWER_CLUSTERS)?;
         // The highest version epoch after a declined start. A promotion passes it.
         let mut declined_max = None;
         let wanted = match &order {

@@ -11,7 +11,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::cluster_record::{
     decode_command, encode_command, encode_entry, encode_reply,
 };
-use raftcache_core::types::{Error, Level, NodeId, Outcome, Reason};
+use raftcache_core::types::{Error, NodeId, Outcome, Reason};
 use raftcache_raft::cluster_machine::ClusterStateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::state_machine::Applied;
@@ -98,7 +98,7 @@ impl Controller {
         // An older build could not read the entry. The sender has seen level 2, so a new leader is about to apply it.
         let level = replica.with_machine(|machine| machine.table().level);
         // Followers with a full log would take no entries at all. The sender retries while a snapshot is written.
-        if level < Level::TWO || !replica.log_has_capacity() {
+        if !level.has_scripts() || !replica.log_has_capacity() {
             return Err(Reason::NotReady.into());
         }
         self.propose_here(replica, command, until).await

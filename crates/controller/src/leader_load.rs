@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, LeaderShift, Reconfigure};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{Level, NodeId, ShardId};
+use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::hot_keys::{HotKeys, HotView};
 use raftcache_service::metrics::balance_metrics::BalanceMetrics;
 use tokio::time::sleep;
@@ -125,7 +125,10 @@ impl LoadSpreader {
         table: &RoutingTable,
         view: &HotView,
     ) -> Option<LeaderMove> {
-        if table.level < Level::TWO || !is_settled(table) || !view.missing_nodes.is_empty() {
+        if !table.level.has_leader_balancing()
+            || !is_settled(table)
+            || !view.missing_nodes.is_empty()
+        {
             self.forget_load();
             return None;
         }
@@ -244,6 +247,7 @@ impl<'a> WindowLoad<'a> {
 mod tests {
     use raftcache_base::runtime::random::Random;
     use raftcache_core::cluster::table::{NodeInfo, ReplicaPlacement, ShardPlacement};
+    use raftcache_core::types::Level;
     use raftcache_core::types::{Generation, ReplicaId};
     use raftcache_service::hot_keys::NodeActivity;
 

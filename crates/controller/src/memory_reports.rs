@@ -5,7 +5,6 @@ use std::sync::Arc;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::machine::{ClusterCommand, Reconfigure};
 use raftcache_core::cluster::sizing::{NodeMemory, PRESSURE_MAX};
-use raftcache_core::types::Level;
 use tokio::time::sleep;
 
 use crate::handle::Controller;
@@ -39,7 +38,7 @@ impl Controller {
             };
             let is_member =
                 table.nodes.get(&node).is_some_and(|info| info.store_id == settings.info.store_id);
-            if is_due && is_member && table.level >= Level::THREE {
+            if is_due && is_member && table.level.has_node_sizes() {
                 let report =
                     Reconfigure::NodeMemory { node, incarnation: settings.incarnation, memory };
                 let proposed = self

@@ -28,8 +28,8 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{
-    Command, Consistency, Error, Level, Migrate, MigrationId, MigrationStep, Query, Reason,
-    Refusal, Reply, RoutingEpoch, ShardId, Size, SlotSet, Write,
+    Command, Consistency, Error, Migrate, MigrationId, MigrationStep, Query, Reason, Refusal,
+    Reply, RoutingEpoch, ShardId, Size, SlotSet, Write,
 };
 use raftcache_raft::runtime::draw;
 use raftcache_raft::shard_group::{Leaving, ShardGroup};
@@ -446,7 +446,7 @@ impl Migrations {
             }
             self.give_up_bytes(entry.from, moved_bytes, group).await?;
             let is_emptied = group.replica().with_machine(|machine| {
-                machine.level() >= Level::THREE && machine.ownership().owned().is_empty()
+                machine.level().has_cross_shard_commits() && machine.ownership().owned().is_empty()
             });
             if is_emptied && !is_disabled(Safeguard::RemovalWaits) {
                 self.await_prepared_batches(epoch).await?;

@@ -70,11 +70,11 @@ impl Controller {
             if table.shards.is_empty() {
                 return Err(Reason::NotReady.into());
             }
-            table.level.allows(Level::TWO)?;
+            table.level.allows(Level::RECONFIGURATION)?;
         }
         if matches!(order, Order::SetReplicas(_)) {
             // An older build could not read the entry.
-            table.level.allows(Level::THREE)?;
+            table.level.allows(Level::REPLICA_COUNT_CHANGES)?;
         }
         if let Order::SetEviction(change) = order {
             return Box::pin(self.change_eviction(change, deadline)).await;

@@ -17,7 +17,7 @@ use raftcache_core::cluster::quota_policy::{
 use raftcache_core::cluster::table::{Phase, RoutingTable};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::types::{
-    Command, Error, GroupId, Level, Overdraft, SetEviction, SetLimit, ShardId, Write,
+    Command, Error, GroupId, Overdraft, SetEviction, SetLimit, ShardId, Write,
 };
 use raftcache_raft::shard_group::{Donor, LimitPlan, ShardGroup};
 use raftcache_service::{ShardUsage, SharedService};
@@ -97,7 +97,7 @@ impl LeaderState {
     /// the next writes fill. If full shards offered their gaps, each write would move quota among all of them.
     fn with_gap(&self, table: &RoutingTable, quota: u64, used: u64, group: &ShardGroup) -> u64 {
         let (filled, at) = self.filled;
-        if table.level < Level::THREE || !table.evicts_any_key() || at.elapsed() >= FULL_FOR {
+        if !table.level.has_large_keys() || !table.evicts_any_key() || at.elapsed() >= FULL_FOR {
             return used;
         }
         let gap_max = group.replica().with_machine(Machine::largest_key_quota);
@@ -114,7 +114,7 @@ impl LeaderState {
     ) -> bool {
         let needed = group.replica().with_machine(Machine::largest_key_quota);
         let is_open = needed > table.quota_floor(shard) || now() < self.claimed_until;
-        table.level >= Level::THREE && bytes_max < needed && is_open
+        table.level.has_large_keys() && bytes_max < needed && is_open
     }
 
     /// Whether slots are arriving whose source will offer their quota once it has dropped them. False if this shard
@@ -328,7 +328,7 @@ impl Quotas {
     ) -> Overdraft {
         let (level, applied) =
             group.replica().with_machine(|machine| (machine.level(), machine.eviction()));
-        if level < Level::THREE || (wanted.entries_max == 0 && wanted.shard_memory == 0) {
+        if !level.has_overdrafts() || (wanted.entries_max == 0 && wanted.shard_memory == 0) {
             return Overdraft::NONE;
         }
         if applied.epoch >= table.eviction.epoch || !table.target.is_empty() {
@@ -360,7 +360,7 @@ impl Quotas {
         let polled = polled.filter(|(table, _)| table.eviction.epoch <= state.eviction.epoch);
         let Some((table, usage)) = polled else { return Ok(()) };
         let evicting = usage.evicted_since(&state.usage).into_keys().collect();
-        let confirmed = match table.level >= Level::FOUR {
+        let confirmed = match table.level.has_confirmed_trims() {
             true => usage.confirmed_by(&state.usage),
             false => usage.clone(),
         };

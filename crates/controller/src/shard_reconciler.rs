@@ -141,7 +141,7 @@ impl LedShard<'_> {
 
     async fn set_role(self) -> Result<(), Error> {
         let LedShard { controller, table, shard, placement, group } = self;
-        if placement.level < Level::TWO {
+        if !placement.level.has_follower_clusters() {
             return Ok(());
         }
         let read = |machine: &Machine| RoleReport {

@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::preview::nodes_of_new_shards;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::SHARD_BYTES_MAX_FLOOR;
-use raftcache_core::types::{Level, NodeId, ShardId};
+use raftcache_core::types::{NodeId, ShardId};
 use raftcache_service::ShardUsage;
 use raftcache_service::hot_keys::{HotView, NodeActivity};
 
@@ -68,7 +68,7 @@ pub(crate) struct SplitPolicy {
 /// Whether the cluster began with one shard, has cross-shard transactions, and has no limit that grows with each shard.
 pub(crate) fn can_split(table: &RoutingTable) -> bool {
     table.formed.shards == 1
-        && table.level >= Level::THREE
+        && table.level.has_cross_shard_commits()
         && table.eviction.maxmemory > 0
         && table.eviction.shard_memory == 0
 }

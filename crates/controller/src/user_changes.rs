@@ -66,7 +66,7 @@ impl Controller {
     ) -> Result<(Option<StoredUsers>, usize), Error> {
         let known = &self.inner.settings.users;
         let table = self.current_table(deadline).await?;
-        table.level.allows(Level::TWO)?;
+        table.level.allows(Level::STORED_USERS)?;
         let newest = known.newest();
         known.drop_imported(&newest.imported).await?;
         let mut next = StoredUsers { epoch: table.users.epoch, ..StoredUsers::clone(&newest) };
@@ -104,7 +104,7 @@ impl Controller {
         let known = &self.inner.settings.users;
         let epoch = known.newest().epoch;
         let were_missed = table.users.epoch < epoch && epoch <= table.epoch;
-        table.level >= Level::TWO && (were_missed || !known.pending().is_empty())
+        table.level.has_stored_users() && (were_missed || !known.pending().is_empty())
     }
 
     /// Gives the controller the users that only this node has.

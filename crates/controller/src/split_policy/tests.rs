@@ -6,7 +6,7 @@ use raftcache_core::cluster::machine::{
 };
 use raftcache_core::cluster::sizing::NodeMemory;
 use raftcache_core::cluster::table::NodeInfo;
-use raftcache_core::types::GroupId;
+use raftcache_core::types::{GroupId, Level};
 use raftcache_service::ReplicaStatus;
 
 use super::*;

@@ -9,7 +9,7 @@ use super::machine::preview::Move;
 use super::table::RoutingTable;
 use crate::text::units::size::print_rounded;
 use crate::types::limits::DRAIN_RESERVE_SHARE;
-use crate::types::{EvictionPolicy, Level, NodeId, ShardId};
+use crate::types::{EvictionPolicy, NodeId, ShardId};
 
 /// A node needs at least this many times its data as memory, for the logs and indexes.
 const MEMORY_FACTOR_MIN: u64 = 2;
@@ -82,7 +82,7 @@ pub fn restore_limits(
     slot_bytes: &[u64],
 ) -> Option<BTreeMap<ShardId, u64>> {
     // While slots move, nobody knows which shard will get a key.
-    if table.level < Level::THREE || !table.target.is_empty() {
+    if !table.level.has_backup_state() || !table.target.is_empty() {
         return None;
     }
     let before = bytes_by_shard(table, held);
@@ -305,7 +305,7 @@ impl ShardMemoryUse {
         let (leave, stay): (Vec<_>, Vec<_>) =
             table.shards.iter().partition(|(id, of)| of.leaves || **id == shard);
         let moved = leave.into_iter().map(|(id, _)| self.held_by(*id)).sum();
-        let shortage = if table.level >= Level::THREE {
+        let shortage = if table.level.has_overdrafts() {
             self.cache_shortage(table.shards.keys().map(|id| self.held_by(*id)).sum(), stay.len())
         } else {
             // Without an overdraft, each must fit them all: one slot may hold them.

@@ -80,14 +80,14 @@ impl ShardPlacement {
 impl EvictionConfig {
     /// Level 1 always evicts, so a cluster that shall protect keys must not form at it.
     pub fn may_form_at(self, level: Level) -> bool {
-        level > Level::ONE || !self.policy.protects_keys()
+        level.has_eviction_settings() || !self.policy.protects_keys()
     }
 
     /// Without the fields that `level` does not have.
     pub fn at(self, level: Level) -> Self {
-        match level < Level::THREE {
-            true => EvictionConfig { maxmemory: 0, sizes: SizeLimits::NONE, ..self },
-            false => self,
+        match level.has_node_sizes() {
+            true => self,
+            false => EvictionConfig { maxmemory: 0, sizes: SizeLimits::NONE, ..self },
         }
     }
 
@@ -211,7 +211,7 @@ impl RoutingTable {
         replica: ReplicaId,
     ) -> Option<(EvictionConfig, u64)> {
         let may_have_refused = self.eviction != EvictionConfig::default()
-            || (self.lineage() > 0 && self.level > Level::ONE);
+            || (self.lineage() > 0 && self.level.has_eviction_settings());
         if !may_have_refused {
             // Without a limit, replay evicts nothing that the replica may have kept.
             return Some((EvictionConfig::default(), u64::MAX));

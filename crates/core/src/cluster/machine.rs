@@ -373,7 +373,7 @@ impl ClusterMachine {
         let table = &mut self.state.table;
         table.cluster_id = form.cluster_id;
         table.level = form.level;
-        if form.level > Level::ONE {
+        if form.level.has_eviction_settings() {
             table.eviction =
                 EvictionConfig { epoch: RoutingEpoch(0), ..form.eviction.at(form.level) };
         }

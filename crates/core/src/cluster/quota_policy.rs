@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::machine::ReportQuota;
 use super::sizing::QuotaClaim;
 use super::table::{RoutingTable, ShardPlacement};
-use crate::types::{Level, NodeId, ShardId};
+use crate::types::{NodeId, ShardId};
 
 /// Added to every reported `spare`, so that 0 in the table means "not reported yet". The controller counts whole steps.
 const REPORTED: u64 = 1;
@@ -166,7 +166,7 @@ pub fn claim_due(
     key_bytes: u64,
     write_bytes: u64,
 ) -> Option<QuotaClaim> {
-    let quota = table.shards.get(&shard).filter(|of| of.level >= Level::THREE)?.quota.bytes_max;
+    let quota = table.shards.get(&shard).filter(|of| of.level.has_large_keys())?.quota.bytes_max;
     let step = table.quota_step();
     let above =
         |bytes: u64, least: u64| if bytes > least { bytes.next_multiple_of(step) } else { 0 };

@@ -141,7 +141,7 @@ fn encode_memory(reports: &MemoryReports, out: &mut Vec<u8>) {
 fn decode_memory<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&MEMORY_TAG) else { return Some(input) };
     (table.memory, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level >= Level::THREE && table.memory != MemoryReports::default()).then_some(rest)
+    (table.level.has_node_sizes() && table.memory != MemoryReports::default()).then_some(rest)
 }
 
 fn encode_balancing(balancing: Balancing, out: &mut Vec<u8>) {
@@ -155,7 +155,7 @@ fn encode_balancing(balancing: Balancing, out: &mut Vec<u8>) {
 fn decode_balancing<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&BALANCING_TAG) else { return Some(input) };
     (table.balancing, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level >= Level::THREE && table.balancing != Balancing::default()).then_some(rest)
+    (table.level.has_leader_gathering() && table.balancing != Balancing::default()).then_some(rest)
 }
 
 fn encode_resizes(table: &RoutingTable, out: &mut Vec<u8>) {
@@ -177,7 +177,8 @@ fn decode_resizes<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [
         table.group_mut(group)?.1.as_mut()?.resize = Some(resize);
     }
     table.replicas_epoch = epoch;
-    (table.level >= Level::THREE && (1..=table.epoch.0).contains(&epoch.0)).then_some(rest)
+    (table.level.has_replica_count_changes() && (1..=table.epoch.0).contains(&epoch.0))
+        .then_some(rest)
 }
 
 fn encode_libraries(table: &RoutingTable, out: &mut Vec<u8>) {
@@ -195,7 +196,7 @@ fn decode_libraries<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a
         postcard::take_from_bytes::<(Libraries, RoutingEpoch)>(rest).ok()?;
     let is_ordered = (in_force.0.max(1)..=table.epoch.0).contains(&libraries.epoch.0);
     (table.libraries, table.libraries_in_force) = (libraries.into(), in_force);
-    (table.level >= Level::THREE && is_ordered).then_some(rest)
+    (table.level.has_functions() && is_ordered).then_some(rest)
 }
 
 fn encode_backups(state: &BackupRestoreState, out: &mut Vec<u8>) {
@@ -209,13 +210,14 @@ fn encode_backups(state: &BackupRestoreState, out: &mut Vec<u8>) {
 fn decode_backups<'a>(table: &mut RoutingTable, input: &'a [u8]) -> Option<&'a [u8]> {
     let Some(mut rest) = input.strip_prefix(&BACKUPS_TAG) else { return Some(input) };
     (table.backups, rest) = postcard::take_from_bytes(rest).ok()?;
-    (table.level >= Level::THREE && table.backups != BackupRestoreState::default()).then_some(rest)
+    (table.level.has_backup_state() && table.backups != BackupRestoreState::default())
+        .then_some(rest)
 }
 
 /// Encodes a record and the extension of the table within it.
 pub fn encode<T: Serialize>(record: &T, table: Option<&RoutingTable>) -> Bytes {
     let mut out = postcard::to_stdvec(record).expect("plain data into a vector cannot fail");
-    if let Some(table) = table.filter(|table| table.level > Level::ONE) {
+    if let Some(table) = table.filter(|table| table.level.has_table_extension()) {
         encode_roles(table, &mut out);
         out.push(table.level.0);
         for placement in table.shards.values() {

@@ -5,9 +5,7 @@ use bytes::Bytes;
 use super::value_delta::ValueDelta;
 use crate::collection::{STRING_CHUNK_BYTES, page_has_side, page_level};
 use crate::redis::cause::Cause;
-use crate::types::{
-    CollectionType, Database, Deadline, Level, SLOTS, Slot, SlotSet, Value, Version,
-};
+use crate::types::{CollectionType, Database, Deadline, SLOTS, Slot, SlotSet, Value, Version};
 
 /// A follower copies this many bytes of an edited value in about the time that one byte of an effect takes.
 const COPIED_BYTES_PER_BYTE: usize = 64;
@@ -128,7 +126,9 @@ impl Content {
         match self {
             Content::Delta(delta) => delta.value_bytes as usize / COPIED_BYTES_PER_BYTE,
             // Of a paged string it copies a chunk, and of a side tree a few pages.
-            Content::Patch(pages) if pages.iter().any(|page| page_level(page) > Level::TWO) => {
+            Content::Patch(pages)
+                if pages.iter().any(|page| page_level(page).has_paged_strings()) =>
+            {
                 usize::from(STRING_CHUNK_BYTES) / COPIED_BYTES_PER_BYTE
             }
             _ => 0,

@@ -188,7 +188,7 @@ impl<'a> ScanOptions<'a> {
         names_only: &'static str,
         level: Level,
     ) -> Result<(Self, bool), RespValue> {
-        if level < Level::THREE {
+        if !level.has_newer_read_options() {
             return Ok((Self::parse(args)?, true));
         }
         let options = || Self::split(args, names_only);

@@ -103,7 +103,7 @@ fn bit_count(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValu
     let Some(value) = view.string(&keys[0])? else { return Ok(RespValue::Integer(0)) };
     let (start, end) = match args {
         [] => (0, -1),
-        [start] if view.call_level() >= Level::THREE => (parse_i64(start)?, -1),
+        [start] if view.call_level().has_newer_read_options() => (parse_i64(start)?, -1),
         [start, end] | [start, end, _] => (parse_i64(start)?, parse_i64(end)?),
         _ => return Err(syntax_error()),
     };

@@ -222,7 +222,7 @@ fn read(view: &dyn View, keys: &[Bytes], args: &[Bytes]) -> Result<RespValue, Re
         }
         let ranks = match id {
             _ if is(id, "$") => 0..0,
-            _ if is(id, "+") && view.call_level() >= Level::THREE => {
+            _ if is(id, "+") && view.call_level().has_newer_read_options() => {
                 stream.len().saturating_sub(1)..stream.len()
             }
             _ => stream.ranks_after(entry_id(id)?),
@@ -252,7 +252,7 @@ fn blocking_read(call: Arc<Call>) -> Option<BlockingCommand> {
 /// The id `+` needs level 3.
 fn level_of_read(args: &[Bytes]) -> Level {
     match StreamRead::parse(args, false) {
-        Ok(options) if options.ids.iter().any(|id| is(id, "+")) => Level::THREE,
+        Ok(options) if options.ids.iter().any(|id| is(id, "+")) => Level::NEWER_READ_OPTIONS,
         _ => Level::TWO,
     }
 }

@@ -68,7 +68,7 @@ impl Header {
         out.put_u8(u8::from(self.wall_offset_ms.is_some()));
         out.put_i64_le(self.wall_offset_ms.unwrap_or(0));
         self.ownership.encode(out);
-        if self.level >= Level::FOUR {
+        if self.level.has_script_clock() {
             out.put_u64_le(self.script_time_us);
         }
     }
@@ -97,7 +97,7 @@ impl Header {
             first_bytes_max: get_u64(input, what)?,
             wall_offset_ms: get_wall_offset(input)?,
             ownership: Ownership::decode(input)?,
-            script_time_us: if level >= Level::FOUR { get_u64(input, what)? } else { 0 },
+            script_time_us: if level.has_script_clock() { get_u64(input, what)? } else { 0 },
         })
     }
 

@@ -1,4 +1,7 @@
 //! The cluster level: one number for every format and every rule of apply (docs/adr/0018-levels.md).
+//!
+//! The `rules!` tables list what each level adds. Code asks for a rule by its name: `level.has_large_requests()`, or
+//! `level.allows(Level::LARGE_REQUESTS)`. A command or a record states its own level, in its row or its `level` method.
 
 use std::fmt;
 
@@ -48,6 +51,169 @@ impl Level {
     }
 }
 
+/// Declares the rules that a level adds. Each has a constant, which is that level, and a method that tests for the rule.
+macro_rules! rules {
+    (from Level::$level:ident: $($(#[$doc:meta])+ $first:ident, $has:ident;)+) => {
+        impl Level {
+            $(
+                $(#[$doc])+
+                pub const $first: Level = Level::$level;
+
+                $(#[$doc])+
+                #[inline]
+                pub const fn $has(self) -> bool {
+                    self.0 >= Level::$first.0
+                }
+            )+
+        }
+    };
+}
+
+rules! {
+    from Level::TWO:
+
+    /// A key can hold a hash, a list, a set, a sorted set or a stream.
+    COLLECTIONS, has_collections;
+    /// A string can be stored compressed.
+    COMPRESSION, has_compression;
+    /// An import or a restore can send collections in pieces, and compressed strings.
+    PIECE_IMPORTS, has_piece_imports;
+    /// Shards run Lua scripts, and the controller stores their texts.
+    SCRIPTS, has_scripts;
+    /// Nodes serve commands that go to no shard, such as those of pub/sub.
+    KEYLESS_COMMANDS, has_keyless_commands;
+    /// The cluster can publish keyspace notifications.
+    KEYSPACE_EVENTS, has_keyspace_events;
+    /// `CLIENT TRACKING` tells a client which of its cached keys have changed.
+    CLIENT_TRACKING, has_client_tracking;
+    /// The eviction policy and its limits are replicated settings. Level 1 always evicts.
+    EVICTION_SETTINGS, has_eviction_settings;
+    /// The controller logs changes of a running cluster's settings.
+    RECONFIGURATION, has_reconfiguration;
+    /// The controller stores the users.
+    STORED_USERS, has_stored_users;
+    /// A cluster can follow another cluster, or be its source.
+    FOLLOWER_CLUSTERS, has_follower_clusters;
+    /// Leaders move by load, except those that an operator has placed.
+    LEADER_BALANCING, has_leader_balancing;
+    /// A forced controller skips the version epochs that it may not have seen.
+    VERSION_EPOCH_SKIPS, has_version_epoch_skips;
+    /// A shard logs that a caller has received a remembered reply.
+    CALLER_RECEIPTS, has_caller_receipts;
+    /// A forwarded request can ask for the times of its stages.
+    FORWARD_TIMING, has_forward_timing;
+    /// An encoded routing table is followed by the fields that level 1 lacks.
+    TABLE_EXTENSION, has_table_extension;
+    /// A node serves the calls of `raftcache upgrade`.
+    UPGRADE_CALLS, has_upgrade_calls;
+}
+
+rules! {
+    from Level::THREE:
+
+    /// The request limits are settings. A request can exceed an ordinary log entry, and is then logged in parts.
+    LARGE_REQUESTS, has_large_requests;
+    /// A reply can exceed one frame, and a shard pins a large remembered reply.
+    LARGE_REPLIES, has_large_replies;
+    /// A deadline grows with the size of its request, and while a shard announces long work.
+    DEADLINE_EXTENSIONS, has_deadline_extensions;
+    /// A string above 1 MiB is stored as a tree of pages.
+    PAGED_STRINGS, has_paged_strings;
+    /// A key can take half of its shard's limit, and the shard claims the quota for it.
+    LARGE_KEYS, has_large_keys;
+    /// `GETRANGE` counts only its range, and the writes of a pipeline count a string's padding once.
+    RANGE_ACCOUNTING, has_range_accounting;
+    /// A string that is too long refuses its whole transaction or script, instead of failing one command.
+    ATOMIC_SIZE_REFUSALS, has_atomic_size_refusals;
+    /// The error of a call that exceeds a limit names the setting.
+    SETTINGS_IN_ERRORS, has_settings_in_errors;
+    /// A transaction that may not fit its shard is tried once. At level 2, two trials nest.
+    SINGLE_TRIAL, has_single_trial;
+    /// A logged transaction states whether it is a pipeline or a batch, instead of always being atomic.
+    PIPELINE_MODES, has_pipeline_modes;
+    /// A transaction, a script or a command can be atomic over several shards.
+    CROSS_SHARD_COMMITS, has_cross_shard_commits;
+    /// `SWAPDB` exchanges two databases.
+    DATABASE_SWAPS, has_database_swaps;
+    /// A node puts back the elements that it has popped for a client that has left.
+    PUT_BACKS, has_put_backs;
+    /// A blocked command learns that one of its keys has expired with elements during its wait.
+    MISSED_EXPIRY_CHECKS, has_missed_expiry_checks;
+    /// A stream can have consumer groups, and the fields of a hash can expire.
+    SIDE_TREES, has_side_trees;
+    /// The consumers of a full stream can grow it into a reserve.
+    DRAIN_RESERVE, has_drain_reserve;
+    /// A call that reads sees the leader's clock.
+    TIMED_READS, has_timed_reads;
+    /// The HyperLogLog commands exist.
+    HYPERLOGLOGS, has_hyperloglogs;
+    /// Scans can omit values, `BITCOUNT` needs no end, `ZRANK` takes `WITHSCORE`, and `XREAD` takes the id `+`.
+    NEWER_READ_OPTIONS, has_newer_read_options;
+    /// A read can leave the eviction order as it is.
+    NO_TOUCH_READS, has_no_touch_reads;
+    /// The controller stores libraries of functions, which `FCALL` runs.
+    FUNCTIONS, has_functions;
+    /// A script can report the keys that it has read, for client tracking.
+    SCRIPT_READ_REPORTS, has_script_read_reports;
+    /// A transaction carries the text of a repeated script once.
+    SHARED_SCRIPT_TEXTS, has_shared_script_texts;
+    /// Nodes report their memory, and the controller derives the shards' limits from it and from `maxmemory`.
+    NODE_SIZES, has_node_sizes;
+    /// A shard can exceed its limits for migrated keys, instead of evicting at once.
+    OVERDRAFTS, has_overdrafts;
+    /// An operator can change the number of replicas.
+    REPLICA_COUNT_CHANGES, has_replica_count_changes;
+    /// Leaders can move to the node that their clients use.
+    LEADER_GATHERING, has_leader_gathering;
+    /// The controller takes part in backups and restores: it exports its settings, and records their state.
+    BACKUP_STATE, has_backup_state;
+    /// A backup copies all shards as of one instant.
+    CONSISTENT_BACKUPS, has_consistent_backups;
+    /// An import can follow a running Redis.
+    REDIS_REPLICATION, has_redis_replication;
+    /// A source sends deltas of values, and its libraries, to a follower cluster.
+    EXTENDED_FOLLOW_STREAM, has_extended_follow_stream;
+    /// A follower cluster serves a slot only when its copy of that slot is complete.
+    WHOLE_SLOT_COPIES, has_whole_slot_copies;
+    /// A follower cluster records the Redis address of its source.
+    SOURCE_REDIS_ADDRESS, has_source_redis_address;
+    /// Nodes answer the commands of Redis Sentinel, and exchange reports for them.
+    SENTINEL, has_sentinel;
+    /// A peer's count of a channel's receivers includes the subscribers of matching patterns.
+    RECEIVER_COUNTS, has_receiver_counts;
+    /// A follower that suspects its leader can start an election early.
+    EARLY_ELECTIONS, has_early_elections;
+    /// A frame of forwarded reads carries the sender's confirmation of the leader.
+    CARRIED_CONFIRMATIONS, has_carried_confirmations;
+    /// Nodes find routes around broken links.
+    RELAY_ROUTES, has_relay_routes;
+    /// A node tells its peers that its disk is nearly full.
+    LOW_DISK_NOTICES, has_low_disk_notices;
+}
+
+rules! {
+    from Level::FOUR:
+
+    /// Apply limits the memory that one request allocates, over all its shards.
+    REQUEST_MEMORY_LIMIT, has_request_memory_limit;
+    /// `TIME` in a script or a transaction reads a replicated clock, which follows the order of commits.
+    SCRIPT_CLOCK, has_script_clock;
+    /// A `Prepare` carries the script clock and a room credit.
+    EXTENDED_PREPARES, has_extended_prepares;
+    /// A request over several shards can use on one shard the room that it frees on another.
+    ROOM_CREDIT, has_room_credit;
+    /// An atomic transaction evicts only after its last step.
+    EVICTION_AFTER_TRANSACTIONS, has_eviction_after_transactions;
+    /// A shard reaps expired hash fields before it evicts its excess.
+    FIELD_REAPING_BEFORE_EVICTION, has_field_reaping_before_eviction;
+    /// Expired values do not count towards the bound on reaping expired locks.
+    SEPARATE_LOCK_REAPING, has_separate_lock_reaping;
+    /// The random choices of a call also depend on its first key.
+    KEYED_RANDOMNESS, has_keyed_randomness;
+    /// A shard is trimmed only by usage that two polls confirm.
+    CONFIRMED_TRIMS, has_confirmed_trims;
+}
+
 /// A record or a peer that states no level has level 1.
 impl Default for Level {
     fn default() -> Self {
@@ -58,5 +224,90 @@ impl Default for Level {
 impl fmt::Display for Level {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "level {}", self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type HasRule = fn(Level) -> bool;
+
+    /// The first level of each rule. A row of a released level never changes: old logs replay under it.
+    const FIRST_LEVELS: &[(u8, HasRule)] = &[
+        (2, Level::has_collections),
+        (2, Level::has_compression),
+        (2, Level::has_piece_imports),
+        (2, Level::has_scripts),
+        (2, Level::has_keyless_commands),
+        (2, Level::has_keyspace_events),
+        (2, Level::has_client_tracking),
+        (2, Level::has_eviction_settings),
+        (2, Level::has_reconfiguration),
+        (2, Level::has_stored_users),
+        (2, Level::has_follower_clusters),
+        (2, Level::has_leader_balancing),
+        (2, Level::has_version_epoch_skips),
+        (2, Level::has_caller_receipts),
+        (2, Level::has_forward_timing),
+        (2, Level::has_table_extension),
+        (2, Level::has_upgrade_calls),
+        (3, Level::has_large_requests),
+        (3, Level::has_large_replies),
+        (3, Level::has_deadline_extensions),
+        (3, Level::has_paged_strings),
+        (3, Level::has_large_keys),
+        (3, Level::has_range_accounting),
+        (3, Level::has_atomic_size_refusals),
+        (3, Level::has_settings_in_errors),
+        (3, Level::has_single_trial),
+        (3, Level::has_pipeline_modes),
+        (3, Level::has_cross_shard_commits),
+        (3, Level::has_database_swaps),
+        (3, Level::has_put_backs),
+        (3, Level::has_missed_expiry_checks),
+        (3, Level::has_side_trees),
+        (3, Level::has_drain_reserve),
+        (3, Level::has_timed_reads),
+        (3, Level::has_hyperloglogs),
+        (3, Level::has_newer_read_options),
+        (3, Level::has_no_touch_reads),
+        (3, Level::has_functions),
+        (3, Level::has_script_read_reports),
+        (3, Level::has_shared_script_texts),
+        (3, Level::has_node_sizes),
+        (3, Level::has_overdrafts),
+        (3, Level::has_replica_count_changes),
+        (3, Level::has_leader_gathering),
+        (3, Level::has_backup_state),
+        (3, Level::has_consistent_backups),
+        (3, Level::has_redis_replication),
+        (3, Level::has_extended_follow_stream),
+        (3, Level::has_whole_slot_copies),
+        (3, Level::has_source_redis_address),
+        (3, Level::has_sentinel),
+        (3, Level::has_receiver_counts),
+        (3, Level::has_early_elections),
+        (3, Level::has_carried_confirmations),
+        (3, Level::has_relay_routes),
+        (3, Level::has_low_disk_notices),
+        (4, Level::has_request_memory_limit),
+        (4, Level::has_script_clock),
+        (4, Level::has_extended_prepares),
+        (4, Level::has_room_credit),
+        (4, Level::has_eviction_after_transactions),
+        (4, Level::has_field_reaping_before_eviction),
+        (4, Level::has_separate_lock_reaping),
+        (4, Level::has_keyed_randomness),
+        (4, Level::has_confirmed_trims),
+    ];
+
+    #[test]
+    fn each_rule_holds_from_its_level_on() {
+        for (row, &(first, has_rule)) in FIRST_LEVELS.iter().enumerate() {
+            for level in 0..=u8::MAX {
+                assert_eq!(has_rule(Level(level)), level >= first, "row {row} at level {level}");
+            }
+        }
     }
 }

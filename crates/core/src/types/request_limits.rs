@@ -65,7 +65,7 @@ impl RequestLimits {
     /// The limits in force at `level`.
     #[inline]
     pub fn at(self, level: Level) -> Self {
-        if level < Level::THREE { Self::SMALL } else { self }
+        if level.has_large_requests() { self } else { Self::SMALL }
     }
 }
 

@@ -46,8 +46,10 @@ impl ClusterMachine {
 
     pub(super) fn follow(&mut self, command: FollowCommand) -> Option<ClusterReply> {
         let needed = match command {
-            FollowCommand::Order { order: FollowOrder::StartWithRedis(..), .. } => Level::THREE,
-            _ => Level::TWO,
+            FollowCommand::Order { order: FollowOrder::StartWithRedis(..), .. } => {
+                Level::SOURCE_REDIS_ADDRESS
+            }
+            _ => Level::FOLLOWER_CLUSTERS,
         };
         if let Some(refusal) = self.refuse_unless_formed_at(needed) {
             return Some(refusal);

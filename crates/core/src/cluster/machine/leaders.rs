@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::table::RoutingTable;
-use crate::types::{Level, NodeId, ShardId};
+use crate::types::{NodeId, ShardId};
 
 /// An operator wants this node to lead this shard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +57,7 @@ impl RoutingTable {
 
     /// Whether a leader may move to its clients. False if the move is outdated, or overrides an operator.
     pub fn may_gather_leader(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
-        self.level >= Level::THREE
+        self.level.has_leader_gathering()
             && !self.balancing.keeps_leaders_spread
             && self.may_move_leader(shard, from, to)
     }
@@ -117,7 +117,7 @@ impl ClusterMachine {
         }
         let placement = self.state.table.shards.get_mut(&shard)?;
         placement.replicas[..=at].rotate_right(1);
-        placement.is_leader_pinned = self.state.table.level > Level::ONE;
+        placement.is_leader_pinned = self.state.table.level.has_leader_balancing();
         self.state.table.balancing.keeps_leaders_spread = false;
         None
     }
@@ -133,7 +133,8 @@ impl ClusterMachine {
         let mut pairs = before.values().zip(table.shards.values());
         let undoes_gathering =
             pairs.any(|(old, new)| !old.is_leader_pinned && old.replicas != new.replicas);
-        table.balancing.keeps_leaders_spread |= undoes_gathering && table.level >= Level::THREE;
+        table.balancing.keeps_leaders_spread |=
+            undoes_gathering && table.level.has_leader_gathering();
         None
     }
 }
@@ -146,6 +147,7 @@ mod tests {
     use crate::cluster::machine::tests::moves::change;
     use crate::cluster::table_record;
     use crate::codec::cluster_record::{decode_command, encode_command};
+    use crate::types::Level;
 
     fn first(table: &RoutingTable, shard: u16) -> NodeId {
         table.shards[&ShardId(shard)].replicas[0].node

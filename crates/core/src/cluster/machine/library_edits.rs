@@ -9,7 +9,7 @@ use crate::types::{Level, RoutingEpoch};
 
 impl ClusterMachine {
     pub(super) fn edit_libraries(&mut self, edit: &LibraryEdit) -> Option<ClusterReply> {
-        if let Some(refusal) = self.refuse_unless_formed_at(Level::THREE) {
+        if let Some(refusal) = self.refuse_unless_formed_at(Level::FUNCTIONS) {
             return Some(refusal);
         }
         let table = &mut self.state.table;

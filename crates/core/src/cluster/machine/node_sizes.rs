@@ -3,7 +3,7 @@
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::sizing::{NodeMemory, most_on_one_node, shard_bytes_of};
 use crate::cluster::table::RoutingTable;
-use crate::types::{Level, NodeId, RoutingEpoch};
+use crate::types::{NodeId, RoutingEpoch};
 
 impl ClusterMachine {
     /// Ignores a late report from an earlier incarnation.
@@ -40,7 +40,7 @@ impl RoutingTable {
 
     /// Follows a command that met `shards_before` shards.
     pub(super) fn settle_sizes(&mut self, shards_before: usize) {
-        if self.level < Level::THREE || self.shards.is_empty() {
+        if !self.level.has_node_sizes() || self.shards.is_empty() {
             return;
         }
         self.memory.nodes.retain(|node, _| self.nodes.contains_key(node));
@@ -64,7 +64,7 @@ impl RoutingTable {
 
     /// Leaves `EvictionConfig::epoch` as it is, or a forced controller would not restore a policy that it has forgotten.
     fn derive_limits(&mut self, most_replicas: u64) {
-        if self.level < Level::THREE {
+        if !self.level.has_node_sizes() {
             return;
         }
         let has_left = |node: NodeId| {

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{ClusterMachine, ClusterReply};
 use crate::cluster::table::{RoutingTable, ShardPlacement};
-use crate::types::{Generation, Level, NodeId, ShardId};
+use crate::types::{Generation, NodeId, ShardId};
 
 /// Steps in the average quota.
 pub const QUOTA_STEPS: u64 = 16;
@@ -115,7 +115,7 @@ impl RoutingTable {
     /// The smallest quota: below level 3 the largest cache entry fits several times. From then on, the other shards
     /// leave room for the largest key.
     pub fn quota_min(&self) -> u64 {
-        self.formed.bytes_max / if self.level < Level::THREE { 4 } else { 8 }
+        self.formed.bytes_max / if self.level.has_large_keys() { 8 } else { 4 }
     }
 
     pub fn quota_max(&self) -> u64 {

@@ -84,7 +84,7 @@ impl ClusterMachine {
     pub(super) fn reconfigure(&mut self, command: Reconfigure) -> Option<ClusterReply> {
         // The placement of the shards may wait for it.
         let may_be_early = matches!(command, Reconfigure::NodeMemory { .. })
-            && self.state.table.level >= Level::THREE;
+            && self.state.table.level.has_node_sizes();
         if !may_be_early && let Some(refusal) = self.refuse_unless_formed_at(command.level()) {
             return Some(refusal);
         }

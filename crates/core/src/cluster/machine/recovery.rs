@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{ClusterMachine, ClusterReply, ClusterState, FormationSettings, NODE_ID_MAX};
 use crate::cluster::placement::{Sites, best_node};
 use crate::cluster::table::{ReplicaPlacement, RoutingTable};
-use crate::types::{Level, MigrationId, NodeId, ReplicaId, RoutingEpoch};
+use crate::types::{MigrationId, NodeId, ReplicaId, RoutingEpoch};
 
 /// Epochs and replica ids start at n * 2^48 for the n-th forced controller, far above those of any earlier one.
 const LINEAGE_BITS: u32 = 48;
@@ -55,7 +55,7 @@ impl ClusterMachine {
             let problem = "table: it is of no cluster".to_owned();
             return Some(ClusterReply::Invalid { problem });
         }
-        if table.level >= Level::TWO {
+        if table.level.has_version_epoch_skips() {
             table.skip_unseen_version_epochs();
         }
         let generations = table.shards.values().map(|placement| placement.generation.0);
@@ -161,6 +161,7 @@ mod tests {
     use super::super::{ClusterCommand, EndReplacement};
     use super::*;
     use crate::cluster::table::ShardPlacement;
+    use crate::types::Level;
     use crate::types::{Generation, GroupId};
 
     fn recover(table: &RoutingTable, node: u64, gone: &[u64]) -> Cluster {

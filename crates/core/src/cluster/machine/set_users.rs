@@ -11,7 +11,7 @@ impl ClusterMachine {
     /// `users.epoch` is the epoch of the users that the proposer read.
     pub(super) fn set_users(&mut self, users: StoredUsers) -> Option<ClusterReply> {
         let table = &mut self.state.table;
-        let allowed = table.level.allows(Level::TWO).map_err(|error| error.to_string());
+        let allowed = table.level.allows(Level::STORED_USERS).map_err(|error| error.to_string());
         if let Err(problem) = allowed.and_then(|()| users.check()) {
             return Some(ClusterReply::Invalid { problem });
         }
@@ -29,7 +29,7 @@ impl RoutingTable {
     pub fn with_newer_users(mut self, users: Arc<StoredUsers>) -> RoutingTable {
         if users.epoch > self.users.epoch {
             // They prove that the cluster had reached this level and this epoch.
-            self.level = self.level.max(Level::TWO);
+            self.level = self.level.max(Level::STORED_USERS);
             self.epoch = self.epoch.max(users.epoch);
             self.users = users;
         }

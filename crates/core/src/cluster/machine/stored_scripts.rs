@@ -187,7 +187,7 @@ impl ClusterMachine {
     }
 
     fn refuse_scripts(&self) -> Option<ClusterReply> {
-        let error = self.state.table.level.allows(Level::TWO).err()?;
+        let error = self.state.table.level.allows(Level::SCRIPTS).err()?;
         Some(ClusterReply::Invalid { problem: error.to_string() })
     }
 }

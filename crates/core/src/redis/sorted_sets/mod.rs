@@ -360,7 +360,7 @@ fn rank(
 ) -> Result<RespValue, RespValue> {
     let with_score = match &args[1..] {
         [] => false,
-        [option] if view.call_level() >= Level::THREE => {
+        [option] if view.call_level().has_newer_read_options() => {
             is(option, "withscore").then_some(true).ok_or_else(syntax_error)?
         }
         _ => {

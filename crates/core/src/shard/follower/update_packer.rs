@@ -144,7 +144,7 @@ impl UpdatePacker {
             else {
                 continue;
             };
-            if self.level < Level::THREE && effect.content.patches_side() {
+            if !self.level.has_side_trees() && effect.content.patches_side() {
                 return Err(UpdateError::LevelTooLow);
             }
             growth += match &effect.content {

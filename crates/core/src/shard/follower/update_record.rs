@@ -107,7 +107,9 @@ fn is_valid(effect: &KeyEffect, level: Level) -> bool {
             Content::Small(packed) => is_stored && validate_small(packed).is_ok(),
             Content::Patch(_) | Content::Tree { .. } => is_stored,
             Content::Delta(delta) => {
-                is_stored && level >= Level::THREE && delta.value_bytes as usize <= VALUE_BYTES_MAX
+                is_stored
+                    && level.has_extended_follow_stream()
+                    && delta.value_bytes as usize <= VALUE_BYTES_MAX
             }
         }
 }

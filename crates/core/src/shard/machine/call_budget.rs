@@ -193,7 +193,7 @@ pub(super) fn node_memory_error(reply_bytes: usize) -> RespValue {
 
 /// The error of a call that exceeds a limit by itself. Replies are replicated, so levels 1 and 2 keep their texts.
 pub(super) fn limit_error(refusal: Refusal, level: Level) -> RespValue {
-    let setting = if level < Level::THREE { "" } else { " (limits.request_max)" };
+    let setting = if level.has_settings_in_errors() { " (limits.request_max)" } else { "" };
     match refusal {
         Refusal::ReplyTooLarge { bytes_max, .. } => RespValue::error(format!(
             "ERR reply: takes more than {bytes_max} bytes{setting}; ask for fewer elements, by a range, a count or a scan"
@@ -201,7 +201,7 @@ pub(super) fn limit_error(refusal: Refusal, level: Level) -> RespValue {
         Refusal::TooMuchWork { bytes_max, .. } => RespValue::error(format!(
             "ERR work: the command touches more than {bytes_max} bytes{setting}; use smaller ranges or keys"
         )),
-        Refusal::TooLarge { bytes, bytes_max } if level < Level::THREE => {
+        Refusal::TooLarge { bytes, bytes_max } if !level.has_settings_in_errors() => {
             RespValue::error(format!(
                 "ERR value: the cache entry takes {bytes} bytes, more than the {bytes_max} the shard can hold"
             ))

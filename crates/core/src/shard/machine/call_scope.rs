@@ -97,7 +97,7 @@ impl<M: Deref<Target = Machine>> View for CallScope<'_, M> {
         };
         // Two shards can have the same seed, log time and version.
         let source = match self.call.keys.first() {
-            Some(key) if self.machine.level >= Level::FOUR => {
+            Some(key) if self.machine.level.has_keyed_randomness() => {
                 fold(&[source, self.machine.keyspace.hash_of(key).into()])
             }
             _ => source,

@@ -9,7 +9,7 @@ use crate::shard::eviction::EvictionStep;
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::RoomCredit;
-use crate::types::{Level, Reply, SetEviction, SizeLimits};
+use crate::types::{Reply, SetEviction, SizeLimits};
 
 /// Entries evicted by one write beyond those it needs, on the way down to 99.5 % of the limit in bytes.
 const EVICT_AHEAD_MAX: usize = 16;
@@ -85,8 +85,9 @@ impl From<Footprint> for RoomCredit {
 impl Machine {
     /// Sets the policy and the limit in entries that a new group begins with. Level 1 has only the default.
     pub fn with_eviction(mut self, settings: SetEviction) -> Self {
-        if self.level > Level::ONE {
-            let sizes = if self.level < Level::THREE { SizeLimits::NONE } else { settings.sizes };
+        if self.level.has_eviction_settings() {
+            let sizes =
+                if self.level.has_large_requests() { settings.sizes } else { SizeLimits::NONE };
             self.order.configure(SetEviction { sizes, ..settings });
         }
         self
@@ -189,7 +190,9 @@ impl Machine {
 
     pub(super) fn evict_excess(&mut self) {
         // The next ticks reap these fields, and evict what is then left of the excess.
-        if self.level >= Level::FOUR && self.hash_to_reap(self.log_time_ms).is_some() {
+        if self.level.has_field_reaping_before_eviction()
+            && self.hash_to_reap(self.log_time_ms).is_some()
+        {
             return;
         }
         for _ in 0..EXCESS_STEP {

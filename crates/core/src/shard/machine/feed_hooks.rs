@@ -13,8 +13,8 @@ use crate::shard::recording::recording_lease::FeedLease;
 use crate::shard::recording::value_changes::{tree_patch, value_edit};
 use crate::types::limits::FEED_RING_BYTES_DEFAULT;
 use crate::types::{
-    Call, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, Level, MigrationId, RecordFeed,
-    Reply, Version,
+    Call, Command, Deadline, Expiry, FeedMode, Flush, FlushTarget, MigrationId, RecordFeed, Reply,
+    Version,
 };
 
 /// The machine's part of the change feed. Only the lease is replicated.
@@ -210,7 +210,7 @@ impl Machine {
             (Some(new), _) => tree_patch(old?.tree().filter(|old| old.is_same(new))?, new),
             // The whole value is the change.
             (None, Cause::SET | Cause::SET_EXPIRE) => None,
-            (None, _) if self.level < Level::THREE => None,
+            (None, _) if !self.level.has_extended_follow_stream() => None,
             (None, _) => value_edit(old, entry),
         }
     }

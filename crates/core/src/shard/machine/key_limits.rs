@@ -8,7 +8,7 @@ use super::Machine;
 use crate::shard::keyspace::logical_bytes;
 use crate::types::database::client_key;
 use crate::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, collection_share_of};
-use crate::types::{Level, Refusal, RequestLimits};
+use crate::types::{Refusal, RequestLimits};
 
 /// Longest value whose exact size a refusal reports.
 const LENGTH_REPORTED_MAX: usize = 1 << 30;
@@ -52,7 +52,7 @@ impl Machine {
         // A command may ask for any length.
         let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
         let bytes_max = match value_len > VALUE_BYTES_MAX {
-            true if self.level >= Level::THREE => self.paged_bytes_max(key.len(), value_len),
+            true if self.level.has_paged_strings() => self.paged_bytes_max(key.len(), value_len),
             true => return Some(Refusal::TooLarge { bytes, bytes_max: self.storable_bytes() }),
             false => self.storable_bytes(),
         };
@@ -80,7 +80,7 @@ impl Machine {
 
     /// Logical bytes of the largest entry that must fit the quota. Half of the limit at most, so that an insert always fits.
     pub(super) fn largest_entry(&self) -> u64 {
-        if self.level < Level::THREE { self.small_entry_max() } else { self.bytes_max / 2 }
+        if self.level.has_large_keys() { self.bytes_max / 2 } else { self.small_entry_max() }
     }
 
     /// The largest entry of levels 1 and 2.

@@ -7,7 +7,7 @@ use crate::shard::large_reply::{LargeReply, is_large};
 use crate::shard::session::Slots;
 use crate::types::reply::STEP_REPLY_BYTES;
 use crate::types::{
-    CallEffect, Command, IdempotencyKey, Level, Origin, Refusal, Reply, SlotSet, TransactionStep,
+    CallEffect, Command, IdempotencyKey, Origin, Refusal, Reply, SlotSet, TransactionStep,
 };
 
 /// The large replies of one origin may take one part in this many of the limit on a reply, besides the newest.
@@ -41,7 +41,7 @@ impl Machine {
     }
 
     pub(super) fn is_large_reply(&self, origin: Origin, reply: &Reply) -> bool {
-        self.level >= Level::THREE && is_large(origin, reply.payload_bytes())
+        self.level.has_large_replies() && is_large(origin, reply.payload_bytes())
     }
 
     /// Admits a write of a long entry.

@@ -33,9 +33,9 @@ impl Machine {
     /// Apply limits memory from level 4 on.
     #[inline]
     fn at_apply(&self, limits: RequestLimits) -> RequestLimits {
-        match self.level < Level::FOUR {
-            true => RequestLimits { memory_bytes: UNLIMITED.memory_bytes, ..limits },
-            false => limits,
+        match self.level.has_request_memory_limit() {
+            true => limits,
+            false => RequestLimits { memory_bytes: UNLIMITED.memory_bytes, ..limits },
         }
     }
 
@@ -56,7 +56,7 @@ impl Machine {
         limits: RequestLimits,
         apply: impl FnOnce(&mut Self) -> R,
     ) -> R {
-        let limits = (self.level >= Level::THREE).then_some(limits);
+        let limits = self.level.has_large_requests().then_some(limits);
         let outer = std::mem::replace(&mut self.budget.long_limits, limits);
         let result = apply(self);
         self.budget.long_limits = outer;
@@ -66,7 +66,7 @@ impl Machine {
     /// Whether a request that exceeds its budget gets a second attempt.
     #[inline]
     pub(super) fn may_go_long(&self) -> bool {
-        self.level >= Level::THREE && !self.is_long()
+        self.level.has_large_requests() && !self.is_long()
     }
 
     /// The refusal of a whole request, which must have had no effect.
@@ -85,8 +85,8 @@ impl Machine {
 
     #[inline(never)]
     fn check_budget_of_any(&mut self, command: &Command) -> Option<Refusal> {
-        if self.level < Level::THREE {
-            let refusal = Refusal::LevelTooLow { needed: Level::THREE, level: self.level };
+        if !self.level.has_large_requests() {
+            let refusal = Refusal::LevelTooLow { needed: Level::LARGE_REQUESTS, level: self.level };
             return command.has_large_shape().then_some(refusal);
         }
         if !self.is_long() && self.is_predicted_long(command) {

@@ -7,7 +7,7 @@ use super::Machine;
 use super::evict::Footprint;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::RoomCredit;
-use crate::types::{Level, Overdraft, SetEviction};
+use crate::types::{Overdraft, SetEviction};
 
 /// An overdrawn shard may grow by one part in this many. Without that, the next write would evict the moved keys.
 const HEADROOM_SHARE: u64 = 4;
@@ -33,7 +33,7 @@ impl Machine {
 
     /// Makes room for migrated keys. The limits grow by at most their size, so that writers gain nothing from a move.
     pub(super) fn overdraw_for(&mut self, arriving: Footprint) {
-        if self.level < Level::THREE {
+        if !self.level.has_overdrafts() {
             return;
         }
         let (settings, held) = (self.eviction(), self.footprint().plus(arriving));

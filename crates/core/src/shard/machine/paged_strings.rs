@@ -8,7 +8,7 @@ use crate::collection::{PagedString, STRING_CHUNK_BYTES, StringValue};
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Refill};
 use crate::testing::tiny;
 use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Level, Reply, SetRange, ValueKind, Version};
+use crate::types::{Reply, SetRange, ValueKind, Version};
 
 /// The longest flat string, and the bytes of a longer one's chunks.
 #[inline]
@@ -25,7 +25,7 @@ impl Machine {
     /// Whether a plain string of this length is stored as a tree.
     #[inline]
     pub(super) fn needs_pages(&self, value_len: usize) -> bool {
-        value_len > paging().0 && self.level >= Level::THREE
+        value_len > paging().0 && self.level.has_paged_strings()
     }
 
     /// Replaces the entry at `found`, or inserts a new one, for a plain value that `needs_pages`.

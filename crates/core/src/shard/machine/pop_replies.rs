@@ -8,7 +8,7 @@ use crate::shard::session_record::join_fragments;
 use crate::shard::staging::StagedSession;
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLIES_BYTES_MAX, REMEMBERED_BYTES_MAX};
-use crate::types::{Command, IdempotencyKey, Level, MigrationId, Origin, Refusal, Reply};
+use crate::types::{Command, IdempotencyKey, MigrationId, Origin, Refusal, Reply};
 
 impl Machine {
     /// Admits a pop while the largest reply still fits, so that nobody has to predict its size.
@@ -49,7 +49,7 @@ impl Machine {
         (command, reply): (&Command, &Reply),
         version: u64,
     ) {
-        match self.level >= Level::THREE && id.origin == Origin::Node && is_revocable(command) {
+        match self.level.has_put_backs() && id.origin == Origin::Node && is_revocable(command) {
             true => self.retries.remember_pop(id, slots, (reply, version), version),
             false => self.retries.remember(id, slots, reply, version),
         }

@@ -11,7 +11,7 @@ use crate::collection::CollectionRef;
 use crate::shard::keyspace::{EntryRef, NEVER, logical_bytes};
 use crate::shard::tiered::SPILLED_BYTES_MIN;
 use crate::types::limits::{DRAIN_RESERVE_SHARE, KEY_BYTES_MAX};
-use crate::types::{CallEffect, Command, EvictionPolicy, Level, Refusal, Reply, Write};
+use crate::types::{CallEffect, Command, EvictionPolicy, Refusal, Reply, Write};
 
 /// Expired entries reaped before a write may be refused.
 const REAP_BEFORE_REFUSAL: usize = 64;
@@ -197,7 +197,7 @@ impl Machine {
         }
         self.reap(REAP_BEFORE_REFUSAL);
         if let Command::Transaction(transaction) = command
-            && self.level >= Level::THREE
+            && self.level.has_single_trial()
         {
             return self.transaction_owned(transaction, version, Fit::Uncertain);
         }

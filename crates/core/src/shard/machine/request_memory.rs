@@ -15,7 +15,7 @@ use super::overlay::ShardSource;
 use crate::shard::keyspace::EntryRef;
 use crate::shard::session::Slots;
 use crate::types::limits::{ORDINARY_MEMORY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::types::{CallEffect, Command, Level, Refusal, RequestLimits, TransactionStep, Write};
+use crate::types::{CallEffect, Command, Refusal, RequestLimits, TransactionStep, Write};
 
 /// On a node with much memory, a request may allocate one part in this many of the node's data.
 const NODE_DATA_SHARE: u64 = 4;
@@ -69,7 +69,7 @@ impl Machine {
     /// Records that the current request has allocated `total` bytes.
     #[inline]
     pub(super) fn count_memory(&mut self, total: usize) {
-        if self.level >= Level::FOUR {
+        if self.level.has_request_memory_limit() {
             self.budget.entry_memory += total - self.budget.request_memory;
         }
         self.budget.request_memory = total;
@@ -111,7 +111,7 @@ impl Machine {
 
     /// Whether steps without calls stay within the limit, whatever their conditions decide.
     pub(super) fn allocations_surely_fit(&self, steps: &[TransactionStep]) -> bool {
-        if self.level < Level::FOUR {
+        if !self.level.has_request_memory_limit() {
             return true;
         }
         let writes = || steps.iter().filter_map(TransactionStep::write);
@@ -139,7 +139,7 @@ impl Machine {
 
     /// On the copy of a trial, charges what these steps allocate beyond their real run.
     pub(super) fn charge_trial(&mut self, steps: &[TransactionStep]) -> Result<(), Refusal> {
-        if self.level < Level::FOUR {
+        if !self.level.has_request_memory_limit() {
             return Ok(());
         }
         let writes = steps.iter().filter_map(TransactionStep::write);
@@ -153,7 +153,10 @@ impl Machine {
     /// # Errors
     /// `TooMuchWork`. The write must not be proposed as a long entry.
     pub fn check_before_long(&self, write: &Write) -> Result<(), Refusal> {
-        let (Command::Transaction(transaction), Level::THREE) = (&write.command, self.level) else {
+        if !self.level.has_large_requests() || self.level.has_request_memory_limit() {
+            return Ok(());
+        }
+        let Command::Transaction(transaction) = &write.command else {
             return Ok(());
         };
         // INV-6: a retry gets its first reply.

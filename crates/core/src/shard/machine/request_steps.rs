@@ -255,7 +255,8 @@ impl RequestSteps {
         }
         let Reply::Refused(refusal) = reply else { return Ok(reply) };
         let is_script = self.script.is_some();
-        let is_edit = self.checks_edits && step.is_edit() && machine.level >= Level::THREE;
+        let is_edit =
+            self.checks_edits && step.is_edit() && machine.level.has_atomic_size_refusals();
         // A transaction sets all of its keys or none.
         let sets = matches!(step.write(), Some(Command::Set(_) | Command::GetSet(_)));
         match refusal {
@@ -286,7 +287,9 @@ impl RequestSteps {
 /// At level 2, a string that is too long is an error of its command.
 pub(super) fn unless_too_large(reply: Reply, level: Level) -> Result<Reply, Refusal> {
     match reply {
-        Reply::Refused(refusal @ Refusal::TooLarge { .. }) if level >= Level::THREE => Err(refusal),
+        Reply::Refused(refusal @ Refusal::TooLarge { .. }) if level.has_atomic_size_refusals() => {
+            Err(refusal)
+        }
         reply => Ok(reply),
     }
 }

@@ -458,7 +458,7 @@ impl<'a> ScriptRun<'a> {
     /// The time stands still within a script, as in Redis.
     fn current_time_us(&mut self, wall_ms: u64) -> u64 {
         let wall_us = wall_ms.saturating_mul(1_000);
-        if self.level < Level::FOUR {
+        if !self.level.has_script_clock() {
             return wall_us;
         }
         let time_us = *self.time_us.get_or_insert_with(|| self.clock.assign(wall_us));

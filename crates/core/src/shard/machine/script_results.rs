@@ -8,7 +8,7 @@ use super::anchored_replies::reply_of_one_shard;
 use crate::redis::pops::is_pop;
 use crate::shard::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::{Command, Level, Refusal, Reply, ScriptResult, Write};
+use crate::types::{Command, Refusal, Reply, ScriptResult, Write};
 
 const RUN_AGAIN: Reply = Reply::Refused(Refusal::RunAgain { growth: 0 });
 
@@ -35,7 +35,7 @@ impl Machine {
     ) -> usize {
         match writes.first().map(|write| &write.command) {
             Some(Command::CrossShard(record))
-                if self.level >= Level::THREE && record.body().is_some() =>
+                if self.level.has_cross_shard_commits() && record.body().is_some() =>
             {
                 replies.push(self.apply_record(record, Some(index)));
                 1
@@ -77,7 +77,7 @@ impl Machine {
                 RetryStatus::New => RUN_AGAIN,
             };
         }
-        if let Some(time_us) = result.time_us.filter(|_| self.level >= Level::FOUR) {
+        if let Some(time_us) = result.time_us.filter(|_| self.level.has_script_clock()) {
             self.script_clock.advance(time_us);
         }
         self.feed_group();

@@ -5,7 +5,7 @@
 use super::read::byte_range;
 use super::{Due, Machine};
 use crate::types::limits::VALUE_BYTES_MAX;
-use crate::types::{Level, Query, Refusal, Reply, TransactionStep};
+use crate::types::{Query, Refusal, Reply, TransactionStep};
 
 /// What happens to a transaction when a step meets a limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,7 +70,7 @@ impl Machine {
     fn returned_bytes(&self, step: &TransactionStep) -> usize {
         let whole = step.returned_key().map_or(0, |key| self.string_bytes(key));
         match step {
-            TransactionStep::Read(Query::GetRange(range)) if self.level >= Level::THREE => {
+            TransactionStep::Read(Query::GetRange(range)) if self.level.has_range_accounting() => {
                 byte_range(whole, range.start, range.end).len()
             }
             _ => whole,
@@ -84,7 +84,7 @@ impl Machine {
         version: u64,
         bytes: &mut usize,
     ) -> Reply {
-        self.budget.refuses_long_strings = self.level >= Level::THREE;
+        self.budget.refuses_long_strings = self.level.has_atomic_size_refusals();
         let reply = self.step(step, version, bytes);
         self.budget.refuses_long_strings = false;
         reply
@@ -101,7 +101,7 @@ impl Machine {
             return self.call_step(call, step.write().is_some(), version, bytes);
         }
         let bytes_max = self.budget_limits().reply_bytes;
-        let are_values_short = self.level < Level::THREE || self.keyspace.large() == 0;
+        let are_values_short = !self.level.has_paged_strings() || self.keyspace.large() == 0;
         let value_bytes = match are_values_short && *bytes + VALUE_BYTES_MAX <= bytes_max {
             // Any value fits, which saves the look-up.
             true => 0,

@@ -18,8 +18,7 @@ use crate::redis::delivery_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
 use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
-    Call, CallEffect, Command, Condition, Fill, Level, Query, Set, Transaction, TransactionStep,
-    Write,
+    Call, CallEffect, Command, Condition, Fill, Query, Set, Transaction, TransactionStep, Write,
 };
 
 /// Most bytes that an entry holds beside the key and the value of its command: a counter's digits, the times of a
@@ -141,7 +140,7 @@ impl Machine {
     #[inline(never)]
     fn repeated_padding(&self, command: &Command, padded: &mut BTreeMap<Bytes, usize>) -> u64 {
         let (key, length) = match command {
-            _ if self.level < Level::THREE => return 0,
+            _ if !self.level.has_range_accounting() => return 0,
             Command::SetRange(range) => (&range.key, range.offset),
             Command::Call(call) if call.keys.len() == 1 => (&call.keys[0], call.length_max as u64),
             _ => return 0,

@@ -9,7 +9,7 @@ use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::batch_commit::{BatchDecision, BatchId, BatchVote, NoCause};
 use crate::types::commands::{BatchRecord, Prepare, PrepareBody, PreparedWrite};
 use crate::types::slot::slot_of;
-use crate::types::{Command, Level, Lock, Renew, Reply};
+use crate::types::{Command, Lock, Renew, Reply};
 
 /// Far more than the steps of a batch.
 const RESERVED_VERSIONS_MAX: u64 = 1 << 32;
@@ -73,7 +73,7 @@ impl Machine {
             Some(PreparedBatch::new(Arc::clone(prepare), self.version, bytes_max));
         self.version = self.version.max(body.last_version);
         // An abort undoes neither: the clock may skip times, and the leader lowers an unused limit.
-        if self.level >= Level::FOUR {
+        if self.level.has_extended_prepares() {
             if body.script_time_us > 0 {
                 self.script_clock.advance(body.script_time_us);
             }

@@ -13,8 +13,7 @@ use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
 use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::types::{
-    Answer, Call, CallEffect, CallOrigin, Level, PackedResp, Refusal, Reply, RequestLimits,
-    RespValue,
+    Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RequestLimits, RespValue,
 };
 
 type FunctionResult = Result<RespValue, RespValue>;
@@ -99,7 +98,7 @@ impl Machine {
     ) -> (FunctionResult, bool) {
         self.note_pop(call, version);
         self.feed_call(call);
-        let is_string = call.effect == CallEffect::Strings && self.level >= Level::THREE;
+        let is_string = call.effect == CallEffect::Strings && self.level.has_large_keys();
         let written = if is_string { call.keys.first() } else { call.target() };
         self.evicting_others_after(written.map(|key| &key[..]), |machine| {
             let mut scope = CallScope::new(machine, call, meter, version);
@@ -139,7 +138,7 @@ impl Machine {
     }
 
     fn note_read_time(&self, call: &Call, leader_now_ms: u64) {
-        if call.level >= Level::THREE {
+        if call.level.has_timed_reads() {
             self.budget.leader_now_ms.fetch_max(leader_now_ms, Ordering::Relaxed);
         }
     }
@@ -340,6 +339,7 @@ mod tests {
     use crate::redis::call::{Db, Ttl};
     use crate::shard::machine::commands::tests::{get, version};
     use crate::shard::machine::tests::config;
+    use crate::types::Level;
 
     /// Writes all its keys, and counts those that exist afterwards.
     fn write_all(db: &mut dyn Db, keys: &[Bytes], _: &[Bytes]) -> Result<RespValue, RespValue> {

@@ -8,7 +8,7 @@ use crate::shard::keyspace::{EntryId, EntryParts, Shape};
 use crate::shard::machine::Machine;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::LOCKS_BYTES_SHARE;
-use crate::types::{Deadline, Level, Lock, Refusal, Renew, Reply, Unlock, ValueKind, Version};
+use crate::types::{Deadline, Lock, Refusal, Renew, Reply, Unlock, ValueKind, Version};
 
 /// Expired entries reaped before a lock is refused: bounded, so the next attempt may find more.
 const LOCKS_REAPED: usize = 1024;
@@ -64,7 +64,7 @@ impl Machine {
 
     /// Below level 4, values that expired earlier use up the bound.
     fn reap_locks(&mut self) {
-        if self.level < Level::FOUR || self.is_follower() {
+        if !self.level.has_separate_lock_reaping() || self.is_follower() {
             return self.reap(LOCKS_REAPED);
         }
         let expired = (self.deadlines.locks().take(LOCKS_REAPED))

@@ -116,7 +116,7 @@ impl Machine {
     fn exceeds_lock_budget(&self, more: u64) -> bool {
         let staged: u64 = self.stagings.values().map(|staging| staging.lock_bytes()).sum();
         let held = self.keyspace.locks().1 + staged + more;
-        let counts_memory = self.level >= Level::THREE && staged + more > 0;
+        let counts_memory = self.level.has_overdrafts() && staged + more > 0;
         held > if counts_memory { self.memory_bytes_max() } else { self.bytes_max } / 2
     }
 
@@ -129,7 +129,7 @@ impl Machine {
         let sealed = complete && self.ownership.seal(migration);
         if sealed {
             reached(Probe::SlotsSealed);
-            if self.level >= Level::FOUR && manifest.script_time_us > 0 {
+            if self.level.has_script_clock() && manifest.script_time_us > 0 {
                 self.script_clock.advance(manifest.script_time_us);
             }
         }

@@ -7,14 +7,14 @@ use crate::shard::session::Slots;
 use crate::shard::stored_reply::StoredReply;
 use crate::types::commands::PutBack;
 use crate::types::slot::slot_of;
-use crate::types::{Call, CallEffect, Level, Refusal, Reply, RespValue};
+use crate::types::{Call, CallEffect, Refusal, Reply, RespValue};
 
 impl Machine {
     /// Called before a call writes. A pop takes from the first of its keys that exists.
     #[inline]
     pub(in crate::shard::machine) fn note_pop(&mut self, call: &Call, version: u64) {
         if call.effect == CallEffect::Pops
-            && self.level >= Level::THREE
+            && self.level.has_put_backs()
             && !finishes_if_abandoned(call)
             && let Some(key) = call.keys.iter().find(|key| self.live_entry(key).is_some())
         {

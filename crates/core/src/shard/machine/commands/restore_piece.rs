@@ -10,7 +10,7 @@ use crate::shard::pieces::{CollectionPiece, NumberedPage};
 use crate::shard::uploads::Upload;
 use crate::types::database::client_key;
 use crate::types::limits::{DRAIN_RESERVE_SHARE, UPLOAD_IDLE_MS_MAX};
-use crate::types::{CollectionType, Level, Refusal, Reply, RestorePiece, ValueKind, Version};
+use crate::types::{CollectionType, Refusal, Reply, RestorePiece, ValueKind, Version};
 
 /// Logical bytes of the entry that the piece belongs to.
 fn entry_bytes(key: &[u8], piece: &CollectionPiece) -> u64 {
@@ -121,7 +121,7 @@ impl Machine {
     fn check_restored_size(&self, key: &[u8], piece: &CollectionPiece) -> Result<(), Refusal> {
         let (bytes, mut bytes_max) = (entry_bytes(key, piece), self.collection_bytes_max());
         // Its consumers may have grown it into the reserve.
-        if bytes > bytes_max && self.level >= Level::THREE && is_stream(piece) {
+        if bytes > bytes_max && self.level.has_drain_reserve() && is_stream(piece) {
             bytes_max += bytes_max / DRAIN_RESERVE_SHARE;
         }
         if bytes > bytes_max {

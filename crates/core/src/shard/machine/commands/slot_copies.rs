@@ -8,7 +8,7 @@ use crate::shard::machine::Machine;
 use crate::shard::machine::evict::Footprint;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::slot::slot_of;
-use crate::types::{Level, Slot, SlotSet};
+use crate::types::{Slot, SlotSet};
 
 impl Machine {
     /// Whether a follower refuses reads of the slot, because it holds only a part of one state, or parts of two.
@@ -23,7 +23,7 @@ impl Machine {
 
     /// At level 2, a follower serves every slot, and sweeps only at the end of a listing.
     pub(super) fn copies_whole_slots(&self) -> bool {
-        self.level >= Level::THREE && !is_disabled(Safeguard::WholeSlots)
+        self.level.has_whole_slot_copies() && !is_disabled(Safeguard::WholeSlots)
     }
 
     /// Slots whose old keys free `missing`; `None` if all together do not. `gone` is sorted, and counts as freed already.

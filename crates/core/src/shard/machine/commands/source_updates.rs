@@ -19,7 +19,7 @@ use crate::shard::unspillable;
 use crate::shard::uploads::Upload;
 use crate::types::limits::UPLOAD_IDLE_MS_MAX;
 use crate::types::slot::slot_of;
-use crate::types::{Expiry, Flush, FlushTarget, Level, Replicate, Reply, SlotSet, ValueKind};
+use crate::types::{Expiry, Flush, FlushTarget, Replicate, Reply, SlotSet, ValueKind};
 
 /// A step may store several states of one key, so uploads are named by their digest.
 fn upload_key(digest: u64) -> Bytes {
@@ -250,7 +250,7 @@ impl Machine {
             Content::Tree { digest, .. } => {
                 self.uploads.get(&upload_key(*digest)).is_some_and(|upload| upload.tree.has_side())
             }
-            _ => self.level >= Level::THREE && content.patches_side(),
+            _ => self.level.has_side_trees() && content.patches_side(),
         }
     }
 

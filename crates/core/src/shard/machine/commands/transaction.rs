@@ -6,7 +6,7 @@ use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::TransactionMode;
 use crate::types::{
-    CallOrigin, Command, Condition, Level, Refusal, Reply, Transaction, TransactionStep, Version,
+    CallOrigin, Command, Condition, Refusal, Reply, Transaction, TransactionStep, Version,
 };
 
 impl Machine {
@@ -40,7 +40,7 @@ impl Machine {
             false if self.budget.is_memory_full() && steps.iter().any(TransactionStep::is_edit) => {
                 return Reply::Refused(Refusal::EntryFull);
             }
-            false if self.level < Level::THREE => AtLimit::RefuseFirst(0),
+            false if !self.level.has_large_requests() => AtLimit::RefuseFirst(0),
             false if self.may_go_long() => AtLimit::RefuseFirst(steps.len()),
             false if transaction.mode == TransactionMode::Batch => AtLimit::RefuseFirst(0),
             false => {
@@ -51,7 +51,7 @@ impl Machine {
         let is_atomic = at_limit != AtLimit::Pause;
         let checks_edits = is_atomic
             && transaction.mode == TransactionMode::Atomic
-            && self.level >= Level::THREE
+            && self.level.has_atomic_size_refusals()
             && steps.iter().any(TransactionStep::is_edit);
         let run =
             |machine: &mut Machine| machine.apply_steps(steps, version, at_limit, checks_edits);
@@ -99,7 +99,9 @@ impl Machine {
         evicts_after: bool,
         run: impl FnOnce(&mut Machine) -> StepsRun,
     ) -> StepsRun {
-        if self.level < Level::FOUR || transaction.mode != TransactionMode::Atomic {
+        if !self.level.has_eviction_after_transactions()
+            || transaction.mode != TransactionMode::Atomic
+        {
             return if evicts_after { self.evicting_after(run) } else { run(self) };
         }
         let stored = transaction.steps.iter().rev().find_map(|step| match step.write()? {
@@ -192,7 +194,7 @@ impl Machine {
         }
         let work = self.work_of(transaction);
         let (bytes, bytes_max) = (work as u64, self.budget_limits().work_bytes as u64);
-        if bytes > bytes_max && (transaction.steps.len() > 1 || self.level >= Level::THREE) {
+        if bytes > bytes_max && (transaction.steps.len() > 1 || self.level.has_large_requests()) {
             let refusal = Refusal::TooMuchWork { bytes, bytes_max };
             return Some(Reply::Refused(self.or_needs_long(refusal)));
         }

@@ -142,7 +142,7 @@ impl CrossBatch {
                 shards: &mut run.shards,
                 request,
                 anchors: BTreeMap::new(),
-                level: Level::THREE,
+                level: Level::CROSS_SHARD_COMMITS,
             };
             let result = turn.run(stop, interpreter);
             links.end_request(result.is_ok());
@@ -272,7 +272,7 @@ impl RequestTurn<'_, '_> {
 
     /// INV-8: shards that run in parallel must not each use the limits of the whole request.
     fn run_within_limits(&mut self, rules: ShardRules) -> Result<Reply, Refusal> {
-        if rules.level < Level::FOUR {
+        if !rules.level.has_request_memory_limit() {
             return self.run_steps(rules);
         }
         self.links.current.sharing = Sharing::Equal;
@@ -411,7 +411,8 @@ impl RequestTurn<'_, '_> {
         let expected_growth =
             if self.request.growth > 0 { u64::MAX } else { self.request.expected_growth() };
         let shards = self.links.current.slots.keys();
-        let credit = (self.level < Level::FOUR || shards.len() < 2).then_some(RoomCredit::NONE);
+        let credit =
+            (!self.level.has_room_credit() || shards.len() < 2).then_some(RoomCredit::NONE);
         let task = |shard: &ShardId| self.admit_task(*shard, reply, expected_growth, credit);
         let tasks = shards.map(task).collect();
         let mut results = self.links.ask(tasks)?;

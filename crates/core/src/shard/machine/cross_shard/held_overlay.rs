@@ -23,8 +23,8 @@ use crate::types::commands::{
     AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
 };
 use crate::types::{
-    Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Level, Lock, Refusal, Reply,
-    Scan, SlotSet, Transaction, TransactionStep,
+    Answer, Batch, ClockUpdate, Command, Database, Flush, FlushTarget, Lock, Refusal, Reply, Scan,
+    SlotSet, Transaction, TransactionStep,
 };
 
 /// Answers the coordinator during one hold. Drop it before `Finish`, which would otherwise copy the pages that they share.
@@ -84,7 +84,7 @@ impl HeldOverlay {
         }
         state.request.memory.share_with(elsewhere);
         let result = state.perform(source, task);
-        let is_reported = state.overlay.machine.level >= Level::FOUR;
+        let is_reported = state.overlay.machine.level.has_request_memory_limit();
         let allocated = if is_reported { state.request.memory.allocated } else { 0 };
         OverlayAnswer { result, allocated }
     }
@@ -197,7 +197,7 @@ impl OverlayState {
         self.request.check_memory(source)?;
         source.with_machine(|shard| self.check_admitted(shard, reply.as_ref()))?;
         let budget = &mut self.totals.budget;
-        let takes_credit = self.overlay.machine.level >= Level::FOUR;
+        let takes_credit = self.overlay.machine.level.has_room_credit();
         if credit.is_none() {
             let (before, after) = (budget.held, budget.held_after(&self.overlay));
             self.balance = RoomBalance { before, after, limit: budget.limit, part: budget.part };
@@ -214,7 +214,7 @@ impl OverlayState {
     fn advance_clock(&mut self, time_us: u64) -> TaskResult {
         let machine = &mut self.overlay.machine;
         let before = machine.script_clock;
-        if machine.level >= Level::FOUR {
+        if machine.level.has_script_clock() {
             machine.script_clock.advance(time_us);
             self.script_time_us = machine.script_clock.0;
         }

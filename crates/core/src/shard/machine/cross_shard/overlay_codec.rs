@@ -327,7 +327,7 @@ fn put_rules(out: &mut BytesMut, rules: &ShardRules) {
     }
     put_option(out, rules.wall_ms);
     put_varint(out, rules.epoch.0);
-    if rules.level >= Level::FOUR {
+    if rules.level.has_script_clock() {
         put_varint(out, rules.clock.0);
     }
 }
@@ -347,7 +347,7 @@ fn get_rules(input: &mut Bytes) -> Result<ShardRules, Error> {
         },
         wall_ms: get_option(input, WHAT)?,
         epoch: RoutingEpoch(get_varint(input, WHAT)?),
-        clock: ScriptClock(if level >= Level::FOUR { get_varint(input, WHAT)? } else { 0 }),
+        clock: ScriptClock(if level.has_script_clock() { get_varint(input, WHAT)? } else { 0 }),
     })
 }
 

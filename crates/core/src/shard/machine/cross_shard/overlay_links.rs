@@ -9,7 +9,7 @@ use super::overlay_message::{
 use crate::shard::machine::request_memory::MemoryElsewhere;
 use crate::shard::machine::script_host::ScriptShell;
 use crate::types::commands::ScriptSettings;
-use crate::types::{Level, Refusal, Reply, ShardId, Slot, SlotSet};
+use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
 
 /// Each shard slews to within half of this of the wall clock. It bounds how early a moved key expires.
 const WALL_ERROR_MS_MAX: u64 = 100;
@@ -180,7 +180,7 @@ impl<'a> OverlayLinks<'a> {
                 Ok(result) => {
                     if let TaskResult::Opened { rules, .. } = &result {
                         link.is_opened = true;
-                        link.wall_ms = rules.wall_ms.filter(|_| rules.level >= Level::FOUR);
+                        link.wall_ms = rules.wall_ms.filter(|_| rules.level.has_script_clock());
                     }
                     results.push((shard, result));
                 }

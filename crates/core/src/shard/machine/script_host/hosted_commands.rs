@@ -25,7 +25,7 @@ impl ScriptRun<'_> {
     }
 
     pub(super) fn swap_databases(&mut self, args: &[Bytes]) -> Result<RespValue, Refusal> {
-        let allowed = self.level.allows(Level::THREE).map_err(|error| error_reply(&error));
+        let allowed = self.level.allows(Level::DATABASE_SWAPS).map_err(|error| error_reply(&error));
         Ok(match allowed.and_then(|()| swapdb::parse(args)) {
             Ok(Some(swap)) if !self.keys.swap(swap)? => {
                 RespValue::error("ERR SWAPDB is not allowed in cluster mode")

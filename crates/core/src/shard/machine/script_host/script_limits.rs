@@ -7,7 +7,7 @@ use super::{ScriptRun, stopped};
 use crate::redis::is_too_long_for_redis;
 use crate::types::commands::StopCause;
 use crate::types::limits::KEY_BYTES_MAX;
-use crate::types::{Error, Level, LimitSetting, Refusal, Reply, RespValue, ShardAnswer};
+use crate::types::{Error, LimitSetting, Refusal, Reply, RespValue, ShardAnswer};
 
 /// Counts the replies of one command's steps, such as those of an `MGET`. The script holds them all at once.
 pub(super) struct CallReplies {
@@ -49,7 +49,7 @@ impl ScriptRun<'_> {
         reply: RespValue,
     ) -> Result<RespValue, Refusal> {
         let is_too_long = matches!(&reply, RespValue::Error(text) if text.exceeded_limit() == Some(LimitSetting::Value));
-        match is_too_long && !is_too_long_for_redis(args) && self.level >= Level::THREE {
+        match is_too_long && !is_too_long_for_redis(args) && self.level.has_atomic_size_refusals() {
             true => Err(stopped(StopCause::ValueSize, self.settings.limits.value_max)),
             false => Ok(reply),
         }
@@ -57,7 +57,7 @@ impl ScriptRun<'_> {
 
     /// From level 3 on, ends the script before the command's own check would give it an error.
     pub(super) fn check_argument_sizes(&self, args: &[Bytes]) -> Result<(), Refusal> {
-        if self.level < Level::THREE {
+        if !self.level.has_atomic_size_refusals() {
             return Ok(());
         }
         let value_max = self.settings.limits.value_max;

@@ -5,7 +5,8 @@ use crate::shard::machine::{MachineConfig, versions_from};
 use crate::shard::restore::MachineRestorer;
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Condition, Deadline, Delete, Expiry, Flush, Get,
-    Increment, Inspect, Query, RequestId, SetLimit, Transaction, TransactionStep, Watch, Write,
+    Increment, Inspect, Level, Query, RequestId, SetLimit, Transaction, TransactionStep, Watch,
+    Write,
 };
 
 fn lock(key: &'static str, owner: &'static str, ttl_ms: u64) -> Command {
