@@ -13,7 +13,7 @@ use crate::shard::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::Prepare;
 use crate::types::slot::slot_of;
-use crate::types::{Command, MigrationStep, Query, ShardId, Slot, Version};
+use crate::types::{Command, MigrationStep, Query, Slot, Version};
 
 /// Locked entries that one search for an expired entry or a victim passes over.
 const SKIPS_MAX: usize = 64;
@@ -25,11 +25,6 @@ impl Machine {
     #[inline]
     pub fn prepared(&self) -> Option<&Arc<Prepare>> {
         self.batches.prepared.as_ref().map(|prepared| &prepared.prepare)
-    }
-
-    /// The participants of that batch which the shard has recorded as lost.
-    pub fn recorded_losses(&self) -> &[ShardId] {
-        self.batches.ledger.losses()
     }
 
     #[inline]
