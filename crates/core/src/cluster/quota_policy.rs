@@ -134,8 +134,7 @@ pub fn report_due(
         // A cluster in which no shard is nearly full reports nothing.
         0 => table.wants_memory(),
         _ if steps <= shown => steps < shown,
-        // Half a step more, so that a shard at the border of a step does not report with every write.
-        _ => demand.is_steady || unused >= (shown + 1) * step + step / 2,
+        _ => demand.is_steady || unused >= unused_to_offer(shown + 1, step),
     };
     // A smaller quota is confirmed at once: the limit follows as far as it can without evicting, and see `excess`.
     (wants != quota.wants || !quota.is_in_force() || offers).then_some(ReportQuota {
@@ -147,6 +146,12 @@ pub fn report_due(
     })
 }
 
+/// The unused bytes from which a shard under writes offers `steps` steps. They include half a step more, so that a shard
+/// at the border of a step does not report with every write.
+fn unused_to_offer(steps: u64, step_bytes: u64) -> u64 {
+    steps * step_bytes + step_bytes / 2
+}
+
 /// The logical bytes at or below which `report_due` makes a shard offer a further step; `None` if it has none to give.
 pub fn next_offer_at(table: &RoutingTable, shard: ShardId) -> Option<u64> {
     let quota = table.shards.get(&shard).filter(|of| !of.waits)?.quota;
@@ -154,7 +159,7 @@ pub fn next_offer_at(table: &RoutingTable, shard: ShardId) -> Option<u64> {
     let keeps = table.quota_floor(shard).max(table.claim_of(shard).write_bytes);
     // With a step on offer already, the quota is missing on another node.
     let may_offer = quota.spare < step;
-    let bytes = table.usable_quota(shard).checked_sub(step + step / 2)?;
+    let bytes = table.usable_quota(shard).checked_sub(unused_to_offer(1, step))?;
     (may_offer && bytes >= keeps).then_some(bytes)
 }
 
