@@ -58,13 +58,16 @@ impl SimProcess {
 }
 
 /// `future` as a task of the process that calls this, if any does.
-pub fn inherited<F: Future>(name: &'static str, future: F) -> SimTask<F> {
+pub fn inherited<T>(
+    name: &'static str,
+    future: impl Future<Output = T> + Send + 'static,
+) -> SimTask<dyn Future<Output = T> + Send> {
     SimTask { process: CURRENT.with_borrow(Clone::clone), name, future: Box::pin(future) }
 }
 
 /// A future that is polled only while its process runs.
 #[derive(Debug)]
-pub struct SimTask<F> {
+pub struct SimTask<F: ?Sized> {
     process: Option<SimProcess>,
     name: &'static str,
     future: Pin<Box<F>>,
@@ -79,7 +82,7 @@ impl Drop for RestoreCurrent {
     }
 }
 
-impl<F: Future> Future for SimTask<F> {
+impl<F: Future + ?Sized> Future for SimTask<F> {
     type Output = F::Output;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<F::Output> {

@@ -25,17 +25,23 @@ where
 pub fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> JoinHandle<T> {
-    tokio::task::spawn_blocking(|| {
+    // Boxed, so that tokio's task code is compiled once for each output type.
+    let job: Box<dyn FnOnce() -> T + Send> = Box::new(|| {
         let output = work();
         if let Some(after) = AFTER_BLOCKING.get() {
             after();
         }
         output
-    })
+    });
+    tokio::task::spawn_blocking(job)
 }
 
-/// Returns `future`. Only a simulation tracks the node that a task belongs to.
+/// Erases the type of a task's future, so that tokio's task code is compiled once for each output type. Only a
+/// simulation tracks the node that a task belongs to.
 #[cfg(not(any(test, feature = "testing")))]
-pub const fn inherited<F: Future>(_name: &'static str, future: F) -> F {
-    future
+pub fn inherited<T>(
+    _name: &'static str,
+    future: impl Future<Output = T> + Send + 'static,
+) -> futures_util::future::BoxFuture<'static, T> {
+    Box::pin(future)
 }
