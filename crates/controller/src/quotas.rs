@@ -178,7 +178,7 @@ impl Quotas {
                 let donors =
                     if leads && !may_grow { self.donors(&table, shard) } else { Vec::new() };
                 // Also on a follower, so that it has the plan before its first write as leader.
-                group.quota().follow_beside(self.plan(&table, shard, may_grow, &group), donors);
+                group.quota().follow(self.plan(&table, shard, may_grow, &group), donors);
                 if let Some(state) = state
                     && let Err(error) = self.lead(&table, shard, supply, &group, state).await
                 {

@@ -27,6 +27,7 @@ use crate::replica::Replica;
 /// than a request's default deadline. Then the shard evicts.
 pub(crate) const HOLD_MAX: Duration = Duration::from_secs(3);
 /// For this long after a shard has shrunk, the others may not have offered the room of their own expired or flushed keys.
+/// `DonorWatch` cannot see a flush that the replicas on this node have not applied yet.
 const OFFERS_DELAY: Duration = Duration::from_secs(1);
 /// Pause before a limit is proposed again that was not applied.
 const RESIZE_AGAIN: Duration = Duration::from_millis(50);
@@ -61,13 +62,8 @@ pub struct QuotaLink {
 }
 
 impl QuotaLink {
-    /// Has the batcher follow this plan whenever its replica leads.
-    pub fn follow(&self, plan: LimitPlan) {
-        self.follow_beside(plan, Vec::new());
-    }
-
-    /// Has the batcher follow this plan, and expect quota from those `donors` that have room.
-    pub fn follow_beside(&self, plan: LimitPlan, donors: Vec<Donor>) {
+    /// Has the batcher follow this plan whenever its replica leads, and expect quota from those `donors` that have room.
+    pub fn follow(&self, plan: LimitPlan, donors: Vec<Donor>) {
         let outlook = QuotaOutlook { plan: Some(plan), donors: donors.into() };
         self.outlook.send_if_modified(|known| std::mem::replace(known, outlook) != *known);
     }

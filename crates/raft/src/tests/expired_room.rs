@@ -46,7 +46,7 @@ async fn write(leader: &ShardGroup, write: impl Into<Write>) -> Reply {
 
 async fn start(policy: EvictionPolicy, entries_max: u64) -> (Cluster, ShardGroup) {
     let cluster = Cluster::start(RaftSettings::default(), LIMIT).await;
-    cluster.groups.values().for_each(|group| group.quota().follow(PLAN));
+    cluster.groups.values().for_each(|group| group.quota().follow(PLAN, Vec::new()));
     let (_, leader) = cluster.leader(&[]).await;
     write(&leader, Command::SetLevel(SetLevel { level: Level::MAX })).await;
     let settings = SetEviction { policy, entries_max, ..SetEviction::default() };
@@ -135,7 +135,7 @@ async fn a_write_above_the_quota_waits_for_the_room_that_other_shards_are_reapin
 
 async fn grant_later(leader: &ShardGroup) {
     sleep(Duration::from_millis(500)).await;
-    leader.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN });
+    leader.quota().follow(LimitPlan { bytes_max: 2 * LIMIT, ..PLAN }, Vec::new());
 }
 
 /// Fills a shard until it refuses, and names `other` as its donor.
@@ -143,7 +143,7 @@ async fn full_beside(other: &ShardGroup) -> (Cluster, ShardGroup) {
     let (cluster, full) = start(EvictionPolicy::NoEviction, 0).await;
     while add_key(&full).await {}
     let donor = Donor { replica: other.replica().clone(), offers_at: LIMIT / 2 };
-    full.quota().follow_beside(PLAN, vec![donor]);
+    full.quota().follow(PLAN, vec![donor]);
     (cluster, full)
 }
 
@@ -177,6 +177,6 @@ async fn a_donor_that_never_offers_delays_writes_once() {
     }
     assert_eq!(began.elapsed().as_secs(), 2);
     sleep(Duration::from_secs(5)).await;
-    full.quota().follow(LimitPlan { may_grow: true, ..PLAN });
+    full.quota().follow(LimitPlan { may_grow: true, ..PLAN }, Vec::new());
     assert!(tokio::join!(add_key(&full), grant_later(&full)).0, "a later offer is awaited");
 }

@@ -33,7 +33,10 @@ fn stats(group: &ShardGroup) -> MachineStats {
 
 async fn full(may_grow: bool) -> (Cluster, ShardGroup) {
     let cluster = Cluster::start(RaftSettings::default(), FIRST).await;
-    cluster.groups.values().for_each(|group| group.quota().follow(plan(FIRST, may_grow)));
+    cluster
+        .groups
+        .values()
+        .for_each(|group| group.quota().follow(plan(FIRST, may_grow), Vec::new()));
     let (_, leader) = cluster.leader(&[]).await;
     for n in 0..FULL {
         put(&leader, &format!("k{n}"), &value()).await.unwrap();
@@ -53,7 +56,7 @@ async fn writes_wait_for_a_slow_controller_and_none_is_evicted_or_shed() {
             while asked.quota().demand() > quota {
                 sleep(Duration::from_millis(300)).await;
                 quota += STEP;
-                asked.quota().follow(plan(quota, true));
+                asked.quota().follow(plan(quota, true), Vec::new());
             }
         }
     });
@@ -94,7 +97,7 @@ async fn only_a_quota_that_grows_makes_writes_wait_again() {
     let (began, value) = (now(), value());
     for n in 0..4 {
         put(&leader, &format!("more {n}"), &value).await.unwrap();
-        leader.quota().follow(plan(FIRST - n * STEP, true));
+        leader.quota().follow(plan(FIRST - n * STEP, true), Vec::new());
     }
     assert!(began.elapsed() < 2 * HOLD_MAX, "{:?}", began.elapsed());
 }
@@ -122,7 +125,7 @@ async fn a_smaller_quota_lowers_the_limit_only_to_what_the_shard_holds() {
         put(&leader, &format!("k{n}"), &value).await.unwrap();
     }
     let before = stats(&leader);
-    leader.quota().follow(plan(FIRST / 4, false));
+    leader.quota().follow(plan(FIRST / 4, false), Vec::new());
     cluster.until("the limit falls", |_| stats(&leader).bytes_max < FIRST).await;
     let after = stats(&leader);
     assert_eq!((after.bytes_max, after.evictions), (FIRST / 2, before.evictions));
@@ -142,13 +145,13 @@ async fn a_new_leader_holds_its_first_write_too() {
 #[tokio::test(start_paused = true)]
 async fn a_plan_from_before_the_cache_grew_does_not_lower_the_limit() {
     let (_cluster, leader) = full(false).await;
-    leader.quota().follow(LimitPlan { step: 2 * STEP, ..plan(2 * FIRST, false) });
+    leader.quota().follow(LimitPlan { step: 2 * STEP, ..plan(2 * FIRST, false) }, Vec::new());
     let grown = SetEviction { shard_bytes: 2 * FIRST, ..SetEviction::default() };
     for command in [Command::SetLevel(SetLevel { level: Level::MAX }), Command::SetEviction(grown)]
     {
         leader.write(vec![command.into()], soon()).await.unwrap();
     }
-    leader.quota().follow(plan(FIRST, false));
+    leader.quota().follow(plan(FIRST, false), Vec::new());
     put(&leader, "more", &value()).await.unwrap();
     assert_eq!((stats(&leader).bytes_max, stats(&leader).evictions), (2 * FIRST, 0));
 }
