@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 cargo="${CARGO:-cargo}"
 base="${BASE:-HEAD}"
 if [[ -z "${BASE:-}" && -z "$(git status --porcelain)" ]]; then base=HEAD~; fi
-sources=('*.rs' '*.proto' '*.lua' '*Cargo.toml' Cargo.lock ':!patches' ':!tests/fuzz')
+sources=('*.rs' '*.proto' '*.lua' '*Cargo.toml' Cargo.lock ':!tests/fuzz')
 changed="$(git diff --name-only --no-renames "$base" -- "${sources[@]}" && git ls-files --others --exclude-standard -- "${sources[@]}")"
 if [[ -z "$changed" ]]; then
   echo "no crate differs from $base"

@@ -8,7 +8,7 @@ use futures_util::future::{BoxFuture, Either, select};
 use futures_util::stream::{BoxStream, FuturesOrdered};
 use futures_util::{Stream, StreamExt};
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use raftcache_base::runtime::clock::now;
 use tokio::time::{Sleep, sleep_until, timeout_at};
 
@@ -27,7 +27,14 @@ struct AppendOutcome {
     is_small: bool,
     prev: Option<LogId>,
     last: Option<LogId>,
-    response: Rpc<AppendEntriesResponse<TypeConfig>>,
+    response: Rpc<AppendResult<TypeConfig>>,
+}
+
+impl AppendOutcome {
+    /// True if the follower took all entries.
+    fn is_complete(&self) -> bool {
+        matches!(self.response, Ok(Ok(matched)) if matched == self.last)
+    }
 }
 
 /// State of one append stream: requests in flight, answered in order.
@@ -71,29 +78,20 @@ where
     }
 
     /// The responses in openraft's form. The stream ends after the first one that is not a complete success.
-    pub(crate) fn answers(self) -> BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>> {
+    pub(crate) fn answers(self) -> BoxStream<'s, Rpc<AppendResult<TypeConfig>>> {
         let stream = futures_util::stream::unfold(Some(self), |state| async move {
             let mut pipeline = state?;
             let sent = pipeline.next().await?;
             pipeline.pause_if_spare(&sent);
             let checked = pipeline.check_response(&sent);
-            let response = match checked.and(sent.response) {
-                Ok(response) => response,
-                Err(error) => return Some((Err(error), None)),
-            };
-            let is_complete = match &response {
-                AppendEntriesResponse::Success => true,
-                AppendEntriesResponse::PartialSuccess(last) => *last == sent.last,
-                AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
-            };
-            let result = response.into_stream_result(sent.prev, sent.last);
-            Some((Ok(result), is_complete.then_some(pipeline)))
+            let goes_on = sent.is_complete();
+            Some((checked.and(sent.response), goes_on.then_some(pipeline)))
         });
         stream.boxed()
     }
 
     fn pause_if_spare(&mut self, sent: &AppendOutcome) {
-        let (Some(last), Ok(AppendEntriesResponse::Success)) = (sent.last, &sent.response) else {
+        let Some(last) = sent.last.filter(|_| sent.is_complete()) else {
             self.pause = None;
             return;
         };
@@ -108,7 +106,7 @@ where
 
     fn push(&mut self, request: AppendEntriesRequest<TypeConfig>) {
         let prev = request.prev_log_id;
-        let last = request.entries.last().map(|e| e.log_id).or(prev);
+        let last = request.last_log_id();
         self.commit_sent = request.leader_commit.min(last).map_or(0, |id| id.index);
         // Heartbeats, and commit indices that waited, need no wait after them.
         self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
@@ -127,11 +125,8 @@ where
     /// `Conflict`, although the follower has since confirmed its `prev`. openraft would conclude that the log shrank.
     fn check_response(&mut self, sent: &AppendOutcome) -> Rpc<()> {
         match &sent.response {
-            Ok(AppendEntriesResponse::Success) => self.matched = self.matched.max(sent.last),
-            Ok(AppendEntriesResponse::PartialSuccess(last)) => {
-                self.matched = self.matched.max(*last);
-            }
-            Ok(AppendEntriesResponse::Conflict) if sent.prev <= self.matched => {
+            Ok(Ok(matched)) => self.matched = self.matched.max(*matched),
+            Ok(Err(AppendError::Conflict { .. })) if sent.prev <= self.matched => {
                 let error = io::Error::other("an append overtook the one before it");
                 return Err(RPCError::Unreachable(Unreachable::new(&error)));
             }
@@ -181,8 +176,6 @@ where
             let Some(input) = self.input.as_mut().filter(|_| has_capacity) else {
                 return self.in_flight.next().await;
             };
-            // Nothing fails before the first request was taken from the input: an early error
-            // would make openraft retry without back-off.
             let request = if self.in_flight.is_empty() {
                 input.next().await
             } else {

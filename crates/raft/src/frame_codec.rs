@@ -1,7 +1,7 @@
 //! Raft calls as peer frames. Append frames are hand-written, the rare ones are in `message_record`.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use raftcache_base::transport::Pieces;
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use raftcache_core::types::wire::Error;
@@ -12,6 +12,7 @@ use crate::log::entry_codec::{
     put_log_id_option, put_vote,
 };
 pub use crate::message_record::{decode, encode};
+use crate::messages::AppendResponse;
 use crate::types::{Entry, LogId, TypeConfig, term_of};
 
 /// A replica's own clock, with the life (one run, from start to stop) that it counts in. The clock of an earlier life
@@ -231,10 +232,7 @@ const HIGHER_VOTE: u8 = 3;
 const RELUCTANT: u8 = 1;
 const SHORTENED: u8 = 2;
 
-pub fn encode_append_response(
-    response: &AppendEntriesResponse<TypeConfig>,
-    extras: AnswerExtras,
-) -> Bytes {
+pub fn encode_append_response(response: &AppendResponse, extras: AnswerExtras) -> Bytes {
     let mut out = BytesMut::with_capacity(48);
     put_clock(&mut out, extras.clock);
     put_us(&mut out, extras.estimate_us);
@@ -243,13 +241,13 @@ pub fn encode_append_response(
     let shortened = if extras.shortened { SHORTENED } else { 0 };
     out.put_u8(reluctant | shortened);
     match response {
-        AppendEntriesResponse::Success => out.put_u8(SUCCESS),
-        AppendEntriesResponse::PartialSuccess(id) => {
+        AppendResponse::Success => out.put_u8(SUCCESS),
+        AppendResponse::PartialSuccess(id) => {
             out.put_u8(PARTIAL);
             put_log_id_option(&mut out, id.as_ref());
         }
-        AppendEntriesResponse::Conflict => out.put_u8(CONFLICT),
-        AppendEntriesResponse::HigherVote(vote) => {
+        AppendResponse::Conflict => out.put_u8(CONFLICT),
+        AppendResponse::HigherVote(vote) => {
             out.put_u8(HIGHER_VOTE);
             put_vote(&mut out, vote);
         }
@@ -257,9 +255,7 @@ pub fn encode_append_response(
     out.freeze()
 }
 
-pub fn decode_append_response(
-    mut input: Bytes,
-) -> Result<(AppendEntriesResponse<TypeConfig>, AnswerExtras), Error> {
+pub fn decode_append_response(mut input: Bytes) -> Result<(AppendResponse, AnswerExtras), Error> {
     let clock = get_clock(&mut input)?;
     let estimate_us = get_us(&mut input, "estimate of log time")?;
     let promise_ms = wire::get_u32(&mut input, "promise of a follower")?;
@@ -268,10 +264,10 @@ pub fn decode_append_response(
         return Err(Error::Tag { what: "flags of an append response", tag: flags.into() });
     }
     let response = match wire::get_u8(&mut input, "append response")? {
-        SUCCESS => AppendEntriesResponse::Success,
-        PARTIAL => AppendEntriesResponse::PartialSuccess(get_log_id_option(&mut input)?),
-        CONFLICT => AppendEntriesResponse::Conflict,
-        HIGHER_VOTE => AppendEntriesResponse::HigherVote(get_vote(&mut input)?),
+        SUCCESS => AppendResponse::Success,
+        PARTIAL => AppendResponse::PartialSuccess(get_log_id_option(&mut input)?),
+        CONFLICT => AppendResponse::Conflict,
+        HIGHER_VOTE => AppendResponse::HigherVote(get_vote(&mut input)?),
         tag => return Err(Error::Tag { what: "append response", tag: tag.into() }),
     };
     wire::finish(&input, "append response")?;
@@ -282,10 +278,11 @@ pub fn decode_append_response(
 #[cfg(test)]
 mod tests {
     use openraft::EntryPayload;
-    use openraft::raft::{SnapshotResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+    use openraft::raft::{SnapshotResponse, TransferLeaderRequest, VoteResponse};
     use proptest::prelude::*;
 
     use super::*;
+    use crate::messages::RequestVote;
     use crate::types::{Payload, Vote, log_id};
 
     fn request(entries: usize) -> AppendEntriesRequest<TypeConfig> {
@@ -336,10 +333,10 @@ mod tests {
     #[test]
     fn append_response_round_trips() {
         for response in [
-            AppendEntriesResponse::Success,
-            AppendEntriesResponse::PartialSuccess(Some(log_id(1, 2))),
-            AppendEntriesResponse::Conflict,
-            AppendEntriesResponse::HigherVote(Vote::new(9, ReplicaId(3))),
+            AppendResponse::Success,
+            AppendResponse::PartialSuccess(Some(log_id(1, 2))),
+            AppendResponse::Conflict,
+            AppendResponse::HigherVote(Vote::new(9, ReplicaId(3))),
         ] {
             for (reluctant, shortened) in [(false, false), (true, false), (false, true)] {
                 let clock = LifeClock { life: 7, ms: 42 };
@@ -347,7 +344,7 @@ mod tests {
                 let promise_ms = 750;
                 let extras = AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened };
                 let bytes = encode_append_response(&response, extras);
-                assert_eq!(decode_append_response(bytes).unwrap(), (response.clone(), extras));
+                assert_eq!(decode_append_response(bytes).unwrap(), (response, extras));
             }
         }
     }
@@ -386,7 +383,7 @@ mod tests {
         let (estimate_us, promise_ms) = (Some(9), 750);
         let (reluctant, shortened) = (true, true);
         let extras = AnswerExtras { clock, estimate_us, promise_ms, reluctant, shortened };
-        let answer = encode_append_response(&AppendEntriesResponse::Conflict, extras);
+        let answer = encode_append_response(&AppendResponse::Conflict, extras);
         let life = [7, 0, 0, 0, 0, 0, 0, 0, 42, 0, 0, 0, 0, 0, 0, 0];
         assert_eq!(answer[..16], life);
         assert_eq!(answer[16..], [1, 9, 0, 0, 0, 0, 0, 0, 0, 0xee, 2, 0, 0, 3, 2]);
@@ -416,7 +413,7 @@ mod tests {
         let bytes = encode_append(ReplicaId(2), &request, extras).joined();
         assert_eq!(wire::hex(&bytes), golden.replace(' ', ""));
 
-        let ask = VoteRequest::<TypeConfig>::new(vote, last);
+        let ask = RequestVote::new(vote, last);
         assert_eq!(wire::hex(&encode(&ask)), "040102010103ac0200");
         let answer = VoteResponse::<TypeConfig>::new(vote, last, true);
         assert_eq!(wire::hex(&encode(&answer)), "04010201010103ac02");

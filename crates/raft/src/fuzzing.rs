@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use openraft::EntryPayload;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use raftcache_core::types::{NodeId, ReplicaId};
 
 use crate::cross_shard::{Message, Response};
@@ -19,6 +17,7 @@ use crate::log::entry_codec::{
     decode_entry, decode_log_id, decode_vote, encode_log_id, encode_vote, put_payload,
 };
 use crate::message_record::Recorded;
+use crate::messages::{AppendResponse, RequestVote};
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, decode_frame, encode_frame};
 use crate::types::{
@@ -45,12 +44,12 @@ fn entries() -> Vec<Entry> {
     numbered.map(|(index, payload)| Entry { log_id: log_id(4, index), payload }).collect()
 }
 
-fn answers() -> [AppendEntriesResponse<TypeConfig>; 4] {
+fn answers() -> [AppendResponse; 4] {
     [
-        AppendEntriesResponse::Success,
-        AppendEntriesResponse::PartialSuccess(Some(log_id(4, 300))),
-        AppendEntriesResponse::Conflict,
-        AppendEntriesResponse::HigherVote(Vote::new(5, ReplicaId(2))),
+        AppendResponse::Success,
+        AppendResponse::PartialSuccess(Some(log_id(4, 300))),
+        AppendResponse::Conflict,
+        AppendResponse::HigherVote(Vote::new(5, ReplicaId(2))),
     ]
 }
 
@@ -79,7 +78,7 @@ pub fn sound() -> Vec<Vec<u8>> {
     let chunk = SnapshotFrame::Chunk(Bytes::from_static(b"chunk"));
     let mut all = vec![
         (0, append),
-        (2, encode(&VoteRequest::<TypeConfig>::new(vote, prev_log_id))),
+        (2, encode(&RequestVote::new(vote, prev_log_id))),
         (3, encode(&VoteResponse::<TypeConfig>::new(vote, prev_log_id, true))),
         (4, encode(&TransferLeaderRequest::<TypeConfig>::new(vote, ReplicaId(1), prev_log_id))),
         (7, encode_vote(&vote)),
@@ -143,7 +142,7 @@ pub fn take(input: &[u8]) -> bool {
             let get = |bytes| decode_append_response(bytes).ok();
             round_trips(get(body), |(answer, extras)| encode_append_response(answer, *extras), get)
         }
-        2 => rare::<VoteRequest<TypeConfig>>(&body),
+        2 => rare::<RequestVote>(&body),
         3 => rare::<VoteResponse<TypeConfig>>(&body),
         4 => rare::<TransferLeaderRequest<TypeConfig>>(&body),
         5 => {

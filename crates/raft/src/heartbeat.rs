@@ -1,6 +1,6 @@
 //! One heartbeat timer a node: all groups led here beat at the same moment, so that the heartbeats
 //! of all groups to one peer leave in one message (the transport sends what is queued together).
-//! Each is still answered by its own group. The same timer switches openraft's election timers on and off.
+//! Each is still answered by its own group.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 /// A replica, as the heartbeat timer sees it.
 pub trait Beat: Send + Sync {
     fn leads(&self) -> bool;
-    /// Starts or stops the timer of its elections; called at every beat, whether it leads or not.
-    fn time_elections(&self);
+    /// Runs at every beat, whether the replica leads or not.
+    fn on_tick(&self);
     /// Sends a heartbeat to every follower; must not wait for answers.
     fn beat(&self) -> futures_util::future::BoxFuture<'_, ()>;
 }
@@ -68,7 +68,7 @@ impl Heartbeats {
             groups.iter().filter_map(Weak::upgrade).collect()
         };
         for group in &groups {
-            group.time_elections();
+            group.on_tick();
         }
         for group in groups.iter().filter(|group| group.leads()) {
             group.beat().await;

@@ -33,6 +33,7 @@ pub mod long_work;
 pub mod lost_replicas;
 pub mod machine_lock;
 mod message_record;
+mod messages;
 pub mod metrics;
 mod network;
 mod ordered_watch;

@@ -7,19 +7,20 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{
     SnapshotResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    VoteResponse,
 };
 use raftcache_core::types::wire::Error;
 use raftcache_core::types::{NodeId, ReplicaId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::messages::RequestVote;
 use crate::types::{
     Entry, LogId, Membership, Payload, ReplicaNode, SnapshotMeta, StoredMembership, TypeConfig,
     Vote, log_id, term_of,
 };
 
-/// A type of openraft that is stored or sent.
+/// A Raft value that is stored or sent.
 pub trait Recorded: Sized {
     /// The struct of ours that defines the bytes.
     type Record: Serialize + DeserializeOwned;
@@ -122,6 +123,9 @@ impl Recorded for Membership {
     }
 
     fn from_record(record: MembershipRecord) -> Option<Self> {
+        if record.voters.iter().any(BTreeSet::is_empty) {
+            return None;
+        }
         let nodes = record.nodes.into_iter().map(|(replica, node)| (replica, ReplicaNode { node }));
         Membership::new(record.voters, nodes.collect::<BTreeMap<_, _>>()).ok()
     }
@@ -197,7 +201,7 @@ pub struct VoteRequestRecord {
     leadership_transfer: bool,
 }
 
-impl Recorded for VoteRequest<TypeConfig> {
+impl Recorded for RequestVote {
     type Record = VoteRequestRecord;
 
     fn to_record(&self) -> VoteRequestRecord {
@@ -207,7 +211,7 @@ impl Recorded for VoteRequest<TypeConfig> {
 
     fn from_record(record: VoteRequestRecord) -> Option<Self> {
         let (vote, last_log_id) = Recorded::from_record((record.vote, record.last))?;
-        Some(VoteRequest { vote, last_log_id, leadership_transfer: record.leadership_transfer })
+        Some(RequestVote { vote, last_log_id, leadership_transfer: record.leadership_transfer })
     }
 }
 
@@ -309,9 +313,8 @@ mod tests {
 
     use super::*;
 
-    fn check<T: Recorded + PartialEq + Debug + Serialize>(value: &T, golden: &str) {
+    fn check<T: Recorded + PartialEq + Debug>(value: &T, golden: &str) {
         let bytes = encode(value);
-        assert_eq!(bytes, postcard::to_stdvec(value).unwrap(), "openraft's own encoding");
         assert_eq!(hex(&bytes), golden.replace(' ', ""), "{value:?}");
         assert_eq!(decode::<T>(&bytes, "record").as_ref(), Ok(value));
         for len in 0..bytes.len() {
@@ -337,17 +340,16 @@ mod tests {
         let meta = SnapshotMeta { last_log_id: last, last_membership };
         check(&meta, &format!("0103ac02 010102 {JOINT} 00"));
         check(&SnapshotMeta::default(), "00 00 0000 00");
-        let request =
-            VoteRequest::<TypeConfig> { vote: other, last_log_id: None, leadership_transfer: true };
+        let request = RequestVote { vote: other, last_log_id: None, leadership_transfer: true };
         check(&request, "ac02010000 00 01");
         for (payload, golden) in [
             (EntryPayload::Blank, "00".to_owned()),
             (EntryPayload::Normal(Payload(Bytes::from_static(b"ab"))), "01 026162".to_owned()),
             (EntryPayload::Membership(joint()), format!("02 {JOINT}")),
         ] {
-            let first_vote = (request.clone(), Entry { log_id: log_id(1, 2), payload });
+            let first_vote = (request, Entry { log_id: log_id(1, 2), payload });
             check(&first_vote, &format!("ac02010000 00 01 0102 {golden}"));
-            assert_eq!(decode(&encode(&first_vote), "vote"), Ok(request.clone()));
+            assert_eq!(decode(&encode(&first_vote), "vote"), Ok(request));
         }
         check(&VoteResponse::<TypeConfig>::new(vote, last, false), "04010201 00 0103ac02");
         let transfer = TransferLeaderRequest::<TypeConfig>::new(vote, ReplicaId(5), last);
@@ -363,6 +365,7 @@ mod tests {
     #[test]
     fn a_voter_without_a_node_and_a_vote_without_a_replica_are_malformed() {
         assert!(decode::<Membership>(&[1, 1, 1, 0], "membership").is_err());
+        assert!(decode::<Membership>(&[1, 0, 0], "membership").is_err(), "no voters");
         assert!(decode::<Vote>(&[4, 0, 1], "vote").is_err());
     }
 }

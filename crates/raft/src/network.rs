@@ -18,8 +18,8 @@ use futures_util::stream::BoxStream;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
@@ -41,6 +41,7 @@ use crate::log::entry_codec::encode_vote;
 use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
 use crate::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
+use crate::messages::{AppendResponse, RequestVote};
 use crate::promises::Promises;
 use crate::quorum::{QuorumTracker, majority_time};
 use crate::send_rate::SendRate;
@@ -145,18 +146,12 @@ impl Drop for SnapshotGuard<'_> {
 
 impl FollowerState {
     /// Takes an answer that counts, to an append up to `last` that was sent at `asked_us` of the boot clock.
-    fn count(
-        &mut self,
-        response: &AppendEntriesResponse<TypeConfig>,
-        term: u64,
-        last: Option<LogId>,
-        asked_us: u64,
-    ) {
+    fn count(&mut self, response: &AppendResponse, term: u64, last: Option<LogId>, asked_us: u64) {
         self.uncounted = None;
         match response {
-            AppendEntriesResponse::Success => self.acknowledged.answered(term, last),
-            AppendEntriesResponse::PartialSuccess(last) => self.acknowledged.answered(term, *last),
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => {}
+            AppendResponse::Success => self.acknowledged.answered(term, last),
+            AppendResponse::PartialSuccess(last) => self.acknowledged.answered(term, *last),
+            AppendResponse::Conflict | AppendResponse::HigherVote(_) => {}
         }
         if response.is_success() {
             self.acked = self.acked.max(Some((term, asked_us)));
@@ -206,8 +201,7 @@ impl NetworkContext {
     }
 
     /// Age of the newest append that a majority acknowledged to this replica as the leader of `term`, from its send
-    /// time. openraft's `last_quorum_acked` may name a later append that no follower received: it credits a response to
-    /// all empty appends queued behind it.
+    /// time. Unlike openraft's `last_quorum_acked`, it counts through a suspend.
     pub(crate) fn quorum_age(&self, term: u64) -> Option<Duration> {
         let at = self.clock.boot_us();
         let followers = self.followers.lock();
@@ -362,8 +356,8 @@ impl<M: StateMachine> PeerNetwork<M> {
     /// Sends the frame of an append. A leader that hears neither this follower nor a majority first asks whether an
     /// answer would arrive, by a frame that renews no promise. openraft's leader never steps down by itself: behind a
     /// one-way partition its appends would keep a healthy majority from electing, for ever (etcd's CheckQuorum;
-    /// Ongaro 2014, section 6.2). The same goes for answers that come later than `timeout`: openraft has given its
-    /// heartbeat up by then, and takes no writes.
+    /// Ongaro 2014, section 6.2). The same goes for answers that come later than `timeout`: they count for
+    /// nothing, so openraft takes no writes.
     fn call_append(
         &self,
         vote: &Vote,
@@ -406,7 +400,7 @@ impl<M: StateMachine> PeerNetwork<M> {
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
         soft_ttl: Duration,
-    ) -> BoxFuture<'static, Rpc<AppendEntriesResponse<TypeConfig>>> {
+    ) -> BoxFuture<'static, Rpc<AppendResult<TypeConfig>>> {
         let timeout = match request.entries.is_empty() {
             _ if is_disabled(Safeguard::AppendTimeout) => Duration::from_secs(86_400),
             true => soft_ttl,
@@ -414,7 +408,7 @@ impl<M: StateMachine> PeerNetwork<M> {
         };
         let term = request.vote.leader_id.term;
         let prev = request.prev_log_id;
-        let last = request.entries.last().map(|entry| entry.log_id).or(prev);
+        let last = request.last_log_id();
         let extras = self.extras(term);
         let is_doubted = extras.quorum_age_ms >= millis(self.context.append_timeout);
         if is_doubted && last == prev && self.context.holds_back_an_election(term, self.target) {
@@ -435,7 +429,7 @@ impl<M: StateMachine> PeerNetwork<M> {
             let bytes = answered.map_err(|e| unreachable_peer(&e))?;
             let (response, answer) = decode_append_response(bytes).map_err(|e| malformed(&e))?;
             // It had acknowledged `prev` before this append was sent, so no later one overtook it.
-            let conflict = matches!(response, AppendEntriesResponse::Conflict);
+            let conflict = matches!(response, AppendResponse::Conflict);
             let lacks = conflict && prev.is_some() && prev <= extras.acknowledged;
             let shortened = {
                 let mut state = follower.lock();
@@ -462,14 +456,11 @@ impl<M: StateMachine> PeerNetwork<M> {
                 lost.report(key, LostReplica { node, why: WHAT_SHORTENED.to_owned() });
                 return Err(unreachable_because(WHAT_SHORTENED));
             }
-            if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
+            if !matches!(response, AppendResponse::HigherVote(_)) {
                 clock.on_append_response(term, key.replica, &answer, asked_us);
             }
-            if conflict && prev.is_none() {
-                // openraft would panic: every log agrees with an empty one.
-                return Err(unreachable_because("a conflict with an empty log"));
-            }
-            Ok(response)
+            let result = response.into_result(prev, last);
+            result.ok_or_else(|| unreachable_because("a conflict with an empty log"))
         })
     }
 }
@@ -481,7 +472,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         self.send_append(&request, option.soft_ttl()).await
     }
 
@@ -489,7 +480,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -506,6 +497,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        let request = RequestVote::from(request);
         let is_early = request.leadership_transfer
             && self.context.promises.lock().has_joined(request.vote.leader_id.term)
             && !is_disabled(Safeguard::EarlyVotesMarked);
@@ -528,6 +520,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
         if is_disabled(Safeguard::PreVote) {
             return Ok(VoteResponse::new(request.vote, None, true));
         }
+        let request = RequestVote::from(request);
         // An unreachable peer is an error, never a grant.
         let bytes = self.call(FrameKind::PreVote, encode(&request), option.soft_ttl()).await?;
         self.context.quorum.on_voter_contact(self.target);

@@ -4,7 +4,6 @@ mod backup;
 mod confirm;
 mod disk_pressure;
 mod early_election;
-mod election_timer;
 mod first_vote;
 mod large_reply;
 mod lead;
@@ -41,7 +40,6 @@ use tokio_util::task::TaskTracker;
 
 pub use self::backup::Chunks;
 use self::disk_pressure::DiskPressure;
-use self::election_timer::ElectionTimer;
 pub(crate) use self::lead::WriteResult;
 pub(crate) use self::leader_view::LeaderView;
 use self::leader_view::publish_leader_view;
@@ -162,8 +160,6 @@ struct Inner<M: StateMachine> {
     builds: Arc<BuildStatus>,
     /// Reasons for this replica not to lead.
     pressure: DiskPressure,
-    /// Whether openraft's timer runs.
-    elections: ElectionTimer,
     /// Held for moments.
     last_append: parking_lot::Mutex<Option<early_election::LastAppend>>,
     /// Until then this replica neither votes nor campaigns.
@@ -184,8 +180,9 @@ struct Inner<M: StateMachine> {
 
 impl<M: StateMachine> Replica<M> {
     /// Recovers the replica's state and starts it. A replica that has a log neither votes nor campaigns at first, for
-    /// longer than any lease (`RaftSettings::restart_guard`): openraft restores a vote without its promise, so a
-    /// restarted voter could elect a new leader inside the old leader's lease and make lease reads stale.
+    /// longer than any lease (`RaftSettings::restart_guard`). It has forgotten its promise, and could otherwise elect a
+    /// new leader inside the old leader's lease. openraft's own wait covers neither early elections nor a restart with
+    /// shorter time-outs.
     ///
     /// `ran_before` says that this replica id has been in use; then its log must be there. When this
     /// returns, a durable log holds at least a mark, so the caller may remember that it ran.
@@ -204,7 +201,7 @@ impl<M: StateMachine> Replica<M> {
         let store = StateStore::new(key, machine, files, Arc::clone(&digests), storage);
         let store = store.counting(&deps.metrics).timed(log.timer()).on_demand(deps.wal.is_none());
         let (machine, builds, life) = (store.shared(), store.builds(), store.life());
-        let store = store.with_tier(&tier).with_long_work(&deps.long_work).paced_by(&log);
+        let store = store.with_tier(&tier).with_long_work(&deps.long_work).with_log(&log);
         let clock = log_clock(key.replica, &machine, &deps);
         let context = NetworkContext::new(
             key,
@@ -241,7 +238,6 @@ impl<M: StateMachine> Replica<M> {
             fastest: parking_lot::Mutex::default(),
             builds,
             pressure: DiskPressure::default(),
-            elections: ElectionTimer::new(),
             last_append: parking_lot::Mutex::default(),
             guard_until,
             shortened: AtomicBool::new(false),
@@ -434,7 +430,9 @@ fn applied_of<M: StateMachine>(
 /// Until when a replica that ran before neither votes nor campaigns.
 fn guard_until(log: &LogStore, settings: &RaftSettings) -> Option<Instant> {
     let ran = !log.is_pristine() && !is_disabled(Safeguard::RestartGuard);
-    ran.then(|| now() + settings.restart_guard())
+    // Otherwise replicas that restart together would campaign together, and split the vote.
+    let jitter = || (settings.heartbeat / 5).mul_f64(crate::runtime::draw());
+    ran.then(|| now() + settings.restart_guard() + jitter())
 }
 
 /// The log clock of a replica, which reads its machine's applied state.
@@ -498,12 +496,8 @@ impl<M: StateMachine> Beat for Inner<M> {
         self.leads_term.load(Ordering::Acquire) > 0
     }
 
-    fn time_elections(&self) {
+    fn on_tick(&self) {
         self.enable_early_elections();
-        let (interval, shortest) = (self.settings.heartbeat, self.settings.election_min);
-        if let Some(runs) = self.elections.switch(self.leads(), interval, shortest) {
-            self.raft.runtime_config().tick(runs);
-        }
     }
 
     fn beat(&self) -> BoxFuture<'_, ()> {

@@ -23,6 +23,7 @@ use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
 use crate::deferred_drop::drop_elsewhere;
 use crate::digests::Digests;
 use crate::entry_timer::EntryTimer;
+use crate::log::deferred::{DeferredReader, is_placeholder};
 use crate::log::entry_codec::entry_bytes;
 use crate::log::store::LogStore;
 use crate::long_work::LongWork;
@@ -73,7 +74,7 @@ pub struct StateStore<M: StateMachine> {
     promised: Option<LogId>,
     /// The last build that was started for a follower.
     on_demand_build: Option<OnDemandBuild>,
-    /// Has the budget of a walk, and the commit index.
+    /// Has the entries behind placeholders, the budget of a walk, and the commit index.
     log: Option<LogStore>,
     /// The pace of the last walk, until apply finds that the walk has ended.
     pace: Option<Arc<WalkPace>>,
@@ -147,7 +148,7 @@ impl<M: StateMachine> StateStore<M> {
         StateStore { long_work: long_work.clone(), ..self }
     }
 
-    pub(crate) fn paced_by(self, log: &LogStore) -> Self {
+    pub(crate) fn with_log(self, log: &LogStore) -> Self {
         StateStore { log: Some(log.clone()), ..self }
     }
 
@@ -406,8 +407,14 @@ impl<M: StateMachine> RaftStateMachine<TypeConfig> for StateStore<M> {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let (mut count, mut turn_began) = (0, now());
+        let mut deferred = DeferredReader::default();
         while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+            let (mut entry, responder) = next?;
+            if is_placeholder(&entry)
+                && let Some(log) = &self.log
+            {
+                entry = deferred.read(log, entry.log_id).await?;
+            }
             if responder.is_none() && entry_bytes(&entry) >= YIELD_BYTES_MIN {
                 self.yield_to_append(entry.log_id.index).await;
             }
@@ -588,7 +595,7 @@ mod tests {
     async fn a_follower_yields_once_for_all_that_is_committed() {
         let store = store();
         let mut log = LogStore::open(store.key, None, Recovered::default()).unwrap();
-        let mut store = store.paced_by(&log);
+        let mut store = store.with_log(&log);
         log.save_committed(Some(log_id(1, 3))).await.unwrap();
         store.yield_to_append(1).await;
         let yields = [2, 3, 4].map(|index| store.yield_to_append(index).now_or_never().is_none());

@@ -41,10 +41,6 @@ pub enum Safeguard {
     FollowSnapshot,
     /// An append whose commit index is of a later term than its vote is refused.
     CommitTerm,
-    /// A snapshot is installed only after the log's earlier work is done.
-    FlushBeforeInstall,
-    /// A snapshot that the log covers already is acknowledged only after the log is flushed.
-    FlushAfterInstall,
     /// Remembered replies age by a clock that cannot jump, and a retry is looked up before any reply is dropped.
     RetryBeforeExpiry,
     /// A node reports the replica ids that ran on it and whose logs are gone, not all that the table

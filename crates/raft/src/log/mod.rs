@@ -1,6 +1,7 @@
 //! A replica's Raft log: its entries in memory and on disk, their recovery and their compaction.
 
 pub(crate) mod compactor;
+pub(crate) mod deferred;
 pub(crate) mod entry_codec;
 pub(crate) mod recovery;
 pub mod spill;

@@ -13,6 +13,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
+use raftcache_base::runtime::watch;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
@@ -21,6 +22,7 @@ use raftcache_storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
 use tokio::sync::Notify;
 
 use crate::entry_timer::EntryTimer;
+use crate::log::deferred::defer;
 use crate::log::entry_codec::{encode_log_id, encode_vote, payload_parts};
 use crate::log::recovery::{restore, restore_spilling};
 use crate::log::spill::LogSpill;
@@ -53,6 +55,10 @@ struct LogShared {
     /// The one waiter that `shrank` wakes passes it on to the others.
     shrank_relayed: Notify,
     timer: Arc<EntryTimer>,
+    /// Counts the appends that were submitted to the write-ahead log.
+    appends_submitted: AtomicU64,
+    /// Counts the appends whose flush has ended, with or without success.
+    appends_ended: watch::Sender<u64>,
 }
 
 impl LogStore {
@@ -101,6 +107,8 @@ impl LogStore {
             appended: Notify::new(),
             shrank: Arc::default(),
             shrank_relayed: Notify::new(),
+            appends_submitted: AtomicU64::new(0),
+            appends_ended: watch::Sender::new(0),
         };
         LogStore { shared: Arc::new(shared) }
     }
@@ -146,6 +154,15 @@ impl LogStore {
     /// False in `memory` durability.
     pub fn is_durable(&self) -> bool {
         self.shared.wal.is_some()
+    }
+
+    /// Waits until the flushes of the appends before this call have ended.
+    pub(crate) fn earlier_flushes(&self) -> impl Future<Output = ()> + '_ {
+        let submitted = self.shared.appends_submitted.load(Ordering::Acquire);
+        async move {
+            let mut ended = self.shared.appends_ended.subscribe();
+            ended.wait_for(|ended| *ended >= submitted).await.expect("the log holds a sender");
+        }
     }
 
     pub(crate) fn timer(&self) -> &Arc<EntryTimer> {
@@ -323,7 +340,7 @@ impl LogStore {
         read.map_ok(stream_of).try_flatten().chain(stream_of(resident)).boxed()
     }
 
-    async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    pub(super) async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (runs, resident) = self.shared.state.lock().slice(range, bytes_max);
         if runs.is_empty() {
             return Ok(resident);
@@ -410,16 +427,13 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(indexes(&range), u64::MAX).await
     }
 
-    /// Apply may lag by more entries than fit in memory.
+    /// Only apply uses this stream. It yields placeholders for large and spilled entries: see `deferred`.
     async fn entries_stream<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
         &mut self,
         range: RB,
     ) -> impl Stream<Item = io::Result<Entry>> + OptionalSend {
         let (runs, resident) = self.shared.state.lock().slice(indexes(&range), u64::MAX);
-        if runs.is_empty() {
-            return stream_of(resident).left_stream();
-        }
-        self.read_runs(runs, resident).right_stream()
+        stream::iter(defer(runs, resident).map(Ok))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -511,6 +525,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .zip(records.last())
             .map(|(first, last)| (Arc::clone(&self.shared.timer), first.index..=last.index));
         let unflushed = self.count_unflushed(&records);
+        let ended = durable.then(|| {
+            self.shared.appends_submitted.fetch_add(1, Ordering::AcqRel);
+            self.shared.appends_ended.clone()
+        });
         // Persist, then acknowledge: the callback runs after the flush.
         let done: wal::FlushCallback = Box::new(move |result| {
             if let Some((timer, indexes)) = timed {
@@ -521,6 +539,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 shrank.notify_one();
             }
             callback.io_completed(result.map_err(io_error));
+            if let Some(ended) = ended {
+                ended.send_modify(|count| *count += 1);
+            }
         });
         self.submit(WalOp::Append(records), done);
         Ok(())

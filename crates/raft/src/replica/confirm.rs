@@ -10,9 +10,6 @@
 //! The old leader has applied the writes that it acknowledged, in this life (`leads_term`), and those of its
 //! predecessors with the first entry of its own term.
 //!
-//! openraft's own check is never enough. It credits the answer to one append to the empty appends queued behind it
-//! (`InflightAppendQueue::drain_acked`), so an answer from before the read can pass for one from after it.
-//!
 //! Any majority will do. So once a heartbeat all voters are asked, and in between only those that answered first then.
 //! If they are slow or say no, the others are asked as well.
 //!

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{TransferLeaderRequest, VoteRequest};
+use openraft::raft::TransferLeaderRequest;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, PeerRefusal};
@@ -20,13 +20,13 @@ use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{Level, NodeId, ReplicaId};
 use tokio::time::{sleep, sleep_until};
 
-use super::peer_frames::refuse;
 use super::{Inner, Replica, StateMachine};
 use crate::frame_codec::{addressed, encode};
 use crate::log::entry_codec::encode_vote;
+use crate::messages::RequestVote;
 use crate::metrics::RaftMetrics;
 use crate::suspicion::{PollAnswer, Stance, should_campaign};
-use crate::types::{TypeConfig, Vote};
+use crate::types::Vote;
 
 /// Pauses between polls. The voters' redials are a few milliseconds apart.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(16));
@@ -155,12 +155,9 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) async fn vote_early(
-        &self,
-        request: VoteRequest<TypeConfig>,
-    ) -> Result<Bytes, PeerRefusal> {
+    pub(super) async fn vote_early(&self, request: RequestVote) -> Result<Bytes, PeerRefusal> {
         self.outwait_promises(request.vote.leader_id.term, Safeguard::VoterKeepsPromise).await;
-        self.inner.raft.vote(request).await.map(|answer| encode(&answer)).map_err(refuse)
+        self.vote(request).await.map(|answer| encode(&answer))
     }
 
     /// Afterwards no leader before `term` has a promise of this replica, or gets one.

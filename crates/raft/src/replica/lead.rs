@@ -1,5 +1,7 @@
 //! A leader's operations: propose, read index, leadership transfer.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use openraft::ReadPolicy;
 use openraft::async_runtime::WatchReceiver;
@@ -71,8 +73,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// openraft's read index: waits until this replica has applied an entry of its term and hears a majority, or says
-    /// why it does not. It proves no leadership: openraft may credit an answer from before the call to an append that
-    /// was sent after it. Reads use `confirm`.
+    /// why it does not. Reads use `confirm`.
     pub async fn barrier(&self, deadline: Instant) -> Result<(), Error> {
         let late = || Error::from(Reason::ReadFailed { detail: "deadline passed".to_owned() });
         let asked = self.inner.raft.get_read_linearizer(ReadPolicy::ReadIndex);
@@ -116,13 +117,27 @@ impl<M: StateMachine> Replica<M> {
         }
         let Some(target) = self.successor(target) else { return Ok(()) };
         self.end_lease();
-        self.inner.raft.trigger().transfer_leader(target).await.map_err(internal)?;
+        let raft = &self.inner.raft;
+        raft.trigger().transfer_leader(target).await.map_err(internal)?;
+        // This request queues behind the trigger.
+        let this = Arc::downgrade(&self.inner);
+        let begun = raft.external_request(move |state| {
+            if let Some(inner) = this.upgrade() {
+                Replica { inner }.lease_ended(state.vote_ref().leader_id.term);
+            }
+        });
+        begun.await.map_err(internal)?;
         let changed = tokio::time::timeout_at(deadline, self.leader_changed(seen)).await;
-        self.lease_ended();
-        changed.map(|_| reached(Probe::HandedOver)).map_err(|_| {
-            let detail = format!("{} did not take over in time", target);
-            Reason::ReadFailed { detail }.into()
-        })
+        // If the target stays silent, openraft lets this replica campaign again.
+        let voted = raft.server_metrics().borrow_watched().vote.leader_id;
+        let has_campaigned =
+            seen.is_some_and(|old| voted.voted_for == old.replica && voted.term > old.term);
+        if changed.is_err() || has_campaigned {
+            let detail = format!("{target} did not take over in time");
+            return Err(Reason::ReadFailed { detail }.into());
+        }
+        reached(Probe::HandedOver);
+        Ok(())
     }
 
     /// Other voters that want to lead and answer in time, and how many entries each lacks; empty unless leading.
@@ -157,8 +172,7 @@ impl<M: StateMachine> Replica<M> {
             .iter()
             .filter(|(id, _)| **id != self.inner.key.replica && voters.contains(id))
             .filter(|(id, _)| may_lead(**id))
-            // A transfer that is refused leaves its leader unable to propose: openraft takes no
-            // transfer back.
+            // A transfer that is refused leaves its leader unable to propose until the next election.
             .filter(|(id, matched)| matched.is_some() && !self.inner.context.is_reluctant(**id))
             // In a group at rest the log of one that just died is as long as any.
             .max_by_key(|(id, matched)| {

@@ -5,13 +5,15 @@ use std::sync::atomic::Ordering;
 
 use openraft::ServerState;
 use openraft::async_runtime::{Instant as _, WatchReceiver};
+use openraft::metrics::RaftServerMetrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
-use raftcache_core::types::{Error, Reason};
+use raftcache_core::types::{Error, Reason, ReplicaId};
 
 use super::{Inner, Leader, Replica, StateMachine};
 use crate::metrics::RaftMetrics;
 use crate::quorum::{Quorum, QuorumRole, QuorumState};
+use crate::types::{LogId, TypeConfig, Vote};
 
 /// Names a leader only while it has a quorum, as far as this replica can tell.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -61,6 +63,21 @@ impl<M: StateMachine> Inner<M> {
     }
 }
 
+/// The server metrics that decide the view. The others change with every append.
+type ServerRole = (Vote, ServerState, Option<ReplicaId>, Option<LogId>);
+
+fn role_of(seen: &RaftServerMetrics<TypeConfig>) -> ServerRole {
+    (seen.vote, seen.state, seen.current_leader, *seen.membership_config.log_id())
+}
+
+/// Waits until the role differs from `known`. False if openraft has stopped.
+async fn role_changed(
+    server: &mut watch::Receiver<RaftServerMetrics<TypeConfig>>,
+    known: ServerRole,
+) -> bool {
+    server.wait_for(|seen| role_of(seen) != known).await.is_ok()
+}
+
 /// Publishes the view whenever it changes, until the replica stops or is dropped.
 pub(super) async fn publish_leader_view<M: StateMachine>(
     this: &Weak<Inner<M>>,
@@ -70,14 +87,14 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
     let mut last = None;
     loop {
         let Some(inner) = this.upgrade() else { return };
-        let (believed, leads) = {
+        let (believed, leads, role) = {
             let seen = server.borrow_and_update();
             let node = seen.current_leader.and_then(|id| {
                 seen.membership_config.membership().get_node(&id).map(|node| (id, node.node))
             });
             let term = seen.vote.leader_id.term;
             let leader = node.map(|(replica, node)| Leader { term, replica, node });
-            (leader, leader.filter(|_| seen.state == ServerState::Leader))
+            (leader, leader.filter(|_| seen.state == ServerState::Leader), role_of(&seen))
         };
         if let Some(leader) = leads {
             // By the votes of a majority.
@@ -102,7 +119,7 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
         drop(inner);
         tokio::select! {
             biased;
-            changed = server.changed() => if changed.is_err() { break },
+            changed = role_changed(&mut server, role) => if !changed { break },
             () = context.quorum.new_leader() => {}
             () = tokio::time::sleep(quorum.recheck_after()) => {}
         }

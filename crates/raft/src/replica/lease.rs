@@ -75,9 +75,8 @@ impl<M: StateMachine> Replica<M> {
         self.inner.handed_over.store(ALL_TERMS, Ordering::Release);
     }
 
-    /// The transfer succeeded or timed out: later terms have a lease again. If this is never called, no term has one.
-    pub(super) fn lease_ended(&self) {
-        let term = self.inner.log.vote_term();
+    /// The transfer has begun in `term`: later terms have a lease again. If this is never called, no term has one.
+    pub(super) fn lease_ended(&self, term: u64) {
         self.inner.handed_over.store(term, Ordering::Release);
     }
 }

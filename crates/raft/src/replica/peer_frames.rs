@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
@@ -18,6 +18,7 @@ use crate::digests::Mismatch;
 use crate::frame_codec::{AnswerExtras, decode, decode_append, encode, encode_append_response};
 use crate::log::compactor;
 use crate::log::entry_codec::decode_vote;
+use crate::messages::{AppendResponse, RequestVote};
 use crate::metrics::RaftMetrics;
 use crate::stored_formats::check_entry;
 use crate::types::{TypeConfig, first_log_id, term_of};
@@ -47,8 +48,11 @@ impl<M: StateMachine> Replica<M> {
                     request = Box::pin(self.learn_members(&payload)).await?;
                 }
                 let answer = match is_pre {
-                    true => raft.pre_vote(request).await.map_err(refuse)?,
-                    false => raft.vote(request).await.map_err(refuse)?,
+                    true => raft
+                        .pre_vote(VoteRequest::new(request.vote, theirs))
+                        .await
+                        .map_err(refuse)?,
+                    false => Box::pin(self.vote(request)).await?,
                 };
                 self.answered_candidate(theirs, answer.last_log_id);
                 Ok(encode(&answer))
@@ -77,12 +81,30 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Lets openraft decide on a vote.
+    ///
+    /// openraft waives a lease only if the request names its leader, and a frame names none. This replica's own leader
+    /// is safe to name, because a term has one leader. It is the one that handed over, or an older one whose lease has
+    /// ended. A newer leader's vote exceeds the candidate's, so openraft refuses the request anyway.
+    pub(super) async fn vote(
+        &self,
+        request: RequestVote,
+    ) -> Result<VoteResponse<TypeConfig>, PeerRefusal> {
+        let raft = &self.inner.raft;
+        let mut asked = VoteRequest::new(request.vote, request.last_log_id);
+        if request.leadership_transfer {
+            let own = raft.with_raft_state(|state| *state.vote_ref()).await.map_err(refuse)?;
+            asked.leadership_transfer_from = Some(own);
+        }
+        raft.vote(asked).await.map_err(refuse)
+    }
+
     fn asked_for_vote(
         &self,
         payload: &Bytes,
         what: &'static str,
-    ) -> Result<VoteRequest<TypeConfig>, PeerRefusal> {
-        let request: VoteRequest<TypeConfig> = decode(payload, what).map_err(refuse)?;
+    ) -> Result<RequestVote, PeerRefusal> {
+        let request: RequestVote = decode(payload, what).map_err(refuse)?;
         self.inner.context.quorum.on_voter_contact(request.vote.leader_id.voted_for);
         Ok(request)
     }
@@ -131,7 +153,7 @@ impl<M: StateMachine> Replica<M> {
             let clock = inner.freshness.clock();
             let (reluctant, shortened) = (true, true);
             let answer = AnswerExtras { clock, reluctant, shortened, ..AnswerExtras::default() };
-            return Ok(encode_append_response(&AppendEntriesResponse::Conflict, answer));
+            return Ok(encode_append_response(&AppendResponse::Conflict, answer));
         }
         if !request.entries.is_empty() {
             self.check_log_bound()?;
@@ -139,8 +161,17 @@ impl<M: StateMachine> Replica<M> {
         let leader = request.vote.leader_id;
         let append = LastAppend { vote: request.vote, node: from, arrived: began };
         let (term, committed) = (leader.term, request.leader_commit.map_or(0, |id| id.index));
-        let response = inner.raft.append_entries(request).await.map_err(refuse)?;
-        let is_led = !matches!(response, AppendEntriesResponse::HigherVote(_));
+        // openraft answers a heartbeat before earlier entries are flushed. A follower whose disk hangs would then count
+        // as healthy, and could be chosen as the next leader.
+        let flushes = (request.entries.is_empty() && inner.log.is_durable())
+            .then(|| inner.log.earlier_flushes());
+        let response =
+            AppendResponse::from(inner.raft.append_entries(request).await.map_err(refuse)?);
+        if let Some(flushes) = flushes.filter(|_| response.is_success()) {
+            let flushed = Box::pin(inner.cancel.run_until_cancelled(flushes)).await;
+            flushed.ok_or_else(|| refuse("the replica has stopped"))?;
+        }
+        let is_led = !matches!(response, AppendResponse::HigherVote(_));
         if is_led && let Some(log_time) = extras.log_time {
             inner.context.clock.on_leader_log_time(
                 term,
@@ -151,7 +182,6 @@ impl<M: StateMachine> Replica<M> {
         }
         if response.is_success() {
             self.on_leader_contact();
-            inner.elections.on_leader_contact(began);
             let acked_ago = Some(extras.quorum_age_ms).filter(|age_ms| *age_ms != u64::MAX);
             inner
                 .context
@@ -201,8 +231,8 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// A deposed leader can send its old vote with its successor's commit index (openraft #2245). The follower would apply
-/// the old leader's uncommitted entries (INV-1, INV-3).
+/// A deposed leader of a release up to level 3 can send its old vote with its successor's commit index (openraft #2245).
+/// That index says nothing about the old leader's entries (INV-1, INV-3).
 fn check_commit_term(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerRefusal> {
     let term = request.vote.leader_id.term;
     match request.leader_commit {

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use openraft::Raft;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse};
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
@@ -201,34 +200,10 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         };
         let snapshot = self.files.offload(seal).await.map_err(|error| self.not_written(&error))?;
         let snapshot = SnapshotOf::<M> { meta: transfer.meta, snapshot };
-        // Behind an unfinished install, openraft would apply entries that this snapshot has purged, and panic.
-        if !is_disabled(Safeguard::FlushBeforeInstall) {
-            wait_for_flush(raft, transfer.vote).await?;
-        }
         self.installs.store(true, Ordering::Release);
         let response = raft.install_full_snapshot(transfer.vote, snapshot).await;
         self.installs.store(false, Ordering::Release);
-        let response = response.map_err(refuse)?;
-        if is_disabled(Safeguard::FlushAfterInstall) {
-            return Ok(encode(&response));
-        }
-        // Persist, then reply: openraft answers at once if committed entries cover the snapshot, also unflushed ones.
-        let higher = wait_for_flush(raft, transfer.vote).await?;
-        Ok(encode(&higher.map_or(response, SnapshotResponse::new)))
-    }
-}
-
-/// Waits until all that openraft has accepted is on the disk: it answers an empty append only then. If the replica has
-/// a higher vote than `vote`, returns that at once.
-async fn wait_for_flush<M: StateMachine>(
-    raft: &Raft<TypeConfig, StateStore<M>>,
-    vote: Vote,
-) -> Result<Option<Vote>, PeerRefusal> {
-    let empty =
-        AppendEntriesRequest { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    match raft.append_entries(empty).await.map_err(refuse)? {
-        AppendEntriesResponse::HigherVote(higher) => Ok(Some(higher)),
-        _ => Ok(None),
+        Ok(encode(&response.map_err(refuse)?))
     }
 }
 

@@ -20,6 +20,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio_util::sync::CancellationToken;
 
+use crate::log::deferred::{DeferredReader, is_placeholder};
+use crate::log::entry_codec::entry_bytes;
 use crate::log::recovery::for_each_entry;
 use crate::log::spill::{LogSpill, LogTier};
 use crate::log::store::LogStore;
@@ -88,7 +90,15 @@ async fn assert_holds(log: &mut LogStore, model: &[Entry], skipped: usize) {
     }
     if let Some([part @ .., end]) = model.get(skipped..) {
         let range = model[skipped].log_id.index..end.log_id.index;
-        let streamed: Vec<_> = log.entries_stream(range).await.try_collect().await.unwrap();
+        let mut streamed: Vec<_> = log.entries_stream(range).await.try_collect().await.unwrap();
+        assert!(
+            streamed.iter().all(|entry| entry_bytes(entry) <= 512),
+            "INV-8: openraft holds them"
+        );
+        let mut reader = DeferredReader::default();
+        for entry in streamed.iter_mut().filter(|entry| is_placeholder(entry)) {
+            *entry = reader.read(log, entry.log_id).await.unwrap();
+        }
         assert_eq!(streamed, part);
     }
 }

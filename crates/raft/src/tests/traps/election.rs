@@ -60,16 +60,16 @@ async fn without_pre_votes_that_are_asked_for_the_term_grows() {
     }
 }
 
-/// Virtual time from asking for it until another replica leads.
+/// Virtual time from asking for it until a later term has a leader.
 async fn hand_over_time(seed: u64) -> Duration {
     let cluster = seeded(seed).await;
     let (old, group) = cluster.leader(&[]).await;
     put(&group, "k", "1").await.unwrap();
     cluster.wait_equal().await;
     let before = now();
-    // Without the safeguard it gives up at its deadline; the time until a leader counts.
-    let _ = group.replica().hand_over(now() + Duration::from_secs(20)).await;
-    cluster.leader(&[old]).await;
+    let handed = group.replica().hand_over(now() + Duration::from_secs(20)).await;
+    let (new, _) = cluster.leader(&[]).await;
+    assert!(handed.is_err() || new != old, "the old leader leads again (seed {seed})");
     now() - before
 }
 

@@ -1,4 +1,4 @@
-//! Frames that reach a follower in an order that the pinned openraft gets wrong. The test plays the leaders.
+//! Frames that reach a follower in an order that openraft got wrong before 0.10.2. The test plays the leaders.
 
 use std::time::Duration;
 
@@ -95,12 +95,23 @@ async fn an_old_vote_with_a_later_commit_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_the_check_of_the_commit_term_uncommitted_entries_are_applied() {
+async fn openraft_applies_nothing_for_a_commit_of_a_later_term() {
     let _out = disable(Safeguard::CommitTerm);
     let follower = LoneFollower::start().await;
     follower.append(1, (10, 0), Some(log_id(2, 3))).await.unwrap();
-    follower.cluster.until("it applies", |_| follower.applied() > 0).await;
-    assert_eq!(follower.applied(), 9);
+    // Virtual time passes only when no task can run.
+    follower.append(1, (10, 1), None).await.unwrap();
+    assert_eq!(follower.applied(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_waits_for_the_flush_of_earlier_entries() {
+    let follower = LoneFollower::start().await;
+    timeout(FLUSH / 10, follower.append(1, (10, 1), None))
+        .await
+        .expect_err("the flush is not done");
+    timeout(FLUSH / 10, follower.append(1, (10, 0), None)).await.expect_err("the disk may hang");
+    timeout(FLUSH, follower.append(1, (10, 0), None)).await.unwrap().unwrap();
 }
 
 /// Power is lost right after the reply to a snapshot of index 19, which unflushed entries cover.
@@ -117,15 +128,7 @@ async fn last_index_after_a_covered_snapshot() -> u64 {
 
 #[tokio::test(start_paused = true)]
 async fn an_acknowledged_snapshot_survives_a_loss_of_power() {
-    // As if the append had arrived after that wait.
-    let _out = disable(Safeguard::FlushBeforeInstall);
     assert_eq!(last_index_after_a_covered_snapshot().await, 19);
-}
-
-#[tokio::test(start_paused = true)]
-async fn without_the_flushes_an_acknowledged_snapshot_is_lost() {
-    let _out = [Safeguard::FlushBeforeInstall, Safeguard::FlushAfterInstall].map(disable);
-    assert_eq!(last_index_after_a_covered_snapshot().await, 9);
 }
 
 /// A new leader gives up on its snapshot, probes the log, and sends another while the disk is still busy.
@@ -143,12 +146,4 @@ async fn a_snapshot_behind_an_unfinished_one_is_installed() {
     let follower = LoneFollower::start().await;
     overlap_two_snapshots(&follower).await.unwrap();
     assert_eq!(follower.applied(), 20);
-}
-
-#[tokio::test(start_paused = true)]
-async fn without_the_wait_a_snapshot_behind_an_unfinished_one_stops_the_replica() {
-    let _out = disable(Safeguard::FlushBeforeInstall);
-    let follower = LoneFollower::start().await;
-    let refusal = overlap_two_snapshots(&follower).await.unwrap_err();
-    assert!(refusal.0.contains("panicked"), "{refusal:?}");
 }

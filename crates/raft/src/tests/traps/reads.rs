@@ -96,11 +96,10 @@ async fn without_an_end_at_the_hand_over_a_lease_is_stale() {
     assert!(stale > 0, "if not, the safeguard is not needed");
 }
 
-/// When an entry is committed openraft queues an append that holds nothing, and takes the answer to the entry before
-/// it for one to that as well.
+/// When an entry is committed openraft queues an append that holds nothing. The answer to the entry before it must
+/// not count for that append.
 #[tokio::test(start_paused = true)]
 async fn an_append_that_nobody_got_prolongs_no_lease() {
-    let mut prolonged = 0;
     for seed in SEEDS {
         let cluster = seeded(seed).await;
         let (old, group) = cluster.leader(&[]).await;
@@ -139,14 +138,13 @@ async fn an_append_that_nobody_got_prolongs_no_lease() {
         let (lease, arrived) = (lease(cluster.options.settings.promise()), *arrived.lock());
         assert!(group.replica().leased_term().is_some(), "seed {seed}");
         tokio::time::sleep_until(arrived + lease).await;
-        prolonged += u64::from(group.replica().quorum().age.is_some_and(|age| age < lease));
+        assert!(group.replica().quorum().age.is_some_and(|age| age >= lease), "seed {seed}");
         assert_eq!(group.replica().leased_term(), None, "seed {seed}");
     }
-    assert!(prolonged > 0, "if openraft counts what arrived, its own time will do");
 }
 
 /// Two entries are on their way, and nothing that the leader sends after them arrives. The answer to the first commits
-/// it, so openraft queues an empty append, and credits the answer to the second to that one. Whether a read that began
+/// it, so openraft queues an empty append, for which the answer to the second must not count. Whether a read that began
 /// in between is confirmed: the followers may have elected another leader since they answered.
 async fn confirmed_by_earlier_answers(seed: u64) -> bool {
     let settings = RaftSettings { heartbeat: ms(50), ..RaftSettings::default() };

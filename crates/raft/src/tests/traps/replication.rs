@@ -9,7 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use openraft::errors::RPCError;
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, VoteResponse};
 use openraft::{EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use raftcache_base::runtime::clock::now;
@@ -34,6 +34,7 @@ use crate::frame_codec::{
 use crate::log::store::LogStore;
 use crate::log_clock::{AppliedTime, LogClock};
 use crate::lost_replicas::LostReplicas;
+use crate::messages::{AppendResponse, RequestVote};
 use crate::network::{NetworkContext, NetworkFactory, PeerNetwork};
 use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
@@ -90,7 +91,7 @@ async fn an_append_stream_fails_only_after_it_took_a_request() {
 }
 
 /// Answers one append after the other with what it was given.
-struct Answers(Mutex<Vec<AppendEntriesResponse<TypeConfig>>>);
+struct Answers(Mutex<Vec<AppendResponse>>);
 
 impl Handler for Answers {
     fn handle(
@@ -109,13 +110,13 @@ impl Handler for Answers {
 #[tokio::test(start_paused = true)]
 async fn a_conflict_below_what_was_acknowledged_is_told_and_kept_from_openraft() {
     let network = SimNetwork::new(1);
-    let answers = vec![AppendEntriesResponse::Conflict, AppendEntriesResponse::Success];
+    let answers = vec![AppendResponse::Conflict, AppendResponse::Success];
     network.register(NodeId(2), Arc::new(Answers(Mutex::new(answers))));
     let lost = LostReplicas::default();
     let mut peer = connection(&network, lost.clone()).await;
     let option = || RPCOption::new(Duration::from_millis(150));
     let held = peer.append_entries(empty_append(Some(log_id(1, 7))), option()).await;
-    assert_eq!(held.unwrap(), AppendEntriesResponse::Success);
+    assert_eq!(held.unwrap(), Ok(Some(log_id(1, 7))));
     let conflict = peer.append_entries(empty_append(Some(log_id(1, 5))), option()).await;
     assert!(matches!(conflict, Err(RPCError::Unreachable(_))), "{conflict:?}");
     let key = LogKey { group: GROUP, replica: ReplicaId(2) };
@@ -125,15 +126,15 @@ async fn a_conflict_below_what_was_acknowledged_is_told_and_kept_from_openraft()
 #[tokio::test(start_paused = true)]
 async fn a_conflict_above_what_was_acknowledged_is_openrafts_and_one_with_nothing_is_an_error() {
     let network = SimNetwork::new(1);
-    let conflict = || AppendEntriesResponse::Conflict;
-    let answers = vec![conflict(), conflict(), AppendEntriesResponse::Success];
+    let conflict = || AppendResponse::Conflict;
+    let answers = vec![conflict(), conflict(), AppendResponse::Success];
     network.register(NodeId(2), Arc::new(Answers(Mutex::new(answers))));
     let lost = LostReplicas::default();
     let mut peer = connection(&network, lost.clone()).await;
     let option = || RPCOption::new(Duration::from_millis(150));
-    peer.append_entries(empty_append(Some(log_id(1, 7))), option()).await.unwrap();
+    peer.append_entries(empty_append(Some(log_id(1, 7))), option()).await.unwrap().unwrap();
     let above = peer.append_entries(empty_append(Some(log_id(1, 8))), option()).await;
-    assert_eq!(above.unwrap(), conflict());
+    assert_eq!(above.unwrap(), Err(AppendError::Conflict { log_id: log_id(1, 8), hint: None }));
     // openraft would panic at it.
     let nothing = peer.append_entries(empty_append(None), option()).await;
     assert!(matches!(nothing, Err(RPCError::Unreachable(_))), "{nothing:?}");
@@ -174,7 +175,7 @@ async fn a_dead_follower_costs_little() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_that_fails_before_it_took_a_request_is_retried_without_pause() {
+async fn a_stream_that_fails_before_it_took_a_request_is_retried_with_pauses() {
     let mut cluster = Cluster::with(Options::default()).await;
     let (leader, group) = cluster.leader(&[]).await;
     put(&group, "k", "0").await.unwrap();
@@ -187,8 +188,8 @@ async fn a_stream_that_fails_before_it_took_a_request_is_retried_without_pause()
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let took = now() - begin;
-    println!("{} attempts in {took:?}", early_failures());
-    assert_eq!(early_failures(), EARLY_FAILURES_MAX, "attempts in {took:?}: openraft paused");
+    // 67 heartbeats, and retries that back off to two a second.
+    assert!((60..200).contains(&early_failures()), "{} attempts in {took:?}", early_failures());
 }
 
 /// A follower takes appends for a while without its answers getting through. Returns whether the
@@ -268,7 +269,7 @@ async fn without_the_check_a_replica_votes_under_the_id_of_another() {
     let follower = cluster.groups[&cut_off].replica();
     let vote = Vote::new(99, ReplicaId(8));
     let last = Some(log_id(98, 1_000));
-    let ballot = addressed(ReplicaId(9), &encode(&VoteRequest::<TypeConfig>::new(vote, last)));
+    let ballot = addressed(ReplicaId(9), &encode(&RequestVote::new(vote, last)));
     // Past the leader's lease, so that nothing but the address speaks against it.
     cluster.isolate(cut_off);
     tokio::time::sleep(Duration::from_secs(2)).await;

@@ -107,6 +107,10 @@ async fn restart_inside_the_lease(seed: u64) -> Option<Duration> {
     for voter in &voters {
         cluster.crash(*voter).await;
     }
+    // openraft waits for one lease after a restart, but for one of the new length.
+    cluster.options.settings.heartbeat = Duration::from_millis(50);
+    cluster.options.settings.election_min = Duration::from_millis(150);
+    cluster.options.settings.election_max = Duration::from_millis(300);
     for voter in &voters {
         cluster.start_node(*voter, true).await.unwrap();
     }

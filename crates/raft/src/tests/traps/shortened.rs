@@ -10,6 +10,7 @@ use raftcache_core::types::{Consistency, LogKey, NodeId, Reason, ReplicaId};
 use raftcache_storage::sim_wal::DiskCopy;
 
 use crate::frame_codec::{addressed, encode};
+use crate::messages::RequestVote;
 use crate::testing::kit::{Cluster, GROUP, Options, get, put, soon};
 use crate::types::{TypeConfig, Vote, log_id};
 
@@ -104,7 +105,7 @@ async fn a_lost_replica_helps_nobody_to_lead() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let vote = Vote::new(99, ReplicaId(third.0));
-        let request = openraft::raft::VoteRequest::<TypeConfig>::new(vote, Some(log_id(98, 1_000)));
+        let request = RequestVote::new(vote, Some(log_id(98, 1_000)));
         let frame = addressed(ReplicaId(follower.0), &encode(&request));
         let other =
             [FrameKind::Vote, FrameKind::PreVote, FrameKind::TransferLeader, FrameKind::Snapshot];
