@@ -2,7 +2,7 @@
 
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{CallEffect, Command, Level, TransactionStep};
+use raftcache_core::types::{CallEffect, Command, TransactionStep};
 use raftcache_service::{Operation, ShardSpan};
 
 use crate::front_end::FrontEnd;
@@ -43,7 +43,7 @@ impl FrontEnd {
 
 /// Whether a shard is older than level 3. The cluster's applications then keep the speed that they had.
 fn is_upgraded(table: &RoutingTable) -> bool {
-    table.shards.values().any(|shard| shard.genesis.level < Level::THREE)
+    table.shards.values().any(|shard| !shard.genesis.level.has_cross_shard_commits())
 }
 
 fn writes_collection(step: &TransactionStep) -> bool {

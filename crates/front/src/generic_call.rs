@@ -59,7 +59,7 @@ impl GenericCall {
 
 /// A linearizable read that, from level 3 on, does not count as a use of its key.
 pub(crate) fn without_touch(front: &FrontEnd) -> Consistency {
-    if front.service.level() >= Level::THREE {
+    if front.service.level().has_no_touch_reads() {
         Consistency::NoTouch
     } else {
         Consistency::Linearizable

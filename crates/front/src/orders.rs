@@ -202,7 +202,7 @@ impl Perform for ReplicasOrder {
         if table.shards.is_empty() {
             return Err(Reason::NotReady.into());
         }
-        table.level.allows(Level::THREE)?;
+        table.level.allows(Level::REPLICA_COUNT_CHANGES)?;
         let plan = {
             let after = table_after(&table, order).map_err(|problem| refused_plan(&problem))?;
             Some(ReplicasPlan::new([&table, &after], &usage, self.allow_eviction)?)

@@ -31,7 +31,7 @@ pub(crate) async fn admit<'s>(
     let permit = service.admit_pubsub(bytes, call.arrived, call.deadline).await?;
     // A starting node has parsed the message before it knew the level.
     if messages.iter().any(|message| message.payload.len() > VALUE_BYTES_MAX) {
-        service.table().level.allows(Level::THREE)?;
+        service.table().level.allows(Level::LARGE_REQUESTS)?;
     }
     Ok((service.broker().ok_or(Reason::NotReady)?, permit))
 }

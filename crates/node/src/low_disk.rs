@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
-use raftcache_core::types::{GroupId, Level, LogKey, NodeId};
+use raftcache_core::types::{GroupId, LogKey, NodeId};
 use raftcache_storage::disk::offload;
 use raftcache_storage::health::{LowSpace, check_space};
 use tokio::time::{sleep, timeout};
@@ -56,7 +56,8 @@ async fn report_space(host: &Host) {
 }
 
 async fn tell_peers(host: &Host, low: LowSpace) {
-    let Some(table) = host.current_table().filter(|table| table.level >= Level::THREE) else {
+    let Some(table) = host.current_table().filter(|table| table.level.has_low_disk_notices())
+    else {
         return;
     };
     let is_stalled = host.storage.health.stall().is_some();

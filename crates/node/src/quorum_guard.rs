@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::Transport as _;
+use raftcache_core::types::GroupId;
 use raftcache_core::types::ids::names;
-use raftcache_core::types::{GroupId, Level};
 use raftcache_raft::quorum::{Quorum, QuorumState};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +38,7 @@ pub(crate) async fn run(host: Arc<Host>, cancel: CancellationToken) {
 pub(crate) async fn find_routes(host: Arc<Host>, cancel: CancellationToken) {
     let nodes = || {
         let table = host.table.get().map(|table| Arc::clone(&table.borrow()));
-        let table = table.filter(|table| table.level >= Level::THREE);
+        let table = table.filter(|table| table.level.has_relay_routes());
         table.map_or_else(Vec::new, |table| table.nodes.keys().copied().collect())
     };
     cancel.run_until_cancelled(host.relay.find_routes(nodes)).await;

@@ -47,7 +47,9 @@ pub fn first_level(key: LogKey, wal: &dyn Wal, newest_genesis: Level) -> io::Res
                 ShardEntry::Batch(batch) => {
                     batch.writes.iter().for_each(|write| bounds.add(&write.command))
                 }
-                _ if bounds.raised_to.is_none() => bounds.needed = bounds.needed.max(Level::THREE),
+                _ if bounds.raised_to.is_none() => {
+                    bounds.needed = bounds.needed.max(Level::LARGE_REQUESTS)
+                }
                 _ => {}
             }
         }

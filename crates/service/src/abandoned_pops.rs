@@ -230,7 +230,7 @@ async fn take_back<G: LocalGroup>(
 impl<G: LocalGroup> Shards<G> {
     async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
         // An older build cannot decode the command.
-        self.router.table().level.allows(Level::THREE)?;
+        self.router.table().level.allows(Level::PUT_BACKS)?;
         let mut unit = Unit::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
         // INV-6: all runs share one request id, as the retries of a caller do.
         let (issued, mut unknown_since) = (self.ids.take()?, None::<Instant>);

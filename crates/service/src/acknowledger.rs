@@ -20,7 +20,7 @@ use raftcache_core::types::commands::Acknowledge;
 use raftcache_core::types::limits::{
     ACKNOWLEDGED_IDS_MAX, POP_REPLIES_BYTES_MAX, POP_REPLY_HOLD_MS,
 };
-use raftcache_core::types::{Command, Level, Origin, RequestId, ShardId, Slot};
+use raftcache_core::types::{Command, Origin, RequestId, ShardId, Slot};
 use tokio::task::JoinHandle;
 
 use crate::local_group::LocalGroup;
@@ -93,13 +93,13 @@ impl<G: LocalGroup> Acknowledger<G> {
 
     fn pins_large_replies(&self) -> bool {
         let shards = self.shards.upgrade();
-        shards.is_some_and(|shards| shards.router.table().level >= Level::THREE)
+        shards.is_some_and(|shards| shards.router.table().level.has_large_replies())
     }
 
     /// A caller has acknowledged a reply.
     pub(crate) fn on_receipt(&self, table: &RoutingTable, id: RequestId, slot: Slot, bytes: usize) {
         // A build of level 1 cannot decode the command.
-        if let Some(shard) = table.owner(slot).filter(|_| table.level >= Level::TWO) {
+        if let Some(shard) = table.owner(slot).filter(|_| table.level.has_caller_receipts()) {
             let receipt = Receipt { id: (Origin::Caller, id), shard, slot: Some(slot) };
             self.add(receipt, bytes.min(BATCH_BYTES));
         }

@@ -9,8 +9,7 @@ use raftcache_base::runtime::clock::Instant;
 use raftcache_core::cluster::machine::Order;
 use raftcache_core::shard::machine::{version_epoch, versions_from};
 use raftcache_core::types::{
-    Command, Error, GroupId, Level, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId,
-    Version,
+    Command, Error, GroupId, RaiseVersions, Reason, Reply, Resource, ShardAnswer, ShardId, Version,
 };
 use raftcache_raft::cross_shard::begin_backup;
 use raftcache_raft::replica::Chunks;
@@ -21,7 +20,7 @@ use crate::local_group::LocalGroup;
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::begin_backup`.
     pub(crate) async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error> {
-        if self.shards.placed(deadline).await?.level < Level::THREE {
+        if !self.shards.placed(deadline).await?.level.has_consistent_backups() {
             return Ok(None);
         }
         let peers = self.shards.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;

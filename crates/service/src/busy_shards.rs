@@ -16,7 +16,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::{GroupId, Level, NodeId};
+use raftcache_core::types::{GroupId, NodeId};
 use raftcache_raft::long_work::LongWork;
 use tokio::time::{sleep, sleep_until};
 
@@ -72,7 +72,7 @@ impl BusyShards {
             sleep(INTERVAL).await;
             loop {
                 let (groups, table) = (work.running_since(checked), Arc::clone(&table.borrow()));
-                if groups.is_empty() || table.level < Level::THREE {
+                if groups.is_empty() || !table.level.has_deadline_extensions() {
                     break;
                 }
                 checked = now();

@@ -83,7 +83,7 @@ pub(crate) fn compress(
     level: impl Fn() -> Level,
     operation: &mut Operation,
 ) {
-    if cache.compression == Codec::Off || level() < Level::TWO {
+    if cache.compression == Codec::Off || !level().has_compression() {
         return;
     }
     match operation {

@@ -27,7 +27,7 @@ pub(crate) fn split_request(
     let Request { operation, request_id, deadline, extension_s, span, trace, budget, .. } = request;
     let mut caller = Caller { request_id, part: 0, deadline, extension_s, span, trace, budget };
     let seconds = allowance_s(&operation, bytes, limits);
-    if seconds > 0 && level >= Level::THREE {
+    if seconds > 0 && level.has_deadline_extensions() {
         caller.extend_by(seconds);
     }
     (operation, caller)

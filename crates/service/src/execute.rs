@@ -418,7 +418,7 @@ impl<G: LocalGroup> Scripting for Service<G> {
     async fn load_script(&self, source: ScriptSource, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit(1, source.text.len())?;
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.load(source, deadline).await
     }
 
@@ -429,14 +429,14 @@ impl<G: LocalGroup> Scripting for Service<G> {
     ) -> Result<Option<ScriptSource>, Error> {
         let _permit = self.inner.admission.admit(1, 0)?;
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.find(sha, deadline).await
     }
 
     async fn flush_scripts(&self, deadline: Instant) -> Result<(), Error> {
         let _permit = self.inner.admission.admit(1, 0)?;
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.wait_for_level(Level::SCRIPTS, deadline).await?;
         self.inner.scripts.flush(deadline).await
     }
 }
@@ -475,8 +475,8 @@ impl<G: LocalGroup> Inner<G> {
         let shards = &self.shards;
         let (reads, level) = shards.router.reads_and_level();
         choose_read_mode(reads, &mut request.operation);
-        if level < Level::THREE && self.may_need_large_limits(&request.operation) {
-            Box::pin(self.wait_for_level(Level::THREE, request.deadline)).await?;
+        if !level.has_large_requests() && self.may_need_large_limits(&request.operation) {
+            Box::pin(self.wait_for_level(Level::LARGE_REQUESTS, request.deadline)).await?;
         }
         stamp_and_check(limits, cache, || shards.router.request_limits(), &mut request.operation)?;
         // Before it is forwarded: an older build could not decode it.

@@ -178,8 +178,10 @@ impl<G: LocalGroup> Shards<G> {
         caller: Caller,
     ) -> Result<Response, Error> {
         if slots.is_none() && caller.span == ShardSpan::Whole && self.may_span(&caller) {
-            let flush =
-                Flush { slots: SlotSet::all(), target: flush_target(database, Level::THREE) };
+            let flush = Flush {
+                slots: SlotSet::all(),
+                target: flush_target(database, Level::CROSS_SHARD_COMMITS),
+            };
             return self.ask_coordinator(Command::Flush(flush), caller).await.map(Response::Shard);
         }
         let (mut left, mut flushed, mut errors) =

@@ -18,8 +18,8 @@ use raftcache_core::types::limits::{
     FRAME_BYTES_MAX, LARGE_FORWARD_BYTES, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
 };
 use raftcache_core::types::{
-    Answer, Error, FillAnswer, GroupId, Level, NodeId, Reason, Reply, RequestLimits, RoutingEpoch,
-    Write, reply,
+    Answer, Error, FillAnswer, GroupId, NodeId, Reason, Reply, RequestLimits, RoutingEpoch, Write,
+    reply,
 };
 use raftcache_raft::late_answers::LateAnswers;
 use raftcache_raft::long_work::LongWorkGuard;
@@ -140,7 +140,7 @@ impl AsRef<[u8]> for LargeResponse {
 /// Bytes of values that a response may have. An origin reserves more than a frame only for one large result.
 fn answer_budget<G: LocalGroup>(shards: &Shards<G>, reserved_bytes: u64) -> usize {
     let reserved_bytes = usize::try_from(reserved_bytes).unwrap_or(usize::MAX);
-    match reserved_bytes > ANSWER_BYTES_MAX && shards.router.table().level >= Level::THREE {
+    match reserved_bytes > ANSWER_BYTES_MAX && shards.router.table().level.has_large_replies() {
         true => reserved_bytes.min(RequestLimits::CEILING.reply_bytes + ANSWER_BYTES_MAX),
         false => reserved_bytes.min(ANSWER_BYTES_MAX),
     }

@@ -11,8 +11,8 @@ use raftcache_core::types::commands::TransactionMode;
 use raftcache_core::types::limits::{FIELD_WORK, TRANSACTION_OPERATIONS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
-    CallOrigin, Command, Consistency, Error, Level, Query, Reason, Refusal, Reply, ShardAnswer,
-    ShardId, ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
+    CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
+    ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
 };
 
 use crate::attempts::lacks_space;
@@ -326,7 +326,7 @@ impl<G: LocalGroup> Shards<G> {
         let span = if spans || may_stop { caller.span } else { ShardSpan::Never };
         let caller = Caller { span, ..caller };
         let mode = match may_stop {
-            _ if self.router.table().level < Level::THREE => TransactionMode::Atomic,
+            _ if !self.router.table().level.has_pipeline_modes() => TransactionMode::Atomic,
             true => TransactionMode::Pipeline,
             false => TransactionMode::Batch,
         };

@@ -36,8 +36,8 @@ pub(crate) fn prepare_scripts(
 }
 
 fn set_flags(level: Level, span: ShardSpan, script: &mut Script) {
-    script.reports_reads &= level >= Level::THREE;
-    script.may_span = level >= Level::THREE && span != ShardSpan::Never;
+    script.reports_reads &= level.has_script_read_reports();
+    script.may_span = level.has_cross_shard_commits() && span != ShardSpan::Never;
 }
 
 /// A job queue adds hundreds of jobs in one transaction, each with the same long script and the same keys. The text and
@@ -47,7 +47,7 @@ fn prepare_steps(level: Level, span: ShardSpan, steps: &mut [TransactionStep]) {
     for step in steps {
         let TransactionStep::Write(Command::Script(script)) = step else { continue };
         set_flags(level, span, script);
-        if level >= Level::THREE && !texts.insert(script.source.sha) {
+        if level.has_shared_script_texts() && !texts.insert(script.source.sha) {
             script.source.text.clear();
         }
         if !script.is_keyless {

@@ -168,7 +168,7 @@ impl ScriptStore {
         if table.epoch == RoutingEpoch(0) {
             return Err(Reason::NotReady.into());
         }
-        table.level.allows(Level::TWO)
+        table.level.allows(Level::SCRIPTS)
     }
 }
 

@@ -12,7 +12,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::{ChannelKind, ChannelMessage};
 use raftcache_core::types::limits::{CENSUS_BYTES_MAX, PUBLISH_FRAME_BYTES};
 use raftcache_core::types::validate::invalid;
-use raftcache_core::types::{Error, GroupId, Level, NodeId, Reason, Resource};
+use raftcache_core::types::{Error, GroupId, NodeId, Reason, Resource};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -191,7 +191,7 @@ impl Broker {
         channels: &[Bytes],
     ) -> BTreeMap<Bytes, u64> {
         let names = channels.iter().cloned().collect();
-        let filter = match self.routing.borrow().level >= Level::THREE {
+        let filter = match self.routing.borrow().level.has_receiver_counts() {
             true => ChannelFilter::Receiving(names),
             false => ChannelFilter::Named(names),
         };

@@ -173,7 +173,10 @@ impl<'a> Connections<'a> {
     ) -> Result<A, Error> {
         let (mut failed_at, mut addrs) = (None, self.all_addrs());
         let is_new = async |node: NodeConnection, page: StatusPage| {
-            (page.status.levels.level_max >= Level::THREE)
+            page.status
+                .levels
+                .level_max
+                .has_backup_state()
                 .then_some(node)
                 .ok_or_else(|| "it runs an older release".to_owned())
         };

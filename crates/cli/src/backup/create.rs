@@ -16,7 +16,7 @@ use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::snapshot_record::{Chunk, Header};
 use raftcache_core::text::units::size;
-use raftcache_core::types::{GroupId, Level, ShardId, SlotSet, Version};
+use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
 use raftcache_storage::snapshot_files::build_allowance;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -322,7 +322,7 @@ impl<'a, 'b, 'p> Backup<'a, 'b, 'p> {
                 Err(obstacle) => return Ok(InstantCopy::Failed(obstacle.of(shard))),
             }
         }
-        if self.connections.level() < Level::THREE {
+        if !self.connections.level().has_consistent_backups() {
             return Ok(InstantCopy::Unsupported);
         }
         let (began, collisions, shards) = (now(), self.collisions, leaders.len());
@@ -385,7 +385,7 @@ impl<'a, 'b, 'p> Backup<'a, 'b, 'p> {
     ) -> anyhow::Result<Result<(), Obstacle>> {
         let (mut admin, shard_id) = (leader.admin(), u32::from(shard.0));
         // From a leader, because a change of libraries is acknowledged only after all leaders have it.
-        if self.directory.manifest().parts.is_empty() && self.connections.level() >= Level::THREE {
+        if self.directory.manifest().parts.is_empty() && self.connections.level().has_functions() {
             match admin.backup_libraries(timed(pb::BackupLibrariesRequest {})).await {
                 Ok(answer) => self.directory.set_libraries(&answer.get_ref().payload)?,
                 Err(status) => {

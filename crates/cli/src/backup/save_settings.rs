@@ -7,8 +7,8 @@ use bytes::Bytes;
 use raftcache_admin_model::{SavedSettings, SavedSize, StatusPage};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock, now};
 use raftcache_client::pb;
+use raftcache_core::types::GroupId;
 use raftcache_core::types::wire::{get_bytes, put_bytes};
-use raftcache_core::types::{GroupId, Level};
 use tonic::{Code, Streaming};
 
 use super::connections::{Connections, ELECTION_WAIT, NodeConnection, describe};
@@ -78,7 +78,7 @@ impl SettingsCopy {
             if !source.is(&page) {
                 return Err("it does not lead the controller".to_owned());
             }
-            if page.status.levels.level_max < Level::THREE {
+            if !page.status.levels.level_max.has_backup_state() {
                 return Ok(Err(format!("{} runs an older release", node.addr)));
             }
             let request = pb::BackupSettingsRequest { stale_ok: source != SettingsSource::Leader };
@@ -181,7 +181,7 @@ pub(super) async fn save(
 
 /// Resets the cluster's age of the last backup. The backup is good without that, so a failure is a warning.
 pub(super) async fn report_complete(connections: &Connections<'_>, begun_unix_ms: u64) {
-    if connections.level() < Level::THREE {
+    if !connections.level().has_backup_state() {
         return;
     }
     // An age, because this machine's clock may differ from the cluster's.

@@ -88,11 +88,11 @@ impl Inventory {
     /// Refuses a cluster whose level lacks a type or a database of the backup.
     pub(super) fn check_level(&self, level: Level) -> Result<(), Error> {
         for (count, what, needed) in [
-            (self.collections, "collections", Level::TWO),
-            (self.compressed, "compressed values", Level::TWO),
-            (self.libraries.len() as u64, "libraries of functions", Level::THREE),
-            (self.paged, "strings above 1 MiB", Level::THREE),
-            (self.with_side, "keys with consumer groups or expiring fields", Level::THREE),
+            (self.collections, "collections", Level::COLLECTIONS),
+            (self.compressed, "compressed values", Level::COMPRESSION),
+            (self.libraries.len() as u64, "libraries of functions", Level::FUNCTIONS),
+            (self.paged, "strings above 1 MiB", Level::PAGED_STRINGS),
+            (self.with_side, "keys with consumer groups or expiring fields", Level::SIDE_TREES),
         ] {
             if let (1.., Err(error)) = (count, level.allows(needed)) {
                 return Err(Error::Usage(format!(

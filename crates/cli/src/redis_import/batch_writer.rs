@@ -68,7 +68,7 @@ impl BatchWriter {
     ) -> anyhow::Result<Self> {
         let page = Box::pin(target.diagnose(target.page())).await?;
         let level = page.status.levels.level;
-        level.allows(Level::TWO).map_err(|error| Error::Usage(error.to_string()))?;
+        level.allows(Level::PIECE_IMPORTS).map_err(|error| Error::Usage(error.to_string()))?;
         let mut nodes = ImportNode::find_all(target, &page).await?;
         let addrs = nodes.iter().map(|node| node.addr.clone()).collect();
         let target = Target { addrs, ..target.clone() };

@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use raftcache_client::CallReply;
-use raftcache_core::types::Level;
 
 use super::batch_writer::BatchWriter;
 use super::imported_key::NEEDS_UPGRADE;
@@ -25,7 +24,7 @@ impl BatchWriter {
 
     /// A library that does not load is named and counted.
     pub async fn copy_library(&mut self, name: &[u8], code: Bytes) -> anyhow::Result<()> {
-        if self.level < Level::THREE {
+        if !self.level.has_functions() {
             return self.fail_library(name, &format!("functions {NEEDS_UPGRADE}"));
         }
         let mut load = command!["FUNCTION", "LOAD"];

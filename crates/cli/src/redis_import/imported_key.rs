@@ -147,7 +147,7 @@ impl ImportRules {
 
     fn string(&self, string: Bytes) -> anyhow::Result<PreparedKey> {
         let is_hyperloglog = matches!(*string, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
-        ensure!(!is_hyperloglog || self.level >= Level::THREE, "HyperLogLogs {NEEDS_UPGRADE}");
+        ensure!(!is_hyperloglog || self.level.has_hyperloglogs(), "HyperLogLogs {NEEDS_UPGRADE}");
         self.check_length("the value", string.len())?;
         if string.len() <= VALUE_BYTES_MAX {
             return Ok(PreparedKey::of_value(string, false));
@@ -169,7 +169,7 @@ impl ImportRules {
             self.check_length("an element", longest_element(value.view()))?;
         }
         let is_stream = value.view().stream().is_some();
-        if self.level < Level::THREE && !value.view().side().is_empty() {
+        if !self.level.has_side_trees() && !value.view().side().is_empty() {
             ensure!(is_stream, "the TTLs of hash fields {NEEDS_UPGRADE}");
             value.side_mut().remove_range(0..usize::MAX);
             loss = Some(format!("only its entries can be copied: consumer groups {NEEDS_UPGRADE}"));
@@ -189,7 +189,7 @@ impl ImportRules {
     fn check_length(&self, what: &str, bytes: usize) -> anyhow::Result<()> {
         let bytes_max = self.value_bytes_max;
         ensure!(
-            bytes <= VALUE_BYTES_MAX || self.level >= Level::THREE,
+            bytes <= VALUE_BYTES_MAX || self.level.has_paged_strings(),
             "{what} has {bytes} bytes: more than {VALUE_BYTES_MAX} {NEEDS_UPGRADE}"
         );
         ensure!(

@@ -73,7 +73,7 @@ pub(super) fn check_pieces(
     metadata: &MetadataMap,
     level: Level,
 ) -> Result<Import, Error> {
-    level.allows(Level::TWO)?;
+    level.allows(Level::PIECE_IMPORTS)?;
     let mut import = check(request, database(metadata, level)?)?;
     for (at, entry) in import.entries.iter_mut().enumerate() {
         // The service checks the payload.

@@ -125,7 +125,7 @@ impl Http {
         let database = query.number("database")?.unwrap_or(0);
         let database = self.select(head, database, &["scan", "type", "ttl"]).await?;
         // A lower level would count each key as used, and a walk over all keys would erase the eviction order.
-        self.front.service.level().allows(Level::THREE)?;
+        self.front.service.level().allows(Level::NO_TOUCH_READS)?;
         let (limits, call) = (self.front.limits_in_force(), head.call(&self.front)?);
         let scan = Operation::Scan(ScanRequest {
             scope: database.into(),

@@ -128,7 +128,7 @@ pub(super) fn call(
 pub(super) fn context<'a>(resp: &Resp, session: &'a mut Session, writes: bool) -> Context<'a> {
     let limits = &resp.front.limits;
     let consistency = match writes || !session.readonly || session.tracking.is_some() {
-        _ if session.no_touch && !writes && resp.front.service.level() >= Level::THREE => {
+        _ if session.no_touch && !writes && resp.front.service.level().has_no_touch_reads() => {
             Consistency::NoTouch
         }
         true => Consistency::Linearizable,

@@ -8,7 +8,7 @@ use raftcache_core::cluster::table::{NodeInfo, RoutingTable};
 use raftcache_core::redis::row::{Row, Run};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::{Level, NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
+use raftcache_core::types::{NodeId, RespValue, SLOTS, ShardId, Slot, SlotSet};
 
 use super::session::{Burst, Session};
 use super::shared::Resp;
@@ -23,7 +23,7 @@ pub(super) fn is_cluster_client(resp: &Resp, session: &Session) -> bool {
 
 /// Whether the connection's transactions and scripts may use several shards.
 pub(super) fn may_span_shards(resp: &Resp, session: &Session) -> bool {
-    !is_cluster_client(resp, session) && resp.front.service.level() >= Level::THREE
+    !is_cluster_client(resp, session) && resp.front.service.level().has_cross_shard_commits()
 }
 
 /// For a connection that takes redirects: `CROSSSLOT` if the keys span slots, `MOVED` if another node leads their

@@ -18,7 +18,7 @@ use raftcache_core::redis::scripts::{as_step, runs_script, time_step};
 use raftcache_core::redis::server::ServerCommand;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::{
-    Answer, Consistency, Error, ErrorText, Inspect, Level, LimitSetting, Query, Reason, Reply,
+    Answer, Consistency, Error, ErrorText, Inspect, LimitSetting, Query, Reason, Reply,
     ShardAnswer, TransactionStep, Watch,
 };
 use raftcache_service::{Multi, Operation, Response};
@@ -251,7 +251,7 @@ fn reads_shard_clock(
 ) -> bool {
     let keys = || queued.iter().map(|(row, args)| row.keys_of(args).count()).sum::<usize>();
     queued.iter().any(|(row, _)| is_time(row))
-        && resp.front.service.level() >= Level::FOUR
+        && resp.front.service.level().has_script_clock()
         && (1..=session.limits.script_writes_max).contains(&keys())
 }
 

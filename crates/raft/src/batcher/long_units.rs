@@ -90,7 +90,7 @@ impl BatchQueue {
             let count = positions(&writes);
             match limits {
                 None if bytes > UNPARTED_BYTES_MAX || count > BATCH_WRITES_MAX => {
-                    let detail = format!("a request of this size needs {}", Level::THREE);
+                    let detail = format!("a request of this size needs {}", Level::LARGE_REQUESTS);
                     Err(Reason::UpgradeWaits { detail }.into())
                 }
                 Some(limits) if !has_scripts && needs_parts(bytes, count) => {

@@ -16,7 +16,7 @@ use raftcache_core::shard::assembly::checksum_with;
 use raftcache_core::shard::machine::{EarlierGrowth, Machine};
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Command, Error, Level, Refusal, RequestLimits, Resource, TransactionStep, Write,
+    Command, Error, Refusal, RequestLimits, Resource, TransactionStep, Write,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
@@ -193,5 +193,5 @@ impl PartWriter {
 
 /// The shard's request limits; `None` if its level has no parts.
 pub(super) fn limits_with_parts(machine: &Machine) -> Option<RequestLimits> {
-    (machine.level() >= Level::THREE).then(|| machine.request_limits())
+    machine.level().has_large_requests().then(|| machine.request_limits())
 }

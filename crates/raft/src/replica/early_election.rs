@@ -17,7 +17,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
-use raftcache_core::types::{Level, NodeId, ReplicaId};
+use raftcache_core::types::{NodeId, ReplicaId};
 use tokio::time::{sleep, sleep_until};
 
 use super::{Inner, Replica, StateMachine};
@@ -56,7 +56,7 @@ impl<M: StateMachine> Inner<M> {
         let is_stated = &self.context.lease_demand.is_stated;
         let level =
             || self.machine.figure(|state| state.machine.level(), |summary, _| summary.level);
-        if !is_stated.load(Ordering::Relaxed) && level() >= Level::THREE {
+        if !is_stated.load(Ordering::Relaxed) && level().has_early_elections() {
             is_stated.store(true, Ordering::Relaxed);
         }
     }

@@ -40,7 +40,7 @@ impl ShardGroup {
         Box::pin(async move {
             group.check_leader()?;
             let generation = group.check_generation(group.addressee(&message)?)?;
-            group.require_level(Level::THREE)?;
+            group.require_level(Level::CROSS_SHARD_COMMITS)?;
             match &message {
                 Message::Hold(request) => {
                     group.pass_batch_throttle(deadline).await?;

@@ -14,8 +14,8 @@ use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
 use raftcache_core::types::{
-    Answer, CallerRequestId, Consistency, Error, ErrorKind, Level, LimitSetting, Outcome, Reason,
-    Reply, Resource, RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
+    Answer, CallerRequestId, Consistency, Error, ErrorKind, LimitSetting, Outcome, Reason, Reply,
+    Resource, RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
 };
 use tokio::time::sleep_until;
 
@@ -219,7 +219,8 @@ impl Waiter {
     }
 
     fn needs_one_shard(&self) -> bool {
-        self.is_indivisible() && self.waiters.shards.routing_table().level < Level::THREE
+        self.is_indivisible()
+            && !self.waiters.shards.routing_table().level.has_cross_shard_commits()
     }
 
     /// Whether one operation must have all keys.

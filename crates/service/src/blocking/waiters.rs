@@ -20,9 +20,7 @@ use raftcache_core::codec::wait_frames::{self, CheckAnswer};
 use raftcache_core::redis::blocking_command::{readiness_query, seen_query};
 use raftcache_core::types::limits::{WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX, WAITING_BYTES_MAX};
 use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice};
-use raftcache_core::types::{
-    Consistency, Error, GroupId, Level, NodeId, Reason, Resource, ShardId,
-};
+use raftcache_core::types::{Consistency, Error, GroupId, NodeId, Reason, Resource, ShardId};
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinHandle;
@@ -343,7 +341,8 @@ impl Waiters {
         let window = waited.saturating_sub(MISSED_MARGIN).min(MISSED_HORIZON);
         let mut expiries =
             check.keys.iter().filter_map(|wanted| local.since_expiry(&wanted.key, check.awaited));
-        expiries.any(|since| since < window) && self.shards.routing_table().level >= Level::THREE
+        expiries.any(|since| since < window)
+            && self.shards.routing_table().level.has_missed_expiry_checks()
     }
 
     fn now_us(&self) -> i64 {

@@ -137,7 +137,7 @@ impl<G: LocalGroup> Admin for Service<G> {
 
     async fn start_following(&self, start: StartFollowing, deadline: Instant) -> Result<(), Error> {
         self.inner.confirm_users(now(), deadline).await?;
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.wait_for_level(Level::FOLLOWER_CLUSTERS, deadline).await?;
         self.inner.start_following(start, deadline).await
     }
 
@@ -190,7 +190,7 @@ impl<G: LocalGroup> Configure for Service<G> {
         change: EvictionChange,
         deadline: Instant,
     ) -> Result<EvictionChanged, Error> {
-        self.inner.wait_for_level(Level::TWO, deadline).await?;
+        self.inner.wait_for_level(Level::EVICTION_SETTINGS, deadline).await?;
         let (checked, usage) =
             tokio::join!(self.inner.check_tiers(change, deadline), self.inner.usage());
         checked?;
@@ -199,7 +199,7 @@ impl<G: LocalGroup> Configure for Service<G> {
     }
 
     async fn set_keyspace_events(&self, to: KeyspaceEvents, until: Instant) -> Result<(), Error> {
-        self.inner.wait_for_level(Level::TWO, until).await?;
+        self.inner.wait_for_level(Level::KEYSPACE_EVENTS, until).await?;
         self.order(Order::SetKeyspaceEvents(to), until).await.map(drop)
     }
 }

@@ -101,7 +101,7 @@ impl<G: LocalGroup> Service<G> {
 
 impl<G: LocalGroup> Inner<G> {
     async fn current_table(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
-        self.require_level(Level::THREE, deadline).await?;
+        self.require_level(Level::FUNCTIONS, deadline).await?;
         let _turn = self.scripts.writes.enter(deadline).await?;
         self.control.current_table(deadline).await
     }

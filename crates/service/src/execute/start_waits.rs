@@ -22,7 +22,7 @@ impl<G: LocalGroup> Inner<G> {
         let is_large =
             operation.weight() > small.steps || operation.payload_bytes() > small.value_bytes;
         (is_large || operation.level() > self.shards.router.table().level)
-            && self.level() >= Level::THREE
+            && self.level().has_large_requests()
     }
 
     /// Waits until the routing table has the level. Fails if the cluster is known to lack it.
@@ -91,7 +91,7 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<Permit<'_>, Error> {
         let permit = self.admission.admit_arrived(1, bytes, arrived)?;
-        self.require_level(Level::TWO, deadline).await?;
+        self.require_level(Level::KEYLESS_COMMANDS, deadline).await?;
         self.confirm_users(arrived, deadline).await.map(|()| permit)
     }
 }

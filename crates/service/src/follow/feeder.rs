@@ -22,7 +22,7 @@ use raftcache_core::types::libraries::{
     self, AddPolicy, CopiedLibraries, LibraryChange, LibraryEdit,
 };
 use raftcache_core::types::{
-    self, Command, Level, NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet, Write,
+    self, Command, NodeId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet, Write,
 };
 use raftcache_raft::shard_group::ShardGroup;
 use tokio::time::sleep;
@@ -159,7 +159,8 @@ impl Feeder {
         let bytes_per_second =
             self.config.rate.saturating_mul(point.slots.len() as u64) / u64::from(SLOTS);
         let slots = point.slots.intersection(only.unwrap_or(&point.slots));
-        let (cursor, is_extended) = (point.cursor.restrict(&slots), point.level >= Level::THREE);
+        let (cursor, is_extended) =
+            (point.cursor.restrict(&slots), point.level.has_extended_follow_stream());
         let libraries_after = is_extended.then(|| match slots.contains(LIBRARIES_SLOT) {
             true => self.copied_epoch(&self.tables.borrow()),
             // No libraries, but the causes of that format.

@@ -66,7 +66,7 @@ pub(crate) fn replicate(service: Arc<dyn Execute>, request: Bytes) -> Result<Rep
 fn identity(table: &RoutingTable) -> Result<SourceIdentity, Error> {
     let version_epoch =
         table.shards.values().map(|of| of.version_epoch).max().ok_or(Reason::NotReady)?;
-    table.level.allows(Level::TWO)?;
+    table.level.allows(Level::FOLLOWER_CLUSTERS)?;
     match &table.follow.role.source {
         None => {
             Ok(SourceIdentity { cluster_id: table.cluster_id, version_epoch, redis_addr: None })
@@ -105,8 +105,11 @@ impl SourceStream {
     ) -> Result<Self, Error> {
         let LinkRequest { slots, cursor: sent, is_extended, libraries_after, .. } = request;
         let level = service.table().level;
-        let detail =
-            if is_extended && level >= Level::THREE { Detail::Deltas } else { Detail::Replication };
+        let detail = if is_extended && level.has_extended_follow_stream() {
+            Detail::Deltas
+        } else {
+            Detail::Replication
+        };
         let filter = Filter { detail, ..Filter::default() };
         let options = WatchOptions {
             slots,

@@ -75,7 +75,7 @@ impl StartFollowing {
             slots: SlotSet::empty(),
             cursor: Cursor::new(0),
             bytes_per_second: 0,
-            is_extended: level >= Level::THREE,
+            is_extended: level.has_extended_follow_stream(),
             libraries_after: None,
         };
         let mut probes = Vec::new();
@@ -124,7 +124,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<(), Error> {
         start.check()?;
         let table = self.shards.placed(deadline).await?;
-        table.level.allows(Level::TWO)?;
+        table.level.allows(Level::FOLLOWER_CLUSTERS)?;
         let halfway = now() + deadline.saturating_duration_since(now()) / 2;
         let SourceIdentity { cluster_id, version_epoch, redis_addr } =
             start.probe(self.control.dialer()?, table.level, halfway).await?;
@@ -140,7 +140,7 @@ impl<G: LocalGroup> Inner<G> {
             secret: FollowSecret(start.access.encode()),
             accept_data_loss: start.accept_data_loss,
         };
-        let order = match redis_addr.filter(|_| table.level >= Level::THREE) {
+        let order = match redis_addr.filter(|_| table.level.has_source_redis_address()) {
             Some(addr) => FollowOrder::StartWithRedis(order, addr),
             None => FollowOrder::Start(order),
         };

@@ -23,7 +23,7 @@ use raftcache_core::codec::forward::{Confirmation, Deferred, Operations, Request
 use raftcache_core::codec::forward_timing::ServedTimes;
 use raftcache_core::types::limits::BATCH_WRITES_MAX;
 use raftcache_core::types::{
-    Consistency, Error, GroupId, Level, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
+    Consistency, Error, GroupId, NodeId, OperationKind, Reason, Resource, RoutingEpoch,
     ShardAnswer, ShardId, wire,
 };
 use raftcache_raft::delay::DelayWatch;
@@ -62,12 +62,12 @@ impl Links {
     /// The routing epoch, and whether every node reads `Request::timing`.
     pub(super) fn epoch_and_timing(&self) -> (RoutingEpoch, bool) {
         let table = self.table.borrow();
-        (table.epoch, table.level >= Level::TWO)
+        (table.epoch, table.level.has_forward_timing())
     }
 
     /// The confirmation for a frame of the lane. INV-1: take it after the frame's last read, and for that frame only.
     fn confirmation_for(&self, (group, consistency, _): LaneId) -> Option<Confirmation> {
-        if consistency?.any_replica() || self.table.borrow().level < Level::THREE {
+        if consistency?.any_replica() || !self.table.borrow().level.has_carried_confirmations() {
             return None;
         }
         (self.confirmation)(group)

@@ -10,8 +10,8 @@ use raftcache_core::shard::machine::{anchor, needs_all_shards};
 use raftcache_core::shard::session::Slots;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::{
-    Command, Error, Level, Reason, Reply, RoutingEpoch, Sent, ShardAnswer, ShardId, ShardOp,
-    Transaction, TransactionStep, Write,
+    Command, Error, Reason, Reply, RoutingEpoch, Sent, ShardAnswer, ShardId, ShardOp, Transaction,
+    TransactionStep, Write,
 };
 use tokio::time::sleep_until;
 
@@ -33,7 +33,7 @@ impl<G: LocalGroup> Shards<G> {
     pub(crate) fn may_span(&self, caller: &Caller) -> bool {
         caller.span != ShardSpan::Never
             && self.coordinator.is_started()
-            && self.router.reads_and_level().1 >= Level::THREE
+            && self.router.reads_and_level().1.has_cross_shard_commits()
     }
 
     /// Runs a unit whose keys may belong to several shards, to its end or its deadline.

@@ -186,7 +186,7 @@ impl<'a> LiveImport<'a> {
         let writer = BatchWriter::connect(target, true, options.allow_eviction).await?;
         writer
             .level
-            .allows(Level::THREE)
+            .allows(Level::REDIS_REPLICATION)
             .map_err(|error| Error::Usage(format!("--follow: {error}")))?;
         let cluster = ReplayTarget::connect(target).await?;
         if cluster.has_default_ttl().await? {

@@ -119,7 +119,11 @@ impl AdminGrpc {
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Status> {
         // An older build could not read the entry.
-        self.admin.table().level.allows(Level::THREE).map_err(|error| self.refused(&error))?;
+        self.admin
+            .table()
+            .level
+            .allows(Level::BACKUP_STATE)
+            .map_err(|error| self.refused(&error))?;
         let ordered = self.admin.order(Order::Backup(command), deadline).await;
         ordered.map_err(|error| self.refused(&error))
     }

@@ -239,7 +239,7 @@ impl AdminGrpc {
         if table.shards.is_empty() || !self.admin.has_current_users() {
             return Err(Reason::NotReady.into());
         }
-        table.level.allows(Level::TWO)?;
+        table.level.allows(Level::RECONFIGURATION)?;
         let events =
             settings.keyspace_events.as_deref().map(str::parse::<KeyspaceEvents>).transpose();
         let events = events.map_err(|why| invalid("keyspace_events", why))?;

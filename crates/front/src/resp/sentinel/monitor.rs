@@ -10,7 +10,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::{FrameKind, SharedTransport};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
-use raftcache_core::types::{GroupId, Level};
+use raftcache_core::types::GroupId;
 
 use super::report::{Fitness, SentinelReport};
 use super::{Sentinel, choose_master, live_reports};
@@ -69,7 +69,7 @@ impl SentinelMonitor {
             let is_idle = !report.is_used && report.fitness == Fitness::Ready;
             let next = now() + if is_idle { IDLE_INTERVAL } else { INTERVAL };
             let pause = async {
-                if table.level >= Level::THREE {
+                if table.level.has_sentinel() {
                     self.send(&resp, &table, &report, next).await;
                 }
                 tokio::time::sleep_until(next).await;

@@ -32,7 +32,7 @@ pub(in crate::resp) fn enable_tracking(
         return error_reply(&Reason::NotReady.into());
     }
     let enable = |()| Tracking::enable(&mut session.tracking, &resp.relay, client, options);
-    let enabled = service.level().allows(Level::TWO).and_then(enable);
+    let enabled = service.level().allows(Level::CLIENT_TRACKING).and_then(enable);
     enabled.map_or_else(|error| error_reply(&error), |()| RespValue::OK)
 }
 

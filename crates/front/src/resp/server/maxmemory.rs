@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::parse::{is, printable};
-use raftcache_core::types::{Level, NodeId, RespValue};
+use raftcache_core::types::{NodeId, RespValue};
 
 const SIZE: &str = "maxmemory";
 const POLICY: &str = "maxmemory-policy";
@@ -20,7 +20,7 @@ pub(super) fn parse(
     table: &RoutingTable,
     node: NodeId,
 ) -> Result<EvictionChange, RespValue> {
-    let is_recorded = table.level >= Level::THREE;
+    let is_recorded = table.level.has_node_sizes();
     let replicas = if is_recorded { table.most_replicas() } else { table.held_by(node) as u64 };
     let mut change = EvictionChange::default();
     for [name, value] in pairs {

@@ -9,7 +9,7 @@ use crate::resp::sentinel::{choose_master, live_reports};
 use crate::resp::shared::Resp;
 
 pub(super) fn run(resp: &Resp, command: &Row, args: &[Bytes]) -> RespValue {
-    if let Err(error) = resp.front.service.level().allows(Level::THREE) {
+    if let Err(error) = resp.front.service.level().allows(Level::SENTINEL) {
         return error_reply(&error);
     }
     let (table, reports) = (resp.front.table(), live_reports(resp));

@@ -75,7 +75,7 @@ impl Tracking {
     pub fn on_script(&mut self, plan: &mut ScriptPlan, level: Level) {
         if let ScriptPlan::Eval(script) | ScriptPlan::EvalSha(script) | ScriptPlan::Fcall(script) =
             plan
-            && level >= Level::THREE
+            && level.has_script_read_reports()
             && self.tracks_reads()
             && !script.is_command()
         {
