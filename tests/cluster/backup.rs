@@ -10,7 +10,7 @@ use raftcache_client::{
     Locked, Options, SetOptions, Value,
 };
 use raftcache_core::types::Database;
-use raftcache_core::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::ports::free_ports;
 use raftcache_test_support::process::{Process, until};
@@ -246,7 +246,7 @@ async fn every_kind_of_key_comes_back_as_it_was() {
     let source = ProcessCluster::start(one_node(&[])).await;
     let client = connect(&source).await;
     fill(&client, PLAIN).await;
-    let (longest, largest) = (vec![0xfe; KEY_BYTES_MAX], vec![0xfd; VALUE_BYTES_MAX]);
+    let (longest, largest) = (vec![0xfe; KEY_BYTES_MAX], vec![0xfd; FLAT_VALUE_BYTES_MAX]);
     client.set(&longest, largest.clone()).await.unwrap();
     let keys = PLAIN + 1 + write_special_keys(&client).await;
     let (read_at, before) = (now(), found(&client, PLAIN).await);

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use raftcache_cli::http_client::http_get;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_front::testing::grpc_json::Reflection;
 use raftcache_test_support::client::{client, get, set, value};
 use raftcache_test_support::commands::{grpcurls, readme, run};
@@ -226,7 +226,7 @@ async fn every_node(dev: &Dev, reflection: Reflection) {
 
 /// A value of several pages comes back byte for byte from every node.
 async fn large_value(dev: &Dev) {
-    let bytes: Vec<u8> = (0..=VALUE_BYTES_MAX).map(|i| (i * 7 + i / 256) as u8).collect();
+    let bytes: Vec<u8> = (0..=FLAT_VALUE_BYTES_MAX).map(|i| (i * 7 + i / 256) as u8).collect();
     for node in 0..3 {
         let key = format!("large:{node}");
         client(&dev.grpc[node]).set(set(&key, bytes.clone())).await.unwrap();

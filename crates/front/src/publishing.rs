@@ -6,7 +6,7 @@ use raftcache_base::auth::User;
 use raftcache_base::pubsub::Broker;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::redis::pubsub::{ChannelMessage, detach_messages};
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{Error, Level, Reason, RequestId, RespValue};
 use raftcache_service::{Execute, Permit};
 use xxhash_rust::xxh3::Xxh3;
@@ -30,7 +30,7 @@ pub(crate) async fn admit<'s>(
     let bytes = messages.iter().map(ChannelMessage::bytes).sum();
     let permit = service.admit_pubsub(bytes, call.arrived, call.deadline).await?;
     // A starting node has parsed the message before it knew the level.
-    if messages.iter().any(|message| message.payload.len() > VALUE_BYTES_MAX) {
+    if messages.iter().any(|message| message.payload.len() > FLAT_VALUE_BYTES_MAX) {
         service.table().level.allows(Level::LARGE_REQUESTS)?;
     }
     Ok((service.broker().ok_or(Reason::NotReady)?, permit))

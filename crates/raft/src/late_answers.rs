@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::machine::{LateAnswer, Machine};
 use raftcache_core::shard::tiered::PinnedValue;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{Answer, Error};
 
 use crate::replica::Replica;
@@ -87,7 +87,11 @@ impl LateAnswers {
         if let Some(replica) = &self.replica {
             let cold = unloaded(self.list.iter().flat_map(LateAnswer::pins));
             replica.tier().load_for_read(&cold, deadline).await?;
-            if self.list.iter().any(|late| late.is_long() || late.work_bytes() > VALUE_BYTES_MAX) {
+            if self
+                .list
+                .iter()
+                .any(|late| late.is_long() || late.work_bytes() > FLAT_VALUE_BYTES_MAX)
+            {
                 return Box::pin(finish_large(replica, self.list, answers, deadline)).await;
             }
         }

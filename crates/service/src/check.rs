@@ -5,7 +5,7 @@ use raftcache_core::shard::keyspace::slot_of_position;
 use raftcache_core::types::commands::check_scan;
 use raftcache_core::types::commands::fields::{CacheSettings, Limits, invalid};
 use raftcache_core::types::compression::Codec;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::validate::over_limit;
 use raftcache_core::types::{
     Command, Condition, Consistency, Error, Level, Query, RequestLimits, ShardOp, TransactionStep,
@@ -27,7 +27,7 @@ pub(crate) fn stamp_and_check(
     let limits = match &*operation {
         Operation::Shard(ShardOp::Read { query: Query::Get(_), .. }) => settings,
         Operation::Shard(ShardOp::Write(Write { command: Command::Set(set), .. }))
-            if set.value.data.len() <= VALUE_BYTES_MAX
+            if set.value.data.len() <= FLAT_VALUE_BYTES_MAX
                 && matches!(set.condition, Condition::Always)
                 && !set.value.kind.is_compressed() =>
         {
@@ -207,8 +207,8 @@ mod tests {
         assert_eq!(field(&set(0, vec![], bytes, never)), Some("key"));
         assert_eq!(field(&set(KEY_BYTES_MAX, vec![], bytes, never)), None);
         assert_eq!(field(&set(KEY_BYTES_MAX + 1, vec![], bytes, never)), Some("key"));
-        assert_eq!(field(&set(1, vec![0; VALUE_BYTES_MAX], bytes, never)), None);
-        assert_eq!(field(&set(1, vec![0; VALUE_BYTES_MAX + 1], bytes, never)), Some("value"));
+        assert_eq!(field(&set(1, vec![0; FLAT_VALUE_BYTES_MAX], bytes, never)), None);
+        assert_eq!(field(&set(1, vec![0; FLAT_VALUE_BYTES_MAX + 1], bytes, never)), Some("value"));
         assert_eq!(field(&set(1, vec![0xff], ValueKind::Text, never)), Some("value"));
         assert_eq!(field(&set(1, vec![], bytes, Expiry::AfterMs(0))), Some("ttl"));
         assert_eq!(field(&set(1, vec![], bytes, Expiry::AfterMs(TTL_MS_MAX))), None);

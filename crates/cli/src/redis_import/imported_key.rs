@@ -11,7 +11,7 @@ use raftcache_core::collection::{
 use raftcache_core::rdb::{self, EncodedValue, LoadedValue, RdbClock, RdbType, ValueSize};
 use raftcache_core::shard::pieces::{CollectionPiece, PieceSource};
 use raftcache_core::types::database::DATABASES;
-use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, TTL_MS_MAX};
 use raftcache_core::types::{Database, Level, RequestLimits, ValueKind};
 
 pub(super) const NEEDS_UPGRADE: &str = "need level 3 (raftcache upgrade finish)";
@@ -149,7 +149,7 @@ impl ImportRules {
         let is_hyperloglog = matches!(*string, [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]);
         ensure!(!is_hyperloglog || self.level.has_hyperloglogs(), "HyperLogLogs {NEEDS_UPGRADE}");
         self.check_length("the value", string.len())?;
-        if string.len() <= VALUE_BYTES_MAX {
+        if string.len() <= FLAT_VALUE_BYTES_MAX {
             return Ok(PreparedKey::of_value(string, false));
         }
         PreparedKey::of_tree(
@@ -189,8 +189,8 @@ impl ImportRules {
     fn check_length(&self, what: &str, bytes: usize) -> anyhow::Result<()> {
         let bytes_max = self.value_bytes_max;
         ensure!(
-            bytes <= VALUE_BYTES_MAX || self.level.has_paged_strings(),
-            "{what} has {bytes} bytes: more than {VALUE_BYTES_MAX} {NEEDS_UPGRADE}"
+            bytes <= FLAT_VALUE_BYTES_MAX || self.level.has_paged_strings(),
+            "{what} has {bytes} bytes: more than {FLAT_VALUE_BYTES_MAX} {NEEDS_UPGRADE}"
         );
         ensure!(
             bytes <= bytes_max,

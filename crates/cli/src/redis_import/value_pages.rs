@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
 use raftcache_core::collection::{Collection, StreamMeta};
 use raftcache_core::types::double::parse_double;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{CollectionType, RequestLimits};
 use redis::Value;
 
@@ -56,7 +56,7 @@ impl SourceType {
 
     /// Bytes of a string, or elements of a collection.
     fn page_length(self) -> usize {
-        if self == SourceType::String { VALUE_BYTES_MAX } else { PAGE_ELEMENTS }
+        if self == SourceType::String { FLAT_VALUE_BYTES_MAX } else { PAGE_ELEMENTS }
     }
 
     fn length_command(self) -> &'static str {

@@ -14,7 +14,7 @@ use lz4_flex::block::{self as lz4, CompressTable};
 use serde::{Deserialize, Serialize};
 use zstd::bulk::{Compressor, Decompressor};
 
-use super::limits::VALUE_BYTES_MAX;
+use super::limits::FLAT_VALUE_BYTES_MAX;
 use super::{Value, ValueKind, wire};
 
 const HEADER_BYTES: usize = 5;
@@ -83,7 +83,7 @@ impl Codec {
 pub fn header(stored: &[u8]) -> Result<(Codec, usize), wire::Error> {
     let [tag, length @ ..] = *stored.first_chunk::<HEADER_BYTES>().ok_or(MALFORMED)?;
     let plain_bytes = u32::from_le_bytes(length) as usize;
-    let is_possible = stored.len() < plain_bytes && plain_bytes <= VALUE_BYTES_MAX;
+    let is_possible = stored.len() < plain_bytes && plain_bytes <= FLAT_VALUE_BYTES_MAX;
     Ok((Codec::from_tag(tag).filter(|_| is_possible).ok_or(MALFORMED)?, plain_bytes))
 }
 
@@ -126,7 +126,7 @@ impl Value {
     /// Leaves a value unchanged if it is compressed already, too long, or does not shrink enough.
     pub fn compress(&mut self, codec: Codec) {
         if !self.kind.is_compressed()
-            && self.data.len() <= VALUE_BYTES_MAX
+            && self.data.len() <= FLAT_VALUE_BYTES_MAX
             && let Some(data) = OUTPUT.with_borrow_mut(|output| codec.compress(&self.data, output))
         {
             *self = Value { data, kind: self.kind.compressed() };
@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn a_value_is_compressed_once_and_comes_back() {
         for codec in CODECS {
-            for bytes in [64, VALUE_BYTES_MAX, 2_000] {
+            for bytes in [64, FLAT_VALUE_BYTES_MAX, 2_000] {
                 let stored = compressed(text(bytes), codec);
                 assert_eq!(header(&stored.data), Ok((codec, bytes)));
                 assert_eq!(compressed(stored.clone(), Codec::Zstd), stored);
@@ -195,7 +195,7 @@ mod tests {
     fn a_wrong_length_or_a_cut_payload_is_refused() {
         for codec in CODECS {
             let stored = compressed(text(4_000), codec).data;
-            for length in [0, 100, 3_999, 4_001, VALUE_BYTES_MAX as u32 + 1, u32::MAX] {
+            for length in [0, 100, 3_999, 4_001, FLAT_VALUE_BYTES_MAX as u32 + 1, u32::MAX] {
                 let changed = [&stored[..1], &length.to_le_bytes(), &stored[HEADER_BYTES..]];
                 assert_eq!(decompress(&changed.concat()), Err(MALFORMED), "{codec:?}, {length}");
             }

@@ -7,7 +7,7 @@ use std::fmt;
 
 use super::commands::StopCause;
 use super::commands::fields::{Limits, Lowering};
-use super::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, logical_bytes};
+use super::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, logical_bytes};
 use super::{Error, Reason, RequestLimits};
 
 macro_rules! limit_settings {
@@ -120,7 +120,7 @@ impl Error {
                     (value_max as u64..=logical_bytes(KEY_BYTES_MAX + value_max))
                         .contains(bytes_max)
                 };
-                let is_value = is_bound(limits.value_max) || is_bound(VALUE_BYTES_MAX);
+                let is_value = is_bound(limits.value_max) || is_bound(FLAT_VALUE_BYTES_MAX);
                 Some(if is_value { LimitSetting::Value } else { LimitSetting::Maxmemory })
             }
             Reason::ReplyTooLarge { bytes_max, .. } => [

@@ -4,8 +4,12 @@
 // Limits that clients enforce too.
 pub use raftcache_common::limits::{
     DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, MESSAGE_BYTES_MAX, PIPELINE_IN_FLIGHT_MAX,
-    READS_REPLY_BYTES_MAX, SESSION_REPLIES_MAX, VALUE_BYTES_MAX,
+    READS_REPLY_BYTES_MAX, SESSION_REPLIES_MAX,
 };
+
+/// Longest string that is stored in one piece, bytes. Below level 3 no value is longer. From level 3 on, a longer string
+/// is stored in pages, up to `limits.value_max`.
+pub const FLAT_VALUE_BYTES_MAX: usize = raftcache_common::limits::VALUE_BYTES_MAX;
 
 /// Longest key, bytes.
 pub const KEY_BYTES_MAX: usize = 4 * 1024;
@@ -34,7 +38,7 @@ pub const PUBLISH_RETRY_IDS_MAX: usize = 64 * 1024;
 pub const CENSUS_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Default of `resp.pubsub_size_max`.
 pub const PUBSUB_BYTES_DEFAULT: usize = 128 * 1024 * 1024;
-const _: () = assert!(VALUE_BYTES_MAX + PUBLISH_FRAME_BYTES < FRAME_BYTES_MAX);
+const _: () = assert!(FLAT_VALUE_BYTES_MAX + PUBLISH_FRAME_BYTES < FRAME_BYTES_MAX);
 const _: () = assert!(CENSUS_BYTES_MAX + 2 * CHANNEL_BYTES_MAX < FRAME_BYTES_MAX);
 
 /// Master names that a node remembers from its clients, for `+switch-master`.
@@ -206,7 +210,7 @@ pub const LARGE_REPLY_BYTES: usize = 8 * 1024 * 1024;
 /// An entry that adds at least so many logical bytes keeps its quota from being lent while it is in flight.
 pub const LARGE_GROWTH_BYTES: u64 = 1024 * 1024;
 // A `SET` of a flat string stays on the runtime, and a command that reserves spare memory does not.
-const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < HEAVY_BYTES_MIN);
+const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < HEAVY_BYTES_MIN);
 const _: () = assert!(HEAVY_BYTES_MIN < MESSAGE_BYTES_MAX);
 // No operation or result of level 2 is large, and all that is not large fits a frame.
 const _: () = assert!(UNIT_BYTES_MAX < LARGE_FORWARD_BYTES);
@@ -216,7 +220,7 @@ const _: () = assert!(LARGE_FORWARD_BYTES < FRAME_BYTES_MAX);
 // A reply that fits a frame obeys every budget.
 const _: () = assert!(FRAME_BYTES_MAX <= LARGE_REPLY_BYTES);
 // Every new paged string keeps its quota.
-const _: () = assert!(LARGE_GROWTH_BYTES <= VALUE_BYTES_MAX as u64);
+const _: () = assert!(LARGE_GROWTH_BYTES <= FLAT_VALUE_BYTES_MAX as u64);
 
 /// Deepest nesting of a JSON value; common parsers accept as much.
 pub const JSON_DEPTH_MAX: usize = 128;
@@ -284,7 +288,7 @@ pub const FEED_GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A large collection up to this logical size travels inside its effect.
 pub const FEED_INLINE_TREE_BYTES_MAX: u64 = 64 * 1024;
 /// A longer patch is replaced by the whole collection.
-pub const FEED_PATCH_BYTES_MAX: usize = VALUE_BYTES_MAX;
+pub const FEED_PATCH_BYTES_MAX: usize = FLAT_VALUE_BYTES_MAX;
 /// Clones of large collections that a replica keeps for current transfers, and as many for future ones.
 pub const FEED_PINS_MAX: usize = 256;
 /// An unused clone is dropped after this much log time.
@@ -316,11 +320,11 @@ pub const VERSION_IMPORTED_MAX: u64 = u64::MAX - (1 << 49);
 
 const _: () = assert!(BATCH_WORK_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
 // A single operation is never refused for the large values that it touches.
-const _: () = assert!(4 * VALUE_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
-const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
+const _: () = assert!(4 * FLAT_VALUE_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
+const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
 /// Largest unit of a batch, with the framing of its operations.
 const UNIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + TRANSACTION_OPERATIONS_MAX * 64;
-const _: () = assert!(KEY_BYTES_MAX + VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
+const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX + UNIT_BYTES_MAX < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + BATCH_BYTES_MAX + UNIT_BYTES_MAX < FRAME_BYTES_MAX);
 // An entry with scripts also has their results: a batch of them, and the largest.
@@ -333,8 +337,9 @@ const _: () = assert!(
 );
 const _: () = assert!(TRANSACTION_OPERATIONS_MAX <= BATCH_WRITES_MAX);
 // The largest entry fits after a part that is almost full.
-const _: () =
-    assert!(MIGRATION_PART_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX + 1024 < TRANSACTION_BYTES_MAX);
+const _: () = assert!(
+    MIGRATION_PART_BYTES + KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX + 1024 < TRANSACTION_BYTES_MAX
+);
 // Remembered replies migrate a few at a time, each with the slots of a transaction.
 const _: () = assert!(
     MIGRATION_PART_BYTES + 2 * MIGRATION_REPLY_BYTES_MAX + 6 * TRANSACTION_OPERATIONS_MAX

@@ -5,8 +5,8 @@
 
 use super::Level;
 use super::limits::{
-    ORDINARY_MEMORY_BYTES_MAX, TRANSACTION_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
-    TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
+    FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX, TRANSACTION_BYTES_MAX,
+    TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
 };
 
 /// A request may have one step for this many bytes of its limit.
@@ -36,7 +36,7 @@ pub struct RequestLimits {
 impl RequestLimits {
     /// The limits of levels 1 and 2. At level 3, a request within them takes the fast path.
     pub const SMALL: Self = RequestLimits {
-        value_bytes: VALUE_BYTES_MAX,
+        value_bytes: FLAT_VALUE_BYTES_MAX,
         request_bytes: TRANSACTION_BYTES_MAX,
         reply_bytes: TRANSACTION_REPLY_BYTES_MAX,
         steps: TRANSACTION_OPERATIONS_MAX,

@@ -10,7 +10,7 @@ use http::{Request, Response};
 use http_body::Frame;
 use raftcache_base::spare_memory::SpareReservation;
 use raftcache_core::types::NamedLimit;
-use raftcache_core::types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -88,7 +88,7 @@ impl CheckedBody {
         if self.received > PREFIX_BYTES + length {
             return Err(Status::invalid_argument("a unary call has one message"));
         }
-        let small_max = self.front.limits.clients.small_message_max().min(VALUE_BYTES_MAX);
+        let small_max = self.front.limits.clients.small_message_max().min(FLAT_VALUE_BYTES_MAX);
         if self.received < PREFIX_BYTES || length <= small_max {
             Ok(())
         } else {

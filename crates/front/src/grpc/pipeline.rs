@@ -13,7 +13,7 @@ use futures_util::stream::FuturesUnordered;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_client::pb;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{Error, Reason};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use tonic::Status;
@@ -59,8 +59,8 @@ where
         (front.limits.clients.pipeline_in_flight_max, front.limits.clients.pipeline_size_max);
     let limits = &front.limits;
     // Admit at first as many reads as the connection's budget holds values of 1 MiB.
-    let longest =
-        limits.clients.connection_replies_size_max / limits.commands.value_max.min(VALUE_BYTES_MAX);
+    let longest = limits.clients.connection_replies_size_max
+        / limits.commands.value_max.min(FLAT_VALUE_BYTES_MAX);
     let reply_bytes = bytes_max / longest.max(1) * 9 / 8;
     let stopping = error_status::status(&Reason::Stopping.into(), &front.table());
     let start = move |request, weight: Weight, since: Instant| {

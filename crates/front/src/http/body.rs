@@ -14,7 +14,7 @@ use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::spare_memory::{SpareMemory, SpareReservation};
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_core::types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use raftcache_core::types::{Error, NamedLimit, Resource};
 use serde::Deserialize;
 use tokio::time::timeout_at;
@@ -92,7 +92,7 @@ impl Bodies {
                 self.skip(&mut body).await;
                 return Err(self.too_large(bytes_max, setting()));
             }
-            if length > VALUE_BYTES_MAX {
+            if length > FLAT_VALUE_BYTES_MAX {
                 heavy_polls::enter().await;
             }
             if length <= MESSAGE_BYTES_MAX {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::types::commands::fields::Limits;
-use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use raftcache_core::types::{
     Command, Condition, Consistency, Delete, Error, Expiry, Reason, Set, ShardOp, Value, ValueKind,
     Version, Write,
@@ -174,14 +174,14 @@ fn a_value_to_compare_with_counts_at_the_limits() {
         Command::Delete(Delete { key: key.clone(), condition: Condition::IfValue(bytes(old)) })
     };
     assert_eq!(delete(100).payload_bytes(), 101);
-    assert_eq!(checked(&delete(VALUE_BYTES_MAX)), Ok(()));
-    assert_invalid(checked(&delete(VALUE_BYTES_MAX + 1)), "condition", "at most 1048576");
+    assert_eq!(checked(&delete(FLAT_VALUE_BYTES_MAX)), Ok(()));
+    assert_invalid(checked(&delete(FLAT_VALUE_BYTES_MAX + 1)), "condition", "at most 1048576");
     let replace = |old| {
-        let value = Value { data: bytes(VALUE_BYTES_MAX), kind: ValueKind::Bytes };
+        let value = Value { data: bytes(FLAT_VALUE_BYTES_MAX), kind: ValueKind::Bytes };
         let (expiry, condition) = (Expiry::Never, Condition::IfNotValue(bytes(old)));
         Command::Set(Set { key: key.clone(), value, expiry, condition })
     };
-    let left = TRANSACTION_BYTES_MAX - VALUE_BYTES_MAX - 1;
+    let left = TRANSACTION_BYTES_MAX - FLAT_VALUE_BYTES_MAX - 1;
     assert_eq!(checked(&replace(left)), Ok(()));
     assert_invalid(checked(&replace(left + 1)), "condition", "at most 1572864");
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raftcache_base::runtime::clock::Instant;
 use raftcache_core::shard::tiered::{PinnedValue, StoredValue, TieredValue};
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{Batch, Error, Write};
 use tokio::sync::SemaphorePermit;
 
@@ -44,7 +44,7 @@ impl ShardGroup {
             value.fill(pin.value().resident().expect("it is pinned and loaded"));
         }
         let bytes = value.plain_len();
-        if bytes > VALUE_BYTES_MAX {
+        if bytes > FLAT_VALUE_BYTES_MAX {
             let join = move |_| value.into_plain();
             return Box::pin(self.inner.replica.build_reply(bytes, false, deadline, join)).await;
         }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm, Lookup};
 use raftcache_core::types::Resource;
-use raftcache_core::types::limits::{KEY_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX};
+use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, TTL_MS_MAX};
 use raftcache_core::types::*;
 
 use super::machine_fake::*;
@@ -54,7 +54,7 @@ async fn defaults_and_limits_of_the_node_do_not_apply() {
     (options.limits.transaction_operations_max, options.limits.transaction_size_max) = (2, 16);
     let pair = Pair::with_options(&options);
     let longest = "k".repeat(KEY_BYTES_MAX);
-    let entries = vec![entry("empty", 0, None), entry(&longest, VALUE_BYTES_MAX, None)];
+    let entries = vec![entry("empty", 0, None), entry(&longest, FLAT_VALUE_BYTES_MAX, None)];
     let entries = [entries, vec![entry("other", 100, None)]].concat();
     let imported = import(&pair, entries.clone()).await;
     assert_eq!(imported, Imported { written: 3, ..Imported::default() });
@@ -89,7 +89,7 @@ async fn a_far_expiry_is_kept_with_and_without_the_time_of_day() {
 async fn a_refused_entry_does_not_fail_its_batch() {
     let pair = Pair::new();
     let mut entries: Vec<_> = (0..50).map(|n| entry(&format!("key {n}"), 1, None)).collect();
-    entries.insert(7, entry("too large", VALUE_BYTES_MAX + 1, None));
+    entries.insert(7, entry("too large", FLAT_VALUE_BYTES_MAX + 1, None));
     let imported = import(&pair, entries).await;
     assert_eq!((imported.written, imported.refused, imported.unfinished.len()), (50, 1, 0));
     assert!(imported.refusal.unwrap().to_string().starts_with("value: "));

@@ -1,7 +1,7 @@
 //! Compressed values, as a restore or the source of a follower cluster sends them.
 
 use raftcache_core::types::compression::Codec;
-use raftcache_core::types::limits::VALUE_BYTES_MAX;
+use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_core::types::{Value, ValueKind};
 
 use super::Target;
@@ -18,7 +18,7 @@ pub fn compressed() -> Target {
         let value = Value { data: input.to_vec().into(), kind: ValueKind::CompressedBytes };
         let recorded = value.plain_len();
         let Ok(plain) = value.into_plain() else { return false };
-        assert!(plain.data.len() == recorded && recorded <= VALUE_BYTES_MAX);
+        assert!(plain.data.len() == recorded && recorded <= FLAT_VALUE_BYTES_MAX);
         true
     })
 }

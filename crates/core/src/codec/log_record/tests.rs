@@ -477,7 +477,7 @@ fn put(key: usize, value: usize) -> Command {
 #[test]
 fn lengths_over_their_bounds_are_refused_at_both_ends() {
     let encode = |command: Command| encode_writes(&[Write { request_id: None, command }]);
-    let largest = encode(put(KEY_BYTES_MAX, VALUE_BYTES_MAX));
+    let largest = encode(put(KEY_BYTES_MAX, FLAT_VALUE_BYTES_MAX));
     assert!(decode_writes(largest).is_ok());
     for command in [
         put(KEY_BYTES_MAX + 1, 0),

@@ -14,7 +14,7 @@ use crate::feed::{Content, Cursor, Effect, EffectKind, FeedEvent, KeyEffect, Val
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
 use crate::types::database::client_key;
 use crate::types::limits::{
-    SOURCE_VERSION_EPOCH_MAX, VALUE_BYTES_MAX, VERSION_EPOCH_BITS, logical_bytes,
+    FLAT_VALUE_BYTES_MAX, SOURCE_VERSION_EPOCH_MAX, VERSION_EPOCH_BITS, logical_bytes,
 };
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{Command, Level, Replicate};
@@ -101,7 +101,7 @@ fn is_valid(effect: &KeyEffect, level: Level) -> bool {
             Content::None => !is_stored,
             Content::String(value) => {
                 is_stored
-                    && value.data.len() <= VALUE_BYTES_MAX
+                    && value.data.len() <= FLAT_VALUE_BYTES_MAX
                     && value.clone().into_plain().is_ok()
             }
             Content::Small(packed) => is_stored && validate_small(packed).is_ok(),
@@ -109,7 +109,7 @@ fn is_valid(effect: &KeyEffect, level: Level) -> bool {
             Content::Delta(delta) => {
                 is_stored
                     && level.has_extended_follow_stream()
-                    && delta.value_bytes as usize <= VALUE_BYTES_MAX
+                    && delta.value_bytes as usize <= FLAT_VALUE_BYTES_MAX
             }
         }
 }

@@ -7,7 +7,7 @@
 use super::Machine;
 use crate::shard::keyspace::logical_bytes;
 use crate::types::database::client_key;
-use crate::types::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX, collection_share_of};
+use crate::types::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, collection_share_of};
 use crate::types::{Refusal, RequestLimits};
 
 /// Longest value whose exact size a refusal reports.
@@ -17,10 +17,10 @@ const OTHER_KEYS_SHARE: u64 = 16;
 /// And one part in this many of that key: more than eviction frees ahead of need.
 const HEADROOM_SHARE: u64 = 64;
 
-/// Largest entry under a limit at levels 1 and 2, logical bytes: a value of the smaller of `VALUE_BYTES_MAX` and 1/64
+/// Largest entry under a limit at levels 1 and 2, logical bytes: a value of the smaller of `FLAT_VALUE_BYTES_MAX` and 1/64
 /// of the limit, under the longest key. Half of the limit at most, so that an insert always fits.
 pub fn entry_bytes_max(limit: u64) -> u64 {
-    let value_len = VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
+    let value_len = FLAT_VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
     logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)
 }
 
@@ -51,7 +51,7 @@ impl Machine {
         let key = client_key(key);
         // A command may ask for any length.
         let bytes = logical_bytes(key.len() + value_len.min(LENGTH_REPORTED_MAX));
-        let bytes_max = match value_len > VALUE_BYTES_MAX {
+        let bytes_max = match value_len > FLAT_VALUE_BYTES_MAX {
             true if self.level.has_paged_strings() => self.paged_bytes_max(key.len(), value_len),
             true => return Some(Refusal::TooLarge { bytes, bytes_max: self.storable_bytes() }),
             false => self.storable_bytes(),

@@ -7,13 +7,13 @@ use super::evict::Footprint;
 use crate::collection::{PagedString, STRING_CHUNK_BYTES, StringValue};
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Refill};
 use crate::testing::tiny;
-use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::limits::FLAT_VALUE_BYTES_MAX;
 use crate::types::{Reply, SetRange, ValueKind, Version};
 
 /// The longest flat string, and the bytes of a longer one's chunks.
 #[inline]
 fn paging() -> (usize, u16) {
-    tiny::or((VALUE_BYTES_MAX, STRING_CHUNK_BYTES), (24, 11))
+    tiny::or((FLAT_VALUE_BYTES_MAX, STRING_CHUNK_BYTES), (24, 11))
 }
 
 /// Whether a byte of UTF-8 lies inside a character.

@@ -14,7 +14,7 @@ use super::Machine;
 use super::overlay::ShardSource;
 use crate::shard::keyspace::EntryRef;
 use crate::shard::session::Slots;
-use crate::types::limits::{ORDINARY_MEMORY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::limits::{FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX};
 use crate::types::{CallEffect, Command, Refusal, RequestLimits, TransactionStep, Write};
 
 /// On a node with much memory, a request may allocate one part in this many of the node's data.
@@ -121,7 +121,7 @@ impl Machine {
             _ => false,
         };
         let has_compressed = self.keyspace.saved_bytes() > 0 || writes().any(sets_compressed);
-        let inflation = if has_compressed { VALUE_BYTES_MAX as u64 } else { 0 };
+        let inflation = if has_compressed { FLAT_VALUE_BYTES_MAX as u64 } else { 0 };
         let bytes_max = |command: &Command| match command {
             Command::Append(_) => inflation,
             Command::SetRange(range) => range.offset.saturating_add(inflation),

@@ -4,7 +4,7 @@
 
 use super::read::byte_range;
 use super::{Due, Machine};
-use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::limits::FLAT_VALUE_BYTES_MAX;
 use crate::types::{Query, Refusal, Reply, TransactionStep};
 
 /// What happens to a transaction when a step meets a limit.
@@ -102,7 +102,7 @@ impl Machine {
         }
         let bytes_max = self.budget_limits().reply_bytes;
         let are_values_short = !self.level.has_paged_strings() || self.keyspace.large() == 0;
-        let value_bytes = match are_values_short && *bytes + VALUE_BYTES_MAX <= bytes_max {
+        let value_bytes = match are_values_short && *bytes + FLAT_VALUE_BYTES_MAX <= bytes_max {
             // Any value fits, which saves the look-up.
             true => 0,
             false => self.returned_bytes(step),

@@ -16,7 +16,7 @@ use super::call_budget::new_collection_bytes_max;
 use super::script_batch::expected_growth;
 use crate::redis::delivery_growth;
 use crate::shard::keyspace::{LARGE_BYTES, logical_bytes};
-use crate::types::limits::{FLOAT_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::limits::{FLAT_VALUE_BYTES_MAX, FLOAT_BYTES_MAX};
 use crate::types::{
     Call, CallEffect, Command, Condition, Fill, Query, Set, Transaction, TransactionStep, Write,
 };
@@ -58,7 +58,7 @@ impl<'a> ApplyWork<'a> {
 
     /// Counts a value that is copied or freed. A paged string is shared instead, and freed outside apply.
     pub(super) fn touch_flat(&mut self, value_bytes: usize) {
-        if value_bytes <= VALUE_BYTES_MAX {
+        if value_bytes <= FLAT_VALUE_BYTES_MAX {
             self.touch(value_bytes);
         }
     }
@@ -66,7 +66,7 @@ impl<'a> ApplyWork<'a> {
     /// Counts a value only if it is long enough to be paged.
     #[inline]
     pub(super) fn touch_paged(&mut self, value_bytes: usize) {
-        if value_bytes > VALUE_BYTES_MAX {
+        if value_bytes > FLAT_VALUE_BYTES_MAX {
             self.touch(value_bytes);
         }
     }
@@ -116,7 +116,7 @@ impl Machine {
     /// False if a write of this length is surely refused.
     #[inline]
     pub(super) fn may_have_length(&self, key: &[u8], value_bytes: usize) -> bool {
-        value_bytes <= VALUE_BYTES_MAX || self.too_large(key, value_bytes).is_none()
+        value_bytes <= FLAT_VALUE_BYTES_MAX || self.too_large(key, value_bytes).is_none()
     }
 
     /// Adds a write of `written` bytes that takes a string from one of the `lengths` to the other. It copies a flat string,
@@ -128,7 +128,7 @@ impl Machine {
         written: usize,
         work: &mut ApplyWork<'a>,
     ) {
-        let is_paged = lengths.start > VALUE_BYTES_MAX;
+        let is_paged = lengths.start > FLAT_VALUE_BYTES_MAX;
         work.touch(if is_paged { lengths.len().max(written) } else { lengths.end });
         if self.may_have_length(key, lengths.end) {
             work.grow(key, lengths.end);
@@ -161,7 +161,7 @@ impl Machine {
     /// edit would ask for its size again.
     fn growth_to(&self, key: Option<&Bytes>, length: u64) -> usize {
         match key {
-            Some(key) if length > VALUE_BYTES_MAX as u64 => {
+            Some(key) if length > FLAT_VALUE_BYTES_MAX as u64 => {
                 let length = length.min(self.request_limits().value_bytes as u64) as usize;
                 length.saturating_sub(self.paged_len(key))
             }

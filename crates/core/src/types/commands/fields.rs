@@ -14,7 +14,7 @@ use crate::types::Level;
 use crate::types::compression::{self, Codec};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::{
-    KEY_BYTES_MAX, LOCKS_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX, TTL_MS_MAX, VALUE_BYTES_MAX,
+    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, LOCKS_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX, TTL_MS_MAX,
 };
 use crate::types::validate::over_limit;
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
@@ -160,7 +160,7 @@ section! {
         compression: Codec = Codec::Off;
         /// Shorter values are stored plain.
         #[serde(with = "size")]
-        compression_size_min: usize = 256, 32..=VALUE_BYTES_MAX;
+        compression_size_min: usize = 256, 32..=FLAT_VALUE_BYTES_MAX;
     }
 }
 

@@ -14,7 +14,7 @@ use super::transaction::decode_unnested;
 use crate::text::units::time;
 use crate::types::compression::Codec;
 use crate::types::limits::{
-    KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, USER_NAME_BYTES_MAX, VALUE_BYTES_MAX,
+    FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, USER_NAME_BYTES_MAX,
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::script::{ScriptSha, ScriptSource};
@@ -118,7 +118,7 @@ impl ScriptSettings {
         if let Some(codec) = input.first().copied().and_then(Codec::from_tag) {
             get_u8(input, WHAT)?;
             cache.compression = codec;
-            cache.compression_size_min = get_count(input, WHAT, VALUE_BYTES_MAX)?;
+            cache.compression_size_min = get_count(input, WHAT, FLAT_VALUE_BYTES_MAX)?;
         }
         Ok(ScriptSettings { limits, cache })
     }

@@ -11,7 +11,7 @@ use crate::shard::machine::late_answer::LateSink;
 use crate::shard::machine::long_requests::UNLIMITED;
 use crate::shard::machine::work::ApplyWork;
 use crate::shard::machine::{Due, Machine};
-use crate::types::limits::{BATCH_WORK_BYTES_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::types::limits::{BATCH_WORK_BYTES_MAX, FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX};
 use crate::types::{
     Answer, Call, CallEffect, CallOrigin, PackedResp, Refusal, Reply, RequestLimits, RespValue,
 };
@@ -265,7 +265,7 @@ impl Machine {
     ) {
         if call.effect == CallEffect::Strings {
             let longest = self.work_of_reading(call, work);
-            let grown = if longest > VALUE_BYTES_MAX { 1 } else { call.keys.len() };
+            let grown = if longest > FLAT_VALUE_BYTES_MAX { 1 } else { call.keys.len() };
             let keys = call.keys.iter().take(grown);
             for key in keys.filter(|key| self.may_have_length(key, longest)) {
                 work.grow(key, longest);
@@ -293,7 +293,7 @@ impl Machine {
             let length = before.max(call.length_max);
             // A call on one paged string charges what it scans while it runs.
             let untouched =
-                if before > VALUE_BYTES_MAX && call.keys.len() == 1 { before } else { 0 };
+                if before > FLAT_VALUE_BYTES_MAX && call.keys.len() == 1 { before } else { 0 };
             (longest, total) = (longest.max(length), total + length - untouched);
         }
         work.touch(total);

@@ -63,7 +63,7 @@ impl Machine {
     }
 
     /// Copies the value, because key and value are one allocation: it takes time in proportion to it,
-    /// which `VALUE_BYTES_MAX` bounds. A tree shares its pages with the copy.
+    /// which `FLAT_VALUE_BYTES_MAX` bounds. A tree shares its pages with the copy.
     fn put_copy(&mut self, copy: &CopyKey, version: u64, rename: bool) -> Reply {
         let refusal = self.not_owned(&copy.key).or_else(|| self.not_owned(&copy.to));
         if let Some(refusal) = refusal {

@@ -7,7 +7,7 @@ use crate::redis::cause::Cause;
 use crate::shard::keyspace::{Entry, EntryParts, Shape};
 use crate::shard::machine::Machine;
 use crate::types::commands::{PutValue, WholeValue};
-use crate::types::limits::VALUE_BYTES_MAX;
+use crate::types::limits::FLAT_VALUE_BYTES_MAX;
 use crate::types::{Condition, Refusal, Reply, ValueKind, Version};
 
 /// Building a tree costs as much as copying its pages this many times.
@@ -49,7 +49,7 @@ impl Machine {
         match value {
             WholeValue::Absent => None,
             WholeValue::String(value) => {
-                (value.plain_len() <= VALUE_BYTES_MAX).then(|| flat(&value.data, value.kind))
+                (value.plain_len() <= FLAT_VALUE_BYTES_MAX).then(|| flat(&value.data, value.kind))
             }
             WholeValue::Packed(packed) => {
                 validate_small(packed).ok()?;

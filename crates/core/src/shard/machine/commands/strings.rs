@@ -106,7 +106,7 @@ impl Machine {
         self.add_put(&set.key, set.value.plain_len(), &set.condition, work);
     }
 
-    /// Copies a flat value: it takes time in proportion to it, which `VALUE_BYTES_MAX` bounds.
+    /// Copies a flat value: it takes time in proportion to it, which `FLAT_VALUE_BYTES_MAX` bounds.
     pub(super) fn append(&mut self, append: &Append, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&append.key) {
             return Reply::Refused(refusal);
@@ -142,7 +142,7 @@ impl Machine {
         self.add_edit(&append.key, before..before + added, added, work);
     }
 
-    /// Copies a flat value, in linear time bounded by `VALUE_BYTES_MAX`. Empty data changes nothing and creates no
+    /// Copies a flat value, in linear time bounded by `FLAT_VALUE_BYTES_MAX`. Empty data changes nothing and creates no
     /// key, as in Redis.
     pub(super) fn set_range(&mut self, range: &SetRange, version: u64) -> Reply {
         if let Some(refusal) = self.not_owned(&range.key) {

@@ -210,7 +210,7 @@ mod tests {
     use crate::shard::machine::tests::config;
     use crate::types::Watch;
     use crate::types::limits::{
-        TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX, VALUE_BYTES_MAX,
+        FLAT_VALUE_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
     };
     use crate::types::slot::slot_of;
     use crate::types::{Answer, CopyKey, Delete, Expiry, Get, Increment, Query};
@@ -325,13 +325,13 @@ mod tests {
     #[test]
     fn replies_are_bounded() {
         let mut machine = Machine::new(config(64 << 20));
-        run(&mut machine, put("k", &"v".repeat(VALUE_BYTES_MAX)));
+        run(&mut machine, put("k", &"v".repeat(FLAT_VALUE_BYTES_MAX)));
         let take = Command::GetDelete(Delete { key: "k".into(), condition: Condition::Always });
         let steps = vec![read("k"), read("k"), TransactionStep::Write(take), read("x")];
         let Reply::Transaction(replies) = run(&mut machine, transaction(Vec::new(), steps)) else {
             panic!("nothing is watched")
         };
-        let bytes = 3 * VALUE_BYTES_MAX as u64;
+        let bytes = 3 * FLAT_VALUE_BYTES_MAX as u64;
         let bytes_max = TRANSACTION_REPLY_BYTES_MAX as u64;
         assert_eq!(replies[2], Reply::Refused(Refusal::ReplyTooLarge { bytes, bytes_max }));
         assert!(get(&machine, "k").is_some());
