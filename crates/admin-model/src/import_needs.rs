@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftcache_core::shard::keyspace::EntryRef;
-use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, SLOTS, SlotSet};
 
@@ -74,7 +74,7 @@ impl ImportNeeds {
         let mut left = &all[..];
         while let Some((first, _)) = left.first() {
             let (mut keys, mut bytes) = (Vec::new(), 0);
-            for (key, _) in left.iter().take(TRANSACTION_OPERATIONS_MAX) {
+            for (key, _) in left.iter().take(ORDINARY_ENTRY_STEPS_MAX) {
                 bytes += key.len();
                 if Database::of(key) != Database::of(first)
                     || (bytes > KEYS_BYTES_MAX && !keys.is_empty())

@@ -16,7 +16,7 @@ use raftcache_core::section;
 use raftcache_core::text::units::{size, time};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::limits::{
-    ADMISSION_DELAY_IN_FLIGHT_MIN, MESSAGE_BYTES_MAX, TRANSACTION_OPERATIONS_MAX,
+    ADMISSION_DELAY_IN_FLIGHT_MIN, MESSAGE_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX,
 };
 use raftcache_core::types::{Error, Reason, Resource};
 use raftcache_raft::delay::{self, DelayWatch};
@@ -127,9 +127,8 @@ impl Admission {
         arrived: Instant,
     ) -> Result<Permit<'_>, Error> {
         // A large request counts against the spare memory, and must not shut out the small ones. Its delay is its own.
-        if weight > TRANSACTION_OPERATIONS_MAX || bytes > MESSAGE_BYTES_MAX {
-            return self
-                .admit(weight.min(TRANSACTION_OPERATIONS_MAX), bytes.min(MESSAGE_BYTES_MAX));
+        if weight > ORDINARY_ENTRY_STEPS_MAX || bytes > MESSAGE_BYTES_MAX {
+            return self.admit(weight.min(ORDINARY_ENTRY_STEPS_MAX), bytes.min(MESSAGE_BYTES_MAX));
         }
         let permit = self.admit(weight, bytes)?;
         let waited = now().saturating_duration_since(arrived);

@@ -15,7 +15,7 @@ use raftcache_core::codec::forward::{
     Confirmation, Deferred, Operations, Request, Response, Results, answer_bytes, reply_bytes,
 };
 use raftcache_core::types::limits::{
-    FRAME_BYTES_MAX, LARGE_FORWARD_BYTES, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    FRAME_BYTES_MAX, LARGE_FORWARD_BYTES, ORDINARY_ENTRY_STEPS_MAX, TRANSACTION_REPLY_BYTES_MAX,
 };
 use raftcache_core::types::{
     Answer, Error, FillAnswer, GroupId, NodeId, Reason, Reply, RequestLimits, RoutingEpoch, Write,
@@ -37,7 +37,7 @@ const DEADLINE_MS_MAX: u64 = 60_000;
 /// before their writes are applied.
 const ANSWER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Largest result below level 3: a transaction's. The one step that answers no value counts as well.
-const RESULT_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX + 64 * (TRANSACTION_OPERATIONS_MAX + 1);
+const RESULT_BYTES_MAX: usize = TRANSACTION_REPLY_BYTES_MAX + 64 * (ORDINARY_ENTRY_STEPS_MAX + 1);
 const _: () = assert!(RESULT_BYTES_MAX <= ANSWER_BYTES_MAX);
 const _: () = assert!(ANSWER_BYTES_MAX + RESULT_BYTES_MAX < FRAME_BYTES_MAX);
 

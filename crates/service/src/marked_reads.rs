@@ -15,7 +15,7 @@ use raftcache_core::shard::keyspace::hash_key;
 use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::commands::LastChange;
-use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     Answer, Command, Consistency, Error, Freshness, Query, Reply, ShardAnswer, ShardId,
@@ -179,7 +179,7 @@ impl<G: LocalGroup> Shards<G> {
         let (count, mut checked) = (part.reads.items.len(), Vec::new());
         if part.results.is_empty() {
             let queries = [&part.reads.items[..], &part.checks[..]].concat();
-            part.results = match queries.len() > TRANSACTION_OPERATIONS_MAX {
+            part.results = match queries.len() > ORDINARY_ENTRY_STEPS_MAX {
                 true => Box::pin(self.many_reads(part.shard, queries, consistency, caller)).await,
                 false => self.reads(part.shard, queries, consistency, caller).await,
             };

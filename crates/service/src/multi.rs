@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raftcache_base::reply_budget::is_over_budget;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::commands::TransactionMode;
-use raftcache_core::types::limits::{FIELD_WORK, TRANSACTION_OPERATIONS_MAX};
+use raftcache_core::types::limits::{FIELD_WORK, ORDINARY_ENTRY_STEPS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{
     CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
@@ -128,7 +128,7 @@ impl<G: LocalGroup> Shards<G> {
         }));
         let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
         let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
-            _ if queries.len() > TRANSACTION_OPERATIONS_MAX => {
+            _ if queries.len() > ORDINARY_ENTRY_STEPS_MAX => {
                 Box::pin(self.many_reads(shard, queries, consistency, caller)).await
             }
             Some(read) => Box::pin(self.hot_reads(read, queries)).await,
@@ -149,7 +149,7 @@ impl<G: LocalGroup> Shards<G> {
         let count = queries.len();
         let (mut results, mut queries) = (Vec::with_capacity(count), queries.into_iter());
         while results.len() < count {
-            let round = queries.by_ref().take(TRANSACTION_OPERATIONS_MAX).collect();
+            let round = queries.by_ref().take(ORDINARY_ENTRY_STEPS_MAX).collect();
             let found = self.reads(shard, round, consistency, caller).await;
             let refusal =
                 found.iter().find(|item| item.as_ref().is_err_and(is_over_budget)).cloned();
@@ -421,7 +421,7 @@ fn repeats_kind(steps: &[TransactionStep], at: usize) -> bool {
 /// Whether these are linearizable reads that one shard does not answer in one round.
 fn needs_marks(parts: &[(ShardId, Placed<TransactionStep>)], consistency: Consistency) -> bool {
     let is_split = parts.len() > 1
-        || parts.iter().any(|(_, part)| part.items.len() > TRANSACTION_OPERATIONS_MAX);
+        || parts.iter().any(|(_, part)| part.items.len() > ORDINARY_ENTRY_STEPS_MAX);
     is_split
         && !consistency.any_replica()
         && parts.iter().flat_map(|(_, part)| &part.items).all(|step| step.write().is_none())

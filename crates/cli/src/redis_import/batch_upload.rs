@@ -9,7 +9,7 @@ use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_client::pb;
 use raftcache_client::pb::error_detail::Outcome;
 use raftcache_core::types::SLOTS;
-use raftcache_core::types::limits::{BATCH_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raftcache_core::types::limits::{BATCH_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX};
 use raftcache_core::types::slot::slot_of;
 
 use super::import_session::{ImportSession, NO_WALL_TIME};
@@ -183,7 +183,7 @@ fn into_requests(keys: Vec<PreparedKey>) -> VecDeque<Vec<PreparedKey>> {
             if key.pieces.is_some() { BATCH_BYTES_MAX } else { name.len() + value.len() };
         (steps, bytes) = (steps + own_steps, bytes + own_bytes);
         match requests.back_mut() {
-            Some(last) if steps <= TRANSACTION_OPERATIONS_MAX && bytes <= BATCH_BYTES_MAX => {
+            Some(last) if steps <= ORDINARY_ENTRY_STEPS_MAX && bytes <= BATCH_BYTES_MAX => {
                 last.push(key)
             }
             _ => {

@@ -9,7 +9,7 @@ use raftcache_admin_model::{ImportCheck, StatusPage};
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
 use raftcache_client::{CallReply, Client, pb};
-use raftcache_core::types::limits::{BATCH_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, UPLOADS_MAX};
+use raftcache_core::types::limits::{BATCH_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, UPLOADS_MAX};
 use raftcache_core::types::{Generation, Level, ShardId};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -124,7 +124,7 @@ impl BatchWriter {
         if self.batch_bytes > HUGE_BYTES {
             Box::pin(self.flush()).await?;
         } else if self.batch_bytes >= BATCH_BYTES_MAX
-            || self.batch.len() == TRANSACTION_OPERATIONS_MAX
+            || self.batch.len() == ORDINARY_ENTRY_STEPS_MAX
         {
             Box::pin(self.send_batch()).await?;
             if now() - self.checked_at >= EVICTION_CHECK_INTERVAL {

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 use super::digest::fold;
 use super::stored_reply::StoredReply;
 use crate::types::limits::{
-    MIGRATION_REPLY_BYTES_MAX, SESSION_REPLIES_MAX, TRANSACTION_OPERATIONS_MAX,
+    MIGRATION_REPLY_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, SESSION_REPLIES_MAX,
 };
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;
@@ -19,7 +19,7 @@ use crate::types::{Command, Refusal, Reply, Slot};
 pub const SESSION_BYTES: usize = 256;
 
 /// The slots of a write below level 3: a transaction names at most two keys a step, and as many watches.
-pub const LISTED_SLOTS_MAX: usize = 3 * TRANSACTION_OPERATIONS_MAX;
+pub const LISTED_SLOTS_MAX: usize = 3 * ORDINARY_ENTRY_STEPS_MAX;
 
 /// The slots that a write touches.
 #[derive(Clone, PartialEq, Eq, Debug)]

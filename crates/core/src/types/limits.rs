@@ -67,8 +67,9 @@ pub fn logical_bytes(data_len: usize) -> u64 {
     ENTRY_OVERHEAD_BYTES + (data_len as u64).next_multiple_of(16)
 }
 
-/// Operations in one transaction or multi-operation request.
-pub const TRANSACTION_OPERATIONS_MAX: usize = 1024;
+/// Most steps of a transaction in an ordinary log entry. Below level 3 no request has more. From level 3 on,
+/// `RequestLimits::steps` limits a request.
+pub const ORDINARY_ENTRY_STEPS_MAX: usize = 1024;
 /// Bytes of keys and values of one transaction.
 pub const TRANSACTION_BYTES_MAX: usize = 1536 * 1024;
 /// Bytes of values in the replies of one transaction.
@@ -215,7 +216,7 @@ const _: () = assert!(HEAVY_BYTES_MIN < MESSAGE_BYTES_MAX);
 // No operation or result of level 2 is large, and all that is not large fits a frame.
 const _: () = assert!(UNIT_BYTES_MAX < LARGE_FORWARD_BYTES);
 const _: () =
-    assert!(TRANSACTION_REPLY_BYTES_MAX + 64 * TRANSACTION_OPERATIONS_MAX < LARGE_FORWARD_BYTES);
+    assert!(TRANSACTION_REPLY_BYTES_MAX + 64 * ORDINARY_ENTRY_STEPS_MAX < LARGE_FORWARD_BYTES);
 const _: () = assert!(LARGE_FORWARD_BYTES < FRAME_BYTES_MAX);
 // A reply that fits a frame obeys every budget.
 const _: () = assert!(FRAME_BYTES_MAX <= LARGE_REPLY_BYTES);
@@ -323,7 +324,7 @@ const _: () = assert!(BATCH_WORK_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
 const _: () = assert!(4 * FLAT_VALUE_BYTES_MAX <= TRANSACTION_WORK_BYTES_MAX);
 const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < MESSAGE_BYTES_MAX);
 /// Largest unit of a batch, with the framing of its operations.
-const UNIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + TRANSACTION_OPERATIONS_MAX * 64;
+const UNIT_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + ORDINARY_ENTRY_STEPS_MAX * 64;
 const _: () = assert!(KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX < TRANSACTION_BYTES_MAX);
 const _: () = assert!(BATCH_BYTES_MAX + UNIT_BYTES_MAX < APPEND_BYTES_MAX);
 const _: () = assert!(APPEND_BYTES_MAX + BATCH_BYTES_MAX + UNIT_BYTES_MAX < FRAME_BYTES_MAX);
@@ -335,14 +336,14 @@ const _: () = assert!(
         + 256 * 1024
         < FRAME_BYTES_MAX
 );
-const _: () = assert!(TRANSACTION_OPERATIONS_MAX <= BATCH_WRITES_MAX);
+const _: () = assert!(ORDINARY_ENTRY_STEPS_MAX <= BATCH_WRITES_MAX);
 // The largest entry fits after a part that is almost full.
 const _: () = assert!(
     MIGRATION_PART_BYTES + KEY_BYTES_MAX + FLAT_VALUE_BYTES_MAX + 1024 < TRANSACTION_BYTES_MAX
 );
 // Remembered replies migrate a few at a time, each with the slots of a transaction.
 const _: () = assert!(
-    MIGRATION_PART_BYTES + 2 * MIGRATION_REPLY_BYTES_MAX + 6 * TRANSACTION_OPERATIONS_MAX
+    MIGRATION_PART_BYTES + 2 * MIGRATION_REPLY_BYTES_MAX + 6 * ORDINARY_ENTRY_STEPS_MAX
         < TRANSACTION_BYTES_MAX / 2
 );
 // The positions and slots of a part fit in the framing overhead allowed for a transaction.

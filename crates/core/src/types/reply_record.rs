@@ -6,7 +6,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::batch_commit::{BatchVote, ShardMask};
 use crate::types::commands::StopCause;
-use crate::types::limits::{SCAN_KEYS_MAX, TRANSACTION_OPERATIONS_MAX};
+use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
 use crate::types::{
     Answer, Deadline, Found, Keys, Meta, PackedResp, Refusal, Reply, RequestLimits, RoutingEpoch,
@@ -218,7 +218,7 @@ fn get_spanning(input: &mut Bytes) -> Result<Reply, Error> {
 
 fn get_transaction(input: &mut Bytes) -> Result<Reply, Error> {
     let count = get_count(input, RequestLimits::CEILING.steps)?;
-    let mut replies = Vec::with_capacity(count.min(TRANSACTION_OPERATIONS_MAX));
+    let mut replies = Vec::with_capacity(count.min(ORDINARY_ENTRY_STEPS_MAX));
     for _ in 0..count {
         let tag = wire::get_u8(input, WHAT)?;
         replies.push(get_plain(tag, input)?);

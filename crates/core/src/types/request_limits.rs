@@ -5,8 +5,8 @@
 
 use super::Level;
 use super::limits::{
-    FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX, TRANSACTION_BYTES_MAX,
-    TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
+    FLAT_VALUE_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, ORDINARY_MEMORY_BYTES_MAX,
+    TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
 };
 
 /// A request may have one step for this many bytes of its limit.
@@ -39,7 +39,7 @@ impl RequestLimits {
         value_bytes: FLAT_VALUE_BYTES_MAX,
         request_bytes: TRANSACTION_BYTES_MAX,
         reply_bytes: TRANSACTION_REPLY_BYTES_MAX,
-        steps: TRANSACTION_OPERATIONS_MAX,
+        steps: ORDINARY_ENTRY_STEPS_MAX,
         work_bytes: TRANSACTION_WORK_BYTES_MAX,
         // No limit. Sums cannot overflow.
         memory_bytes: usize::MAX / 4,

@@ -5,7 +5,7 @@ use raftcache_client::pb;
 use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::database::DATABASES;
-use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::{Database, Error, Level, SLOTS, Value, ValueKind, compression};
 use raftcache_service::{Import, Imported};
 use tonic::metadata::MetadataMap;
@@ -31,8 +31,8 @@ pub(super) fn database(metadata: &MetadataMap, level: Level) -> Result<Database,
 /// `InvalidArgument` with the field and its limit.
 pub(super) fn check(request: pb::RestoreRequest, database: Database) -> Result<Import, Error> {
     let pb::RestoreRequest { entries, now_unix_ms } = request;
-    if entries.len() > TRANSACTION_OPERATIONS_MAX {
-        let problem = format!("are {}, at most {TRANSACTION_OPERATIONS_MAX}", entries.len());
+    if entries.len() > ORDINARY_ENTRY_STEPS_MAX {
+        let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
         return Err(invalid("entries", problem));
     }
     if now_unix_ms == 0 {
@@ -57,8 +57,8 @@ pub(super) fn check_counts(request: &pb::RestoreCheckRequest) -> Result<(), Erro
         _ if request.slot_keys.len() > usize::from(SLOTS) => {
             too_many("slot_keys", request.slot_keys.len(), usize::from(SLOTS))
         }
-        (_, keys) if keys > TRANSACTION_OPERATIONS_MAX => {
-            too_many("keys", keys, TRANSACTION_OPERATIONS_MAX)
+        (_, keys) if keys > ORDINARY_ENTRY_STEPS_MAX => {
+            too_many("keys", keys, ORDINARY_ENTRY_STEPS_MAX)
         }
         _ => Ok(()),
     }

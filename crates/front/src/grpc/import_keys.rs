@@ -4,7 +4,7 @@ use raftcache_base::runtime::clock::{Clock as _, Instant, SystemClock};
 use raftcache_client::pb;
 use raftcache_core::shard::pieces::CollectionPiece;
 use raftcache_core::types::database::DATABASES;
-use raftcache_core::types::limits::{TRANSACTION_OPERATIONS_MAX, TTL_MS_MAX};
+use raftcache_core::types::limits::{ORDINARY_ENTRY_STEPS_MAX, TTL_MS_MAX};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Database, Error, Level};
 use raftcache_service::{Admin, ImportBatch, ImportEffect, ImportForm, ImportWrite};
@@ -46,8 +46,8 @@ pub(super) async fn run(
 
 fn check(request: pb::ImportKeysRequest, level: Level) -> Result<ImportBatch, Error> {
     let pb::ImportKeysRequest { entries, replace_strings, request_id, now_unix_ms } = request;
-    if entries.len() > TRANSACTION_OPERATIONS_MAX {
-        let problem = format!("are {}, at most {TRANSACTION_OPERATIONS_MAX}", entries.len());
+    if entries.len() > ORDINARY_ENTRY_STEPS_MAX {
+        let problem = format!("are {}, at most {ORDINARY_ENTRY_STEPS_MAX}", entries.len());
         return Err(invalid("entries", problem));
     }
     let writes = entries.into_iter().map(|entry| check_entry(entry, replace_strings, level));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::limits::{JSON_DEPTH_MAX, KEY_BYTES_MAX, TRANSACTION_OPERATIONS_MAX};
+use raftcache_core::types::limits::{JSON_DEPTH_MAX, KEY_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX};
 use raftcache_core::types::{Reply, ShardAnswer, Version};
 use raftcache_service::Response;
 use serde_json::json;
@@ -86,14 +86,12 @@ async fn a_batch_has_a_limit_of_operations() {
         format!("{{\"operations\":[{}]}}", vec![operation; count].join(","))
     };
     let missing = || ShardAnswer::from(Reply::NotFound);
-    front.script(Some(Ok(Response::Multi(vec![Ok(missing()); TRANSACTION_OPERATIONS_MAX]))));
+    front.script(Some(Ok(Response::Multi(vec![Ok(missing()); ORDINARY_ENTRY_STEPS_MAX]))));
     let full =
-        front.http.call("POST", "/cache/batch", &[JSON], batch(TRANSACTION_OPERATIONS_MAX)).await;
-    assert_eq!(full.json()["results"].as_array().unwrap().len(), TRANSACTION_OPERATIONS_MAX);
-    let over = front
-        .http
-        .call("POST", "/cache/batch", &[JSON], batch(TRANSACTION_OPERATIONS_MAX + 1))
-        .await;
+        front.http.call("POST", "/cache/batch", &[JSON], batch(ORDINARY_ENTRY_STEPS_MAX)).await;
+    assert_eq!(full.json()["results"].as_array().unwrap().len(), ORDINARY_ENTRY_STEPS_MAX);
+    let over =
+        front.http.call("POST", "/cache/batch", &[JSON], batch(ORDINARY_ENTRY_STEPS_MAX + 1)).await;
     over.names("body");
     assert!(over.json()["detail"].as_str().unwrap().contains("at most 1024"), "{over:?}");
     front.close().await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use raftcache_base::runtime::clock::now;
-use raftcache_core::types::limits::TRANSACTION_OPERATIONS_MAX;
+use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use raftcache_core::types::{
     Answer, Command, Condition, Consistency, Database, Delete, Expire, ExpireCondition, Expiry,
     Flush, Increment, IncrementFloat, Inspect, Query, Reply, RequestId, Scan, Size, SlotSet,
@@ -107,7 +107,7 @@ async fn commands_of_every_kind_leave_replicas_equal() {
 async fn large_transactions_queued_together_become_several_entries() {
     let cluster = Cluster::start(RaftSettings::default(), 1 << 20).await;
     let (_, leader) = cluster.leader(&[]).await;
-    let one = || vec![increment("count", 1); TRANSACTION_OPERATIONS_MAX * 2 / 3];
+    let one = || vec![increment("count", 1); ORDINARY_ENTRY_STEPS_MAX * 2 / 3];
     let units = (0..9).map(|_| leader.write(vec![write(transaction(one()))], soon()));
     for replies in join_all(units).await {
         assert!(matches!(&replies.unwrap()[..], [Reply::Transaction(_)]));

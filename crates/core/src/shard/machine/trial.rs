@@ -8,7 +8,7 @@ use super::evict::Footprint;
 use super::overlay::Overlay;
 use crate::shard::keyspace::LARGE_BYTES;
 use crate::types::limits::{
-    FLOAT_BYTES_MAX, TRANSACTION_OPERATIONS_MAX, TRANSACTION_REPLY_BYTES_MAX,
+    FLOAT_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, TRANSACTION_REPLY_BYTES_MAX,
     TRANSACTION_WORK_BYTES_MAX,
 };
 use crate::types::{CallEffect, Command, Refusal, TransactionStep};
@@ -106,7 +106,7 @@ impl Machine {
             self.collection_bytes_max().min(TRANSACTION_WORK_BYTES_MAX as u64 / steps.len() as u64);
         self.wall_offset_ms.is_some()
             && self.budget_limits().work_bytes >= TRANSACTION_WORK_BYTES_MAX
-            && steps.len() <= TRANSACTION_OPERATIONS_MAX
+            && steps.len() <= ORDINARY_ENTRY_STEPS_MAX
             && steps
                 .iter()
                 .map(bytes_of)

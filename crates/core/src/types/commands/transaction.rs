@@ -12,7 +12,7 @@ use super::scripts::{RESULT_TAG, TIMED_RESULT_TAG};
 use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;
 use crate::types::database::client_key;
-use crate::types::limits::TRANSACTION_OPERATIONS_MAX;
+use crate::types::limits::ORDINARY_ENTRY_STEPS_MAX;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Database, Error, Version};
 
@@ -330,7 +330,7 @@ impl CommandBody for Transaction {
             transaction.watches.push(Watch::decode(input)?);
         }
         let count = get_count(input, "steps", STEPS_CEILING)?;
-        transaction.steps.reserve_exact(count.min(TRANSACTION_OPERATIONS_MAX));
+        transaction.steps.reserve_exact(count.min(ORDINARY_ENTRY_STEPS_MAX));
         for _ in 0..count {
             transaction.steps.push(TransactionStep::decode(input)?);
         }
