@@ -10,8 +10,8 @@ use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::shard::snapshot_record::Chunk;
 use raftcache_core::shard::tiered::{PinnedValue, TierUsage, WeakValue};
 use raftcache_core::shard::unfilled::Unfilled;
-use raftcache_core::types::batch_commit::BatchDecision;
-use raftcache_core::types::commands::BatchRecord;
+use raftcache_core::types::batch_commit::CommitDecision;
+use raftcache_core::types::commands::CommitRecord;
 use raftcache_core::types::{Batch, Command, Level, wire};
 
 use crate::state_machine::{Applied, Removed, Restorer, StateMachine};
@@ -87,8 +87,8 @@ impl StateMachine for Machine {
     }
 
     fn owed_entry(&self) -> Option<Bytes> {
-        let decision = BatchDecision::Commit { witness: None };
-        let finish = Command::from(BatchRecord::Finish { batch: self.committing()?, decision });
+        let decision = CommitDecision::Commit { witness: None };
+        let finish = Command::from(CommitRecord::Finish { batch: self.committing()?, decision });
         Some(encode_batch(&Batch { writes: vec![finish.into()], ..Batch::default() }))
     }
 

@@ -194,9 +194,9 @@ mod tests {
     use std::sync::Arc;
 
     use raftcache_core::shard::machine::MachineConfig;
-    use raftcache_core::types::batch_commit::{BatchDecision, BatchId, Participant};
+    use raftcache_core::types::batch_commit::{CommitDecision, CommitId, Participant};
     use raftcache_core::types::commands::{
-        BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
+        CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
     };
     use raftcache_core::types::{Batch, Command, Condition, Delete, Level, RoutingEpoch};
 
@@ -222,10 +222,10 @@ mod tests {
         };
         let participants =
             [0, 1].map(|n| Participant { shard: ShardId(n), generation: Generation(1) }).into();
-        let batch = BatchId::default();
+        let batch = CommitId::default();
         let prepare = Arc::new(Prepare { batch, participants, epoch: RoutingEpoch(1), body });
-        let finish = BatchRecord::Finish { batch, decision: BatchDecision::Abort };
-        for (index, record, undecided) in [(1, BatchRecord::Prepare(prepare), 2), (2, finish, 0)] {
+        let finish = CommitRecord::Finish { batch, decision: CommitDecision::Abort };
+        for (index, record, undecided) in [(1, CommitRecord::Prepare(prepare), 2), (2, finish, 0)] {
             let entry = Batch { writes: vec![Command::from(record).into()], ..Batch::default() };
             machine.apply_at(index, &entry, &mut Vec::new());
             assert_eq!(undecided_writes(&machine), undecided);

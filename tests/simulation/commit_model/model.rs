@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftcache_core::shard::batch_ledger::{BatchLedger, decide};
+use raftcache_core::shard::batch_ledger::{CommitLedger, decide};
 use raftcache_core::testing::mutant::{Safeguard, disable, is_disabled};
 use raftcache_core::types::batch_commit::{
-    BatchDecision, BatchId, BatchVote, NoCause, Participant,
+    CommitDecision, CommitId, CommitVote, NoCause, Participant,
 };
 use raftcache_core::types::{Generation, ShardId};
 use stateright::{Model, Property};
@@ -16,7 +16,7 @@ pub const SERIAL: &str = "a batch commits on the state that it read";
 const FREED: &str = "one round of recovery frees all locks";
 pub const COMMITTED: &str = "all batches commit";
 
-const NO: BatchVote = BatchVote::No(NoCause::NotPrepared);
+const NO: CommitVote = CommitVote::No(NoCause::NotPrepared);
 
 #[derive(Clone, Copy, Debug)]
 pub struct Commits {
@@ -29,13 +29,13 @@ pub struct Commits {
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct Shard {
-    ledger: BatchLedger,
+    ledger: CommitLedger,
     /// For each batch that got a hold, the number of commits that it read.
     read: BTreeMap<usize, usize>,
     /// The batches whose held index is still the last one.
     held: BTreeSet<usize>,
     commits: Vec<usize>,
-    votes: BTreeSet<(usize, BatchVote)>,
+    votes: BTreeSet<(usize, CommitVote)>,
     is_lost: bool,
 }
 
@@ -45,12 +45,12 @@ pub enum Event {
     Hold(usize),
     Prepare(usize),
     Inquire(usize, Vec<ShardId>),
-    Finish(usize, BatchDecision),
+    Finish(usize, CommitDecision),
     Lose,
 }
 
-fn id(batch: usize) -> BatchId {
-    BatchId { seed: 0, counter: batch as u64 }
+fn id(batch: usize) -> CommitId {
+    CommitId { seed: 0, counter: batch as u64 }
 }
 
 fn shard_id(at: usize) -> ShardId {
@@ -85,7 +85,7 @@ impl Commits {
             }
             Event::Finish(batch, decision) => {
                 let prepared = shard.ledger.undecided();
-                if shard.ledger.finish(id(batch), decision) && decision != BatchDecision::Abort {
+                if shard.ledger.finish(id(batch), decision) && decision != CommitDecision::Abort {
                     shard.commits.extend(prepared.map(|id| id.counter as usize));
                 }
                 (batch, None)
@@ -95,7 +95,7 @@ impl Commits {
             shard.held.clear();
         }
         let vote = vote.unwrap_or_else(|| shard.ledger.vote(id(batch)));
-        shard.votes.insert((batch, if matches!(vote, BatchVote::No(_)) { NO } else { vote }));
+        shard.votes.insert((batch, if matches!(vote, CommitVote::No(_)) { NO } else { vote }));
     }
 
     /// The losses that a routing table may show. The last has all.
@@ -111,8 +111,8 @@ impl Commits {
     }
 
     /// Every decision that anyone may have reached.
-    fn decisions(&self, shards: &[Shard], batch: usize) -> BTreeSet<BatchDecision> {
-        let mut ballots: Vec<Vec<(ShardId, Option<BatchVote>)>> = vec![Vec::new()];
+    fn decisions(&self, shards: &[Shard], batch: usize) -> BTreeSet<CommitDecision> {
+        let mut ballots: Vec<Vec<(ShardId, Option<CommitVote>)>> = vec![Vec::new()];
         let silence = is_disabled(Safeguard::NoAbortOnTimeout).then_some(NO);
         for &at in self.batches[batch] {
             let given = shards[at].votes.iter().filter(|(of, _)| *of == batch);

@@ -11,7 +11,7 @@ use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::{Lookup, Machine};
 use raftcache_core::shard::restore::MachineRestorer;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote, Participant};
+use raftcache_core::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use raftcache_core::types::commands::{Prepare, PrepareBody};
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::slot::slot_of;
@@ -29,7 +29,7 @@ use crate::plan::Plan;
 use crate::record::sum_of;
 use crate::run::simulate;
 
-const BATCH: BatchId = BatchId { seed: 1, counter: 1 };
+const BATCH: CommitId = CommitId { seed: 1, counter: 1 };
 
 fn soon() -> Instant {
     now() + Duration::from_secs(20)
@@ -183,17 +183,17 @@ async fn prepare(cluster: &Cluster, shard: u16, key: &str) {
     let epoch = cluster.table().unwrap().epoch;
     let prepare = Arc::new(Prepare { batch: BATCH, epoch, participants, body });
     let vote = group.participate(Message::Prepare { prepare, touches: Vec::new() }, soon()).await;
-    assert!(matches!(vote, Ok(Response::Vote(BatchVote::Prepared { .. }))), "{vote:?}");
+    assert!(matches!(vote, Ok(Response::Vote(CommitVote::Prepared { .. }))), "{vote:?}");
 }
 
 /// Only shard 0 hears of a commit, and is then removed. Returns the final vote of shard 1.
-fn vote_after_a_removal() -> BatchVote {
+fn vote_after_a_removal() -> CommitVote {
     simulate(Plan::steady(1, 3), async |cluster| {
         let keys = spread_keys(&cluster).await;
         drop_batch_frames(&cluster);
         prepare(&cluster, 0, &keys[0]).await;
         prepare(&cluster, 1, &keys[1]).await;
-        let decision = BatchDecision::Commit { witness: None };
+        let decision = CommitDecision::Commit { witness: None };
         let finish = Message::Finish { generation: Generation(1), batch: BATCH, decision };
         leader(&cluster, 0).1.participate(finish, soon()).await.unwrap();
         let alarms = || {
@@ -215,7 +215,7 @@ fn vote_after_a_removal() -> BatchVote {
 
 #[test]
 fn without_the_wait_before_a_removal_a_committed_batch_is_aborted() {
-    assert_eq!(vote_after_a_removal(), BatchVote::Committed);
+    assert_eq!(vote_after_a_removal(), CommitVote::Committed);
     let _disabled = disable(Safeguard::RemovalWaits);
-    assert_ne!(vote_after_a_removal(), BatchVote::Committed);
+    assert_ne!(vote_after_a_removal(), CommitVote::Committed);
 }

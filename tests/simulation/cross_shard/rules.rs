@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::batch_commit::{BatchDecision, BatchId};
+use raftcache_core::types::batch_commit::{CommitDecision, CommitId};
 use raftcache_core::types::{Error, NodeId, Outcome, ShardId};
 use raftcache_raft::cross_shard::{HoldRequest, Message, Response};
 use tokio::time::{sleep, sleep_until};
@@ -97,7 +97,7 @@ async fn commit_half(stage: &Stage, lines: &str) -> Checked {
 /// Apply would refuse the second batch too, so clients could only see a delay.
 async fn hold_of_locked_shard(stage: &Stage) -> Checked {
     commit_half(stage, BOTH).await?;
-    let (batch, coordinator) = (BatchId { seed: 9, counter: 1 }, NodeId(stage.node(A)));
+    let (batch, coordinator) = (CommitId { seed: 9, counter: 1 }, NodeId(stage.node(A)));
     let hold = Message::Hold(HoldRequest { batch, coordinator, lapse_ms: 250, growth: 0 });
     let response = stage.group(B).participate(hold, now() + PATIENT).await;
     require(matches!(response, Ok(Response::Blocked)), "a rival was not refused", &response)?;
@@ -197,7 +197,7 @@ async fn long_silence(stage: &Stage) -> Checked {
 
 async fn late_prepare(stage: &Stage) -> Checked {
     fn aborts(_: ShardId, message: &Message) -> bool {
-        matches!(message, Message::Finish { decision: BatchDecision::Abort, .. })
+        matches!(message, Message::Finish { decision: CommitDecision::Abort, .. })
     }
     stage.delay(|to, message| prepare_for_a(to, message) || aborts(to, message));
     let deliver = async {

@@ -8,7 +8,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::ShardId;
 use crate::types::batch_commit::{
-    BatchDecision, BatchId, BatchVote, NoCause, Participant, get_participants, get_shards,
+    CommitDecision, CommitId, CommitVote, NoCause, Participant, get_participants, get_shards,
     put_participants, put_shards,
 };
 use crate::types::commands::fields::get_bool;
@@ -17,10 +17,10 @@ use crate::types::wire::{Error, get_varint, put_varint};
 const WHAT: &str = "ledger of batches";
 
 /// The participants that are among `lost`, or that a voter has recorded as lost.
-pub fn known_losses(votes: &[(ShardId, Option<BatchVote>)], lost: &[ShardId]) -> Vec<ShardId> {
+pub fn known_losses(votes: &[(ShardId, Option<CommitVote>)], lost: &[ShardId]) -> Vec<ShardId> {
     let mut all: BTreeSet<ShardId> = lost.iter().copied().collect();
     for (_, vote) in votes {
-        if let Some(BatchVote::Prepared { lost }) = vote {
+        if let Some(CommitVote::Prepared { lost }) = vote {
             all.extend(lost.iter().copied());
         }
     }
@@ -29,17 +29,17 @@ pub fn known_losses(votes: &[(ShardId, Option<BatchVote>)], lost: &[ShardId]) ->
 
 /// Decides a batch. `votes` has each participant, with `None` if it is silent; a vote may be of any age. The generations
 /// of `lost` have ended. Without a decision, inquire again and name `known_losses`.
-pub fn decide(votes: &[(ShardId, Option<BatchVote>)], lost: &[ShardId]) -> Option<BatchDecision> {
+pub fn decide(votes: &[(ShardId, Option<CommitVote>)], lost: &[ShardId]) -> Option<CommitDecision> {
     let lost = known_losses(votes, lost);
     let (mut has_no, mut are_prepared) = (false, true);
     for (shard, vote) in votes.iter().filter(|(shard, _)| !lost.contains(shard)) {
         match vote {
-            Some(BatchVote::Committed) if is_disabled(Safeguard::SurvivorDecides) => {}
-            Some(BatchVote::Committed | BatchVote::Committing) => {
-                return Some(BatchDecision::Commit { witness: Some(*shard) });
+            Some(CommitVote::Committed) if is_disabled(Safeguard::SurvivorDecides) => {}
+            Some(CommitVote::Committed | CommitVote::Committing) => {
+                return Some(CommitDecision::Commit { witness: Some(*shard) });
             }
-            Some(BatchVote::No(_)) => has_no = !is_disabled(Safeguard::AllPrepared),
-            Some(BatchVote::Prepared { lost: recorded }) => {
+            Some(CommitVote::No(_)) => has_no = !is_disabled(Safeguard::AllPrepared),
+            Some(CommitVote::Prepared { lost: recorded }) => {
                 are_prepared &= lost.iter().all(|shard| recorded.contains(shard))
                     || is_disabled(Safeguard::LossRecorded);
             }
@@ -47,14 +47,14 @@ pub fn decide(votes: &[(ShardId, Option<BatchVote>)], lost: &[ShardId]) -> Optio
         }
     }
     if has_no || (are_prepared && !lost.is_empty()) {
-        return Some(BatchDecision::Abort);
+        return Some(CommitDecision::Abort);
     }
-    are_prepared.then_some(BatchDecision::Commit { witness: None })
+    are_prepared.then_some(CommitDecision::Commit { witness: None })
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct UndecidedBatch {
-    batch: BatchId,
+struct UndecidedCommit {
+    batch: CommitId,
     participants: Vec<Participant>,
     /// In the order of `participants`.
     lost: Vec<ShardId>,
@@ -62,15 +62,15 @@ struct UndecidedBatch {
 
 /// What a shard knows of batches.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
-pub struct BatchLedger {
-    undecided: Option<UndecidedBatch>,
+pub struct CommitLedger {
+    undecided: Option<UndecidedCommit>,
     /// The last batch committed with each participant. That one prepared it, so it has finished all earlier ones.
-    last_commits: BTreeMap<Participant, BatchId>,
+    last_commits: BTreeMap<Participant, CommitId>,
 }
 
-impl BatchLedger {
+impl CommitLedger {
     /// The prepared batch.
-    pub fn undecided(&self) -> Option<BatchId> {
+    pub fn undecided(&self) -> Option<CommitId> {
         self.undecided.as_ref().map(|undecided| undecided.batch)
     }
 
@@ -79,13 +79,13 @@ impl BatchLedger {
         self.undecided.as_ref().map(|undecided| &undecided.lost[..]).unwrap_or_default()
     }
 
-    pub fn vote(&self, batch: BatchId) -> BatchVote {
+    pub fn vote(&self, batch: CommitId) -> CommitVote {
         if self.undecided() == Some(batch) {
-            BatchVote::Prepared { lost: self.losses().to_vec() }
+            CommitVote::Prepared { lost: self.losses().to_vec() }
         } else if self.last_commits.values().any(|last| *last == batch) {
-            BatchVote::Committed
+            CommitVote::Committed
         } else {
-            BatchVote::No(NoCause::NotPrepared)
+            CommitVote::No(NoCause::NotPrepared)
         }
     }
 
@@ -95,42 +95,42 @@ impl BatchLedger {
     /// The vote; nothing has changed.
     pub fn prepare(
         &mut self,
-        batch: BatchId,
+        batch: CommitId,
         participants: &[Participant],
         objection: Option<NoCause>,
-    ) -> Result<(), BatchVote> {
+    ) -> Result<(), CommitVote> {
         let vote = self.vote(batch);
-        if !matches!(vote, BatchVote::No(_)) && !is_disabled(Safeguard::VoteIsState) {
+        if !matches!(vote, CommitVote::No(_)) && !is_disabled(Safeguard::VoteIsState) {
             return Err(vote);
         }
         if let Some(cause) = self.undecided().map(|_| NoCause::OtherBatch).or(objection) {
-            return Err(BatchVote::No(cause));
+            return Err(CommitVote::No(cause));
         }
         let participants = participants.to_vec();
-        self.undecided = Some(UndecidedBatch { batch, participants, lost: Vec::new() });
+        self.undecided = Some(UndecidedCommit { batch, participants, lost: Vec::new() });
         Ok(())
     }
 
-    pub fn record_losses(&mut self, batch: BatchId, lost: &[ShardId]) {
+    pub fn record_losses(&mut self, batch: CommitId, lost: &[ShardId]) {
         let Some(own) = self.undecided.as_mut().filter(|own| own.batch == batch) else { return };
         let shards = own.participants.iter().map(|participant| participant.shard);
         own.lost = shards.filter(|one| lost.contains(one) || own.lost.contains(one)).collect();
     }
 
     /// Returns whether the decision has ended the prepared batch.
-    pub fn finish(&mut self, batch: BatchId, decision: BatchDecision) -> bool {
-        let takes = |own: &mut UndecidedBatch| {
+    pub fn finish(&mut self, batch: CommitId, decision: CommitDecision) -> bool {
+        let takes = |own: &mut UndecidedCommit| {
             // Once all survivors have recorded a loss they may abort, so none of them may be the first to commit.
             let is_allowed = match decision {
-                BatchDecision::Abort => true,
-                BatchDecision::Commit { witness: None } => own.lost.is_empty(),
-                BatchDecision::Commit { witness: Some(shard) } => !own.lost.contains(&shard),
+                CommitDecision::Abort => true,
+                CommitDecision::Commit { witness: None } => own.lost.is_empty(),
+                CommitDecision::Commit { witness: Some(shard) } => !own.lost.contains(&shard),
             };
             (own.batch == batch || is_disabled(Safeguard::FinishNamesBatch))
                 && (is_allowed || is_disabled(Safeguard::CommitWitness))
         };
         let Some(own) = self.undecided.take_if(takes) else { return false };
-        if decision != BatchDecision::Abort {
+        if decision != CommitDecision::Abort {
             if is_disabled(Safeguard::LastCommits) {
                 self.last_commits.clear();
             }
@@ -139,7 +139,7 @@ impl BatchLedger {
         true
     }
 
-    fn note_commit(&mut self, with: Participant, batch: BatchId) {
+    fn note_commit(&mut self, with: Participant, batch: CommitId) {
         if self.last_commits.insert(with, batch).is_none() {
             self.last_commits
                 .retain(|old, _| old.shard != with.shard || old.generation >= with.generation);
@@ -161,13 +161,13 @@ impl BatchLedger {
     }
 
     pub(super) fn decode(input: &mut Bytes) -> Result<Self, Error> {
-        let mut ledger = BatchLedger::default();
+        let mut ledger = CommitLedger::default();
         for _ in 0..get_varint(input, WHAT)? {
-            ledger.last_commits.insert(Participant::decode(input)?, BatchId::decode(input)?);
+            ledger.last_commits.insert(Participant::decode(input)?, CommitId::decode(input)?);
         }
         if get_bool(input, WHAT)? {
-            ledger.undecided = Some(UndecidedBatch {
-                batch: BatchId::decode(input)?,
+            ledger.undecided = Some(UndecidedCommit {
+                batch: CommitId::decode(input)?,
                 participants: get_participants(input)?,
                 lost: get_shards(input)?,
             });

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::{Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batch_ledger::BatchLedger;
+use super::batch_ledger::CommitLedger;
 use super::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::SlotSet;
@@ -32,7 +32,7 @@ pub(super) struct SwapProgress {
 }
 
 #[derive(Debug)]
-pub(super) struct PreparedBatch {
+pub(super) struct PreparedCommit {
     pub(super) prepare: Arc<Prepare>,
     pub(super) locked: SlotSet,
     /// The shard's last version before the reserved ones.
@@ -47,7 +47,7 @@ pub(super) struct PreparedBatch {
     encoded: OnceLock<(Bytes, u64)>,
 }
 
-impl PreparedBatch {
+impl PreparedCommit {
     pub(super) fn new(
         prepare: Arc<Prepare>,
         settled_version: u64,
@@ -65,7 +65,7 @@ impl PreparedBatch {
                 false => locked.insert(reply.anchor),
             }
         }
-        Box::new(PreparedBatch {
+        Box::new(PreparedCommit {
             prepare,
             locked,
             settled_version,
@@ -97,18 +97,18 @@ fn with_hash(bytes: Bytes) -> (Bytes, u64) {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct BatchState {
-    pub(super) ledger: BatchLedger,
+pub(super) struct CommitState {
+    pub(super) ledger: CommitLedger,
     /// Invariant: the ledger's undecided batch, or a committed one with `progress`.
-    pub(super) prepared: Option<Box<PreparedBatch>>,
+    pub(super) prepared: Option<Box<PreparedCommit>>,
     /// The writes of a batch are running, and no limit may refuse them. False between commands.
     pub(super) is_committing: bool,
 }
 
-impl BatchState {
+impl CommitState {
     /// All but the `Prepare`. `None` before the first batch, so that levels 1 and 2 keep their bytes.
     fn encoded_head(&self) -> Option<Bytes> {
-        (self.ledger != BatchLedger::default()).then(|| {
+        (self.ledger != CommitLedger::default()).then(|| {
             let mut out = BytesMut::new();
             self.ledger.encode(&mut out);
             if let Some(prepared) = &self.prepared {
@@ -143,9 +143,9 @@ impl BatchState {
 
     /// Reads the joined pieces.
     pub(super) fn import(mut pieces: Bytes) -> Result<Self, Error> {
-        let (mut state, input) = (BatchState::default(), &mut pieces);
+        let (mut state, input) = (CommitState::default(), &mut pieces);
         if !input.is_empty() {
-            state.ledger = BatchLedger::decode(input)?;
+            state.ledger = CommitLedger::decode(input)?;
         }
         if state.ledger.undecided().is_some() || !input.is_empty() {
             let (version, bytes_max) = (get_varint(input, WHAT)?, get_varint(input, WHAT)?);
@@ -160,7 +160,7 @@ impl BatchState {
             };
             let encoded = input.clone();
             let mut prepared =
-                PreparedBatch::new(Arc::new(Prepare::decode(input)?), version, bytes_max);
+                PreparedCommit::new(Arc::new(Prepare::decode(input)?), version, bytes_max);
             (prepared.guessed_ms, prepared.progress) = (guessed_ms, progress);
             prepared.keep_encoded(encoded);
             state.prepared = Some(prepared);
@@ -178,18 +178,18 @@ pub(super) fn piece_record(piece: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::batch_commit::{BatchDecision, BatchId, Participant};
+    use crate::types::batch_commit::{CommitDecision, CommitId, Participant};
     use crate::types::commands::PrepareBody;
     use crate::types::{Generation, RoutingEpoch, ShardId, Slot, wire};
 
     #[test]
     fn golden_bytes() {
-        let [earlier, batch] = [1, 2].map(|counter| BatchId { seed: 1, counter });
+        let [earlier, batch] = [1, 2].map(|counter| CommitId { seed: 1, counter });
         let participants =
             Vec::from([4, 5].map(|n| Participant { shard: ShardId(n), generation: Generation(1) }));
-        let mut ledger = BatchLedger::default();
+        let mut ledger = CommitLedger::default();
         ledger.prepare(earlier, &participants, None).unwrap();
-        assert!(ledger.finish(earlier, BatchDecision::Commit { witness: None }));
+        assert!(ledger.finish(earlier, CommitDecision::Commit { witness: None }));
         ledger.prepare(batch, &participants, None).unwrap();
         ledger.record_losses(batch, &[ShardId(5)]);
         let body = PrepareBody {
@@ -203,9 +203,9 @@ mod tests {
             ..PrepareBody::default()
         };
         let prepare = Prepare { batch, participants, epoch: RoutingEpoch(3), body };
-        let mut prepared = PreparedBatch::new(Arc::new(prepare), 6, 12);
+        let mut prepared = PreparedCommit::new(Arc::new(prepare), 6, 12);
         prepared.guessed_ms = 13;
-        let state = BatchState { ledger, prepared: Some(prepared), is_committing: false };
+        let state = CommitState { ledger, prepared: Some(prepared), is_committing: false };
         let golden = [
             "2943 02 0401ID01 0501ID01 01 ID02 0204010501 0105 060c0d",
             "2922 ID02 0204010501 03 07080009 010500 0a0b01 00",
@@ -216,6 +216,6 @@ mod tests {
             Vec::from_iter(pieces.iter().map(|piece| wire::hex(&piece_record(piece)))),
             golden.map(|text| text.replace("ID", &seed).replace(' ', ""))
         );
-        assert_eq!(BatchState::import(pieces.concat().into()).unwrap().export(), pieces);
+        assert_eq!(CommitState::import(pieces.concat().into()).unwrap().export(), pieces);
     }
 }

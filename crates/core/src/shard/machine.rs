@@ -76,7 +76,7 @@ use self::call_budget::CallBudget;
 use self::feed_hooks::MachineFeed;
 use self::trial::Fit;
 use super::assembly::Assembly;
-use super::batch_state::BatchState;
+use super::batch_state::CommitState;
 use super::digest::{of_entry, of_mark};
 use super::eviction::{Links, VictimOrder};
 use super::expiry::Deadlines;
@@ -180,7 +180,7 @@ pub struct Machine {
     removals: Removals,
     pub(super) popped: PoppedKeys,
     pub(super) assembly: Assembly,
-    pub(super) batches: BatchState,
+    pub(super) batches: CommitState,
     /// The role, and on a follower its position in the source's feed.
     copy: CopyState,
     /// Invariant: the wrapping sum of `of_entry` over all entries.
@@ -235,7 +235,7 @@ impl Machine {
             removals: Removals::new(),
             popped: PoppedKeys::default(),
             assembly: Assembly::default(),
-            batches: BatchState::default(),
+            batches: CommitState::default(),
             copy: CopyState::default(),
             content_digest: 0,
             order_digest: 0,

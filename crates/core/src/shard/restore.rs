@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 
 pub use self::scanner::{EntryDecoder, ScannedEntry, SnapshotScanner};
 use super::assembly::Assembly;
-use super::batch_state::BatchState;
+use super::batch_state::CommitState;
 use super::digest::EntrySums;
 use super::eviction::{VictimOrder, tick_of};
 use super::follower::CopyState;
@@ -305,7 +305,7 @@ impl PartialMachine {
         machine.script_clock = ScriptClock(self.header.script_time_us);
         machine.popped = self.popped;
         machine.assembly = self.assembly;
-        machine.batches = BatchState::import(self.batch_pieces.freeze())?;
+        machine.batches = CommitState::import(self.batch_pieces.freeze())?;
         machine.restore_feed_lease(self.feed_lease);
         if machine.digest_with(scanned) != digest {
             return Err(Error::Malformed { what: "snapshot digest" });

@@ -186,7 +186,7 @@ pub struct SnapshotWalk {
     pub(super) popped: Vec<PoppedKey>,
     /// The unwritten parts of a large batch.
     pub(super) parts: VecDeque<LoggedPart>,
-    /// The unwritten pieces of `BatchState::export`.
+    /// The unwritten pieces of `CommitState::export`.
     pub(super) batch_pieces: VecDeque<Bytes>,
     eviction: EvictionExport,
     /// The record of an active feed lease, until it is written.

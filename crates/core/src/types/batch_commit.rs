@@ -14,26 +14,26 @@ const WHAT: &str = "commit over shards";
 /// Emptied shards take part until they are removed.
 const PARTICIPANTS_MAX: usize = 2 * SHARDS_MAX as usize;
 
-/// Names a cross-shard batch. Invariant: never used twice.
+/// Names the commit of one cross-shard batch. Invariant: never used twice.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
-pub struct BatchId {
+pub struct CommitId {
     /// Chosen at random by each coordinator.
     pub seed: u128,
     pub counter: u64,
 }
 
-impl BatchId {
+impl CommitId {
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_u128_le(self.seed);
         put_varint(out, self.counter);
     }
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
-        Ok(BatchId { seed: get_u128(input)?, counter: get_varint(input, WHAT)? })
+        Ok(CommitId { seed: get_u128(input)?, counter: get_varint(input, WHAT)? })
     }
 }
 
-impl fmt::Display for BatchId {
+impl fmt::Display for CommitId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}-{}", self.seed as u32, self.counter)
     }
@@ -79,7 +79,7 @@ impl ShardMask {
 
 /// The state of a batch at one participant, after a record was applied.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-pub enum BatchVote {
+pub enum CommitVote {
     Prepared {
         /// The participants that the shard has recorded as lost.
         lost: Vec<ShardId>,
@@ -105,13 +105,13 @@ pub enum NoCause {
     Invalid = 5,
 }
 
-impl BatchVote {
+impl CommitVote {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            BatchVote::No(cause) => out.put_u8(*cause as u8),
-            BatchVote::Committed => out.put_u8(16),
-            BatchVote::Committing => out.put_u8(18),
-            BatchVote::Prepared { lost } => {
+            CommitVote::No(cause) => out.put_u8(*cause as u8),
+            CommitVote::Committed => out.put_u8(16),
+            CommitVote::Committing => out.put_u8(18),
+            CommitVote::Prepared { lost } => {
                 out.put_u8(17);
                 put_shards(out, lost);
             }
@@ -120,21 +120,21 @@ impl BatchVote {
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         Ok(match get_u8(input, WHAT)? {
-            1 => BatchVote::No(NoCause::NotPrepared),
-            2 => BatchVote::No(NoCause::Overtaken),
-            3 => BatchVote::No(NoCause::OtherBatch),
-            4 => BatchVote::No(NoCause::OtherStamp),
-            5 => BatchVote::No(NoCause::Invalid),
-            16 => BatchVote::Committed,
-            17 => BatchVote::Prepared { lost: get_shards(input)? },
-            18 => BatchVote::Committing,
+            1 => CommitVote::No(NoCause::NotPrepared),
+            2 => CommitVote::No(NoCause::Overtaken),
+            3 => CommitVote::No(NoCause::OtherBatch),
+            4 => CommitVote::No(NoCause::OtherStamp),
+            5 => CommitVote::No(NoCause::Invalid),
+            16 => CommitVote::Committed,
+            17 => CommitVote::Prepared { lost: get_shards(input)? },
+            18 => CommitVote::Committing,
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         })
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum BatchDecision {
+pub enum CommitDecision {
     Commit {
         /// A participant that has committed.
         witness: Option<ShardId>,
@@ -142,12 +142,12 @@ pub enum BatchDecision {
     Abort,
 }
 
-impl BatchDecision {
+impl CommitDecision {
     pub fn encode(&self, out: &mut BytesMut) {
         match self {
-            BatchDecision::Abort => out.put_u8(0),
-            BatchDecision::Commit { witness: None } => out.put_u8(1),
-            BatchDecision::Commit { witness: Some(shard) } => {
+            CommitDecision::Abort => out.put_u8(0),
+            CommitDecision::Commit { witness: None } => out.put_u8(1),
+            CommitDecision::Commit { witness: Some(shard) } => {
                 out.put_u8(2);
                 put_varint(out, shard.0.into());
             }
@@ -156,9 +156,9 @@ impl BatchDecision {
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         Ok(match get_u8(input, WHAT)? {
-            0 => BatchDecision::Abort,
-            1 => BatchDecision::Commit { witness: None },
-            2 => BatchDecision::Commit { witness: Some(get_shard(input)?) },
+            0 => CommitDecision::Abort,
+            1 => CommitDecision::Commit { witness: None },
+            2 => CommitDecision::Commit { witness: Some(get_shard(input)?) },
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         })
     }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LimitSetting;
-use super::batch_commit::{BatchVote, ShardMask};
+use super::batch_commit::{CommitVote, ShardMask};
 use super::commands::StopCause;
 use super::commands::fields::{Value, ValueKind};
 use super::deadline::Deadline;
@@ -118,7 +118,7 @@ pub enum Reply {
     /// The reply of a call or a script, which may be a Redis error.
     Resp(PackedResp),
     /// The participant's vote after a record of a cross-shard batch. Level 3.
-    Vote(Box<BatchVote>),
+    Vote(Box<CommitVote>),
     /// The remembered reply of a cross-shard request. Only a batch with these shards may return it. Level 3.
     Spanning { shards: ShardMask, reply: Box<Reply> },
 }

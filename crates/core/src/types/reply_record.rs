@@ -4,7 +4,7 @@
 use super::level::Level;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::types::batch_commit::{BatchVote, ShardMask};
+use crate::types::batch_commit::{CommitVote, ShardMask};
 use crate::types::commands::StopCause;
 use crate::types::limits::{ORDINARY_ENTRY_STEPS_MAX, SCAN_KEYS_MAX};
 use crate::types::wire::{self, Error};
@@ -257,7 +257,7 @@ fn get_plain(tag: u8, input: &mut Bytes) -> Result<Reply, Error> {
         31 => Reply::NotHeld { current: get_option(input)?.map(Version) },
         34 => Reply::Set { version: version(input)?, created: true },
         36 => Reply::Resp(PackedResp::decode(input)?),
-        52 => Reply::Vote(Box::new(BatchVote::decode(input)?)),
+        52 => Reply::Vote(Box::new(CommitVote::decode(input)?)),
         tag => Reply::Refused(get_refusal(tag, input)?),
     })
 }

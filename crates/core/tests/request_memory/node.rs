@@ -13,9 +13,9 @@ use raftcache_core::shard::machine::{
     CrossBatch, CrossOutcome, CrossRequest, HeldOverlay, HeldShards, Machine, MachineConfig,
     OverlayAnswer, OverlayRequest, ScriptBatch, ScriptOutcome, ScriptShell, ShardSource, anchor,
 };
-use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote, Participant};
+use raftcache_core::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
-use raftcache_core::types::commands::{BatchRecord, Prepare, PrepareBody, TransactionMode};
+use raftcache_core::types::commands::{CommitRecord, Prepare, PrepareBody, TransactionMode};
 use raftcache_core::types::script::{Abort, Interpreter, Invocation, ScriptHost};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;
@@ -323,7 +323,7 @@ impl Node {
         let mut run = batch.run(None, self, &mut Calls(&self.script));
         self.overlays.take();
         self.batches += 1;
-        let batch = BatchId { seed: 1, counter: self.batches };
+        let batch = CommitId { seed: 1, counter: self.batches };
         let participant =
             |shard: &ShardId| Participant { shard: *shard, generation: Generation(1) };
         let participants = Vec::from_iter(run.shards.keys().map(participant));
@@ -331,18 +331,18 @@ impl Node {
             let body = PrepareBody { after_index: HELD_INDEX, ..effects.body };
             let participants = participants.clone();
             let prepare = Prepare { batch, participants, epoch: RoutingEpoch(1), body };
-            let record = Command::from(BatchRecord::Prepare(Arc::new(prepare)));
+            let record = Command::from(CommitRecord::Prepare(Arc::new(prepare)));
             self.apply(shard.0.into(), vec![record.into()], true);
         }
-        let decision = BatchDecision::Commit { witness: None };
+        let decision = CommitDecision::Commit { witness: None };
         for Participant { shard, .. } in participants {
-            let finish = Command::from(BatchRecord::Finish { batch, decision });
+            let finish = Command::from(CommitRecord::Finish { batch, decision });
             // A swap takes several records.
-            let mut vote = Reply::Vote(Box::new(BatchVote::Committing));
-            while vote == Reply::Vote(Box::new(BatchVote::Committing)) {
+            let mut vote = Reply::Vote(Box::new(CommitVote::Committing));
+            while vote == Reply::Vote(Box::new(CommitVote::Committing)) {
                 vote = self.apply(shard.0.into(), vec![finish.clone().into()], true).remove(0);
             }
-            assert_eq!(vote, Reply::Vote(Box::new(BatchVote::Committed)));
+            assert_eq!(vote, Reply::Vote(Box::new(CommitVote::Committed)));
         }
         match run.outcomes.remove(0) {
             CrossOutcome::Replied(reply) => reply,

@@ -14,8 +14,8 @@ use raftcache_base::runtime::heavy;
 use raftcache_core::codec::log_record::write_bytes;
 use raftcache_core::codec::part_record::needs_parts;
 use raftcache_core::shard::machine::{Machine, OverlayAnswer, OverlayRequest};
-use raftcache_core::types::batch_commit::{BatchId, BatchVote};
-use raftcache_core::types::commands::{BatchRecord, Prepare};
+use raftcache_core::types::batch_commit::{CommitId, CommitVote};
+use raftcache_core::types::commands::{CommitRecord, Prepare};
 use raftcache_core::types::{Command, Error, Write};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::sleep_until;
@@ -33,7 +33,7 @@ const RESERVING_HOLDS: u8 = 8;
 const TIER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 struct CurrentHold {
-    batch: BatchId,
+    batch: CommitId,
     held: Held,
     stamp: Stamp,
     lapse: Duration,
@@ -121,13 +121,13 @@ impl Batcher {
 
     /// Takes a message beside the hold of `held`. The recovery of another batch must not wait: the coordinator may keep
     /// this hold until that batch has freed another shard.
-    fn receive_beside(&mut self, held: BatchId, delivery: Delivery) -> ControlFlow<()> {
+    fn receive_beside(&mut self, held: CommitId, delivery: Delivery) -> ControlFlow<()> {
         let batch = delivery.message.batch();
         let is_inquiry = matches!(delivery.message, Message::Inquire { .. });
         if (is_inquiry || matches!(delivery.message, Message::Finish { .. }))
-            && self.replica.with_machine(|machine| machine.vote_on(batch)) == BatchVote::Committed
+            && self.replica.with_machine(|machine| machine.vote_on(batch)) == CommitVote::Committed
         {
-            delivery.responder.respond(Ok(Response::Vote(BatchVote::Committed)));
+            delivery.responder.respond(Ok(Response::Vote(CommitVote::Committed)));
             return ControlFlow::Continue(());
         }
         self.receive(delivery);
@@ -150,7 +150,7 @@ impl Batcher {
             return responder.respond(Ok(Response::Lapsed));
         }
         let (growth, is_long) = (prepare.body.growth_bytes, prepare.body.is_long);
-        let writes = vec![Write::from(Command::from(BatchRecord::Prepare(prepare)))];
+        let writes = vec![Write::from(Command::from(CommitRecord::Prepare(prepare)))];
         let bytes = write_bytes(&writes[0]);
         let is_large = needs_parts(bytes, 1);
         let assembly = is_large.then(|| hold.assembly.or_else(|| self.parts.try_reserve()));

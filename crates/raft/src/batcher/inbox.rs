@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use raftcache_base::runtime::claim::Claim;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::commands::BatchRecord;
+use raftcache_core::types::commands::CommitRecord;
 use raftcache_core::types::{Command, Error, Generation, Reason, Reply, Resource, Write};
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::timeout_at;
@@ -124,19 +124,19 @@ impl Batcher {
                 responder.respond(Ok(Response::Lapsed));
             }
             Message::Inquire { batch, lost, .. } => {
-                self.queue_record(BatchRecord::Inquire { batch, lost }, responder);
+                self.queue_record(CommitRecord::Inquire { batch, lost }, responder);
             }
             Message::AnnounceBackup(_) | Message::BeginBackup { .. } => {
                 unreachable!("`participate` answers them")
             }
             Message::Finish { batch, decision, .. } => {
-                self.queue_record(BatchRecord::Finish { batch, decision }, responder);
+                self.queue_record(CommitRecord::Finish { batch, decision }, responder);
             }
         }
     }
 
     /// Puts a record before all queued writes.
-    fn queue_record(&mut self, record: BatchRecord, responder: Responder) {
+    fn queue_record(&mut self, record: CommitRecord, responder: Responder) {
         let records = self.backlog.iter().map_while(record_of).count();
         if records >= MESSAGES_MAX {
             return responder.respond(Err(Error::exhausted(Resource::ShardWrites, MESSAGES_MAX)));

@@ -10,15 +10,15 @@ use std::time::Duration;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::batch_commit::BatchId;
-use raftcache_core::types::commands::BatchRecord;
+use raftcache_core::types::batch_commit::CommitId;
+use raftcache_core::types::commands::CommitRecord;
 use raftcache_core::types::{Command, Error, Resource, Write};
 
 use super::inbox::{MESSAGES_MAX, WaitingHold};
 use super::limit::{Decision, LimitGate};
 use super::{EntryForm, QueuedUnit};
 use crate::cross_shard::Response;
-use crate::cross_shard::link::{BatchLink, LOCK_WAIT_MAX, LockedBatch};
+use crate::cross_shard::link::{BatchLink, LOCK_WAIT_MAX, LockedCommit};
 
 /// A repeated `Hold` of so many recent batches is refused.
 const HELD_BATCHES_MAX: usize = 16;
@@ -30,16 +30,16 @@ pub(super) struct Turns {
     /// Units that wait for `Finish`. They still count as queued.
     parked: VecDeque<QueuedUnit>,
     holds: VecDeque<WaitingHold>,
-    held_batches: VecDeque<BatchId>,
+    held_batches: VecDeque<CommitId>,
     /// The `Prepare` in flight, and how long its coordinator may be silent.
-    preparing: Option<(BatchId, Duration)>,
+    preparing: Option<(CommitId, Duration)>,
     /// The batch in `BatchLink::locked`, and whether it is committing.
-    locked: Option<(BatchId, bool)>,
+    locked: Option<(CommitId, bool)>,
     /// When the last hold or lock ended.
     released_at: Instant,
 }
 
-pub(super) fn record_of(unit: &QueuedUnit) -> Option<&BatchRecord> {
+pub(super) fn record_of(unit: &QueuedUnit) -> Option<&CommitRecord> {
     match &unit.writes[..] {
         [Write { command: Command::CrossShard(record), .. }] => Some(&**record),
         _ => None,
@@ -91,7 +91,7 @@ impl Turns {
         Some(hold)
     }
 
-    pub(super) fn refuse_further_holds(&mut self, batch: BatchId) {
+    pub(super) fn refuse_further_holds(&mut self, batch: CommitId) {
         self.held_batches.truncate(HELD_BATCHES_MAX - 1);
         self.held_batches.push_front(batch);
     }
@@ -101,7 +101,7 @@ impl Turns {
         gate.excuse_delay();
     }
 
-    pub(super) fn on_preparing(&mut self, batch: BatchId, lapse: Duration) {
+    pub(super) fn on_preparing(&mut self, batch: CommitId, lapse: Duration) {
         (self.preparing, self.is_active) = (Some((batch, lapse)), true);
     }
 
@@ -128,7 +128,7 @@ impl Turns {
         let is_finishing = machine.prepared().is_some_and(|prepare| {
             let mut is_finishing = false;
             for unit in backlog.iter_mut() {
-                if matches!(record_of(unit), Some(BatchRecord::Finish { batch, .. }) if *batch == prepare.batch) {
+                if matches!(record_of(unit), Some(CommitRecord::Finish { batch, .. }) if *batch == prepare.batch) {
                     is_finishing = true;
                     if prepare.body.is_long {
                         unit.form = EntryForm::Long;
@@ -165,7 +165,7 @@ impl Turns {
         // The batch of an earlier leader is recovered at once.
         let lapse = proposed.filter(|own| Some(own.0) == batch).map_or(Duration::ZERO, |own| own.1);
         let since = now();
-        self.link.locked.send_replace(prepared.map(|prepare| LockedBatch {
+        self.link.locked.send_replace(prepared.map(|prepare| LockedCommit {
             prepare: Arc::clone(prepare),
             since,
             silent: Vec::new(),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_core::types::batch_commit::BatchId;
+use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::{Error, NodeId, Reason, ShardId};
 use tokio::time::sleep;
 
@@ -36,7 +36,7 @@ pub fn begin_backup(
             let (table, id) = (peers.table(), draw::<u64>().max(1));
             let attempt = BackupAttempt {
                 peers,
-                batch: BatchId { seed: 0, counter: id },
+                batch: CommitId { seed: 0, counter: id },
                 shards: table.slots.iter().copied().collect(),
                 slots: table.slots.len() as u64,
                 step_ms,
@@ -54,7 +54,7 @@ pub fn begin_backup(
 
 struct BackupAttempt<'a> {
     peers: &'a dyn Participants,
-    batch: BatchId,
+    batch: CommitId,
     shards: BTreeSet<ShardId>,
     slots: u64,
     step_ms: u32,

@@ -21,7 +21,7 @@ const ALARM_AFTER: Duration = Duration::from_secs(5);
 
 /// A prepared batch, as its shard's leader sees it.
 #[derive(Clone, Debug)]
-pub struct LockedBatch {
+pub struct LockedCommit {
     pub prepare: Arc<Prepare>,
     /// When this leader first saw it.
     pub since: Instant,
@@ -32,7 +32,7 @@ pub struct LockedBatch {
     pub(crate) is_committing: bool,
 }
 
-impl LockedBatch {
+impl LockedCommit {
     /// The text of the alarm `transactions_blocked` of `shard`, if it is due.
     pub fn alarm(&self, shard: ShardId) -> Option<String> {
         (self.since.elapsed() >= ALARM_AFTER && !self.silent.is_empty()).then(|| {
@@ -55,7 +55,7 @@ pub(crate) struct BatchLink {
     pub(crate) generation: OnceLock<Generation>,
     pub(crate) participants: OnceLock<Weak<dyn Participants>>,
     /// `None` unless this replica leads. It lags the machine, so it only decides how long to wait.
-    pub(crate) locked: watch::Sender<Option<LockedBatch>>,
+    pub(crate) locked: watch::Sender<Option<LockedCommit>>,
     /// So many further holds reserve the assembly first, because a large `Prepare` found it taken.
     pub(crate) reserving_holds: AtomicU8,
     readers: AtomicUsize,

@@ -14,7 +14,7 @@ use raftcache_core::codec::log_record::{get_clock, put_clock};
 use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::batch_commit::{
-    BatchDecision, BatchId, BatchVote, get_shards, put_shards,
+    CommitDecision, CommitId, CommitVote, get_shards, put_shards,
 };
 use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::wire::{self, get_u8, get_u32, get_varint, put_varint};
@@ -25,7 +25,7 @@ const WHAT: &str = "cross-shard frame";
 /// Asks a leader to stop proposing. A batch gets at most one hold from a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HoldRequest {
-    pub batch: BatchId,
+    pub batch: CommitId,
     /// Its replica gets the held index at once.
     pub coordinator: NodeId,
     /// The coordinator's longest silence, during the hold and after `Prepare`.
@@ -48,14 +48,14 @@ pub struct Held {
 #[derive(Clone, Debug)]
 pub enum Message {
     Hold(HoldRequest),
-    Renew(BatchId),
-    Release(BatchId),
-    Overlay(BatchId, OverlayRequest),
+    Renew(CommitId),
+    Release(CommitId),
+    Overlay(CommitId, OverlayRequest),
     Prepare { prepare: Arc<Prepare>, touches: Vec<u32> },
-    Inquire { generation: Generation, batch: BatchId, lost: Vec<ShardId> },
-    Finish { generation: Generation, batch: BatchId, decision: BatchDecision },
-    AnnounceBackup(BatchId),
-    BeginBackup { generation: Generation, batch: BatchId, index: u64, total_bytes: u64 },
+    Inquire { generation: Generation, batch: CommitId, lost: Vec<ShardId> },
+    Finish { generation: Generation, batch: CommitId, decision: CommitDecision },
+    AnnounceBackup(CommitId),
+    BeginBackup { generation: Generation, batch: CommitId, index: u64, total_bytes: u64 },
 }
 
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ pub enum Response {
     /// To `Hold`: another batch is prepared here, and is overdue.
     Blocked,
     Overlay(OverlayAnswer),
-    Vote(BatchVote),
+    Vote(CommitVote),
     /// To `AnnounceBackup`, which gets `Blocked` during a snapshot: owned slots and logical bytes.
     Contents {
         slots: u32,
@@ -77,7 +77,7 @@ pub enum Response {
 }
 
 impl Message {
-    pub fn batch(&self) -> BatchId {
+    pub fn batch(&self) -> CommitId {
         match self {
             Message::Hold(HoldRequest { batch, .. })
             | Message::Renew(batch)
@@ -142,7 +142,7 @@ impl Message {
     pub fn decode(mut payload: Bytes) -> Result<(Message, Duration), wire::Error> {
         let input = &mut payload;
         let timeout = Duration::from_millis(get_varint(input, WHAT)?);
-        let (tag, batch) = (get_u8(input, WHAT)?, BatchId::decode(input)?);
+        let (tag, batch) = (get_u8(input, WHAT)?, CommitId::decode(input)?);
         let message = match tag {
             1 => Message::Hold(HoldRequest {
                 batch,
@@ -163,7 +163,7 @@ impl Message {
             }
             7 => {
                 let generation = Generation(get_u32(input, WHAT)?);
-                Message::Finish { generation, batch, decision: BatchDecision::decode(input)? }
+                Message::Finish { generation, batch, decision: CommitDecision::decode(input)? }
             }
             16 => Message::AnnounceBackup(batch),
             17 => Message::BeginBackup {
@@ -235,7 +235,7 @@ impl Response {
             3 => Ok(Response::Lapsed),
             4 => Ok(Response::Blocked),
             5 => Ok(Response::Overlay(OverlayAnswer::decode(input)?)),
-            6 => Ok(Response::Vote(BatchVote::decode(input)?)),
+            6 => Ok(Response::Vote(CommitVote::decode(input)?)),
             16 => Ok(Response::Contents {
                 slots: get_u32(input, WHAT)?,
                 bytes: get_varint(input, WHAT)?,

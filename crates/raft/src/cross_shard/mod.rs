@@ -12,7 +12,7 @@ mod peer_calls;
 pub(crate) mod recovery;
 
 pub use self::backup::begin_backup;
-pub use self::link::LockedBatch;
+pub use self::link::LockedCommit;
 pub use self::message::{Held, HoldRequest, Message, Response};
 pub use self::overlay::LocalOverlay;
 pub use self::peer_calls::{call, serve};

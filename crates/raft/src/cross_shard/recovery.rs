@@ -12,12 +12,12 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::batch_ledger::{decide, known_losses};
 use raftcache_core::shard::machine::Machine;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote, Participant};
+use raftcache_core::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::{Error, Reason, ShardId};
 use tokio::time::{sleep, sleep_until};
 
-use super::link::{BatchLink, LockedBatch};
+use super::link::{BatchLink, LockedCommit};
 use super::{Message, Response};
 use crate::replica::Replica;
 
@@ -42,11 +42,11 @@ pub trait Participants: Send + Sync {
 pub(crate) async fn run(link: &BatchLink, replica: &Replica<Machine>) {
     let mut seen = link.locked.subscribe();
     loop {
-        let locked: Option<LockedBatch> = seen.borrow_and_update().clone();
-        let state_of = |locked: &LockedBatch| (locked.prepare.batch, locked.is_committing);
+        let locked: Option<LockedCommit> = seen.borrow_and_update().clone();
+        let state_of = |locked: &LockedCommit| (locked.prepare.batch, locked.is_committing);
         let state = locked.as_ref().map(state_of);
-        let is_other = |next: &Option<LockedBatch>| next.as_ref().map(state_of) != state;
-        let overdue_at = locked.as_ref().map(LockedBatch::overdue_at);
+        let is_other = |next: &Option<LockedCommit>| next.as_ref().map(state_of) != state;
+        let overdue_at = locked.as_ref().map(LockedCommit::overdue_at);
         let finish = async {
             match state {
                 Some((batch, true)) => continue_commit(link, replica, batch).await,
@@ -64,11 +64,11 @@ pub(crate) async fn run(link: &BatchLink, replica: &Replica<Machine>) {
 }
 
 /// Logs one step of a swap after the other. Never returns.
-async fn continue_commit(link: &BatchLink, replica: &Replica<Machine>, batch: BatchId) {
+async fn continue_commit(link: &BatchLink, replica: &Replica<Machine>, batch: CommitId) {
     let _working = replica.begin_long_work();
     loop {
         let result = log_step(link, replica, batch).await;
-        if !matches!(result, Ok(Response::Vote(BatchVote::Committing))) {
+        if !matches!(result, Ok(Response::Vote(CommitVote::Committing))) {
             tracing::debug!(?batch, ?result, "a swap has ended or must wait");
             sleep(ROUND_MIN / 8).await;
         }
@@ -78,7 +78,7 @@ async fn continue_commit(link: &BatchLink, replica: &Replica<Machine>, batch: Ba
 async fn log_step(
     link: &BatchLink,
     replica: &Replica<Machine>,
-    batch: BatchId,
+    batch: CommitId,
 ) -> Result<Response, Error> {
     let peers = link.participants.get().and_then(Weak::upgrade).ok_or(Reason::NotReady)?;
     let own = replica.key().group.shard().zip(link.generation.get().copied());
@@ -87,7 +87,7 @@ async fn log_step(
     if let Some(residency) = replica.tier().residency().filter(|residency| residency.lags()) {
         residency.wait_to_propose(now() + ROUND_MAX).await?;
     }
-    let decision = BatchDecision::Commit { witness: Some(shard) };
+    let decision = CommitDecision::Commit { witness: Some(shard) };
     peers.send(shard, Message::Finish { generation, batch, decision }, now() + ROUND_MAX).await
 }
 
@@ -100,8 +100,8 @@ async fn excuse_waits(replica: &Replica<Machine>, until: Option<Instant>) {
     std::future::pending().await
 }
 
-async fn recover(link: &BatchLink, locked: Option<LockedBatch>) {
-    let Some(LockedBatch { prepare, recover_at, .. }) = locked else {
+async fn recover(link: &BatchLink, locked: Option<LockedCommit>) {
+    let Some(LockedCommit { prepare, recover_at, .. }) = locked else {
         return std::future::pending().await;
     };
     sleep_until(recover_at).await;
@@ -129,7 +129,7 @@ struct Recovery {
     timeout: Duration,
 }
 
-type PendingVotes<'a> = FuturesUnordered<BoxFuture<'a, (usize, Option<BatchVote>)>>;
+type PendingVotes<'a> = FuturesUnordered<BoxFuture<'a, (usize, Option<CommitVote>)>>;
 
 impl Recovery {
     /// Inquires, and finishes the batch if the votes decide it. Otherwise returns the silent participants.
@@ -146,7 +146,8 @@ impl Recovery {
             batch,
             lost: self.lost.clone(),
         });
-        let mut decision = is_disabled(Safeguard::NoAbortOnTimeout).then_some(BatchDecision::Abort);
+        let mut decision =
+            is_disabled(Safeguard::NoAbortOnTimeout).then_some(CommitDecision::Abort);
         while decision.is_none()
             && let Some((at, vote)) = pending.next().await
         {

@@ -11,7 +11,7 @@ use tokio::time::timeout_at;
 
 use super::{ShardGroup, late};
 use crate::batcher::EntryForm;
-use crate::cross_shard::{Held, LocalOverlay, LockedBatch, Message, Participants, Response};
+use crate::cross_shard::{Held, LocalOverlay, LockedCommit, Message, Participants, Response};
 use crate::replica::Chunks;
 
 impl ShardGroup {
@@ -23,7 +23,7 @@ impl ShardGroup {
     }
 
     /// The prepared batch, if this replica leads. Never waits for the machine.
-    pub fn locked_batch(&self) -> Option<LockedBatch> {
+    pub fn locked_batch(&self) -> Option<LockedCommit> {
         self.inner.queue.link.locked.borrow().clone()
     }
 

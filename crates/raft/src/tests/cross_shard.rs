@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::testing::mutant::{Safeguard, disable};
-use raftcache_core::types::batch_commit::{BatchDecision, BatchId, BatchVote, Participant};
+use raftcache_core::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use raftcache_core::types::commands::{Prepare, PrepareBody, PreparedRequest, PreparedWrite};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::wire::hex;
@@ -27,12 +27,12 @@ use crate::testing::kit::{Cluster, GROUP, Options, get, put, set, soon};
 const GENERATION: Generation = Generation(2);
 const OTHER: ShardId = ShardId(1);
 const LAPSE: Duration = Duration::from_millis(400);
-const COMMIT: BatchDecision = BatchDecision::Commit { witness: None };
+const COMMIT: CommitDecision = CommitDecision::Commit { witness: None };
 
 struct Peers {
     groups: Vec<ShardGroup>,
     /// `None` while the other participant is silent.
-    other_vote: Mutex<Option<BatchVote>>,
+    other_vote: Mutex<Option<CommitVote>>,
 }
 
 impl Participants for Peers {
@@ -65,8 +65,8 @@ struct Shard {
     peers: Arc<Peers>,
 }
 
-fn batch(counter: u64) -> BatchId {
-    BatchId { seed: 7, counter }
+fn batch(counter: u64) -> CommitId {
+    CommitId { seed: 7, counter }
 }
 
 fn hold_of(counter: u64, coordinator: NodeId) -> Message {
@@ -99,7 +99,7 @@ impl Shard {
         Response::decode(answer.unwrap()).unwrap()
     }
 
-    async fn vote(&self, message: Message) -> BatchVote {
+    async fn vote(&self, message: Message) -> CommitVote {
         match self.send(message).await {
             Ok(Response::Vote(vote)) => vote,
             other => panic!("no vote: {other:?}"),
@@ -139,7 +139,7 @@ impl Shard {
     async fn prepared() -> Self {
         let shard = Shard::start().await;
         let prepare = shard.run("new").await;
-        assert_eq!(shard.vote(prepare).await, BatchVote::Prepared { lost: Vec::new() });
+        assert_eq!(shard.vote(prepare).await, CommitVote::Prepared { lost: Vec::new() });
         shard
     }
 
@@ -147,7 +147,7 @@ impl Shard {
     async fn commit_later(&self) {
         sleep(LAPSE / 4).await;
         let finish = Message::Finish { generation: GENERATION, batch: batch(1), decision: COMMIT };
-        assert_eq!(self.vote(finish).await, BatchVote::Committed);
+        assert_eq!(self.vote(finish).await, CommitVote::Committed);
     }
 
     async fn value(&self, consistency: Consistency) -> Bytes {
@@ -227,7 +227,7 @@ async fn an_inquiry_does_not_overtake_a_slow_prepare_in_parts() {
         shard.vote(prepare).await
     };
     let (inquired, voted) = tokio::join!(shard.vote(inquiry(GENERATION)), slow);
-    assert_eq!(voted, BatchVote::Prepared { lost: Vec::new() });
+    assert_eq!(voted, CommitVote::Prepared { lost: Vec::new() });
     assert_eq!(inquired, voted);
     shard.commit_later().await;
     assert_eq!(shard.value(Consistency::Linearizable).await.len(), 3 << 20);
@@ -250,7 +250,7 @@ async fn a_silent_participant_blocks_only_the_locked_slots_until_it_votes() {
     assert!(matches!(answers[..], [Answer::NotOwner(_), Answer::Value(Some(_))]), "{answers:?}");
     assert!(matches!(shard.send(hold_of(2, shard.node)).await, Ok(Response::Blocked)));
     assert_eq!(shard.leader.locked_batch().unwrap().silent, [OTHER]);
-    *shard.peers.other_vote.lock() = Some(BatchVote::Committed);
+    *shard.peers.other_vote.lock() = Some(CommitVote::Committed);
     shard.cluster.until("recovery", |_| shard.leader.locked_batch().is_none()).await;
     assert_eq!(shard.value(Consistency::Linearizable).await, "new");
 }
@@ -280,7 +280,7 @@ async fn the_recovery_of_another_batch_does_not_wait_for_a_hold() {
     for (shard, has_committed) in [(committed, true), (Shard::start().await, false)] {
         shard.hold(2, shard.node).await;
         let vote = timeout(LAPSE / 2, shard.vote(inquiry(GENERATION))).await.unwrap();
-        assert_eq!(vote == BatchVote::Committed, has_committed);
+        assert_eq!(vote == CommitVote::Committed, has_committed);
         let renewed = shard.send(Message::Renew(batch(2))).await;
         assert_eq!(matches!(renewed, Ok(Response::Done)), has_committed, "a no is logged");
     }
@@ -292,7 +292,7 @@ async fn without_own_generation_a_new_generation_votes_for_the_old_one() {
     let shard = Shard::start().await;
     assert_eq!(shard.send(inquiry(Generation(1))).await.unwrap_err().reason, Reason::NotReady);
     let _mutant = disable(Safeguard::OwnGeneration);
-    assert!(matches!(shard.vote(inquiry(Generation(1))).await, BatchVote::No(_)));
+    assert!(matches!(shard.vote(inquiry(Generation(1))).await, CommitVote::No(_)));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::shard::batch_ledger::decide;
 use raftcache_core::shard::machine::ShardEffects;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
-use raftcache_core::types::batch_commit::{BatchDecision, BatchVote, Participant};
+use raftcache_core::types::batch_commit::{CommitDecision, CommitVote, Participant};
 use raftcache_core::types::commands::Prepare;
 use raftcache_core::types::{Error, NodeId, Reason, Reply, ShardId};
 use raftcache_raft::cross_shard::{Message, Participants as _, Response};
@@ -44,8 +44,8 @@ struct CommitRounds {
 #[derive(Debug)]
 struct VoteTally {
     /// In the order of the participants.
-    votes: Vec<(ShardId, Option<BatchVote>)>,
-    decision: Option<BatchDecision>,
+    votes: Vec<(ShardId, Option<CommitVote>)>,
+    decision: Option<CommitDecision>,
     /// A leader had no space to log its `Prepare`, so the batch cannot commit.
     no_space: Option<Error>,
 }
@@ -97,7 +97,7 @@ impl BatchCommit {
             never = holds.renew() => match never {},
         };
         drop(on_decided);
-        let Some(decision @ BatchDecision::Commit { .. }) = tally.decision else {
+        let Some(decision @ CommitDecision::Commit { .. }) = tally.decision else {
             return rounds.give_up(tally, replies).await;
         };
         if is_disabled(Safeguard::AnswerAfterCommit) {
@@ -105,7 +105,7 @@ impl BatchCommit {
         }
         let votes = rounds.finish_all(decision, &tally).await;
         // INV-2, INV-9: acknowledged means applied at every participant.
-        if votes.iter().all(|(_, vote)| *vote == Some(BatchVote::Committed)) {
+        if votes.iter().all(|(_, vote)| *vote == Some(CommitVote::Committed)) {
             holds.count("committed");
             holds.coordinator.metrics().requests.inc_by(replies.len() as u64);
             answer(replies);
@@ -143,10 +143,10 @@ impl CommitRounds {
         participant: Participant,
         node: NodeId,
         message: Message,
-    ) -> (Option<BatchVote>, Option<Error>) {
+    ) -> (Option<CommitVote>, Option<Error>) {
         let (Participant { shard, generation }, holds) = (participant, &self.holds);
         let result = holds.coordinator.leaders.send_to(node, shard, message, self.deadline).await;
-        if matches!(result, Ok(Response::Lapsed | Response::Vote(BatchVote::No(_)))) {
+        if matches!(result, Ok(Response::Lapsed | Response::Vote(CommitVote::No(_)))) {
             holds.on_late();
         }
         if let Ok(Response::Vote(vote)) = result {
@@ -163,17 +163,17 @@ impl CommitRounds {
     /// Sends `Finish` to those that may be prepared. Returns the last vote of each participant.
     async fn finish_all(
         &self,
-        decision: BatchDecision,
+        decision: CommitDecision,
         tally: &VoteTally,
-    ) -> Vec<(ShardId, Option<BatchVote>)> {
+    ) -> Vec<(ShardId, Option<CommitVote>)> {
         let mut calls = Vec::new();
         for (one, (shard, vote)) in self.participants.iter().zip(&tally.votes) {
             let finish =
                 Message::Finish { generation: one.generation, batch: self.holds.batch, decision };
             calls.push(async move {
                 match vote {
-                    Some(BatchVote::Committed | BatchVote::No(_)) => (*shard, vote.clone()),
-                    Some(BatchVote::Prepared { .. } | BatchVote::Committing) | None => {
+                    Some(CommitVote::Committed | CommitVote::No(_)) => (*shard, vote.clone()),
+                    Some(CommitVote::Prepared { .. } | CommitVote::Committing) | None => {
                         (*shard, self.finish(*one, finish).await)
                     }
                 }
@@ -183,11 +183,11 @@ impl CommitRounds {
     }
 
     /// Sends `Finish`, and waits for the end of a swap, whose steps the participant's leader logs.
-    async fn finish(&self, participant: Participant, mut message: Message) -> Option<BatchVote> {
+    async fn finish(&self, participant: Participant, mut message: Message) -> Option<CommitVote> {
         let (generation, mut backoff) = (participant.generation, BACKOFF);
         loop {
             let vote = self.vote(participant, message).await;
-            if vote != Some(BatchVote::Committing) || now() >= self.deadline {
+            if vote != Some(CommitVote::Committing) || now() >= self.deadline {
                 return vote;
             }
             sleep(backoff.pause()).await;
@@ -196,7 +196,7 @@ impl CommitRounds {
     }
 
     /// Repeats a message until the participant votes. `None` at the deadline, or at the end of its generation.
-    async fn vote(&self, participant: Participant, message: Message) -> Option<BatchVote> {
+    async fn vote(&self, participant: Participant, message: Message) -> Option<CommitVote> {
         let (leaders, shard, mut backoff) =
             (&self.holds.coordinator.leaders, participant.shard, BACKOFF);
         loop {
@@ -243,11 +243,11 @@ fn fail(replies: Vec<(QueuedRequest, Reply)>, error: &Error) {
 }
 
 /// The error after `Prepare` was sent. The sender retries under the same request id.
-fn unknown(votes: &[(ShardId, Option<BatchVote>)]) -> Error {
+fn unknown(votes: &[(ShardId, Option<CommitVote>)]) -> Error {
     if is_disabled(Safeguard::UnknownAfterPrepare) {
         return Reason::ScriptNotRun.into();
     }
-    let open = votes.iter().filter(|(_, vote)| *vote != Some(BatchVote::Committed));
+    let open = votes.iter().filter(|(_, vote)| *vote != Some(CommitVote::Committed));
     let shards = Vec::from_iter(open.map(|(shard, _)| shard.0));
     Reason::Lost { detail: format!("shards {shards:?} have not confirmed the commit") }.into()
 }

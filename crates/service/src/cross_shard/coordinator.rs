@@ -13,7 +13,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::{task, watch};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::CrossRequest;
-use raftcache_core::types::batch_commit::BatchId;
+use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::limits::BATCH_BYTES_MAX;
 use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{
@@ -231,8 +231,8 @@ impl Coordinator {
         taken
     }
 
-    pub(crate) fn next_batch_id(&self) -> BatchId {
-        BatchId { seed: self.seed, counter: self.batches.fetch_add(1, Ordering::Relaxed) }
+    pub(crate) fn next_commit_id(&self) -> CommitId {
+        CommitId { seed: self.seed, counter: self.batches.fetch_add(1, Ordering::Relaxed) }
     }
 
     pub(super) fn metrics(&self) -> &CrossShardMetrics {

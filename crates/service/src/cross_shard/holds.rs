@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{OverlayAnswer, OverlayRequest};
-use raftcache_core::types::batch_commit::BatchId;
+use raftcache_core::types::batch_commit::CommitId;
 use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use raftcache_raft::cross_shard::{Held, HoldRequest, LocalOverlay, Message, Response};
 use tokio::time::{sleep, sleep_until};
@@ -20,7 +20,7 @@ use super::health::LAPSE_MAX;
 
 pub(super) struct BatchHolds {
     pub(super) coordinator: Arc<Coordinator>,
-    pub(super) batch: BatchId,
+    pub(super) batch: CommitId,
     pub(super) table: Arc<RoutingTable>,
     lapse: Duration,
     began: Instant,
@@ -36,7 +36,7 @@ impl BatchHolds {
         let lapse = coordinator.health.lock().lapse(began);
         BatchHolds {
             coordinator: Arc::clone(coordinator),
-            batch: coordinator.next_batch_id(),
+            batch: coordinator.next_commit_id(),
             table: coordinator.leaders.shards.routing_table(),
             lapse,
             began,

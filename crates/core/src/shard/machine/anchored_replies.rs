@@ -2,7 +2,7 @@
 //! room is decided on the overlay, and stays reserved while the batch is prepared.
 
 use super::Machine;
-use crate::shard::batch_state::PreparedBatch;
+use crate::shard::batch_state::PreparedCommit;
 use crate::shard::large_reply::{LargeReply, is_large};
 use crate::shard::session::{RetryStatus, Slots};
 use crate::shard::stored_reply::weight_of;
@@ -99,7 +99,7 @@ impl Machine {
         version
     }
 
-    pub(super) fn remember_anchored(&mut self, prepared: &PreparedBatch) {
+    pub(super) fn remember_anchored(&mut self, prepared: &PreparedCommit) {
         let shards = ShardMask::of(&prepared.prepare.participants);
         for request in &prepared.prepare.body.requests {
             let Some(anchored) = &request.reply else { continue };

@@ -4,7 +4,7 @@ use super::Machine;
 use crate::shard::assembly::{Assembly, LoggedPart};
 use crate::shard::tiered::PinnedValue;
 use crate::testing::probe::{Probe, reached};
-use crate::types::commands::BatchRecord;
+use crate::types::commands::CommitRecord;
 use crate::types::shard_entry::{ShardEntry, with_commands};
 use crate::types::{Batch, Refusal, Reply, wire};
 
@@ -51,7 +51,7 @@ impl Machine {
     ) -> Result<(), wire::Error> {
         if let Some(commands) = self.assembly.take_joined(checksum) {
             let may_prepare = head.writes.len() == 1 && self.prepared().is_none();
-            let encoded = BatchRecord::encoded_prepare(&commands).filter(|_| may_prepare);
+            let encoded = CommitRecord::encoded_prepare(&commands).filter(|_| may_prepare);
             let batch = with_commands(head, commands)?;
             reached(Probe::PartsRun);
             self.as_long(|machine| machine.apply_at(index, &batch, replies));

@@ -11,7 +11,7 @@ use crate::shard::follower::{SourceUpdate, key_effect};
 use crate::shard::keyspace::position;
 use crate::shard::staging::Staging;
 use crate::shard::tiered::{PinnedValue, TierLink, TierUsage, WeakValue};
-use crate::types::commands::BatchRecord;
+use crate::types::commands::CommitRecord;
 use crate::types::{
     Batch, Call, CallEffect, Command, Condition, MigrationStep, Query, Replicate, TransactionStep,
     Watch,
@@ -104,7 +104,7 @@ impl<'a> ValuePins<'a> {
             }
             Command::CrossShard(record) => {
                 let machine = self.machine;
-                if let (BatchRecord::Finish { .. }, Some(prepared)) =
+                if let (CommitRecord::Finish { .. }, Some(prepared)) =
                     (&**record, &machine.batches.prepared)
                 {
                     machine

@@ -9,8 +9,8 @@ use super::body::CommandBody;
 use super::fields::{get_bool, get_count, get_option, put_option};
 use super::transaction::decode_unnested;
 use crate::types::batch_commit::{
-    BatchDecision, BatchId, Participant, get_participants, get_shards, get_u128, put_participants,
-    put_shards,
+    CommitDecision, CommitId, Participant, get_participants, get_shards, get_u128,
+    put_participants, put_shards,
 };
 use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
@@ -32,19 +32,19 @@ const IS_EXTENDED: u8 = 2;
 const EXTENSION_BYTES: usize = 40;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum BatchRecord {
+pub enum CommitRecord {
     /// It counts only as the first write of its entry.
     Prepare(Arc<Prepare>),
     /// Its entry takes the index that a late `Prepare` needs. A prepared shard records the lost participants.
-    Inquire { batch: BatchId, lost: Vec<ShardId> },
+    Inquire { batch: CommitId, lost: Vec<ShardId> },
     /// At a shard that votes `Committing`, it runs the next step.
-    Finish { batch: BatchId, decision: BatchDecision },
+    Finish { batch: CommitId, decision: CommitDecision },
 }
 
 /// One shard's part of a batch. With a single participant it commits at once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Prepare {
-    pub batch: BatchId,
+    pub batch: CommitId,
     pub participants: Vec<Participant>,
     /// The epoch of a routing table that has all participants. An older table cannot tell that one is lost.
     pub epoch: RoutingEpoch,
@@ -127,7 +127,7 @@ pub struct AnchoredReply {
     pub reply: Reply,
 }
 
-impl BatchRecord {
+impl CommitRecord {
     /// The bytes of `Prepare::encode`, if this encoded command has them.
     pub fn encoded_prepare(command: &Bytes) -> Option<Bytes> {
         command.starts_with(&[BATCH_TAG, 1]).then(|| command.slice(2..))
@@ -135,17 +135,17 @@ impl BatchRecord {
 
     /// `None` unless it is a `Prepare`.
     pub fn body(&self) -> Option<&PrepareBody> {
-        if let BatchRecord::Prepare(prepare) = self { Some(&prepare.body) } else { None }
+        if let CommitRecord::Prepare(prepare) = self { Some(&prepare.body) } else { None }
     }
 }
 
-impl From<BatchRecord> for Command {
-    fn from(record: BatchRecord) -> Self {
+impl From<CommitRecord> for Command {
+    fn from(record: CommitRecord) -> Self {
         Command::CrossShard(Box::new(record))
     }
 }
 
-impl CommandBody for BatchRecord {
+impl CommandBody for CommitRecord {
     fn key(&self) -> Option<&Bytes> {
         None
     }
@@ -159,24 +159,24 @@ impl CommandBody for BatchRecord {
     fn encoded_bytes(&self) -> usize {
         FIXED_BYTES
             + match self {
-                BatchRecord::Prepare(one) => 8 * one.participants.len() + one.body.encoded_bytes(),
-                BatchRecord::Inquire { lost, .. } => 3 * lost.len(),
-                BatchRecord::Finish { .. } => 0,
+                CommitRecord::Prepare(one) => 8 * one.participants.len() + one.body.encoded_bytes(),
+                CommitRecord::Inquire { lost, .. } => 3 * lost.len(),
+                CommitRecord::Finish { .. } => 0,
             }
     }
 
     fn encode(&self, out: &mut BytesMut) {
         match self {
-            BatchRecord::Prepare(prepare) => {
+            CommitRecord::Prepare(prepare) => {
                 out.put_u8(1);
                 prepare.encode(out);
             }
-            BatchRecord::Inquire { batch, lost } => {
+            CommitRecord::Inquire { batch, lost } => {
                 out.put_u8(2);
                 batch.encode(out);
                 put_shards(out, lost);
             }
-            BatchRecord::Finish { batch, decision } => {
+            CommitRecord::Finish { batch, decision } => {
                 out.put_u8(3);
                 batch.encode(out);
                 decision.encode(out);
@@ -186,11 +186,13 @@ impl CommandBody for BatchRecord {
 
     fn decode(input: &mut Bytes) -> Result<Self, Error> {
         Ok(match get_u8(input, WHAT)? {
-            1 => BatchRecord::Prepare(Arc::new(Prepare::decode(input)?)),
-            2 => BatchRecord::Inquire { batch: BatchId::decode(input)?, lost: get_shards(input)? },
-            3 => BatchRecord::Finish {
-                batch: BatchId::decode(input)?,
-                decision: BatchDecision::decode(input)?,
+            1 => CommitRecord::Prepare(Arc::new(Prepare::decode(input)?)),
+            2 => {
+                CommitRecord::Inquire { batch: CommitId::decode(input)?, lost: get_shards(input)? }
+            }
+            3 => CommitRecord::Finish {
+                batch: CommitId::decode(input)?,
+                decision: CommitDecision::decode(input)?,
             },
             tag => return Err(Error::Tag { what: WHAT, tag: tag.into() }),
         })
@@ -207,7 +209,7 @@ impl Prepare {
 
     pub fn decode(input: &mut Bytes) -> Result<Self, Error> {
         Ok(Prepare {
-            batch: BatchId::decode(input)?,
+            batch: CommitId::decode(input)?,
             participants: get_participants(input)?,
             epoch: RoutingEpoch(get_varint(input, WHAT)?),
             body: PrepareBody::decode(input)?,

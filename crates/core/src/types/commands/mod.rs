@@ -37,7 +37,7 @@ pub use acknowledge::Acknowledge;
 use std::sync::Arc;
 
 pub use batch_record::{
-    AnchoredReply, BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
+    AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 pub use calls::{Call, CallEffect, CallOrigin};
@@ -286,7 +286,7 @@ commands! {
         /// Take back a pop whose reply reached nobody.
         PutBack(Box<PutBack>) = 50, Outcome;
         /// A step in the commit of a cross-shard batch.
-        CrossShard(Box<BatchRecord>) = BATCH_TAG, Outcome;
+        CrossShard(Box<CommitRecord>) = BATCH_TAG, Outcome;
         /// Store the result of a command whose keys span shards.
         PutValue(Box<PutValue>) = 56, Outcome;
         /// Exchange the keys of two databases.

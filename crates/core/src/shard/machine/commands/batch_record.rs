@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use crate::shard::batch_state::{PreparedBatch, SwapProgress};
+use crate::shard::batch_state::{PreparedCommit, SwapProgress};
 use crate::shard::machine::Machine;
 use crate::shard::machine::long_requests::UNLIMITED;
 use crate::testing::mutant::{Safeguard, is_disabled};
-use crate::types::batch_commit::{BatchDecision, BatchId, BatchVote, NoCause};
-use crate::types::commands::{BatchRecord, Prepare, PrepareBody, PreparedWrite};
+use crate::types::batch_commit::{CommitDecision, CommitId, CommitVote, NoCause};
+use crate::types::commands::{CommitRecord, Prepare, PrepareBody, PreparedWrite};
 use crate::types::slot::slot_of;
 use crate::types::{Command, Lock, Renew, Reply};
 
@@ -31,37 +31,37 @@ impl Machine {
     #[inline(never)]
     pub(in crate::shard::machine) fn apply_record(
         &mut self,
-        record: &BatchRecord,
+        record: &CommitRecord,
         index: Option<u64>,
     ) -> Reply {
         Reply::Vote(Box::new(match record {
-            BatchRecord::Prepare(prepare) => self.prepare_batch(prepare, index),
-            BatchRecord::Inquire { batch, lost } => {
+            CommitRecord::Prepare(prepare) => self.prepare_batch(prepare, index),
+            CommitRecord::Inquire { batch, lost } => {
                 self.batches.ledger.record_losses(*batch, lost);
                 self.vote_on(*batch)
             }
-            BatchRecord::Finish { batch, decision } => self.finish_batch(*batch, *decision),
+            CommitRecord::Finish { batch, decision } => self.finish_batch(*batch, *decision),
         }))
     }
 
     /// The vote without a log entry. Only `Committed` is final.
-    pub fn vote_on(&self, batch: BatchId) -> BatchVote {
+    pub fn vote_on(&self, batch: CommitId) -> CommitVote {
         match self.committing() == Some(batch) {
-            true => BatchVote::Committing,
+            true => CommitVote::Committing,
             false => self.batches.ledger.vote(batch),
         }
     }
 
     /// The batch that is committed, and needs further `Finish` records to run all its writes.
-    pub fn committing(&self) -> Option<BatchId> {
+    pub fn committing(&self) -> Option<CommitId> {
         let prepared = self.batches.prepared.as_ref()?;
         prepared.progress.map(|_| prepared.prepare.batch)
     }
 
-    fn prepare_batch(&mut self, prepare: &Arc<Prepare>, index: Option<u64>) -> BatchVote {
+    fn prepare_batch(&mut self, prepare: &Arc<Prepare>, index: Option<u64>) -> CommitVote {
         let Prepare { batch, participants, body, .. } = &**prepare;
         let objection = match self.committing() {
-            Some(own) if own == *batch => return BatchVote::Committing,
+            Some(own) if own == *batch => return CommitVote::Committing,
             Some(_) => Some(NoCause::OtherBatch),
             None => self.objection(body, index),
         };
@@ -70,7 +70,7 @@ impl Machine {
         }
         let bytes_max = self.collection_bytes_max();
         self.batches.prepared =
-            Some(PreparedBatch::new(Arc::clone(prepare), self.version, bytes_max));
+            Some(PreparedCommit::new(Arc::clone(prepare), self.version, bytes_max));
         self.version = self.version.max(body.last_version);
         // An abort undoes neither: the clock may skip times, and the leader lowers an unused limit.
         if self.level.has_extended_prepares() {
@@ -80,7 +80,7 @@ impl Machine {
             self.raise_limits(body.credit);
         }
         match participants.len() {
-            0 | 1 => self.finish_batch(*batch, BatchDecision::Commit { witness: None }),
+            0 | 1 => self.finish_batch(*batch, CommitDecision::Commit { witness: None }),
             _ => self.batches.ledger.vote(*batch),
         }
     }
@@ -123,10 +123,10 @@ impl Machine {
             && body.writes().all(is_valid)
     }
 
-    fn finish_batch(&mut self, batch: BatchId, decision: BatchDecision) -> BatchVote {
+    fn finish_batch(&mut self, batch: CommitId, decision: CommitDecision) -> CommitVote {
         if (self.committing() == Some(batch) || self.batches.ledger.finish(batch, decision))
             && let Some(mut prepared) = self.batches.prepared.take()
-            && (decision != BatchDecision::Abort || prepared.progress.is_some())
+            && (decision != CommitDecision::Abort || prepared.progress.is_some())
         {
             let finished = self.evicting_after(|machine| {
                 prepared.progress =
@@ -147,7 +147,7 @@ impl Machine {
 
     /// Runs the writes with the clock, the versions and the limit of their overlay, so that they do what the replies say.
     /// Returns where to continue, if a swap is unfinished. The writes behind a swap get later versions than its keys.
-    fn run_prepared(&mut self, prepared: &PreparedBatch) -> Option<SwapProgress> {
+    fn run_prepared(&mut self, prepared: &PreparedCommit) -> Option<SwapProgress> {
         let body = &prepared.prepare.body;
         let outer = (self.log_time_ms, self.wall_offset_ms, self.budget.entry_work);
         let last_version = self.version;
@@ -175,7 +175,7 @@ impl Machine {
     /// Runs the writes from index `first` on, and returns the start of the next swap.
     fn run_until_swap(
         &mut self,
-        prepared: &PreparedBatch,
+        prepared: &PreparedCommit,
         first: usize,
         last_version: u64,
     ) -> Option<SwapProgress> {

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 
 use crate::redis::cause::Cause;
-use crate::shard::batch_state::{PreparedBatch, SwapProgress};
+use crate::shard::batch_state::{PreparedCommit, SwapProgress};
 use crate::shard::keyspace::slot_of_position;
 use crate::shard::machine::Machine;
 use crate::testing::tiny;
@@ -20,7 +20,7 @@ impl Machine {
     /// The pairs of keys that the next step exchanges, and the position of the step after it.
     pub(in crate::shard::machine) fn next_swapped(
         &self,
-        prepared: &PreparedBatch,
+        prepared: &PreparedCommit,
     ) -> (Vec<[Bytes; 2]>, Option<u32>) {
         let body = &prepared.prepare.body;
         let current =
@@ -58,7 +58,7 @@ impl Machine {
     }
 
     /// Runs one step. `None` after the last.
-    pub(super) fn continue_swap(&mut self, prepared: &PreparedBatch) -> Option<SwapProgress> {
+    pub(super) fn continue_swap(&mut self, prepared: &PreparedCommit) -> Option<SwapProgress> {
         let (pairs, next) = self.next_swapped(prepared);
         pairs.iter().for_each(|pair| self.exchange(pair));
         Some(SwapProgress { position: next?, ..prepared.progress? })

@@ -27,9 +27,9 @@ use crate::shard::machine::{
     MachineConfig, OverlayAnswer, OverlayRequest, ScriptOutcome, ScriptShell, ShardSource,
 };
 use crate::testing::mutant::{Safeguard, disable};
-use crate::types::batch_commit::{BatchDecision, BatchId, BatchVote, Participant};
+use crate::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use crate::types::commands::fields::{CacheSettings, Limits};
-use crate::types::commands::{BatchRecord, Prepare, PrepareBody, ScriptUser};
+use crate::types::commands::{CommitRecord, Prepare, PrepareBody, ScriptUser};
 use crate::types::slot::slot_of;
 use crate::types::*;
 
@@ -180,7 +180,7 @@ impl ThreeShards {
         self.now_ms + 10_000 * shard as u64
     }
 
-    fn log(&mut self, shard: ShardId, record: BatchRecord) -> Reply {
+    fn log(&mut self, shard: ShardId, record: CommitRecord) -> Reply {
         let entry = at(self.stamp_ms(shard.0.into()), vec![Command::from(record).into()]);
         let (entry, mut replies) = (decode_batch(encode_batch(&entry)).unwrap(), Vec::new());
         self.machines[usize::from(shard.0)].apply_at(HELD_INDEX + 1, &entry, &mut replies);
@@ -191,19 +191,19 @@ impl ThreeShards {
     fn commit(&mut self, run: &CrossRun) -> bool {
         self.overlays.take();
         self.batches += 1;
-        let batch = BatchId { seed: 1, counter: self.batches };
+        let batch = CommitId { seed: 1, counter: self.batches };
         for (shard, effects) in &run.shards {
             let participant =
                 |shard: &ShardId| Participant { shard: *shard, generation: Generation(1) };
             let participants = run.shards.keys().map(participant).collect();
             let body = PrepareBody { after_index: HELD_INDEX, ..effects.body.clone() };
             let prepare = Prepare { batch, participants, epoch: RoutingEpoch(1), body };
-            self.log(*shard, BatchRecord::Prepare(Arc::new(prepare)));
+            self.log(*shard, CommitRecord::Prepare(Arc::new(prepare)));
         }
         let finish =
-            BatchRecord::Finish { batch, decision: BatchDecision::Commit { witness: None } };
+            CommitRecord::Finish { batch, decision: CommitDecision::Commit { witness: None } };
         run.shards.keys().all(|shard| {
-            self.log(*shard, finish.clone()) == Reply::Vote(Box::new(BatchVote::Committed))
+            self.log(*shard, finish.clone()) == Reply::Vote(Box::new(CommitVote::Committed))
         })
     }
 

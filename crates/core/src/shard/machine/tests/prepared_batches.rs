@@ -19,16 +19,16 @@ use crate::shard::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::batch_commit::*;
 use crate::types::commands::{
-    AnchoredReply, BatchRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
+    AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
 };
 use crate::types::reply_record::{get_reply, put_reply};
 use crate::types::slot::slot_of;
 use crate::types::*;
 
-const BATCH: BatchId = BatchId { seed: 1, counter: 2 };
+const BATCH: CommitId = CommitId { seed: 1, counter: 2 };
 const HELD: u64 = 7;
-const COMMIT: BatchDecision = BatchDecision::Commit { witness: None };
-const PREPARED: BatchVote = BatchVote::Prepared { lost: Vec::new() };
+const COMMIT: CommitDecision = CommitDecision::Commit { witness: None };
+const PREPARED: CommitVote = CommitVote::Prepared { lost: Vec::new() };
 const LOCKED: Reply = Reply::Refused(Refusal::SlotLocked);
 
 fn shard(lines: &[&str]) -> Machine {
@@ -78,11 +78,11 @@ fn bulk(text: String) -> Reply {
 }
 
 fn record_of(batch: &Prepare) -> Write {
-    Command::from(BatchRecord::Prepare(Arc::new(batch.clone()))).into()
+    Command::from(CommitRecord::Prepare(Arc::new(batch.clone()))).into()
 }
 
 /// The reply to the entry's last write.
-fn vote_at(machine: &mut Machine, index: u64, entry: &Batch) -> BatchVote {
+fn vote_at(machine: &mut Machine, index: u64, entry: &Batch) -> CommitVote {
     let mut replies = Vec::new();
     machine.apply_at(index, &decode_batch(encode_batch(entry)).unwrap(), &mut replies);
     match replies.pop() {
@@ -101,14 +101,14 @@ fn prepare_lines(machine: &mut Machine, lines: &[&str]) {
     prepare(machine, &batch);
 }
 
-fn vote(machine: &mut Machine, record: BatchRecord) -> BatchVote {
+fn vote(machine: &mut Machine, record: CommitRecord) -> CommitVote {
     vote_at(machine, 0, &at(0, vec![Command::from(record).into()]))
 }
 
 #[track_caller]
 pub(super) fn commit(machine: &mut Machine) {
-    let finish = BatchRecord::Finish { batch: BATCH, decision: COMMIT };
-    assert_eq!(vote(machine, finish), BatchVote::Committed);
+    let finish = CommitRecord::Finish { batch: BATCH, decision: COMMIT };
+    assert_eq!(vote(machine, finish), CommitVote::Committed);
 }
 
 #[track_caller]
@@ -136,7 +136,7 @@ fn a_batch_commits_once_under_its_reserved_versions_also_after_a_snapshot() {
     }
     assert_eq!(machine.digest(), replica.digest());
     let again = at(0, vec![record_of(&batch)]);
-    assert_eq!(vote_at(&mut restored(machine), 99, &again), BatchVote::Committed);
+    assert_eq!(vote_at(&mut restored(machine), 99, &again), CommitVote::Committed);
 }
 
 #[test]
@@ -145,11 +145,11 @@ fn a_recorded_loss_outlasts_a_snapshot_and_an_abort_leaves_nothing() {
     let batch = with_reply(batch_of(machine, &["incr a"]), false, Reply::Done);
     prepare(machine, &batch);
     let lost = vec![ShardId(1)];
-    vote(machine, BatchRecord::Inquire { batch: BATCH, lost: lost.clone() });
+    vote(machine, CommitRecord::Inquire { batch: BATCH, lost: lost.clone() });
     let machine = &mut restored(machine);
-    let finish = |decision| BatchRecord::Finish { batch: BATCH, decision };
-    assert_eq!(vote(machine, finish(COMMIT)), BatchVote::Prepared { lost });
-    assert_eq!(vote(machine, finish(BatchDecision::Abort)), BatchVote::No(NoCause::NotPrepared));
+    let finish = |decision| CommitRecord::Finish { batch: BATCH, decision };
+    assert_eq!(vote(machine, finish(COMMIT)), CommitVote::Prepared { lost });
+    assert_eq!(vote(machine, finish(CommitDecision::Abort)), CommitVote::No(NoCause::NotPrepared));
     assert!(matches!(send(machine, request(1, "incr a")), Reply::Integer { value: 1, .. }));
 }
 
@@ -158,7 +158,7 @@ fn a_lone_participant_commits_at_once() {
     let machine = &mut shard(&[]);
     let mut batch = batch_of(machine, &["set a 1"]);
     batch.participants.truncate(1);
-    assert_eq!(vote_at(machine, HELD + 1, &at(0, vec![record_of(&batch)])), BatchVote::Committed);
+    assert_eq!(vote_at(machine, HELD + 1, &at(0, vec![record_of(&batch)])), CommitVote::Committed);
     assert_eq!((value_of(machine, "a").as_deref(), machine.prepared()), (Some("1"), None));
 }
 
@@ -187,7 +187,7 @@ fn a_shard_prepares_only_what_ran_on_its_state() {
         (at(1, vec![record_of(&batch)]), NoCause::OtherStamp),
         (at(0, vec![record_of(&unlocked)]), NoCause::Invalid),
     ] {
-        assert_eq!(vote_at(&mut shard(&[]), HELD + 1, &entry), BatchVote::No(cause));
+        assert_eq!(vote_at(&mut shard(&[]), HELD + 1, &entry), CommitVote::No(cause));
     }
     let old = &mut Machine::new(MachineConfig { level: Level::TWO, ..config(1 << 20) });
     assert!(matches!(send(old, record_of(&batch)), Reply::Refused(Refusal::LevelTooLow { .. })));
@@ -377,16 +377,16 @@ fn golden_bytes() {
     let mut batch = with_reply(batch_of(&shard(&[]), &["set a 1"]), true, Reply::Done);
     batch.body.slots = [Slot(5)].into_iter().collect();
     batch.body.requests[0].writes[0].command = Command::Tick;
-    let decision = BatchDecision::Commit { witness: Some(ShardId(4)) };
+    let decision = CommitDecision::Commit { witness: Some(ShardId(4)) };
     for (record, golden) in [
         (
-            BatchRecord::Prepare(Arc::new(batch)),
+            CommitRecord::Prepare(Arc::new(batch)),
             "3301 ID02 0200010101 03 07000001 010500 000000 01 010103 01 ID01000000 8779 018779 01 06",
         ),
-        (BatchRecord::Inquire { batch: BATCH, lost: vec![ShardId(4)] }, "3302 ID02 0104"),
-        (BatchRecord::Finish { batch: BATCH, decision }, "3303 ID02 0204"),
-        (BatchRecord::Finish { batch: BATCH, decision: COMMIT }, "3303 ID02 01"),
-        (BatchRecord::Finish { batch: BATCH, decision: BatchDecision::Abort }, "3303 ID02 00"),
+        (CommitRecord::Inquire { batch: BATCH, lost: vec![ShardId(4)] }, "3302 ID02 0104"),
+        (CommitRecord::Finish { batch: BATCH, decision }, "3303 ID02 0204"),
+        (CommitRecord::Finish { batch: BATCH, decision: COMMIT }, "3303 ID02 01"),
+        (CommitRecord::Finish { batch: BATCH, decision: CommitDecision::Abort }, "3303 ID02 00"),
     ] {
         let (command, mut out) = (Command::from(record), BytesMut::new());
         command.encode(&mut out);
@@ -400,8 +400,8 @@ fn golden_bytes() {
     for (reply, golden) in [
         (LOCKED, "33"),
         (Reply::Vote(Box::new(PREPARED)), "341100"),
-        (Reply::Vote(Box::new(BatchVote::Committed)), "3410"),
-        (Reply::Vote(Box::new(BatchVote::No(NoCause::Overtaken))), "3402"),
+        (Reply::Vote(Box::new(CommitVote::Committed)), "3410"),
+        (Reply::Vote(Box::new(CommitVote::No(NoCause::Overtaken))), "3402"),
         (Reply::Spanning { shards: ShardMask(3), reply }, "3503170106"),
     ] {
         let mut out = BytesMut::new();

@@ -16,9 +16,9 @@ impl ThreeShards {
     /// Logs a `Finish`. Returns whether another is needed.
     fn step(&mut self, shard: ShardId) -> bool {
         let (batch, decision) =
-            (BatchId { seed: 1, counter: self.batches }, BatchDecision::Commit { witness: None });
-        self.log(shard, BatchRecord::Finish { batch, decision })
-            == Reply::Vote(Box::new(BatchVote::Committing))
+            (CommitId { seed: 1, counter: self.batches }, CommitDecision::Commit { witness: None });
+        self.log(shard, CommitRecord::Finish { batch, decision })
+            == Reply::Vote(Box::new(CommitVote::Committing))
     }
 
     fn complete(&mut self, lines: &str) -> RespValue {
