@@ -31,7 +31,7 @@ use crate::local_group::LocalGroup;
 use crate::metrics::ServiceMetrics;
 use crate::request::Caller;
 use crate::request_ids::IssuedId;
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
 /// A frame that gets no answer must not use up the whole time of a put-back.
 const RUN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,17 +84,17 @@ impl AbandonedPops {
     }
 }
 
-/// Whether the unit may pop for a client that has left, so that no attempt may start.
+/// Whether the shard request may pop for a client that has left, so that no attempt may start.
 #[inline]
-pub(crate) fn is_unwanted(unit: &Unit) -> bool {
-    unit.caller.budget.recipient().is_some_and(Recipient::has_left)
-        && matches!(&unit.operation, ShardOp::Write(write) if needs_client(&write.command))
+pub(crate) fn is_unwanted(request: &ShardRequest) -> bool {
+    request.caller.budget.recipient().is_some_and(Recipient::has_left)
+        && matches!(&request.operation, ShardOp::Write(write) if needs_client(&write.command))
         && !is_disabled(Safeguard::AbandonedPops)
 }
 
 /// A pop under one of the node's request ids, from its first attempt to its delivery. Dropping it abandons it.
 pub(crate) struct OpenPop<G: LocalGroup> {
-    shards: Weak<Shards<G>>,
+    dispatcher: Weak<Dispatcher<G>>,
     /// Taken on drop.
     issued: Option<IssuedId<'static>>,
     pub(crate) id: RequestId,
@@ -109,29 +109,30 @@ pub(crate) struct OpenPop<G: LocalGroup> {
 }
 
 impl<G: LocalGroup> OpenPop<G> {
-    /// `None` unless the unit is a pop that can be abandoned. A caller with a request id can fetch its reply later.
+    /// `None` unless the shard request is a pop that can be abandoned. A caller with a request id can fetch its reply later.
     ///
     /// # Errors
     /// The node has no free request id.
     #[inline]
     pub(crate) fn of<'a>(
-        shards: &Shards<G>,
-        unit: &'a Unit,
+        dispatcher: &Dispatcher<G>,
+        request: &'a ShardRequest,
     ) -> Result<Option<(Box<Self>, &'a Recipient)>, Error> {
         let (Some(recipient), None, ShardOp::Write(write)) =
-            (unit.caller.budget.recipient(), unit.caller.request_id, &unit.operation)
+            (request.caller.budget.recipient(), request.caller.request_id, &request.operation)
         else {
             return Ok(None);
         };
         if !is_revocable(&write.command) || is_disabled(Safeguard::AbandonedPops) {
             return Ok(None);
         }
-        let issued = shards.ids.take_owned().map_err(|error| shards.measures.refused(error))?;
+        let issued =
+            dispatcher.ids.take_owned().map_err(|error| dispatcher.measures.refused(error))?;
         let pop = OpenPop {
-            shards: shards.acknowledger.shards(),
+            dispatcher: dispatcher.acknowledger.dispatcher(),
             id: issued.id(),
             issued: Some(issued),
-            part: unit.caller.part,
+            part: request.caller.part,
             command: write.command.clone(),
             may_be_applied: false,
             answered: None,
@@ -166,10 +167,10 @@ impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
     fn confirm(mut self: Box<Self>) {
         self.may_be_applied = false;
         if let Some((shard, bytes @ 1..)) = self.answered
-            && let Some(shards) = self.shards.upgrade()
+            && let Some(dispatcher) = self.dispatcher.upgrade()
         {
             for shard in self.other_shards.iter().copied().chain([shard]) {
-                shards.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
+                dispatcher.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
             }
         }
     }
@@ -178,19 +179,19 @@ impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
 impl<G: LocalGroup> Drop for OpenPop<G> {
     fn drop(&mut self) {
         let Some(issued) = self.issued.take().filter(|_| self.may_be_applied) else { return };
-        let Some(shards) = self.shards.upgrade() else { return };
+        let Some(dispatcher) = self.dispatcher.upgrade() else { return };
         let commands = put_backs(&self.command, self.id, self.part);
-        let mut tasks = shards.abandoned.tasks.lock();
+        let mut tasks = dispatcher.abandoned.tasks.lock();
         if tasks.len() >= tasks.capacity().min(ABANDONED_POPS_MAX) {
             tasks.retain(|task| !task.is_finished());
         }
         if tasks.len() >= ABANDONED_POPS_MAX
-            || shards.ids.are_scarce()
+            || dispatcher.ids.are_scarce()
             || tokio::runtime::Handle::try_current().is_err()
         {
-            return shards.abandoned.count(PutBackResult::Failed);
+            return dispatcher.abandoned.count(PutBackResult::Failed);
         }
-        tasks.push(spawn("put back", take_back(Arc::clone(&shards), issued, commands)));
+        tasks.push(spawn("put back", take_back(Arc::clone(&dispatcher), issued, commands)));
     }
 }
 
@@ -201,7 +202,7 @@ impl<G: LocalGroup> std::fmt::Debug for OpenPop<G> {
 }
 
 async fn take_back<G: LocalGroup>(
-    shards: Arc<Shards<G>>,
+    dispatcher: Arc<Dispatcher<G>>,
     issued: IssuedId<'static>,
     commands: Vec<PutBack>,
 ) {
@@ -209,7 +210,7 @@ async fn take_back<G: LocalGroup>(
     let slots = Vec::from_iter(commands.iter().map(|command| slot_of(&command.key)));
     let mut result = PutBackResult::NothingTaken;
     for command in commands {
-        result = result.max(match Box::pin(shards.put_back(command, deadline)).await {
+        result = result.max(match Box::pin(dispatcher.put_back(command, deadline)).await {
             Ok(ShardAnswer::Written(Reply::Done)) => PutBackResult::PutBack,
             Ok(ShardAnswer::Written(Reply::NotFound)) => PutBackResult::NothingTaken,
             Ok(_) => PutBackResult::KeyDeleted,
@@ -219,27 +220,28 @@ async fn take_back<G: LocalGroup>(
             }
         });
     }
-    shards.abandoned.count(result);
-    let table = shards.router.table();
+    dispatcher.abandoned.count(result);
+    let table = dispatcher.router.table();
     let by_owner = BTreeMap::from_iter(slots.into_iter().map(|slot| (table.owner(slot), slot)));
     for slot in by_owner.into_values() {
-        shards.acknowledger.on_abandoned(&table, issued.id(), slot);
+        dispatcher.acknowledger.on_abandoned(&table, issued.id(), slot);
     }
 }
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
         // An older build cannot decode the command.
         self.router.table().level.allows(Level::PUT_BACKS)?;
-        let mut unit = Unit::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
+        let mut request =
+            ShardRequest::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
         // INV-6: all runs share one request id, as the retries of a caller do.
         let (issued, mut unknown_since) = (self.ids.take()?, None::<Instant>);
         loop {
             let began = now();
             let sent = unknown_since.map_or(Sent::First, |at| Sent::First.again_after(began - at));
-            unit.caller.request_id = Some(CallerRequestId { id: issued.id(), sent });
-            unit.caller.deadline = deadline.min(began + RUN_TIMEOUT);
-            match self.run(&unit).await {
+            request.caller.request_id = Some(CallerRequestId { id: issued.id(), sent });
+            request.caller.deadline = deadline.min(began + RUN_TIMEOUT);
+            match self.run(&request).await {
                 Err(error)
                     if now() < deadline && !matches!(error.reason, Reason::SessionExpired) =>
                 {

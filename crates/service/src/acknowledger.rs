@@ -24,7 +24,7 @@ use raftcache_core::types::{Command, Origin, RequestId, ShardId, Slot};
 use tokio::task::JoinHandle;
 
 use crate::local_group::LocalGroup;
-use crate::shards::Shards;
+use crate::shards::Dispatcher;
 
 /// Bytes of replies that make a batch. An idle node leaves less than this pinned.
 const BATCH_BYTES: usize = POP_REPLIES_BYTES_MAX / 32;
@@ -52,18 +52,18 @@ struct Receipts {
 
 pub(crate) struct Acknowledger<G> {
     /// The owner of this acknowledger, through which it sends.
-    shards: Weak<Shards<G>>,
+    dispatcher: Weak<Dispatcher<G>>,
     // parking_lot: never held across an await.
     receipts: Mutex<Receipts>,
 }
 
 impl<G: LocalGroup> Acknowledger<G> {
-    pub(crate) fn new(shards: Weak<Shards<G>>) -> Self {
-        Acknowledger { shards, receipts: Mutex::default() }
+    pub(crate) fn new(dispatcher: Weak<Dispatcher<G>>) -> Self {
+        Acknowledger { dispatcher, receipts: Mutex::default() }
     }
 
-    pub(crate) fn shards(&self) -> Weak<Shards<G>> {
-        Weak::clone(&self.shards)
+    pub(crate) fn dispatcher(&self) -> Weak<Dispatcher<G>> {
+        Weak::clone(&self.dispatcher)
     }
 
     /// Nobody needs the reply of this pop. Its size may be unknown, so it is freed at once.
@@ -92,8 +92,8 @@ impl<G: LocalGroup> Acknowledger<G> {
     }
 
     fn pins_large_replies(&self) -> bool {
-        let shards = self.shards.upgrade();
-        shards.is_some_and(|shards| shards.router.table().level.has_large_replies())
+        let dispatcher = self.dispatcher.upgrade();
+        dispatcher.is_some_and(|dispatcher| dispatcher.router.table().level.has_large_replies())
     }
 
     /// A caller has acknowledged a reply.
@@ -116,9 +116,9 @@ impl<G: LocalGroup> Acknowledger<G> {
         receipts.bytes = 0;
         receipts.batches.retain(|task| !task.is_finished());
         if receipts.batches.len() < BATCHES_MAX
-            && let Some(shards) = self.shards.upgrade()
+            && let Some(dispatcher) = self.dispatcher.upgrade()
         {
-            receipts.batches.push(spawn("acknowledge", send(shards, batch)));
+            receipts.batches.push(spawn("acknowledge", send(dispatcher, batch)));
         }
     }
 
@@ -130,10 +130,10 @@ impl<G: LocalGroup> Acknowledger<G> {
     }
 }
 
-async fn send<G: LocalGroup>(shards: Arc<Shards<G>>, batch: Vec<Receipt>) {
-    let shards = &*shards;
+async fn send<G: LocalGroup>(dispatcher: Arc<Dispatcher<G>>, batch: Vec<Receipt>) {
+    let dispatcher = &*dispatcher;
     let mut by_shard = BTreeMap::<ShardId, Vec<_>>::new();
-    let table = shards.router.table();
+    let table = dispatcher.router.table();
     for Receipt { id, shard, slot } in batch {
         let moved_to = slot.and_then(|slot| table.owner(slot)).filter(|owner| *owner != shard);
         for shard in moved_to.into_iter().chain([shard]) {
@@ -144,7 +144,7 @@ async fn send<G: LocalGroup>(shards: Arc<Shards<G>>, batch: Vec<Receipt>) {
     let send = |(shard, ids)| async move {
         let command = Command::Acknowledge(Acknowledge { ids });
         // A shard under load refuses writes at once, and needs this one most.
-        while let Err(error) = shards.run_internal(shard, command.clone(), deadline).await {
+        while let Err(error) = dispatcher.run_internal(shard, command.clone(), deadline).await {
             match error.retry_after.filter(|pause| now() + *pause < deadline) {
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => return tracing::debug!(%shard, %error, "replies stay unacknowledged"),

@@ -20,11 +20,11 @@ use crate::local_group::LocalGroup;
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::begin_backup`.
     pub(crate) async fn begin_backup(&self, deadline: Instant) -> Result<Option<u64>, Error> {
-        if !self.shards.placed(deadline).await?.level.has_consistent_backups() {
+        if !self.dispatcher.placed(deadline).await?.level.has_consistent_backups() {
             return Ok(None);
         }
-        let peers = self.shards.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
-        begin_backup(&*peers, self.shards.node, deadline).await.map(Some)
+        let peers = self.dispatcher.coordinator.participants().upgrade().ok_or(Reason::Stopping)?;
+        begin_backup(&*peers, self.dispatcher.node, deadline).await.map(Some)
     }
 
     /// See `Admin::back_up`.
@@ -36,7 +36,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Chunks, Error> {
         let permit = Arc::clone(&self.backing_up).try_lock_owned();
         let permit = permit.map_err(|_| Error::exhausted(Resource::Backups, 1))?;
-        let router = &self.shards.router;
+        let router = &self.dispatcher.router;
         let (table, group) = (router.table(), GroupId::of_shard(shard));
         if !table.shards.contains_key(&shard) {
             let problem = format!("there is no shard {}", shard.0);
@@ -72,7 +72,7 @@ impl<G: LocalGroup> Inner<G> {
             }
             let raise = || Command::RaiseVersions(RaiseVersions { above });
             let raises =
-                new.iter().map(|shard| self.shards.run_internal(*shard, raise(), deadline));
+                new.iter().map(|shard| self.dispatcher.run_internal(*shard, raise(), deadline));
             for answer in join_all(raises).await {
                 match answer {
                     Ok(Reply::Done) => {}

@@ -1,8 +1,8 @@
 //! The entry point of all front ends: runs an operation to its response.
 //!
-//! An operation on one key or shard runs as one unit (`shards`): slot of the key -> routing table -> the group's
+//! An operation on one key or shard runs as one shard request (`shards`): slot of the key -> routing table -> the group's
 //! leader, local or remote -> answer. Failures are retried until the deadline, by the rules of `attempts`. An
-//! operation on several shards is split into units (`multi`, `fan_out`), or is one unit at the coordinator (`cross_shard`).
+//! operation on several shards is split into shard requests (`multi`, `fan_out`), or is one shard request at the coordinator (`cross_shard`).
 //!
 //! **Request ids.** A write that may have been proposed is retried only under a request id, so every forwarded write
 //! has one: its caller's, else one from the node's pool (`request_ids`). Locally proposed writes get one too unless
@@ -64,7 +64,7 @@ use crate::router::Router;
 use crate::script_routing::prepare_scripts;
 use crate::script_store::ScriptStore;
 use crate::service_options::Options;
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 use crate::shedder::Shedder;
 use crate::status::{self, StatusSource};
 
@@ -101,7 +101,7 @@ impl<G> Clone for Service<G> {
 pub(crate) struct Inner<G> {
     admission: Admission,
     shedder: Option<Arc<Shedder>>,
-    pub(crate) shards: Arc<Shards<G>>,
+    pub(crate) dispatcher: Arc<Dispatcher<G>>,
     pub(crate) control: Arc<dyn ClusterControl>,
     pub(crate) hot_keys: Arc<HotKeys>,
     scripts: ScriptStore,
@@ -153,7 +153,7 @@ impl<G: LocalGroup> Service<G> {
                 &metrics,
             ),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
-            shards: Arc::new_cyclic(|shards| Shards {
+            dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
                 marks: Default::default(),
                 spare: metrics.budgets.spare.clone(),
                 node,
@@ -163,7 +163,7 @@ impl<G: LocalGroup> Service<G> {
                 spanning_scripts: Default::default(),
                 busy,
                 ids: RequestIds::new(seed),
-                acknowledger: Acknowledger::new(shards.clone()),
+                acknowledger: Acknowledger::new(dispatcher.clone()),
                 abandoned: AbandonedPops::new(&metrics),
                 measures: Measures::new(&metrics),
                 mitigator: Mitigator::new(&metrics),
@@ -187,7 +187,7 @@ impl<G: LocalGroup> Service<G> {
 
     /// The groups of this node.
     pub fn registry(&self) -> &Registry<G> {
-        self.inner.shards.router.registry()
+        self.inner.dispatcher.router.registry()
     }
 
     pub fn feed_hub(&self) -> Arc<FeedHub> {
@@ -195,7 +195,7 @@ impl<G: LocalGroup> Service<G> {
     }
 
     pub fn coordinator(&self) -> &Arc<Coordinator> {
-        &self.inner.shards.coordinator
+        &self.inner.dispatcher.coordinator
     }
 
     pub fn hot_keys(&self) -> &Arc<HotKeys> {
@@ -212,7 +212,7 @@ impl<G: LocalGroup> Service<G> {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, Error> {
-        self.inner.shards.run_internal(shard, command, deadline).await
+        self.inner.dispatcher.run_internal(shard, command, deadline).await
     }
 
     /// Whether a shard serves the slots of a query.
@@ -227,7 +227,7 @@ impl<G: LocalGroup> Service<G> {
         deadline: Instant,
     ) -> Result<bool, Error> {
         let operation = ShardOp::Read { query, consistency };
-        match self.inner.shards.ask_shard(shard, operation, Caller::internal(deadline)).await {
+        match self.inner.dispatcher.ask_shard(shard, operation, Caller::internal(deadline)).await {
             Ok(_) => Ok(true),
             Err(Error { reason: Reason::NotOwner { .. }, .. }) => Ok(false),
             Err(error) => Err(error),
@@ -249,7 +249,7 @@ impl<G: LocalGroup> Service<G> {
         group: GroupId,
         payload: Bytes,
     ) -> Result<Bytes, PeerRefusal> {
-        serve_frame(&self.inner.shards, &self.inner.admission, from, group, payload).await
+        serve_frame(&self.inner.dispatcher, &self.inner.admission, from, group, payload).await
     }
 
     /// Stops the forwarding tasks and awaits them. Drain first.
@@ -257,10 +257,10 @@ impl<G: LocalGroup> Service<G> {
         self.inner.admission.stop();
         self.inner.waiters.shutdown().await;
         self.inner.feed.shutdown().await;
-        self.inner.shards.coordinator.shutdown().await;
-        self.inner.shards.abandoned.shutdown().await;
-        self.inner.shards.acknowledger.shutdown().await;
-        self.inner.shards.forwarder.shutdown().await;
+        self.inner.dispatcher.coordinator.shutdown().await;
+        self.inner.dispatcher.abandoned.shutdown().await;
+        self.inner.dispatcher.acknowledger.shutdown().await;
+        self.inner.dispatcher.forwarder.shutdown().await;
     }
 }
 
@@ -270,11 +270,11 @@ impl<G: LocalGroup> Execute for Service<G> {
     }
 
     fn acknowledge_reply(&self, id: RequestId, slot: Slot, bytes: usize) {
-        self.inner.shards.acknowledger.on_receipt(&self.table(), id, slot, bytes);
+        self.inner.dispatcher.acknowledger.on_receipt(&self.table(), id, slot, bytes);
     }
 
     fn tracer(&self) -> Arc<Tracer> {
-        Arc::clone(&self.inner.shards.tracer)
+        Arc::clone(&self.inner.dispatcher.tracer)
     }
 
     fn shedder(&self) -> Option<Arc<Shedder>> {
@@ -282,7 +282,7 @@ impl<G: LocalGroup> Execute for Service<G> {
     }
 
     fn busy_shards(&self) -> Arc<BusyShards> {
-        Arc::clone(&self.inner.shards.busy)
+        Arc::clone(&self.inner.dispatcher.busy)
     }
 
     fn waiters(&self) -> Option<Arc<Waiters>> {
@@ -294,9 +294,12 @@ impl<G: LocalGroup> ClusterView for Service<G> {
     fn status(&self) -> NodeStatus {
         // A scrape reads the status first, so its gauges show a flush.
         self.inner.scripts.follow_table();
-        let shards = &self.inner.shards;
-        let mut status =
-            status::assemble(shards.node, self.inner.not_ready_because(), shards.status.as_ref());
+        let dispatcher = &self.inner.dispatcher;
+        let mut status = status::assemble(
+            dispatcher.node,
+            self.inner.not_ready_because(),
+            dispatcher.status.as_ref(),
+        );
         if self.inner.admission.is_memory_exceeded() {
             let why = "writes are refused: the process takes more than memory.process_max";
             status.refuses_writes.push(why.to_owned());
@@ -304,7 +307,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
         status.warnings.extend_from_slice(&status.refuses_writes);
         status.warnings.extend_from_slice(&status.transactions_blocked);
         status.advisories.extend(self.inner.oversized.warnings());
-        if shards.options.cache.compression != Codec::Off
+        if dispatcher.options.cache.compression != Codec::Off
             && status.ready
             && self.level() == Level::ONE
         {
@@ -326,23 +329,23 @@ impl<G: LocalGroup> ClusterView for Service<G> {
     }
 
     fn table(&self) -> Arc<RoutingTable> {
-        self.inner.shards.router.table()
+        self.inner.dispatcher.router.table()
     }
 
     fn leader(&self, shard: ShardId) -> Option<NodeId> {
-        self.inner.shards.router.leader(GroupId::of_shard(shard))
+        self.inner.dispatcher.router.leader(GroupId::of_shard(shard))
     }
 
     fn has_quorum(&self, shard: ShardId) -> bool {
-        let (group, shards) = (GroupId::of_shard(shard), &self.inner.shards);
-        match shards.router.registry().get(group) {
+        let (group, dispatcher) = (GroupId::of_shard(shard), &self.inner.dispatcher);
+        match dispatcher.router.registry().get(group) {
             Some(local) => local.lost_quorum().is_none(),
-            None => !shards.status.out_of_reach().contains(&group),
+            None => !dispatcher.status.out_of_reach().contains(&group),
         }
     }
 
     fn is_connected(&self, node: NodeId) -> bool {
-        self.inner.shards.router.is_connected(node)
+        self.inner.dispatcher.router.is_connected(node)
     }
 
     fn level(&self) -> Level {
@@ -350,7 +353,7 @@ impl<G: LocalGroup> ClusterView for Service<G> {
     }
 
     fn request_limits(&self) -> RequestLimits {
-        match self.inner.shards.router.request_limits() {
+        match self.inner.dispatcher.router.request_limits() {
             RequestLimits::SMALL => RequestLimits::DEFAULT.at(self.inner.level()),
             large => large,
         }
@@ -400,7 +403,7 @@ impl<G: LocalGroup> Messaging for Service<G> {
         deadline: Instant,
     ) -> Result<FeedWatch, Error> {
         let _permit = self.inner.admit_keyless(0, arrived, deadline).await?;
-        self.inner.shards.placed(deadline).await?;
+        self.inner.dispatcher.placed(deadline).await?;
         FeedWatch::open(&self.inner.feed, options, deadline).await
     }
 }
@@ -443,23 +446,27 @@ impl<G: LocalGroup> Scripting for Service<G> {
 
 impl<G: LocalGroup> Inner<G> {
     fn not_ready_because(&self) -> Vec<String> {
-        let Shards { node, router, status, .. } = &*self.shards;
+        let Dispatcher { node, router, status, .. } = &*self.dispatcher;
         let (registry, stopping) = (router.registry(), self.admission.is_stopping());
         status::not_ready_because(*node, &router.table(), registry, stopping, status.as_ref())
     }
 
     fn level(&self) -> Level {
-        let level = || self.shards.router.table().level;
+        let level = || self.dispatcher.router.table().level;
         if level() == Level::MAX {
             return Level::MAX;
         }
         // The table is read last: it may just have caught up.
-        self.shards.status.possible_level().unwrap_or(Level::ONE).max(level())
+        self.dispatcher.status.possible_level().unwrap_or(Level::ONE).max(level())
     }
 
     fn execute(&self, mut request: Request) -> impl Future<Output = Result<Response, Error>> {
-        prepare_scripts(|| self.shards.router.table().level, request.span, &mut request.operation);
-        let Options { limits, cache, .. } = &self.shards.options;
+        prepare_scripts(
+            || self.dispatcher.router.table().level,
+            request.span,
+            &mut request.operation,
+        );
+        let Options { limits, cache, .. } = &self.dispatcher.options;
         self.execute_with(request, (limits, cache), self.hot_keys.hot_set())
     }
 
@@ -472,13 +479,14 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Response, Error> {
         let (weight, bytes) = (request.operation.weight(), request.operation.payload_bytes());
         let _permit = self.admission.admit_arrived(weight, bytes, request.arrived)?;
-        let shards = &self.shards;
-        let (reads, level) = shards.router.reads_and_level();
+        let dispatcher = &self.dispatcher;
+        let (reads, level) = dispatcher.router.reads_and_level();
         choose_read_mode(reads, &mut request.operation);
         if !level.has_large_requests() && self.may_need_large_limits(&request.operation) {
             Box::pin(self.wait_for_level(Level::LARGE_REQUESTS, request.deadline)).await?;
         }
-        stamp_and_check(limits, cache, || shards.router.request_limits(), &mut request.operation)?;
+        let in_force = || dispatcher.router.request_limits();
+        stamp_and_check(limits, cache, in_force, &mut request.operation)?;
         // Before it is forwarded: an older build could not decode it.
         if level < Level::MAX && request.operation.level() > level {
             Box::pin(self.require_level(request.operation.level(), request.deadline)).await?;
@@ -486,44 +494,45 @@ impl<G: LocalGroup> Inner<G> {
         if request.operation.may_increase_size() {
             self.admission.admit_growth()?;
         }
-        shards.measures.asked(&request.operation);
+        dispatcher.measures.asked(&request.operation);
         if self.users.is_confirmed() {
             self.users.check_arrival(request.arrived)?;
         } else {
             Box::pin(self.confirm_users(request.arrived, request.deadline)).await?;
         }
-        let (mut operation, caller) = split_request(request, bytes, level, &shards.options.limits);
+        let (mut operation, caller) =
+            split_request(request, bytes, level, &dispatcher.options.limits);
         let sampled = self.hot_keys.sampler.observe(&operation, caller.span);
-        compress(cache, || shards.router.table().level, &mut operation);
+        compress(cache, || dispatcher.router.table().level, &mut operation);
         let result = match operation {
             Operation::Shard(ShardOp::Write(Write {
                 command: Command::Script(script), ..
             })) if script.is_keyless => {
-                Box::pin(shards.keyless_script(script, caller)).await.map(Response::Shard)
+                Box::pin(dispatcher.keyless_script(script, caller)).await.map(Response::Shard)
             }
             Operation::Shard(operation) => {
-                let spans = shards.spans_shards(&operation);
-                let unit = Unit::new(operation, caller)?;
+                let spans = dispatcher.spans_shards(&operation);
+                let shard_request = ShardRequest::new(operation, caller)?;
                 if let Some(hot) = &hot
-                    && let Some((read, query)) = shards.mitigate(hot, &unit)?
+                    && let Some((read, query)) = dispatcher.mitigate(hot, &shard_request)?
                     && !spans
                 {
-                    Box::pin(shards.read_in_round(read, query)).await.map(Response::Shard)
+                    Box::pin(dispatcher.read_in_round(read, query)).await.map(Response::Shard)
                 } else if spans {
-                    Box::pin(shards.run_spanning(&unit)).await.map(Response::Shard)
+                    Box::pin(dispatcher.run_spanning(&shard_request)).await.map(Response::Shard)
                 } else {
-                    shards.run(&unit).await.map(Response::Shard)
+                    dispatcher.run(&shard_request).await.map(Response::Shard)
                 }
             }
             // Boxed: every request would carry their size.
-            Operation::Multi(multi) => Box::pin(shards.multi(multi, caller, hot.as_deref())).await,
-            Operation::Scan(scan) => Box::pin(shards.scan(scan, caller)).await,
+            Operation::Multi(op) => Box::pin(dispatcher.multi(op, caller, hot.as_deref())).await,
+            Operation::Scan(scan) => Box::pin(dispatcher.scan(scan, caller)).await,
             Operation::Size { scope, consistency } => {
-                Box::pin(shards.size(scope, consistency, caller)).await
+                Box::pin(dispatcher.size(scope, consistency, caller)).await
             }
-            Operation::KillScripts => Box::pin(shards.kill_scripts(caller)).await,
+            Operation::KillScripts => Box::pin(dispatcher.kill_scripts(caller)).await,
             Operation::Flush { database, slots } => {
-                Box::pin(shards.flush(database, slots, caller)).await
+                Box::pin(dispatcher.flush(database, slots, caller)).await
             }
         };
         if let (Some(sampled), Ok(response)) = (sampled, &result) {

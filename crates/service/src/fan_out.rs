@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::local_group::LocalGroup;
 use crate::request::{Caller, Response, ScanRequest, ShardSpan};
 use crate::router::{Route, RoutingVersion};
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
 /// Longest pause before a retry while slots migrate.
 const MOVED_PAUSE: Duration = Duration::from_millis(10);
@@ -64,7 +64,7 @@ fn flush_target(database: Option<Database>, level: Level) -> FlushTarget {
     }
 }
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     /// Scans by position. A key has the same position in every shard, so a cursor survives migrations. Each shard
     /// returns some keys from the cursor on; the page ends at the lowest position that all shards reached.
     pub(crate) async fn scan(
@@ -257,7 +257,7 @@ impl<G: LocalGroup> Shards<G> {
         operation: ShardOp,
         caller: Caller,
     ) -> Result<ShardAnswer, Error> {
-        self.run(&Unit { operation, route: Route::Shard(shard), caller }).await
+        self.run(&ShardRequest { operation, route: Route::Shard(shard), caller }).await
     }
 }
 

@@ -33,16 +33,16 @@ impl<G: LocalGroup> Inner<G> {
         shard: ShardId,
         deadline: Instant,
     ) -> Result<Arc<RoutingTable>, Error> {
-        let (table, own) = (self.shards.router.table(), self.shards.node);
+        let (table, own) = (self.dispatcher.router.table(), self.dispatcher.node);
         let Some(placement) = table.shards.get(&shard).filter(|placement| !placement.waits) else {
             return Ok(table);
         };
         let until = deadline.min(now() + STATUS_TIMEOUT);
         let peers = placement.all().map(|placed| placed.node).filter(|node| *node != own);
         let asks =
-            Vec::from_iter(peers.map(|node| self.shards.router.peer_status(node, &[], until)));
+            Vec::from_iter(peers.map(|node| self.dispatcher.router.peer_status(node, &[], until)));
         let mut statuses = Vec::from_iter(join_all(asks).await.into_iter().flatten());
-        statuses.push(status::assemble(own, Vec::new(), self.shards.status.as_ref()));
+        statuses.push(status::assemble(own, Vec::new(), self.dispatcher.status.as_ref()));
         let refused = |problem| Error::from(Reason::InvalidArgument { field: "shard", problem });
         let stopped = replicas_to_give_up(placement, &table.lost, &statuses, own);
         let stopped = stopped.map_err(|problem| refused(format!("{} {problem}", shard.0)))?;

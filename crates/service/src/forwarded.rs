@@ -29,7 +29,7 @@ use crate::admission::Admission;
 use crate::forward::{coordinating_group, decode_frame};
 use crate::local_group::LocalGroup;
 use crate::reply_sizes;
-use crate::shards::Shards;
+use crate::shards::Dispatcher;
 
 /// Upper bound of a forwarded frame's deadline.
 const DEADLINE_MS_MAX: u64 = 60_000;
@@ -44,7 +44,7 @@ const _: () = assert!(ANSWER_BYTES_MAX + RESULT_BYTES_MAX < FRAME_BYTES_MAX);
 /// Serves a frame of operations forwarded by `from`. A failure of the group fails the whole frame. Refuses only a
 /// frame that cannot be decoded; nothing was done then.
 pub(crate) async fn serve_frame<G: LocalGroup>(
-    shards: &Shards<G>,
+    dispatcher: &Dispatcher<G>,
     admission: &Admission,
     from: NodeId,
     group: GroupId,
@@ -53,10 +53,10 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let (bytes, coordinating) = (payload.len(), coordinating_group(group));
     let group = coordinating.unwrap_or(group);
     // Counted without waiting: two nodes that forward to each other would wait for each other's reservations.
-    let _held = (bytes > LARGE_FORWARD_BYTES).then(|| shards.spare.hold(bytes));
+    let _held = (bytes > LARGE_FORWARD_BYTES).then(|| dispatcher.spare.hold(bytes));
     let request = decode_frame(payload, Request::decode).await;
     let request = request.map_err(|error| PeerRefusal(error.to_string()))?;
-    shards.router.learn_epoch(request.epoch);
+    dispatcher.router.learn_epoch(request.epoch);
     let span = tracing::debug_span!(
         "serve_forward", origin = %from, %group, batch = request.batch,
         operations = request.operations.len(), traces = tracing::field::Empty
@@ -76,12 +76,18 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
             admission.admit_growth()?;
         }
         if coordinating.is_some() {
-            return Box::pin(submit(shards, group, request.operations, request.epoch, deadline))
-                .await;
+            return Box::pin(submit(
+                dispatcher,
+                group,
+                request.operations,
+                request.epoch,
+                deadline,
+            ))
+            .await;
         }
-        let limits = (deadline, answer_budget(shards, request.reply_budget_bytes));
+        let limits = (deadline, answer_budget(dispatcher, request.reply_budget_bytes));
         let of_reads = (skips_cold, request.confirmation.as_ref());
-        let served = serve(shards, group, request.operations, received, of_reads, limits).await;
+        let served = serve(dispatcher, group, request.operations, received, of_reads, limits).await;
         tracing::debug!(error = served.as_ref().err().map(tracing::field::display), "served");
         served
     });
@@ -90,24 +96,25 @@ pub(crate) async fn serve_frame<G: LocalGroup>(
     let times = request.timing.map(|parents| {
         let (ended, last) = (now(), timeline.last.as_ref());
         let error = served.as_ref().err().map(|error| error.reason.name());
-        shards.tracer.end_frame(&parents, (received, ended), last, error);
+        dispatcher.tracer.end_frame(&parents, (received, ended), last, error);
         StageTimes::of_frame(received, ended, last)
     });
     let results = served.unwrap_or_else(Results::Failed);
     let bytes = results.bytes_hint();
-    let response = Response { epoch: shards.router.epoch(), results, times };
+    let response = Response { epoch: dispatcher.router.epoch(), results, times };
     if bytes <= LARGE_FORWARD_BYTES {
         return Ok(response.encode());
     }
-    let _reservation = shards.spare.hold(bytes);
-    let _working = shards.router.registry().get(group).and_then(|local| local.begin_long_work());
+    let _reservation = dispatcher.spare.hold(bytes);
+    let _working =
+        dispatcher.router.registry().get(group).and_then(|local| local.begin_long_work());
     let frame = Box::pin(heavy::run(move || response.encode())).await;
     Ok(Bytes::from_owner(LargeResponse { frame, _reservation, _working }))
 }
 
 /// Hands the one write of a frame to this node's coordinator.
 async fn submit<G: LocalGroup>(
-    shards: &Shards<G>,
+    dispatcher: &Dispatcher<G>,
     group: GroupId,
     operations: Operations,
     first_epoch: RoutingEpoch,
@@ -120,7 +127,7 @@ async fn submit<G: LocalGroup>(
             return Err(Reason::InvalidArgument { field: "operations", problem }.into());
         }
     };
-    let reply = shards.coordinator.submit(group, write, first_epoch, deadline).await?;
+    let reply = dispatcher.coordinator.submit(group, write, first_epoch, deadline).await?;
     Ok(Results::Writes { replies: vec![reply], deferred: Deferred::default() })
 }
 
@@ -138,35 +145,35 @@ impl AsRef<[u8]> for LargeResponse {
 }
 
 /// Bytes of values that a response may have. An origin reserves more than a frame only for one large result.
-fn answer_budget<G: LocalGroup>(shards: &Shards<G>, reserved_bytes: u64) -> usize {
+fn answer_budget<G: LocalGroup>(dispatcher: &Dispatcher<G>, reserved_bytes: u64) -> usize {
     let reserved_bytes = usize::try_from(reserved_bytes).unwrap_or(usize::MAX);
-    match reserved_bytes > ANSWER_BYTES_MAX && shards.router.table().level.has_large_replies() {
+    match reserved_bytes > ANSWER_BYTES_MAX && dispatcher.router.table().level.has_large_replies() {
         true => reserved_bytes.min(RequestLimits::CEILING.reply_bytes + ANSWER_BYTES_MAX),
         false => reserved_bytes.min(ANSWER_BYTES_MAX),
     }
 }
 
 async fn serve<G: LocalGroup>(
-    shards: &Shards<G>,
+    dispatcher: &Dispatcher<G>,
     group: GroupId,
     operations: Operations,
     received: Instant,
     (skips_cold, carried): (bool, Option<&Confirmation>),
     (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
-    let Some(local) = shards.router.registry().get(group) else {
+    let Some(local) = dispatcher.router.registry().get(group) else {
         tracing::debug!("no replica of the group runs here");
-        if let Some(detail) = shards.status.storage_problem() {
+        if let Some(detail) = dispatcher.status.storage_problem() {
             return Err(Reason::StorageFailed { detail }.into());
         }
-        return Err(absent(shards, group).into());
+        return Err(absent(dispatcher, group).into());
     };
     if received >= deadline {
         return Err(Reason::DeadlineBeforePropose.into());
     }
     match operations {
         Operations::Writes(writes) => {
-            serve_writes(shards, &local, writes, (deadline, budget_bytes)).await
+            serve_writes(dispatcher, &local, writes, (deadline, budget_bytes)).await
         }
         Operations::Reads { consistency, queries } => {
             let mut late = LateAnswers::default();
@@ -182,7 +189,7 @@ async fn serve<G: LocalGroup>(
                     Box::pin(finish_to_fit(&mut answers, late, (deadline, budget_bytes))).await?
                 }
             });
-            shards.measures.read(&answers);
+            dispatcher.measures.read(&answers);
             Ok(Results::Reads { answers, freshness, deferred })
         }
         Operations::GetOrFill(ask) => {
@@ -193,7 +200,7 @@ async fn serve<G: LocalGroup>(
             {
                 return Ok(Results::FillDeferred(found.value.data.len() as u64));
             }
-            shards.measures.fill_answer(&fill_answer);
+            dispatcher.measures.fill_answer(&fill_answer);
             Ok(Results::Fill(Box::new(fill_answer)))
         }
     }
@@ -215,12 +222,12 @@ async fn finish_to_fit(
 }
 
 /// Why no replica of the group runs here.
-fn absent<G: LocalGroup>(shards: &Shards<G>, group: GroupId) -> Reason {
-    let (node, table) = (shards.node, shards.router.table());
+fn absent<G: LocalGroup>(dispatcher: &Dispatcher<G>, group: GroupId) -> Reason {
+    let (node, table) = (dispatcher.node, dispatcher.router.table());
     let placed = table.placement(group).map_or(&[][..], |placed| &placed.replicas);
     match placed.iter().find(|replica| replica.node == node) {
         Some(own) => {
-            let lost = shards.status.has_lost_store() || table.lost.contains(&own.replica);
+            let lost = dispatcher.status.has_lost_store() || table.lost.contains(&own.replica);
             Reason::NoReplica { node, lost }
         }
         None => Reason::NotLeader { group, leader: None },
@@ -229,14 +236,14 @@ fn absent<G: LocalGroup>(shards: &Shards<G>, group: GroupId) -> Reason {
 
 /// Proposes the longest prefix of the writes whose replies fit the origin's budget.
 async fn serve_writes<G: LocalGroup>(
-    shards: &Shards<G>,
+    dispatcher: &Dispatcher<G>,
     local: &G,
     writes: Vec<Write>,
     (deadline, budget_bytes): (Instant, usize),
 ) -> Result<Results, Error> {
     let lengths = reply_sizes::lengths(local, &writes, deadline).await;
     let mut asked: Vec<(Write, usize)> = writes.into_iter().zip(lengths).collect();
-    let bytes_max = shards.router.request_limits().reply_bytes;
+    let bytes_max = dispatcher.router.request_limits().reply_bytes;
     let refused = asked.iter().position(|(write, length)| {
         !reply_sizes::may_be_applied(write)
             && reply_sizes::too_long(write, *length, bytes_max).is_some()
@@ -266,7 +273,7 @@ async fn serve_writes<G: LocalGroup>(
     // A write without a request id cannot be resent.
     let repeatable = begun.iter().all(|write| write.request_id.is_some());
     let mut replies = local.write(begun, deadline).await?;
-    shards.measures.wrote(&replies);
+    dispatcher.measures.wrote(&replies);
     let sizes = replies.iter().map(reply_bytes);
     let (total, largest) =
         sizes.fold((0, 0), |(total, largest), bytes| (total + bytes, bytes.max(largest)));

@@ -227,7 +227,7 @@ impl<G: LocalGroup> Inner<G> {
         now_unix_ms: u64,
         deadline: Instant,
     ) -> Attempted {
-        let options = &self.shards.options;
+        let options = &self.dispatcher.options;
         let batch_max = options
             .limits
             .within(RequestLimits::SMALL)
@@ -342,7 +342,7 @@ impl<G: LocalGroup> Inner<G> {
         let RequestLimits { value_bytes: value_max, request_bytes: request_max, .. } =
             RequestLimits::CEILING;
         let limits = Limits { value_max, request_max, ttl_max: Duration::MAX, ..Limits::default() };
-        let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.shards.options.cache };
+        let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.dispatcher.options.cache };
         let (arrived, budget) = (now(), ReplyBudget::default());
         let request = Request {
             operation,

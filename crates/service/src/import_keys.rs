@@ -120,7 +120,7 @@ impl<G: LocalGroup> Inner<G> {
         let counts = Vec::from_iter(
             writes.into_iter().map(|write| write.add_steps(now_unix_ms, &mut steps)),
         );
-        let options = &self.shards.options;
+        let options = &self.dispatcher.options;
         // As for `EXPIREAT` and `PERSIST`.
         let limits = Limits { ttl_max: Duration::MAX, ..options.limits };
         let cache = CacheSettings { default_ttl: Duration::ZERO, ..options.cache };

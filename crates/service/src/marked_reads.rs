@@ -22,12 +22,12 @@ use raftcache_core::types::{
     Transaction, TransactionStep,
 };
 
+use crate::indexed::Indexed;
 use crate::local_group::LocalGroup;
 use crate::multi::{refuse_behind_first, result_of_step};
-use crate::placed::Placed;
 use crate::request::{Caller, StepResult};
 use crate::router::Route;
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
 /// Rounds before the reads join a batch.
 const ROUNDS_MAX: usize = 3;
@@ -54,7 +54,7 @@ pub(crate) struct ReadMarks(Mutex<BTreeMap<ShardId, ReadMark>>);
 /// The reads of one shard.
 struct MarkedPart {
     shard: ShardId,
-    reads: Placed<Query>,
+    reads: Indexed<Query>,
     checks: Vec<Query>,
     mark: Option<ReadMark>,
     /// Empty until they are read, and once they are outdated.
@@ -64,7 +64,7 @@ struct MarkedPart {
 }
 
 impl MarkedPart {
-    fn new(table: &RoutingTable, shard: ShardId, reads: Placed<Query>) -> Self {
+    fn new(table: &RoutingTable, shard: ShardId, reads: Indexed<Query>) -> Self {
         let seed = table.shards.get(&shard).map_or(0, |placement| placement.hash_seed);
         let keys = Vec::from_iter(reads.items.iter().flat_map(Query::keys));
         let checks = Vec::from_iter(keys.chunks(CHECKED_KEYS_MAX).map(|keys| {
@@ -104,31 +104,31 @@ impl MarkedPart {
     }
 }
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     /// The results of linearizable reads, by place. `parts` were split by `table`, and have no writes.
     pub(crate) fn reads_at_once<'a>(
         &'a self,
         table: &'a Arc<RoutingTable>,
-        parts: Vec<(ShardId, Placed<TransactionStep>)>,
+        parts: Vec<(ShardId, Indexed<TransactionStep>)>,
         consistency: Consistency,
         caller: &'a Caller,
     ) -> BoxFuture<'a, Vec<StepResult>> {
         let mut parts =
-            Vec::from_iter(parts.into_iter().map(|(shard, Placed { places, items })| {
+            Vec::from_iter(parts.into_iter().map(|(shard, Indexed { indices, items })| {
                 let queries = items.into_iter().map(|step| match step {
                     TransactionStep::Read(query) => query,
                     TransactionStep::Write(_) => unreachable!("no step writes"),
                 });
-                MarkedPart::new(table, shard, Placed { places, items: queries.collect() })
+                MarkedPart::new(table, shard, Indexed { indices, items: queries.collect() })
             }));
         Box::pin(async move {
             if self.read_by_marks(table, &mut parts, consistency, caller).await {
-                let placed =
-                    |part: MarkedPart| Placed { places: part.reads.places, items: part.results };
-                return Placed::merge(parts.into_iter().map(placed).collect());
+                let indexed =
+                    |part: MarkedPart| Indexed { indices: part.reads.indices, items: part.results };
+                return Indexed::merge(parts.into_iter().map(indexed).collect());
             }
             parts.iter_mut().for_each(|part| part.discard_results(caller));
-            let queries = Placed::merge(parts.into_iter().map(|part| part.reads).collect());
+            let queries = Indexed::merge(parts.into_iter().map(|part| part.reads).collect());
             let count = queries.len();
             let batched = Box::pin(self.read_in_batch(queries, caller)).await;
             batched.unwrap_or_else(|error| vec![Err(error); count])
@@ -206,8 +206,12 @@ impl<G: LocalGroup> Shards<G> {
         let steps = queries.into_iter().map(TransactionStep::Read).collect();
         let operation =
             Command::Transaction(Transaction { steps, ..Transaction::default() }).into();
-        let unit = Unit { operation, route, caller: Caller { request_id: None, ..caller.clone() } };
-        match self.run_spanning(&unit).await? {
+        let request = ShardRequest {
+            operation,
+            route,
+            caller: Caller { request_id: None, ..caller.clone() },
+        };
+        match self.run_spanning(&request).await? {
             ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
                 Ok(replies.into_iter().map(result_of_step).collect())
             }

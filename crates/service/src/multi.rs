@@ -19,14 +19,14 @@ use crate::attempts::lacks_space;
 use crate::hot_keys::HotSet;
 use crate::hot_keys::hot_reads::HotRead;
 use crate::hot_keys::mitigator::is_shared;
+use crate::indexed::Indexed;
 use crate::local_group::LocalGroup;
-use crate::placed::Placed;
 use crate::request::{Caller, Multi, Response, ShardSpan, StepResult};
 use crate::router::Route;
 use crate::script_routing::route_keyless;
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     pub(crate) async fn multi(
         &self,
         multi: Multi,
@@ -48,14 +48,14 @@ impl<G: LocalGroup> Shards<G> {
             self.limit_steps(hot, &steps)?;
             let caller = Caller { span: ShardSpan::Whole, ..caller };
             let results =
-                Box::pin(self.writes(Placed::whole(steps), &command_ranges, consistency, &caller))
+                Box::pin(self.writes(Indexed::whole(steps), &command_ranges, consistency, &caller))
                     .await;
-            return Ok(Response::Multi(Placed::merge(vec![results])));
+            return Ok(Response::Multi(Indexed::merge(vec![results])));
         }
-        let mut refused = Placed::with_capacity(0);
-        let mut parts = self.split_by_shard(&table, Placed::whole(steps), &mut refused);
+        let mut refused = Indexed::with_capacity(0);
+        let mut parts = self.split_by_shard(&table, Indexed::whole(steps), &mut refused);
         if caller.span == ShardSpan::Whole
-            && refused.places.is_empty()
+            && refused.indices.is_empty()
             && needs_marks(&parts, consistency)
             && self.may_span(&caller)
         {
@@ -70,10 +70,10 @@ impl<G: LocalGroup> Shards<G> {
             1 => vec![run(parts.remove(0)).await],
             _ => join_all(parts.into_iter().map(run)).await,
         };
-        if !refused.places.is_empty() {
+        if !refused.indices.is_empty() {
             results.push(refused);
         }
-        Ok(Response::Multi(Placed::merge(results)))
+        Ok(Response::Multi(Indexed::merge(results)))
     }
 
     async fn atomic(
@@ -93,8 +93,8 @@ impl<G: LocalGroup> Shards<G> {
         };
         let count = steps.len();
         let command = Command::Transaction(Transaction::new(watches, steps));
-        let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
-        match self.run_spanning(&unit).await.inspect_err(|error| self.count_work(error))? {
+        let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
+        match self.run_spanning(&request).await.inspect_err(|error| self.count_work(error))? {
             ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
                 Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
             }
@@ -108,14 +108,14 @@ impl<G: LocalGroup> Shards<G> {
     async fn part(
         &self,
         shard: ShardId,
-        part: Placed<TransactionStep>,
+        part: Indexed<TransactionStep>,
         commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
         hot: Option<&HotSet>,
-    ) -> Placed<StepResult> {
+    ) -> Indexed<StepResult> {
         if let Err(error) = self.limit_steps(hot, &part.items) {
-            return Placed { items: vec![Err(error); part.places.len()], places: part.places };
+            return Indexed { items: vec![Err(error); part.indices.len()], indices: part.indices };
         }
         if part.items.iter().any(|step| step.write().is_some()) {
             // Boxed: reads would carry its size.
@@ -135,7 +135,7 @@ impl<G: LocalGroup> Shards<G> {
             None => self.reads(shard, queries, consistency, caller).await,
         };
         refuse_behind_first(&mut items, caller);
-        Placed { places: part.places, items }
+        Indexed { indices: part.indices, items }
     }
 
     /// Reads in order, in rounds that fit a frame and hold the shard's lock briefly.
@@ -173,17 +173,17 @@ impl<G: LocalGroup> Shards<G> {
     /// no later step runs.
     async fn writes(
         &self,
-        part: Placed<TransactionStep>,
+        part: Indexed<TransactionStep>,
         commands: &[Range<usize>],
         consistency: Consistency,
         caller: &Caller,
-    ) -> Placed<StepResult> {
-        let mut results = Placed::with_capacity(part.places.len());
+    ) -> Indexed<StepResult> {
+        let mut results = Indexed::with_capacity(part.indices.len());
         let (mut whole, mut left) = (Some(part), Vec::new());
-        while let Some(Placed { places, mut items }) = whole.take().or_else(|| left.pop()) {
-            let caller = Caller { part: ordinal(places[0], &items[0]), ..caller.clone() };
+        while let Some(Indexed { indices, mut items }) = whole.take().or_else(|| left.pop()) {
+            let caller = Caller { part: ordinal(indices[0], &items[0]), ..caller.clone() };
             let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
-            let error = if let [at] = places[..] {
+            let error = if let [at] = indices[..] {
                 let result = self.alone(items.remove(0), consistency, caller).await;
                 let error = result.as_ref().err().cloned();
                 results.push(at, result);
@@ -192,20 +192,21 @@ impl<G: LocalGroup> Shards<G> {
                 && items.iter().all(reads_one_key)
                 && self.may_span(&caller)
             {
-                let reads = Placed { places, items };
+                let reads = Indexed { indices, items };
                 Box::pin(self.later_reads(reads, commands, &caller, &mut results)).await
             } else {
-                let start_of = |at| command_start(&places, commands, at);
-                let is_divisible = span == ShardSpan::Whole && start_of(places.len() - 1) > 0;
+                let start_of = |at| command_start(&indices, commands, at);
+                let is_divisible = span == ShardSpan::Whole && start_of(indices.len() - 1) > 0;
                 match self.together(items, start_of, caller).await {
                     Ok((replies, items)) => {
-                        record_replies(Placed { places, items }, replies, &mut results, &mut left);
+                        let steps = Indexed { indices, items };
+                        record_replies(steps, replies, &mut results, &mut left);
                         None
                     }
                     Err((error, items))
                         if !has_caller_id && may_pass_in_halves(&error, is_divisible) =>
                     {
-                        let mut first = Placed { places, items };
+                        let mut first = Indexed { indices, items };
                         let second = first.split_off(middle(&first, commands, span));
                         left.extend([second, first]);
                         None
@@ -213,26 +214,26 @@ impl<G: LocalGroup> Shards<G> {
                     Err((error, items))
                         if !has_caller_id && items.iter().any(|step| concerns(&error, step)) =>
                     {
-                        left.extend(refuse_steps(Placed { places, items }, &error, &mut results));
+                        left.extend(refuse_steps(Indexed { indices, items }, &error, &mut results));
                         None
                     }
                     // Slots have migrated: split the steps by shard again.
                     Err((Error { reason: Reason::CrossShard { .. }, .. }, items)) => {
-                        let (table, part) = (self.router.table(), Placed { places, items });
+                        let (table, part) = (self.router.table(), Indexed { indices, items });
                         let parts = self.split_by_shard(&table, part, &mut results);
                         left.extend(parts.into_iter().map(|(_, part)| part));
                         None
                     }
                     Err((error, _)) => {
                         self.count_work(&error);
-                        results.extend(&places, repeat(Err(error.clone())));
+                        results.extend(&indices, repeat(Err(error.clone())));
                         Some(error)
                     }
                 }
             };
             if let Some(error) = error.filter(is_over_budget) {
                 for behind in left.drain(..) {
-                    results.extend(&behind.places, repeat(Err(error.clone())));
+                    results.extend(&behind.indices, repeat(Err(error.clone())));
                 }
             }
         }
@@ -243,25 +244,25 @@ impl<G: LocalGroup> Shards<G> {
     /// budget. Its whole command gets that error, so that the retry sees one point in time too.
     async fn later_reads(
         &self,
-        reads: Placed<TransactionStep>,
+        reads: Indexed<TransactionStep>,
         commands: &[Range<usize>],
         caller: &Caller,
-        results: &mut Placed<StepResult>,
+        results: &mut Indexed<StepResult>,
     ) -> Option<Error> {
         let table = self.router.table();
         let owner = |step: &TransactionStep| {
             Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
         };
         let owners = Vec::from_iter(reads.items.iter().map(owner));
-        let parts = Placed::whole(reads.items).split(&owners);
+        let parts = Indexed::whole(reads.items).split(&owners);
         let mut found = self.reads_at_once(&table, parts, Consistency::Linearizable, caller).await;
         let first = found.iter().position(|one| one.as_ref().is_err_and(is_over_budget));
         let error = first.and_then(|at| {
             let refusal = found[at].clone();
-            found[command_start(&reads.places, commands, at)..].fill(refusal.clone());
+            found[command_start(&reads.indices, commands, at)..].fill(refusal.clone());
             refusal.err()
         });
-        results.extend(&reads.places, found.into_iter());
+        results.extend(&reads.indices, found.into_iter());
         error
     }
 
@@ -269,9 +270,9 @@ impl<G: LocalGroup> Shards<G> {
     fn split_by_shard(
         &self,
         table: &RoutingTable,
-        steps: Placed<TransactionStep>,
-        refused: &mut Placed<StepResult>,
-    ) -> Vec<(ShardId, Placed<TransactionStep>)> {
+        steps: Indexed<TransactionStep>,
+        refused: &mut Indexed<StepResult>,
+    ) -> Vec<(ShardId, Indexed<TransactionStep>)> {
         let owner = |(at, step): (&usize, &TransactionStep)| {
             let slot = match step.other_keys() {
                 [] => slot_of_step(step),
@@ -280,7 +281,7 @@ impl<G: LocalGroup> Shards<G> {
             let slot = slot.map_err(|error| refused.push(*at, Err(error))).ok()?;
             Some(table.owner(slot).unwrap_or_default())
         };
-        let owners = Vec::from_iter(steps.places.iter().zip(&steps.items).map(owner));
+        let owners = Vec::from_iter(steps.indices.iter().zip(&steps.items).map(owner));
         steps.split(&owners)
     }
 
@@ -295,9 +296,12 @@ impl<G: LocalGroup> Shards<G> {
             TransactionStep::Write(command) => command.into(),
             TransactionStep::Read(query) => ShardOp::Read { query, consistency },
         };
-        let unit = Unit::new(operation, caller)?;
-        let answer =
-            if spans { Box::pin(self.run_spanning(&unit)).await } else { self.run(&unit).await };
+        let request = ShardRequest::new(operation, caller)?;
+        let answer = if spans {
+            Box::pin(self.run_spanning(&request)).await
+        } else {
+            self.run(&request).await
+        };
         match answer? {
             other @ ShardAnswer::Written(Reply::Transaction(_)) => Err(id_reuse_error(&other)),
             answer => Ok(answer),
@@ -331,10 +335,13 @@ impl<G: LocalGroup> Shards<G> {
             false => TransactionMode::Batch,
         };
         let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
-        let unit = Unit { operation: command.into(), route: Route::Slot(slot), caller };
-        let answer =
-            if spans { Box::pin(self.run_spanning(&unit)).await } else { self.run(&unit).await };
-        let steps = match unit.operation {
+        let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
+        let answer = if spans {
+            Box::pin(self.run_spanning(&request)).await
+        } else {
+            self.run(&request).await
+        };
+        let steps = match request.operation {
             ShardOp::Write(Write { command: Command::Transaction(transaction), .. }) => {
                 transaction.steps
             }
@@ -345,7 +352,7 @@ impl<G: LocalGroup> Shards<G> {
                 while may_stop && matches!(all.last(), Some(Reply::Refused(Refusal::EntryFull))) {
                     all.pop();
                 }
-                if unit.caller.budget.is_waiting() {
+                if request.caller.budget.is_waiting() {
                     let end = first_read_to_repeat(&steps, &all);
                     let stops_at_read = spans && steps.get(end).is_some_and(reads_one_key);
                     all.truncate(if stops_at_read { command_start(end) } else { end });
@@ -390,18 +397,18 @@ fn may_pass_in_halves(error: &Error, is_divisible: bool) -> bool {
             && matches!(error.reason, Reason::TooLarge { .. } | Reason::InvalidArgument { .. })
 }
 
-/// The index in `places` of the first step of the same command as the step at index `at`.
-fn command_start(places: &[usize], commands: &[Range<usize>], at: usize) -> usize {
-    let command = commands.get(commands.partition_point(|range| range.end <= places[at]));
-    command.map_or(at, |range| places[..at].partition_point(|place| *place < range.start))
+/// The position in `indices` of the first step of the same command as the step at index `at`.
+fn command_start(indices: &[usize], commands: &[Range<usize>], at: usize) -> usize {
+    let command = commands.get(commands.partition_point(|range| range.end <= indices[at]));
+    command.map_or(at, |range| indices[..at].partition_point(|index| *index < range.start))
 }
 
 /// Where to halve at least two steps. That is inside one of `commands` only if it has them all. `Whole` prefers a change
 /// of the steps' kind, which leaves reads outside the transaction.
-fn middle(steps: &Placed<TransactionStep>, commands: &[Range<usize>], span: ShardSpan) -> usize {
-    let Placed { places, items } = steps;
+fn middle(steps: &Indexed<TransactionStep>, commands: &[Range<usize>], span: ShardSpan) -> usize {
+    let Indexed { indices, items } = steps;
     let half = items.len() / 2;
-    let is_border = |at: &usize| command_start(places, commands, *at) == *at;
+    let is_border = |at: &usize| command_start(indices, commands, *at) == *at;
     let rank =
         |at: &usize| (span == ShardSpan::Whole && repeats_kind(items, *at), at.abs_diff(half));
     (1..items.len()).filter(is_border).min_by_key(rank).unwrap_or(half)
@@ -419,7 +426,7 @@ fn repeats_kind(steps: &[TransactionStep], at: usize) -> bool {
 }
 
 /// Whether these are linearizable reads that one shard does not answer in one round.
-fn needs_marks(parts: &[(ShardId, Placed<TransactionStep>)], consistency: Consistency) -> bool {
+fn needs_marks(parts: &[(ShardId, Indexed<TransactionStep>)], consistency: Consistency) -> bool {
     let is_split = parts.len() > 1
         || parts.iter().any(|(_, part)| part.items.len() > ORDINARY_ENTRY_STEPS_MAX);
     is_split
@@ -449,18 +456,18 @@ fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
 
 /// Records the replies of the first steps, and pushes the steps that the shard did not run onto `left`.
 fn record_replies(
-    mut steps: Placed<TransactionStep>,
+    mut steps: Indexed<TransactionStep>,
     replies: Vec<Reply>,
-    results: &mut Placed<StepResult>,
-    left: &mut Vec<Placed<TransactionStep>>,
+    results: &mut Indexed<StepResult>,
+    left: &mut Vec<Indexed<TransactionStep>>,
 ) {
-    if replies.len() < steps.places.len() {
+    if replies.len() < steps.indices.len() {
         left.push(steps.split_off(replies.len().max(1)));
     }
     match replies.is_empty() {
         // Alone, the first step either waits for its turn or gets its own error.
         true => left.push(steps),
-        false => results.extend(&steps.places, replies.into_iter().map(result_of_step)),
+        false => results.extend(&steps.indices, replies.into_iter().map(result_of_step)),
     }
 }
 
@@ -483,18 +490,18 @@ fn concerns(error: &Error, step: &TransactionStep) -> bool {
 
 /// Refuses all steps that the error concerns, so that `MSET` stays atomic. Returns the others.
 fn refuse_steps(
-    steps: Placed<TransactionStep>,
+    steps: Indexed<TransactionStep>,
     error: &Error,
-    results: &mut Placed<StepResult>,
-) -> Option<Placed<TransactionStep>> {
-    let mut others = Placed::with_capacity(0);
-    for (at, step) in steps.places.into_iter().zip(steps.items) {
+    results: &mut Indexed<StepResult>,
+) -> Option<Indexed<TransactionStep>> {
+    let mut others = Indexed::with_capacity(0);
+    for (at, step) in steps.indices.into_iter().zip(steps.items) {
         match concerns(error, &step) {
             true => results.push(at, Err(error.clone())),
             false => others.push(at, step),
         }
     }
-    (!others.places.is_empty()).then_some(others)
+    (!others.indices.is_empty()).then_some(others)
 }
 
 /// A retried read would show a newer state than the reads behind it, so those are retried too.
@@ -533,18 +540,18 @@ mod tests {
         let get = TransactionStep::Read(Query::Get(Get { key: "k".into() }));
         let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
         let steps = [vec![TransactionStep::Write(delete); 2], vec![get; 6]].concat();
-        let mut placed = Placed::whole(steps);
-        assert_eq!(middle(&placed, &[], ShardSpan::Whole), 2);
-        assert_eq!(middle(&placed, &[], ShardSpan::Needed), 4);
-        let (reads, commands) = (placed.split_off(2), [0..2, 2..6, 6..8]);
+        let mut indexed = Indexed::whole(steps);
+        assert_eq!(middle(&indexed, &[], ShardSpan::Whole), 2);
+        assert_eq!(middle(&indexed, &[], ShardSpan::Needed), 4);
+        let (reads, commands) = (indexed.split_off(2), [0..2, 2..6, 6..8]);
         for span in [ShardSpan::Whole, ShardSpan::Needed] {
             assert_eq!(middle(&reads, &commands, span), 4, "adjacent commands of one kind");
-            assert_eq!(middle(&placed, &commands, span), 1, "an oversized command is split");
+            assert_eq!(middle(&indexed, &commands, span), 1, "an oversized command is split");
         }
         assert_eq!(
-            [0, 3, 4, 5].map(|at| command_start(&reads.places, &commands, at)),
+            [0, 3, 4, 5].map(|at| command_start(&reads.indices, &commands, at)),
             [0, 0, 4, 4]
         );
-        assert_eq!(command_start(&reads.places, &commands[2..], 3), 3, "a command of one step");
+        assert_eq!(command_start(&reads.indices, &commands[2..], 3), 3, "a command of one step");
     }
 }

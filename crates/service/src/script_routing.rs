@@ -12,7 +12,7 @@ use raftcache_core::types::{
 
 use crate::local_group::LocalGroup;
 use crate::request::{Caller, Operation, Response, ShardSpan};
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
 /// Fits the scripts of an operation to the cluster's level, before its size is checked.
 #[inline]
@@ -73,7 +73,7 @@ pub(crate) fn route_keyless(steps: &mut [TransactionStep], watches: &[Watch]) {
     }
 }
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     /// Runs a script that declares no key. If it uses a key of another shard and may not span shards, it runs there once
     /// more. Not under a caller's request id: a retry would look for its reply at the first shard (INV-6).
     pub(crate) async fn keyless_script(
@@ -81,13 +81,15 @@ impl<G: LocalGroup> Shards<G> {
         mut script: Box<Script>,
         caller: Caller,
     ) -> Result<ShardAnswer, Error> {
-        match self.run_spanning(&Unit::new(Command::Script(script.clone()), caller.clone())?).await
+        match self
+            .run_spanning(&ShardRequest::new(Command::Script(script.clone()), caller.clone())?)
+            .await
         {
             Err(Error { reason: Reason::ForeignKey { slot }, .. })
                 if caller.request_id.is_none() =>
             {
                 script.keys = vec![key_in_slot(slot)];
-                self.run(&Unit::new(Command::Script(script), caller)?).await
+                self.run(&ShardRequest::new(Command::Script(script), caller)?).await
             }
             result => result,
         }

@@ -2,7 +2,7 @@
 //!
 //! They run in rounds. A round answers the first of the remaining reads from one state, behind one barrier or lease check.
 //! It begins after the round before it has ended, so no read shows an older state than an earlier one (INV-1). If a round
-//! answers nothing, one read goes through `Shards::run`, which handles failures. A read may thus be done twice.
+//! answers nothing, one read goes through `Dispatcher::run`, which handles failures. A read may thus be done twice.
 
 use std::iter::repeat_with;
 
@@ -21,12 +21,12 @@ use raftcache_raft::late_answers::LateAnswers;
 
 use crate::attempts::{Attempts, RetryDecision};
 use crate::forward::UnansweredReads;
+use crate::indexed::Indexed;
 use crate::local_group::LocalGroup;
-use crate::placed::Placed;
 use crate::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
 use crate::router::{Route, Target};
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
 /// Queries in a further round at the local replica. Those beyond the work limit are looked up again.
 const ROUND_QUERIES_MAX: usize = 1_024;
@@ -47,7 +47,7 @@ impl ReadSource {
 /// Reads that go to one shard, in order.
 struct ReadQueue {
     source: ReadSource,
-    reads: Placed<Query>,
+    reads: Indexed<Query>,
     /// So many first reads have their results.
     answered: usize,
     /// The epoch of the last table that gave all unanswered reads one owner.
@@ -59,10 +59,10 @@ impl ReadQueue {
         &self.reads.items[self.answered..]
     }
 
-    /// Counts the next reads as answered, and returns their places.
+    /// Counts the next reads as answered, and returns their indices.
     fn advance(&mut self, count: usize) -> &[usize] {
         self.answered += count;
-        &self.reads.places[self.answered - count..self.answered]
+        &self.reads.indices[self.answered - count..self.answered]
     }
 
     /// Removes the reads that have another owner than the next one. Hashes the keys once for each routing epoch.
@@ -97,7 +97,7 @@ fn is_range(query: &Query) -> bool {
     matches!(query, Query::GetRange(_))
 }
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     /// One result for each query.
     pub(crate) async fn reads(
         &self,
@@ -163,9 +163,9 @@ impl<G: LocalGroup> Shards<G> {
                 |query| self.alone(TransactionStep::Read(query), consistency, caller.clone());
             return join_all(queries.into_iter().map(alone)).await;
         }
-        let mut results = Placed::with_capacity(queries.len());
+        let mut results = Indexed::with_capacity(queries.len());
         let mut left =
-            vec![ReadQueue { source, reads: Placed::whole(queries), answered: 0, split_at: None }];
+            vec![ReadQueue { source, reads: Indexed::whole(queries), answered: 0, split_at: None }];
         let mut extended = None;
         while let Some(mut queue) = left.pop() {
             let group = GroupId::of_shard(queue.source.shard);
@@ -181,12 +181,12 @@ impl<G: LocalGroup> Shards<G> {
             }
             let mut target = Target::Nowhere;
             let read = ShardOp::Read { query: first.clone(), consistency };
-            let result = match Unit::new(read, caller.clone()) {
-                Ok(unit) => self.run_noting_target(&unit, Some(&mut target)).await,
+            let result = match ShardRequest::new(read, caller.clone()) {
+                Ok(request) => self.run_noting_target(&request, Some(&mut target)).await,
                 Err(error) => Err(error),
             };
             left.extend(queue.split_off_migrated(&self.router.table()));
-            let place = queue.advance(1)[0];
+            let index = queue.advance(1)[0];
             match &result {
                 Err(error) if fails_shard(error) => {
                     let errors = repeat_with(|| Err(self.measures.refused(error.clone())));
@@ -197,9 +197,9 @@ impl<G: LocalGroup> Shards<G> {
                     left.push(queue);
                 }
             }
-            results.push(place, result);
+            results.push(index, result);
         }
-        Placed::merge(vec![results])
+        Indexed::merge(vec![results])
     }
 
     /// The results of the first queries; none after a failure.
@@ -345,7 +345,7 @@ mod tests {
     #[test]
     fn reads_are_split_once_for_each_epoch() {
         let get = |key: &'static str| Query::Get(Get { key: key.into() });
-        let reads = Placed::whole(["a", "b", "c", "b"].map(get).to_vec());
+        let reads = Indexed::whole(["a", "b", "c", "b"].map(get).to_vec());
         let source = ReadSource::new(SHARD, Target::Local);
         let mut queue = ReadQueue { source, reads, answered: 0, split_at: None };
         let mut table = table(1, &[1]);

@@ -52,7 +52,7 @@ impl<G: LocalGroup> Inner<G> {
         };
         let mut table = match replica {
             None => Box::pin(self.give_up_stopped(shard, deadline)).await?,
-            Some(_) => self.shards.router.table(),
+            Some(_) => self.dispatcher.router.table(),
         };
         let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no shard"))?;
         if placement.waits {

@@ -1,4 +1,4 @@
-//! Runs one unit on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
+//! Runs one shard request on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
 //! passes.
 
 mod one_shard;
@@ -41,8 +41,8 @@ use crate::status::StatusSource;
 /// notice.
 pub(crate) const NOT_CONNECTED_MS: u64 = 500;
 
-/// The shards, as this node reaches them.
-pub(crate) struct Shards<G> {
+/// Sends requests to their shards, on this node or another, and retries them.
+pub(crate) struct Dispatcher<G> {
     pub(crate) node: NodeId,
     pub(crate) router: Arc<Router<G>>,
     pub(crate) forwarder: Forwarder,
@@ -65,13 +65,13 @@ pub(crate) struct Shards<G> {
 
 /// One operation on one shard, with its route.
 #[derive(Debug)]
-pub(crate) struct Unit {
+pub(crate) struct ShardRequest {
     pub(crate) operation: ShardOp,
     pub(crate) route: Route,
     pub(crate) caller: Caller,
 }
 
-impl Unit {
+impl ShardRequest {
     /// Routes an operation by its slot.
     ///
     /// # Errors
@@ -82,7 +82,7 @@ impl Unit {
             let (field, problem) = ("command", "is not about one key or slot".to_owned());
             return Err(Reason::InvalidArgument { field, problem }.into());
         };
-        Ok(Unit { operation, route: Route::Slot(slot), caller })
+        Ok(ShardRequest { operation, route: Route::Slot(slot), caller })
     }
 }
 
@@ -102,10 +102,10 @@ fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
     }
 }
 
-/// The state of a unit across its attempts.
-struct Run<'a, G: LocalGroup> {
-    unit: &'a Unit,
-    /// The unit's caller, once long work has extended its deadline.
+/// The state of a shard request across its attempts.
+struct RetryState<'a, G: LocalGroup> {
+    request: &'a ShardRequest,
+    /// The shard request's caller, once long work has extended its deadline.
     extended: Option<Box<Caller>>,
     /// The node's own id, from the first attempt that needs it.
     issued: Option<IssuedId<'a>>,
@@ -125,102 +125,104 @@ struct Run<'a, G: LocalGroup> {
     pop: Option<(Box<OpenPop<G>>, &'a Recipient)>,
 }
 
-impl<G: LocalGroup> Shards<G> {
-    /// Runs a unit to its end or its deadline.
+impl<G: LocalGroup> Dispatcher<G> {
+    /// Runs a shard request to its end or its deadline.
     ///
     /// # Errors
     /// The last attempt's error, a passed deadline, or the shard's refusal.
-    pub(crate) fn run(&self, unit: &Unit) -> impl Future<Output = StepResult> {
-        self.run_noting_target(unit, None)
+    pub(crate) fn run(&self, request: &ShardRequest) -> impl Future<Output = StepResult> {
+        self.run_noting_target(request, None)
     }
 
-    /// Runs a unit to its end or its deadline. Sets `last` to the target of the last attempt.
+    /// Runs a shard request to its end or its deadline. Sets `last` to the target of the last attempt.
     pub(crate) async fn run_noting_target(
         &self,
-        unit: &Unit,
+        request: &ShardRequest,
         mut last: Option<&mut Target>,
     ) -> StepResult {
-        let mut run = Run::new(unit, OpenPop::of(self, unit)?);
-        let mut first_time = Some(run.began);
+        let mut retry = RetryState::new(request, OpenPop::of(self, request)?);
+        let mut first_time = Some(retry.began);
         loop {
-            let at = self.router.locate(unit.route);
+            let at = self.router.locate(request.route);
             let time = first_time.take().unwrap_or_else(now);
-            if run.must_end(time, &self.busy, at.as_ref().ok()) {
-                let error = run.attempts.expired(at.ok().map(|at| at.shard));
+            if retry.must_end(time, &self.busy, at.as_ref().ok()) {
+                let error = retry.attempts.expired(at.ok().map(|at| at.shard));
                 return Err(self.measures.refused(error));
             }
             let at = match at {
                 Ok(at) => at,
                 // The shard was removed: the caller finds the new owners of its slots.
-                Err(_) if matches!(unit.route, Route::Shard(_)) && self.router.epoch().0 > 0 => {
+                Err(_) if matches!(request.route, Route::Shard(_)) && self.router.epoch().0 > 0 => {
                     let epoch = self.router.epoch();
-                    match run.attempts.give_up(Reason::NotOwner { epoch }.into()) {
+                    match retry.attempts.give_up(Reason::NotOwner { epoch }.into()) {
                         RetryDecision::Fail(error) => return Err(error),
                         RetryDecision::Follow(_) | RetryDecision::Pause => continue,
                     }
                 }
                 Err(seen) => {
-                    self.router.changed(None, None, seen, run.caller().deadline).await;
-                    trace::report_stage(run.began, Stage::Route);
+                    self.router.changed(None, None, seen, retry.caller().deadline).await;
+                    trace::report_stage(retry.began, Stage::Route);
                     continue;
                 }
             };
             let believed = at.local.as_ref().and_then(LocalGroup::leader);
-            let target = self.target(&mut run, &at);
+            let target = self.target(&mut retry, &at);
             if let Some(last) = &mut last {
                 **last = target;
             }
-            run.before_attempt();
-            let error = match self.attempt(&mut run, &at, target).await {
+            retry.before_attempt();
+            let error = match self.attempt(&mut retry, &at, target).await {
                 Some(Ok(answer)) => {
-                    run.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
+                    retry.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
                     return Ok(answer);
                 }
                 Some(Err(error)) => error,
                 None => self.no_target_error(&at),
             };
-            run.on_failure(&error);
-            if self.leaves_shard(unit, &error) {
+            retry.on_failure(&error);
+            if self.leaves_shard(request, &error) {
                 break;
             }
-            match self.after_failure(&mut run, &at, target, error) {
+            match self.after_failure(&mut retry, &at, target, error) {
                 RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
-                RetryDecision::Follow(leader) => run.hint = Some(leader),
-                RetryDecision::Pause => Box::pin(self.pause(&mut run, &at, target, believed)).await,
+                RetryDecision::Follow(leader) => retry.hint = Some(leader),
+                RetryDecision::Pause => {
+                    Box::pin(self.pause(&mut retry, &at, target, believed)).await
+                }
             }
             self.measures.retried.inc();
         }
-        Box::pin(self.coordinate(&mut run)).await
+        Box::pin(self.coordinate(&mut retry)).await
     }
 
-    fn target(&self, run: &mut Run<'_, G>, at: &Located<G>) -> Target {
-        if let Some(hint) = run.hint.take() {
+    fn target(&self, retry: &mut RetryState<'_, G>, at: &Located<G>) -> Target {
+        if let Some(hint) = retry.hint.take() {
             return self.router.to_hint(at, hint);
         }
-        let turn = run.attempts.pauses();
-        if run.any_replica() {
-            return self.router.to_any(at, run.avoid, turn);
+        let turn = retry.attempts.pauses();
+        if retry.any_replica() {
+            return self.router.to_any(at, retry.avoid, turn);
         }
-        self.router.to_leader(at, run.avoid, turn, run.doubt_local)
+        self.router.to_leader(at, retry.avoid, turn, retry.doubt_local)
     }
 
     /// Makes one attempt; `None` if there is no target.
     async fn attempt<'a>(
         &'a self,
-        run: &mut Run<'a, G>,
+        retry: &mut RetryState<'a, G>,
         at: &Located<G>,
         target: Target,
     ) -> Option<Result<ShardAnswer, Error>> {
         let operation = match target {
             Target::Nowhere => return None,
-            Target::Local => run.operation(&self.ids, self.options.local_ids),
-            Target::Remote(_) => run.operation(&self.ids, true),
+            Target::Local => retry.operation(&self.ids, self.options.local_ids),
+            Target::Remote(_) => retry.operation(&self.ids, true),
         };
         let operation = match operation {
             Ok(operation) => operation,
             Err(error) => return Some(Err(error)),
         };
-        let caller = run.caller();
+        let caller = retry.caller();
         let answer = match (target, &at.local) {
             (Target::Remote(node), _) => {
                 let to = (at.group, at.shard);
@@ -233,7 +235,7 @@ impl<G: LocalGroup> Shards<G> {
         if let (Ok(_), Target::Remote(node)) = (&answer, target)
             && at.local.as_ref().and_then(LocalGroup::leader).is_none()
             // A follower can serve a bounded read that was meant for the leader.
-            && !run.unit.operation.consistency().is_some_and(Consistency::any_replica)
+            && !retry.request.operation.consistency().is_some_and(Consistency::any_replica)
         {
             self.router.learn_leader(at.group, node);
         }
@@ -298,49 +300,49 @@ impl<G: LocalGroup> Shards<G> {
     /// Learns from a failed attempt and decides what follows.
     fn after_failure(
         &self,
-        run: &mut Run<'_, G>,
+        retry: &mut RetryState<'_, G>,
         at: &Located<G>,
         target: Target,
         error: Error,
     ) -> RetryDecision {
-        run.avoid = None;
+        retry.avoid = None;
         if target == Target::Nowhere && matches!(error.reason, Reason::NoQuorum { .. }) {
-            return run.attempts.on_isolated(error);
+            return retry.attempts.on_isolated(error);
         }
         if let Reason::NotOwner { epoch } = &error.reason {
             self.router.learn_epoch(*epoch);
-            match (run.unit.route, self.shards_of(&run.unit.operation)) {
+            match (retry.request.route, self.shards_of(&retry.request.operation)) {
                 // The operation addressed this shard: the caller finds the new owners of the slots.
-                (Route::Shard(_), _) => return run.attempts.give_up(error),
+                (Route::Shard(_), _) => return retry.attempts.give_up(error),
                 (Route::Slot(_), shards @ 2..) => {
-                    return run.attempts.give_up(Reason::CrossShard { shards }.into());
+                    return retry.attempts.give_up(Reason::CrossShard { shards }.into());
                 }
                 (Route::Slot(_), _) => {}
             }
         }
         if matches!(error.reason, Reason::TooStale { .. }) && self.may_reach_fresher(at, target) {
             // No node is avoided, so that each has its turn.
-            run.leader_only = true;
-            return run.attempts.on_stale_replica(error);
+            retry.leader_only = true;
+            return retry.attempts.on_stale_replica(error);
         }
         match target {
             Target::Remote(_) if waits_at_leader(&error.reason) => {}
             Target::Remote(node) => {
                 self.router.forget_leader(at.group, node);
-                run.avoid = Some(node);
+                retry.avoid = Some(node);
             }
-            Target::Local if run.any_replica() => run.avoid = Some(self.node),
+            Target::Local if retry.any_replica() => retry.avoid = Some(self.node),
             Target::Local | Target::Nowhere => {}
         }
         if let Reason::NotLeader { leader: Some(leader), .. } = &error.reason {
             self.router.learn_leader(at.group, *leader);
         }
-        if matches!(error.reason, Reason::TooStale { .. }) && run.any_replica() {
-            run.leader_only = true;
+        if matches!(error.reason, Reason::TooStale { .. }) && retry.any_replica() {
+            retry.leader_only = true;
             return RetryDecision::Pause;
         }
-        let in_outage = self.decide_in_outage(run, at, target, &error);
-        match run.attempts.failed(error) {
+        let in_outage = self.decide_in_outage(retry, at, target, &error);
+        match retry.attempts.failed(error) {
             RetryDecision::Pause => in_outage.unwrap_or(RetryDecision::Pause),
             decision => decision,
         }
@@ -356,7 +358,7 @@ impl<G: LocalGroup> Shards<G> {
     /// While the cluster's breaker is open, each connected replica is asked once, without a pause.
     fn decide_in_outage(
         &self,
-        run: &mut Run<'_, G>,
+        retry: &mut RetryState<'_, G>,
         at: &Located<G>,
         target: Target,
         error: &Error,
@@ -367,14 +369,14 @@ impl<G: LocalGroup> Shards<G> {
             Reason::NoLeader { .. } => !self.router.is_connected(node),
             _ => false,
         };
-        let may_serve_here = run.any_replica() && at.local.is_some();
+        let may_serve_here = retry.any_replica() && at.local.is_some();
         // INV-5: only a later attempt can settle a write that may have been proposed.
-        if !has_no_quorum || may_serve_here || run.attempts.may_have_been_proposed() {
+        if !has_no_quorum || may_serve_here || retry.attempts.may_have_been_proposed() {
             return None;
         }
         let left = self.router.left_in_outage(at.shard, self.status.as_ref())?;
-        run.without_quorum.push(node);
-        let is_unasked = |node: &NodeId| *node != self.node && !run.without_quorum.contains(node);
+        retry.without_quorum.push(node);
+        let is_unasked = |node: &NodeId| *node != self.node && !retry.without_quorum.contains(node);
         Some(match left.into_iter().find(is_unasked) {
             Some(next) => RetryDecision::Follow(next),
             None => RetryDecision::Fail(self.no_target_error(at)),
@@ -384,22 +386,22 @@ impl<G: LocalGroup> Shards<G> {
     /// Waits until another attempt makes sense, at most until the deadline.
     async fn pause(
         &self,
-        run: &mut Run<'_, G>,
+        retry: &mut RetryState<'_, G>,
         at: &Located<G>,
         target: Target,
         believed: Option<NodeId>,
     ) {
-        run.without_quorum.clear();
+        retry.without_quorum.clear();
         let began = now();
         let leaderless = target == Target::Nowhere && at.local.is_some() && believed.is_none();
-        let until = match leaderless && !run.doubt_local {
+        let until = match leaderless && !retry.doubt_local {
             true => self.router.leaderless_until(),
-            false => began + run.attempts.pause(),
+            false => began + retry.attempts.pause(),
         };
-        let until = until.min(run.caller().deadline);
+        let until = until.min(retry.caller().deadline);
         let changed = self.router.changed(Some(at), believed, at.seen, until).await;
         trace::report_stage(began, Stage::Route);
-        run.doubt_local = !changed && (leaderless || run.doubt_local);
+        retry.doubt_local = !changed && (leaderless || retry.doubt_local);
     }
 
     /// The error when there is no target.
@@ -434,16 +436,16 @@ impl<G: LocalGroup> Shards<G> {
     }
 }
 
-impl<'a, G: LocalGroup> Run<'a, G> {
-    fn new(unit: &'a Unit, pop: Option<(Box<OpenPop<G>>, &'a Recipient)>) -> Self {
-        let attempts = match &unit.operation {
+impl<'a, G: LocalGroup> RetryState<'a, G> {
+    fn new(request: &'a ShardRequest, pop: Option<(Box<OpenPop<G>>, &'a Recipient)>) -> Self {
+        let attempts = match &request.operation {
             ShardOp::Write(_) => {
-                Attempts::of_write(unit.caller.request_id.is_some() || pop.is_some())
+                Attempts::of_write(request.caller.request_id.is_some() || pop.is_some())
             }
             ShardOp::Read { .. } | ShardOp::GetOrFill(_) => Attempts::of_read(),
         };
-        Run {
-            unit,
+        RetryState {
+            request,
             extended: None,
             issued: None,
             began: now(),
@@ -458,13 +460,13 @@ impl<'a, G: LocalGroup> Run<'a, G> {
     }
 
     fn caller(&self) -> &Caller {
-        self.extended.as_deref().unwrap_or(&self.unit.caller)
+        self.extended.as_deref().unwrap_or(&self.request.caller)
     }
 
     /// Whether no attempt may start at `time`: the client of a pop has left, or the deadline has passed for good.
     #[inline]
     fn must_end(&mut self, time: Instant, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
-        is_unwanted(self.unit) || time >= self.caller().deadline && !self.extend(busy, at)
+        is_unwanted(self.request) || time >= self.caller().deadline && !self.extend(busy, at)
     }
 
     /// Marks a pop as possibly applied, so that it is put back if the request is dropped during the attempt.
@@ -492,7 +494,9 @@ impl<'a, G: LocalGroup> Run<'a, G> {
     ) {
         if let Some((pop, client)) = self.pop.take() {
             pop.on_answer(client, shard, reply_bytes());
-        } else if let (Some(issued), ShardOp::Write(write)) = (&self.issued, &self.unit.operation) {
+        } else if let (Some(issued), ShardOp::Write(write)) =
+            (&self.issued, &self.request.operation)
+        {
             acknowledger.on_answer(issued.id(), shard, &write.command, reply_bytes);
         }
     }
@@ -500,8 +504,8 @@ impl<'a, G: LocalGroup> Run<'a, G> {
     /// Extends a deadline that has passed during long work. False if the run must end.
     #[cold]
     fn extend(&mut self, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
-        // A unit that began late has waited for an earlier one of its request, on any shard.
-        let group = at.map(|at| at.group).filter(|_| self.began < self.unit.caller.deadline);
+        // A shard request that began late has waited for an earlier one of its request, on any shard.
+        let group = at.map(|at| at.group).filter(|_| self.began < self.request.caller.deadline);
         let Some(caller) = self.caller().extended(busy, group) else { return false };
         // The last node was slow, and has not failed.
         (self.extended, self.avoid) = (Some(caller), None);
@@ -510,13 +514,13 @@ impl<'a, G: LocalGroup> Run<'a, G> {
 
     /// Whether any replica may serve it.
     fn any_replica(&self) -> bool {
-        let any = self.unit.operation.consistency().is_some_and(Consistency::any_replica);
+        let any = self.request.operation.consistency().is_some_and(Consistency::any_replica);
         any && !self.leader_only
     }
 
     /// The operation as it is sent now. The id of a write stays the same through all attempts.
     fn operation(&mut self, ids: &'a RequestIds, with_id: bool) -> Result<ShardOp, Error> {
-        Ok(match &self.unit.operation {
+        Ok(match &self.request.operation {
             ShardOp::Write(write) => {
                 let command = write.command.clone();
                 ShardOp::Write(Write { request_id: self.idempotency_key(ids, with_id)?, command })
@@ -537,7 +541,7 @@ impl<'a, G: LocalGroup> Run<'a, G> {
         ids: &'a RequestIds,
         with_id: bool,
     ) -> Result<Option<IdempotencyKey>, Error> {
-        let caller = &self.unit.caller;
+        let caller = &self.request.caller;
         if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop.is_none() {
             self.issued = Some(ids.take()?);
             self.attempts.has_request_id();

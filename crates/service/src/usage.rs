@@ -25,19 +25,20 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 impl<G: LocalGroup> Inner<G> {
     /// See `Admin::usage`.
     pub(crate) async fn usage(&self) -> ShardUsage {
-        let (router, until) = (&self.shards.router, now() + STATUS_TIMEOUT);
+        let (router, until) = (&self.dispatcher.router, now() + STATUS_TIMEOUT);
         let table = router.table();
         let others = table
             .nodes
             .keys()
-            .filter(|node| **node != self.shards.node && router.is_connected(**node));
+            .filter(|node| **node != self.dispatcher.node && router.is_connected(**node));
         // A node that is down says nothing; the other replicas of its shards do.
         let others = join_all(others.map(|node| router.peer_status(*node, &[], until))).await;
         let tiers = others.iter().flatten().map(|of| (of.node, of.tier_bytes_max));
-        let tiers =
-            tiers.chain([(self.shards.node, self.shards.status.tier_bytes_max())]).collect();
+        let tiers = tiers
+            .chain([(self.dispatcher.node, self.dispatcher.status.tier_bytes_max())])
+            .collect();
         let replicas = others.into_iter().flatten().flat_map(|node| node.replicas);
-        let placed = replicas.chain(self.shards.status.replicas()).filter(|of| {
+        let placed = replicas.chain(self.dispatcher.status.replicas()).filter(|of| {
             table.group(of.group).is_some_and(|group| group.find(of.replica).is_some())
         });
         ShardUsage::new(placed.collect()).with_tiers(tiers)
@@ -46,7 +47,7 @@ impl<G: LocalGroup> Inner<G> {
     /// See `Admin::check_import`.
     pub(crate) async fn check_import(&self, slot_bytes: &[u64], slot_keys: &[u64]) -> ImportCheck {
         let usage = self.usage().await;
-        let table = self.shards.router.table();
+        let table = self.dispatcher.router.table();
         ImportCheck::new(&table, usage, slot_bytes, slot_keys)
     }
 
@@ -56,7 +57,7 @@ impl<G: LocalGroup> Inner<G> {
         change: EvictionChange,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (router, until) = (&self.shards.router, deadline.min(now() + STATUS_TIMEOUT));
+        let (router, until) = (&self.dispatcher.router, deadline.min(now() + STATUS_TIMEOUT));
         let table = router.table();
         let bytes = change.shard_bytes.unwrap_or(0);
         if bytes <= table.formed.bytes_max
@@ -64,8 +65,9 @@ impl<G: LocalGroup> Inner<G> {
         {
             return Ok(());
         }
-        let nodes =
-            Vec::from_iter(table.nodes.keys().copied().filter(|node| *node != self.shards.node));
+        let nodes = Vec::from_iter(
+            table.nodes.keys().copied().filter(|node| *node != self.dispatcher.node),
+        );
         let answers =
             join_all(nodes.iter().map(|node| router.peer_status(*node, &[], until))).await;
         let shortage = |node, tier_bytes| tier_shortage(&table, node, bytes, tier_bytes);
@@ -75,7 +77,8 @@ impl<G: LocalGroup> Inner<G> {
                 shortage(node, None).map(|_| format!("cannot check the disk tier of {node}: {why}"))
             }
         });
-        let problem = shortage(self.shards.node, self.shards.status.tier_bytes_max()).or(of_peers);
+        let problem =
+            shortage(self.dispatcher.node, self.dispatcher.status.tier_bytes_max()).or(of_peers);
         problem.map_or(Ok(()), |problem| {
             Err(Reason::InvalidArgument { field: "size", problem }.into())
         })
@@ -89,7 +92,7 @@ impl<G: LocalGroup> Inner<G> {
     ) -> Result<Arc<RoutingTable>, Error> {
         let order = |change| self.control.order(Order::ChangeShards(change), deadline);
         let usage = self.usage().await;
-        let table = self.shards.router.table();
+        let table = self.dispatcher.router.table();
         if table.shards.get(&shard).is_none_or(|placement| placement.leaves) {
             // Ordered before: a refusal would say that nothing happens.
             return order(ChangeShards::Remove(shard)).await;
@@ -117,7 +120,7 @@ impl<G: LocalGroup> Inner<G> {
         keys: &[Bytes],
         deadline: Instant,
     ) -> Result<Vec<bool>, Error> {
-        let options = &self.shards.options;
+        let options = &self.dispatcher.options;
         let batch_max = options
             .limits
             .within(RequestLimits::SMALL)

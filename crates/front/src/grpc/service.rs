@@ -15,7 +15,7 @@ use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::commands::transaction::CheckedMany;
-use super::commands::{ShardRequest, scan, transaction};
+use super::commands::{KeyRequest, scan, transaction};
 use super::pipeline::{self, PipelineStream};
 use super::rpc_access::sender;
 use super::{error_status, routing, stream_buffers, watch_rpc};
@@ -89,7 +89,7 @@ impl CacheGrpc {
     }
 
     /// Checks, runs and translates an operation of one key.
-    async fn one<Q: ShardRequest>(
+    async fn one<Q: KeyRequest>(
         &self,
         request: Request<Q>,
     ) -> Result<Response<Q::Response>, Status> {

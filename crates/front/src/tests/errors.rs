@@ -19,7 +19,7 @@ use tonic::{Code, Request, Status};
 
 use crate::FrontLimits;
 use crate::front_end::{Checked, FrontEnd, RequestContext};
-use crate::grpc::commands::ShardRequest as _;
+use crate::grpc::commands::KeyRequest as _;
 use crate::grpc::error_status;
 use crate::grpc::service::head;
 use crate::testing::fake::{Fake, FrontEnds};

@@ -16,7 +16,7 @@ use tonic::Code;
 
 use crate::FrontLimits;
 use crate::front_end::{FrontEnd, RequestContext};
-use crate::grpc::commands::ShardRequest as _;
+use crate::grpc::commands::KeyRequest as _;
 use crate::metrics::FrontMetrics;
 use crate::socket::activity::{Activity, ConnTimeouts};
 use crate::testing::fake::{Fake, FrontEnds, eventually};

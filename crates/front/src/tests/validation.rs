@@ -11,7 +11,7 @@ use raftcache_core::types::{
 };
 use tonic::Code;
 
-use crate::grpc::commands::ShardRequest as _;
+use crate::grpc::commands::KeyRequest as _;
 use crate::testing::fake::FrontEnds;
 use crate::{FrontLimits, validate};
 

@@ -30,7 +30,7 @@ use crate::import::{Import, Imported};
 use crate::import_keys::{ImportBatch, ImportEffect};
 use crate::local_group::LocalGroup;
 use crate::shard_recovery::RecoverShard;
-use crate::shards::Shards;
+use crate::shards::Dispatcher;
 
 #[async_trait]
 impl<G: LocalGroup> Admin for Service<G> {
@@ -151,7 +151,7 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     fn breakers(&self) -> Breakers {
-        let Shards { node, router, status, mitigator, .. } = &*self.inner.shards;
+        let Dispatcher { node, router, status, mitigator, .. } = &*self.inner.dispatcher;
         let (table, at) = (router.table(), now());
         let peers = table.nodes.keys().filter(|peer| *peer != node);
         let peers = peers.map(|peer| router.breakers.show(*peer, router.is_connected(*peer), at));
@@ -163,15 +163,15 @@ impl<G: LocalGroup> Admin for Service<G> {
     }
 
     async fn examine(&self) -> Vec<Finding> {
-        self.inner.shards.status.examine().await
+        self.inner.dispatcher.status.examine().await
     }
 
     async fn verify(&self) -> Vec<Verified> {
-        self.inner.shards.status.verify().await
+        self.inner.dispatcher.status.verify().await
     }
 
     async fn peer_status(&self, node: NodeId, deadline: Instant) -> Result<NodeStatus, String> {
-        self.inner.shards.router.peer_status(node, &[], deadline).await
+        self.inner.dispatcher.router.peer_status(node, &[], deadline).await
     }
 
     async fn peer_status_with_counters(
@@ -179,7 +179,7 @@ impl<G: LocalGroup> Admin for Service<G> {
         node: NodeId,
         deadline: Instant,
     ) -> Result<NodeStatus, String> {
-        self.inner.shards.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
+        self.inner.dispatcher.router.peer_status(node, NodeStatus::WITH_COUNTERS, deadline).await
     }
 }
 

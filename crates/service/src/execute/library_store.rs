@@ -45,13 +45,13 @@ impl<G: LocalGroup> LibraryStore for Service<G> {
             if let Some(source) = &table.follow.role.source {
                 return Err(Reason::ReadOnly { source_addrs: source.name.clone() }.into());
             }
-            let edit = match table.libraries.plan(&change, inner.shards.node) {
+            let edit = match table.libraries.plan(&change, inner.dispatcher.node) {
                 Ok(edit) if !edit.is_empty() => edit,
                 planned => return Ok(planned.map(drop)),
             };
             // A read of all shards. While one is down, the edit would block the library's calls on the others.
             let (scope, caller) = (Database::ZERO.into(), Caller::internal(deadline));
-            inner.shards.size(scope, Consistency::Linearizable, caller).await?;
+            inner.dispatcher.size(scope, Consistency::Linearizable, caller).await?;
             if let Some(epoch) = inner.control.edit_libraries(edit, deadline).await? {
                 let is_in_force = inner.wait_in_force(epoch, deadline).await;
                 return if is_in_force {
@@ -73,8 +73,8 @@ impl<G: LocalGroup> LibraryStore for Service<G> {
         let table = inner.current_table(deadline).await?;
         let (kind, until) = (FrameKind::BusyFunction, deadline.min(now() + PEER_TIMEOUT));
         let mut calls = Vec::new();
-        for peer in table.nodes.keys().filter(|node| **node != inner.shards.node) {
-            calls.push(inner.shards.router.transport.call(
+        for peer in table.nodes.keys().filter(|node| **node != inner.dispatcher.node) {
+            calls.push(inner.dispatcher.router.transport.call(
                 *peer,
                 GroupId::CONTROLLER,
                 kind,
@@ -118,7 +118,7 @@ impl<G: LocalGroup> Inner<G> {
 
     /// False if the deadline comes first, or a forced controller, which may lack the edit of `epoch`.
     async fn wait_in_force(&self, epoch: RoutingEpoch, deadline: Instant) -> bool {
-        let router = &self.shards.router;
+        let router = &self.dispatcher.router;
         let lineage = router.table().lineage();
         loop {
             let (seen, table) = (router.seen(), router.table());

@@ -21,7 +21,7 @@ impl<G: LocalGroup> Inner<G> {
         let small = RequestLimits::SMALL;
         let is_large =
             operation.weight() > small.steps || operation.payload_bytes() > small.value_bytes;
-        (is_large || operation.level() > self.shards.router.table().level)
+        (is_large || operation.level() > self.dispatcher.router.table().level)
             && self.level().has_large_requests()
     }
 
@@ -32,7 +32,7 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.wait_for_level(needed, deadline).await?;
-        self.shards.router.table().level.allows(needed)
+        self.dispatcher.router.table().level.allows(needed)
     }
 
     /// Waits until the table has the level, or the cluster is known to lack it.
@@ -41,7 +41,7 @@ impl<G: LocalGroup> Inner<G> {
         needed: Level,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let router = &self.shards.router;
+        let router = &self.dispatcher.router;
         loop {
             let seen = router.seen();
             if router.table().level >= needed || self.level() < needed {
@@ -62,8 +62,9 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<(), Error> {
         while !self.users.is_confirmed() {
-            let (shards, group) = (self.shards.router.table().shards.len(), GroupId::CONTROLLER);
-            let mut out_of_reach = self.shards.status.out_of_reach();
+            let (shards, group) =
+                (self.dispatcher.router.table().shards.len(), GroupId::CONTROLLER);
+            let mut out_of_reach = self.dispatcher.status.out_of_reach();
             out_of_reach.remove(&group);
             if shards > 0 && out_of_reach.len() >= shards {
                 let error = Error::from(Reason::NoQuorum { group, silent_ms: NOT_CONNECTED_MS });

@@ -123,7 +123,7 @@ impl<G: LocalGroup> Inner<G> {
         deadline: Instant,
     ) -> Result<(), Error> {
         start.check()?;
-        let table = self.shards.placed(deadline).await?;
+        let table = self.dispatcher.placed(deadline).await?;
         table.level.allows(Level::FOLLOWER_CLUSTERS)?;
         let halfway = now() + deadline.saturating_duration_since(now()) / 2;
         let SourceIdentity { cluster_id, version_epoch, redis_addr } =

@@ -18,7 +18,7 @@ use crate::hot_keys::mitigator::is_shared;
 use crate::hot_keys::read_rounds::RoundRole;
 use crate::local_group::LocalGroup;
 use crate::request::{Caller, StepResult};
-use crate::shards::{Shards, Unit};
+use crate::shards::{Dispatcher, ShardRequest};
 
 /// Longest wait for a copy on this node's disk tier. Two loads promote it.
 const COPY_WAIT_MAX: Duration = Duration::from_millis(10);
@@ -32,19 +32,21 @@ pub(crate) struct HotRead<'a> {
     pub(crate) caller: &'a Caller,
 }
 
-impl<G: LocalGroup> Shards<G> {
-    /// Applies the limit to a unit. Returns its read if `read_in_round` is to run it.
+impl<G: LocalGroup> Dispatcher<G> {
+    /// Applies the limit to a shard request. Returns its read if `read_in_round` is to run it.
     pub(crate) fn mitigate<'a>(
         &self,
         hot: &'a HotSet,
-        unit: &'a Unit,
+        request: &'a ShardRequest,
     ) -> Result<Option<(HotRead<'a>, Query)>, Error> {
-        self.mitigator.admit(hot, &unit.operation).map_err(|error| self.measures.refused(error))?;
-        if let ShardOp::Read { query, consistency } = &unit.operation
+        self.mitigator
+            .admit(hot, &request.operation)
+            .map_err(|error| self.measures.refused(error))?;
+        if let ShardOp::Read { query, consistency } = &request.operation
             && is_shared(hot, query, *consistency)
-            && let Ok(shard) = self.router.locate(unit.route).map(|at| at.shard)
+            && let Ok(shard) = self.router.locate(request.route).map(|at| at.shard)
         {
-            let read = HotRead { hot, shard, consistency: *consistency, caller: &unit.caller };
+            let read = HotRead { hot, shard, consistency: *consistency, caller: &request.caller };
             return Ok(Some((read, query.clone())));
         }
         Ok(None)

@@ -7,12 +7,12 @@ use raftcache_core::shard::session::Slots;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Error, Reason, Sent, ShardAnswer, ShardOp, Write};
 
-use super::{Shards, Unit};
+use super::{Dispatcher, ShardRequest};
 use crate::local_group::LocalGroup;
 use crate::request::Caller;
 use crate::router::Route;
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     /// How many shards own the keys of an operation now.
     pub(super) fn shards_of(&self, operation: &ShardOp) -> u64 {
         let slots = match operation {
@@ -42,8 +42,9 @@ impl<G: LocalGroup> Shards<G> {
         let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
         for shard in owners.collect::<BTreeSet<_>>() {
             let operation = command.clone().into();
-            let unit = Unit { operation, route: Route::Shard(shard), caller: caller.clone() };
-            match self.run(&unit).await {
+            let request =
+                ShardRequest { operation, route: Route::Shard(shard), caller: caller.clone() };
+            match self.run(&request).await {
                 Err(Error { reason: Reason::NotOwner { .. }, .. }) => {}
                 answer => return answer.map(Some),
             }

@@ -1,4 +1,4 @@
-//! Runs a unit whose keys belong to several shards: finds the coordinator, and retries there under one request id.
+//! Runs a shard request whose keys belong to several shards: finds the coordinator, and retries there under one request id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use raftcache_core::types::{
 };
 use tokio::time::sleep_until;
 
-use super::{Run, Shards, Unit};
+use super::{Dispatcher, RetryState, ShardRequest};
 use crate::abandoned_pops::OpenPop;
 use crate::attempts::RetryDecision;
 use crate::local_group::LocalGroup;
@@ -28,7 +28,7 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_m
 /// Nodes that turn out not to lead a shard, before the leader of the next shard is asked to coordinate.
 const MISSES_PER_SHARD: u32 = 4;
 
-impl<G: LocalGroup> Shards<G> {
+impl<G: LocalGroup> Dispatcher<G> {
     /// Whether the caller's requests may go to the coordinator.
     pub(crate) fn may_span(&self, caller: &Caller) -> bool {
         caller.span != ShardSpan::Never
@@ -36,78 +36,83 @@ impl<G: LocalGroup> Shards<G> {
             && self.router.reads_and_level().1.has_cross_shard_commits()
     }
 
-    /// Runs a unit whose keys may belong to several shards, to its end or its deadline.
+    /// Runs a shard request whose keys may belong to several shards, to its end or its deadline.
     ///
     /// # Errors
     /// Fails as `run` does. Also `CrossShard`, unless `may_span`.
-    pub(crate) async fn run_spanning(&self, unit: &Unit) -> StepResult {
-        let (shards, command) = (self.shards_of(&unit.operation), unit.command());
+    pub(crate) async fn run_spanning(&self, request: &ShardRequest) -> StepResult {
+        let (shards, command) = (self.shards_of(&request.operation), request.command());
         let reaches_others =
             |command: &Command| needs_all_shards(command) || self.spanning_scripts.has_any(command);
-        if (shards > 1 || command.is_some_and(reaches_others)) && self.may_span(&unit.caller) {
-            return Box::pin(self.run_at_coordinator(unit)).await;
+        if (shards > 1 || command.is_some_and(reaches_others)) && self.may_span(&request.caller) {
+            return Box::pin(self.run_at_coordinator(request)).await;
         }
         if shards <= 1 {
-            return self.run(unit).await;
+            return self.run(request).await;
         }
         let error = Error::from(Reason::CrossShard { shards });
         let Some(command) = command else { return Err(error) };
-        Box::pin(self.first_reply(command, &unit.caller)).await?.ok_or(error)
+        Box::pin(self.first_reply(command, &request.caller)).await?.ok_or(error)
     }
 
     /// Runs a command without keys at the coordinator.
     pub(crate) async fn ask_coordinator(&self, command: Command, caller: Caller) -> StepResult {
-        let unit = Unit { route: Route::Slot(anchor(&command)), operation: command.into(), caller };
-        Box::pin(self.run_at_coordinator(&unit)).await
+        let request = ShardRequest {
+            route: Route::Slot(anchor(&command)),
+            operation: command.into(),
+            caller,
+        };
+        Box::pin(self.run_at_coordinator(&request)).await
     }
 
-    async fn run_at_coordinator(&self, unit: &Unit) -> StepResult {
-        let mut run = Run::new(unit, OpenPop::of(self, unit)?);
-        self.coordinate(&mut run).await
+    async fn run_at_coordinator(&self, request: &ShardRequest) -> StepResult {
+        let mut retry = RetryState::new(request, OpenPop::of(self, request)?);
+        self.coordinate(&mut retry).await
     }
 
-    /// Whether a unit continues at the coordinator, because its shard lacks one of its keys.
-    pub(super) fn leaves_shard(&self, unit: &Unit, error: &Error) -> bool {
-        let may_leave = || matches!(unit.route, Route::Slot(_)) && self.may_span(&unit.caller);
-        match (&error.reason, unit.command()) {
+    /// Whether a shard request continues at the coordinator, because its shard lacks one of its keys.
+    pub(super) fn leaves_shard(&self, request: &ShardRequest, error: &Error) -> bool {
+        let may_leave =
+            || matches!(request.route, Route::Slot(_)) && self.may_span(&request.caller);
+        match (&error.reason, request.command()) {
             (Reason::ForeignKey { .. }, Some(command)) if may_leave() => {
                 self.spanning_scripts.insert(command);
                 true
             }
-            (Reason::NotOwner { .. }, _) => may_leave() && self.shards_of(&unit.operation) > 1,
+            (Reason::NotOwner { .. }, _) => may_leave() && self.shards_of(&request.operation) > 1,
             _ => false,
         }
     }
 
     /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
-    pub(super) async fn coordinate<'a>(&'a self, run: &mut Run<'a, G>) -> StepResult {
-        let is_first = run.unit.caller.request_id.is_none_or(|id| id.sent == Sent::First);
+    pub(super) async fn coordinate<'a>(&'a self, retry: &mut RetryState<'a, G>) -> StepResult {
+        let is_first = retry.request.caller.request_id.is_none_or(|id| id.sent == Sent::First);
         let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
         let began = now();
         let mut backoff = BACKOFF;
         let mut misses = 0;
         let mut awaited = ShardId::default();
         let result = loop {
-            if run.must_end(now(), &self.busy, None) {
-                break Err(run.attempts.expired(Some(awaited)));
+            if retry.must_end(now(), &self.busy, None) {
+                break Err(retry.attempts.expired(Some(awaited)));
             }
-            run.before_attempt();
-            let error = match self.submit(run, misses, first_epoch).await {
+            retry.before_attempt();
+            let error = match self.submit(retry, misses, first_epoch).await {
                 Ok(answer) => break Ok(answer),
                 Err(error) => error,
             };
-            run.on_failure(&error);
+            retry.on_failure(&error);
             if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
                 awaited = group.shard().unwrap_or(awaited);
             }
             let is_miss = matches!(error.reason, Reason::NotLeader { .. } | Reason::Stopping);
             misses = if is_miss { misses + 1 } else { 0 };
-            match run.attempts.failed(error) {
+            match retry.attempts.failed(error) {
                 RetryDecision::Fail(error) => break Err(error),
-                RetryDecision::Follow(leader) => run.hint = Some(leader),
+                RetryDecision::Follow(leader) => retry.hint = Some(leader),
                 RetryDecision::Pause => {
-                    let pause = run.attempts.pause().max(backoff.pause());
-                    sleep_until(run.caller().deadline.min(now() + pause)).await;
+                    let pause = retry.attempts.pause().max(backoff.pause());
+                    sleep_until(retry.caller().deadline.min(now() + pause)).await;
                 }
             }
             self.measures.retried.inc();
@@ -115,7 +120,7 @@ impl<G: LocalGroup> Shards<G> {
         trace::report_stage(began, Stage::CrossShard);
         let answer = result.map_err(|error| self.measures.refused(error))?;
         self.measures.answered(&answer);
-        self.acknowledge(run, answer.payload_bytes());
+        self.acknowledge(retry, answer.payload_bytes());
         Ok(answer)
     }
 
@@ -137,17 +142,17 @@ impl<G: LocalGroup> Shards<G> {
     /// Makes one attempt.
     async fn submit<'a>(
         &'a self,
-        run: &mut Run<'a, G>,
+        retry: &mut RetryState<'a, G>,
         misses: u32,
         first_epoch: RoutingEpoch,
     ) -> StepResult {
         let at = self.coordinating_shard(misses)?;
-        let target = match run.hint.take() {
+        let target = match retry.hint.take() {
             Some(hint) => self.router.to_hint(&at, hint),
             None => self.router.to_leader(&at, None, misses, true),
         };
-        let write = as_write(run.operation(&self.ids, true)?)?;
-        let (caller, group) = (run.caller(), at.group);
+        let write = as_write(retry.operation(&self.ids, true)?)?;
+        let (caller, group) = (retry.caller(), at.group);
         let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
         let reservation = Reservation::new(&caller.budget, bytes)?;
         let reply = match target {
@@ -167,13 +172,13 @@ impl<G: LocalGroup> Shards<G> {
         };
         let answer = match reply {
             Reply::Transaction(mut replies)
-                if run.unit.command().is_none() && replies.len() == 1 =>
+                if retry.request.command().is_none() && replies.len() == 1 =>
             {
                 ShardAnswer::from(replies.remove(0))
             }
             reply => ShardAnswer::Written(reply),
         };
-        match run.unit.command() {
+        match retry.request.command() {
             Some(_) => reservation.answered(answer.payload_bytes()),
             None => caller.budget.reserve(answer.payload_bytes())?,
         }
@@ -181,19 +186,19 @@ impl<G: LocalGroup> Shards<G> {
     }
 
     /// The anchor's shard remembers a reply. Each shard of a pop does, for its put-back.
-    fn acknowledge(&self, run: &mut Run<'_, G>, bytes: usize) {
-        let (Some(command), table) = (run.unit.command(), self.router.table()) else { return };
+    fn acknowledge(&self, retry: &mut RetryState<'_, G>, bytes: usize) {
+        let (Some(command), table) = (retry.request.command(), self.router.table()) else { return };
         let shard = table.owner(anchor(command)).unwrap_or_default();
-        if let Some((pop, _)) = &mut run.pop {
+        if let Some((pop, _)) = &mut retry.pop {
             let slots = Slots::of(command);
             let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
             pop.other_shards = BTreeSet::from_iter(owners.filter(|owner| *owner != shard));
         }
-        run.on_answer(&self.acknowledger, shard, || bytes);
+        retry.on_answer(&self.acknowledger, shard, || bytes);
     }
 }
 
-impl Unit {
+impl ShardRequest {
     fn command(&self) -> Option<&Command> {
         match &self.operation {
             ShardOp::Write(write) => Some(&write.command),

@@ -5,11 +5,11 @@ use raftcache_core::types::{
     Command, Error, Increment, IncrementFloat, OperationKind, Reply, ShardAnswer,
 };
 
-use super::{CheckedOne, ShardRequest};
+use super::{CheckedOne, KeyRequest};
 use crate::FrontLimits;
 use crate::grpc::fields::{key_of, request_id};
 
-impl ShardRequest for pb::IncrementRequest {
+impl KeyRequest for pb::IncrementRequest {
     type Response = pb::IncrementResponse;
 
     fn kind(&self) -> OperationKind {
@@ -32,7 +32,7 @@ impl ShardRequest for pb::IncrementRequest {
     }
 }
 
-impl ShardRequest for pb::IncrementFloatRequest {
+impl KeyRequest for pb::IncrementFloatRequest {
     type Response = pb::IncrementFloatResponse;
 
     fn kind(&self) -> OperationKind {

@@ -5,12 +5,12 @@ use raftcache_core::types::{
     Command, Error, Expire, ExpireCondition, Expiry, OperationKind, Reply, ShardAnswer,
 };
 
-use super::{CheckedOne, ShardRequest};
+use super::{CheckedOne, KeyRequest};
 use crate::FrontLimits;
 use crate::grpc::fields::{duration, entry, key_of, request_id, version};
 use crate::validate::{self, invalid};
 
-impl ShardRequest for pb::ExpireRequest {
+impl KeyRequest for pb::ExpireRequest {
     type Response = pb::ExpireResponse;
 
     fn kind(&self) -> OperationKind {

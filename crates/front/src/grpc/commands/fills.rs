@@ -6,12 +6,12 @@ use raftcache_core::types::{
     Command, Error, Expiry, Fill, FillAnswer, GetOrFill, OperationKind, ShardAnswer, ShardOp,
 };
 
-use super::{CheckedOne, ShardRequest};
+use super::{CheckedOne, KeyRequest};
 use crate::FrontLimits;
 use crate::grpc::fields::{duration, entry, key_of, request_id, token, ttl_of_ms, value_of};
 use crate::validate::{self, invalid};
 
-impl ShardRequest for pb::GetOrFillRequest {
+impl KeyRequest for pb::GetOrFillRequest {
     type Response = pb::GetOrFillResponse;
 
     fn kind(&self) -> OperationKind {
@@ -64,7 +64,7 @@ impl ShardRequest for pb::GetOrFillRequest {
     }
 }
 
-impl ShardRequest for pb::FillRequest {
+impl KeyRequest for pb::FillRequest {
     type Response = pb::SetResponse;
 
     fn kind(&self) -> OperationKind {

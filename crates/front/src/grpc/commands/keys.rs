@@ -6,14 +6,14 @@ use raftcache_core::types::{
     ShardOp, ValueKind,
 };
 
-use super::{CheckedOne, ShardRequest};
+use super::{CheckedOne, KeyRequest};
 use crate::FrontLimits;
 use crate::grpc::fields::{
     condition, consistency, entry, freshness_message, key_of, request_id, ttl_of_ms, version,
 };
 use crate::validate::invalid;
 
-impl ShardRequest for pb::InspectRequest {
+impl KeyRequest for pb::InspectRequest {
     type Response = pb::InspectResponse;
 
     fn kind(&self) -> OperationKind {
@@ -46,7 +46,7 @@ impl ShardRequest for pb::InspectRequest {
     }
 }
 
-impl ShardRequest for pb::DeleteRequest {
+impl KeyRequest for pb::DeleteRequest {
     type Response = pb::DeleteResponse;
 
     fn kind(&self) -> OperationKind {

@@ -7,12 +7,12 @@ use raftcache_core::types::{
     Command, Error, Lock, OperationKind, Renew, Reply, ShardAnswer, Unlock, Version,
 };
 
-use super::{CheckedOne, ShardRequest};
+use super::{CheckedOne, KeyRequest};
 use crate::FrontLimits;
 use crate::grpc::fields::{duration, key_of, request_id, token, ttl_of_ms, version};
 use crate::validate::{self, invalid};
 
-impl ShardRequest for pb::LockRequest {
+impl KeyRequest for pb::LockRequest {
     type Response = pb::LockResponse;
 
     fn kind(&self) -> OperationKind {
@@ -49,7 +49,7 @@ impl ShardRequest for pb::LockRequest {
     }
 }
 
-impl ShardRequest for pb::RenewRequest {
+impl KeyRequest for pb::RenewRequest {
     type Response = pb::LockResponse;
 
     fn kind(&self) -> OperationKind {
@@ -69,7 +69,7 @@ impl ShardRequest for pb::RenewRequest {
     }
 }
 
-impl ShardRequest for pb::UnlockRequest {
+impl KeyRequest for pb::UnlockRequest {
     type Response = pb::UnlockResponse;
 
     fn kind(&self) -> OperationKind {

@@ -18,7 +18,7 @@ use raftcache_core::types::{CallerRequestId, Error, OperationKind, ShardAnswer, 
 use crate::FrontLimits;
 
 /// A message that asks for one operation of one key.
-pub trait ShardRequest: Sized {
+pub trait KeyRequest: Sized {
     type Response;
 
     /// The kind of operation, also for an invalid request.

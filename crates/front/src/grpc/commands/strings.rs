@@ -6,14 +6,14 @@ use raftcache_core::types::{
     SetRange, ShardAnswer, ShardOp,
 };
 
-use super::{CheckedOne, ShardRequest};
+use super::{CheckedOne, KeyRequest};
 use crate::grpc::fields::{
     condition, consistency, duration, entry, freshness_message, key_of, request_id, ttl_of_ms,
     value_form, value_of, version,
 };
 use crate::{FrontLimits, validate};
 
-impl ShardRequest for pb::GetRequest {
+impl KeyRequest for pb::GetRequest {
     type Response = pb::GetResponse;
 
     fn kind(&self) -> OperationKind {
@@ -44,7 +44,7 @@ impl ShardRequest for pb::GetRequest {
     }
 }
 
-impl ShardRequest for pb::GetRangeRequest {
+impl KeyRequest for pb::GetRangeRequest {
     type Response = pb::GetResponse;
 
     fn kind(&self) -> OperationKind {
@@ -63,7 +63,7 @@ impl ShardRequest for pb::GetRangeRequest {
     }
 }
 
-impl ShardRequest for pb::SetRequest {
+impl KeyRequest for pb::SetRequest {
     type Response = pb::SetResponse;
 
     fn kind(&self) -> OperationKind {
@@ -110,7 +110,7 @@ impl ShardRequest for pb::SetRequest {
     }
 }
 
-impl ShardRequest for pb::AppendRequest {
+impl KeyRequest for pb::AppendRequest {
     type Response = pb::LengthResponse;
 
     fn kind(&self) -> OperationKind {
@@ -135,7 +135,7 @@ impl ShardRequest for pb::AppendRequest {
     }
 }
 
-impl ShardRequest for pb::SetRangeRequest {
+impl KeyRequest for pb::SetRangeRequest {
     type Response = pb::LengthResponse;
 
     fn kind(&self) -> OperationKind {

@@ -8,7 +8,7 @@ use raftcache_core::types::{
 use raftcache_service::{Multi, Operation, Response};
 
 use super::{
-    PipelineOperation, PipelineResult, Renderer, ShardRequest as _, of_batch, read, to_batch,
+    KeyRequest as _, PipelineOperation, PipelineResult, Renderer, of_batch, read, to_batch,
 };
 use crate::FrontLimits;
 use crate::front_end::Checked;

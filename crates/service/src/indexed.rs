@@ -2,35 +2,35 @@
 
 /// Some steps of a request, or their results.
 #[derive(Debug)]
-pub(crate) struct Placed<T> {
+pub(crate) struct Indexed<T> {
     /// The position of each item in the request.
-    pub(crate) places: Vec<usize>,
+    pub(crate) indices: Vec<usize>,
     pub(crate) items: Vec<T>,
 }
 
-impl<T> Placed<T> {
+impl<T> Indexed<T> {
     pub(crate) fn whole(items: Vec<T>) -> Self {
-        Placed { places: (0..items.len()).collect(), items }
+        Indexed { indices: (0..items.len()).collect(), items }
     }
 
     pub(crate) fn with_capacity(count: usize) -> Self {
-        Placed { places: Vec::with_capacity(count), items: Vec::with_capacity(count) }
+        Indexed { indices: Vec::with_capacity(count), items: Vec::with_capacity(count) }
     }
 
     #[inline]
-    pub(crate) fn push(&mut self, place: usize, item: T) {
-        self.places.push(place);
+    pub(crate) fn push(&mut self, index: usize, item: T) {
+        self.indices.push(index);
         self.items.push(item);
     }
 
-    /// Adds one of `items` for each place.
-    pub(crate) fn extend(&mut self, places: &[usize], items: impl Iterator<Item = T>) {
-        self.places.extend(places);
-        self.items.extend(items.take(places.len()));
+    /// Adds one of `items` for each index.
+    pub(crate) fn extend(&mut self, indices: &[usize], items: impl Iterator<Item = T>) {
+        self.indices.extend(indices);
+        self.items.extend(items.take(indices.len()));
     }
 
     pub(crate) fn split_off(&mut self, at: usize) -> Self {
-        Placed { places: self.places.split_off(at), items: self.items.split_off(at) }
+        Indexed { indices: self.indices.split_off(at), items: self.items.split_off(at) }
     }
 
     /// One part for each owner, in ascending order of owners. Items without one are dropped.
@@ -41,39 +41,39 @@ impl<T> Placed<T> {
             return vec![(*first, self)];
         }
         let mut parts: Vec<(K, Self)> = Vec::with_capacity(8);
-        for ((place, item), owner) in self.places.into_iter().zip(self.items).zip(owners) {
+        for ((index, item), owner) in self.indices.into_iter().zip(self.items).zip(owners) {
             let Some(key) = owner else { continue };
             let at = parts.binary_search_by_key(key, |(key, _)| *key).unwrap_or_else(|at| {
                 let count = owners.iter().filter(|other| *other == owner).count();
-                parts.insert(at, (*key, Placed::with_capacity(count)));
+                parts.insert(at, (*key, Indexed::with_capacity(count)));
                 at
             });
-            parts[at].1.push(place, item);
+            parts[at].1.push(index, item);
         }
         parts
     }
 
     fn into_ordered(self) -> Vec<T> {
-        assert_eq!(self.places.len(), self.items.len(), "each step has one result");
-        if self.places.is_sorted() {
+        assert_eq!(self.indices.len(), self.items.len(), "each step has one result");
+        if self.indices.is_sorted() {
             return self.items;
         }
-        let mut pairs = Vec::from_iter(self.places.into_iter().zip(self.items));
-        pairs.sort_unstable_by_key(|(place, _)| *place);
+        let mut pairs = Vec::from_iter(self.indices.into_iter().zip(self.items));
+        pairs.sort_unstable_by_key(|(index, _)| *index);
         pairs.into_iter().map(|(_, item)| item).collect()
     }
 
-    /// The items of all parts by place.
+    /// The items of all parts by index.
     ///
     /// # Panics
-    /// Unless each place from 0 on is in exactly one part.
+    /// Unless each index from 0 on is in exactly one part.
     pub(crate) fn merge(mut parts: Vec<Self>) -> Vec<T> {
         if parts.len() == 1 {
             return parts.remove(0).into_ordered();
         }
-        let mut sources = vec![usize::MAX; parts.iter().map(|part| part.places.len()).sum()];
+        let mut sources = vec![usize::MAX; parts.iter().map(|part| part.indices.len()).sum()];
         for (source, part) in parts.iter().enumerate() {
-            part.places.iter().for_each(|place| sources[*place] = source);
+            part.indices.iter().for_each(|index| sources[*index] = source);
         }
         let mut parts =
             Vec::from_iter(parts.into_iter().map(|part| part.into_ordered().into_iter()));
@@ -93,7 +93,7 @@ mod tests {
                 digits /= 3;
                 Some(owner)
             });
-            let parts = Placed::whole(vec![0, 1, 2, 3, 4]).split(&owners);
+            let parts = Indexed::whole(vec![0, 1, 2, 3, 4]).split(&owners);
             assert!(parts.is_sorted_by(|a, b| a.0 < b.0));
             let rotated = parts.into_iter().map(|(owner, mut part)| {
                 assert_eq!(
@@ -101,10 +101,10 @@ mod tests {
                     Vec::from_iter((0..5).filter(|at| owners[*at] == Some(owner)))
                 );
                 let mut second = part.split_off(1);
-                second.extend(&part.places, part.items.into_iter());
+                second.extend(&part.indices, part.items.into_iter());
                 second
             });
-            assert_eq!(Placed::merge(rotated.collect()), [0, 1, 2, 3, 4]);
+            assert_eq!(Indexed::merge(rotated.collect()), [0, 1, 2, 3, 4]);
         }
     }
 }
