@@ -19,12 +19,12 @@ use crate::runtime::clock::{Instant, now};
 /// Longest wait, whatever the caller's deadline.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The spare memory of one node. Cheap to clone. The default has no limit.
+/// One node's spare memory, which large requests and replies reserve. Cheap to clone. The default has no limit.
 #[derive(Clone, Debug, Default)]
-pub struct SpareMemory(Arc<SparePool>);
+pub struct LargeRequestMemory(Arc<LargeRequestPool>);
 
 #[derive(Debug, Default)]
-struct SparePool {
+struct LargeRequestPool {
     budget: ByteBudget,
     /// What the process may still take, as last measured.
     free_bytes: AtomicUsize,
@@ -38,15 +38,15 @@ struct SparePool {
 /// Reserved bytes; released on drop.
 #[derive(Debug)]
 #[must_use]
-pub struct SpareReservation {
-    pool: Arc<SparePool>,
+pub struct LargeRequestReservation {
+    pool: Arc<LargeRequestPool>,
     reserved: ReservedBytes,
     overdraws: bool,
 }
 
-impl SpareMemory {
+impl LargeRequestMemory {
     pub(crate) fn new(budget: ByteBudget) -> Self {
-        SpareMemory(Arc::new(SparePool { budget, ..SparePool::default() }))
+        LargeRequestMemory(Arc::new(LargeRequestPool { budget, ..LargeRequestPool::default() }))
     }
 
     /// `Budgets::limit_spare` also reports the limit as a metric.
@@ -82,7 +82,7 @@ impl SpareMemory {
         &self,
         bytes: usize,
         deadline: Instant,
-    ) -> Result<SpareReservation, Error> {
+    ) -> Result<LargeRequestReservation, Error> {
         let mut reservation = self.hold(0);
         reservation.grow(bytes, deadline).await?;
         Ok(reservation)
@@ -92,27 +92,27 @@ impl SpareMemory {
     ///
     /// # Errors
     /// `ResourceExhausted` if the bytes do not fit, or others wait.
-    pub fn try_reserve(&self, bytes: usize) -> Result<SpareReservation, Error> {
+    pub fn try_reserve(&self, bytes: usize) -> Result<LargeRequestReservation, Error> {
         let mut reservation = self.hold(0);
         reservation.try_grow(bytes)?;
         Ok(reservation)
     }
 
     /// Counts bytes that are in memory already, without checking the limit.
-    pub fn hold(&self, bytes: usize) -> SpareReservation {
+    pub fn hold(&self, bytes: usize) -> LargeRequestReservation {
         let mut reserved = self.0.budget.reservation();
         reserved.grow(bytes);
-        SpareReservation { pool: Arc::clone(&self.0), reserved, overdraws: false }
+        LargeRequestReservation { pool: Arc::clone(&self.0), reserved, overdraws: false }
     }
 }
 
-impl SparePool {
+impl LargeRequestPool {
     fn exhausted(&self) -> Error {
         Error::exhausted(Resource::SpareMemory, self.budget.limit())
     }
 }
 
-impl SpareReservation {
+impl LargeRequestReservation {
     pub fn bytes(&self) -> usize {
         self.reserved.bytes()
     }
@@ -181,7 +181,7 @@ impl SpareReservation {
     }
 }
 
-impl Drop for SpareReservation {
+impl Drop for LargeRequestReservation {
     fn drop(&mut self) {
         self.shrink_to(0);
     }
@@ -194,8 +194,8 @@ mod tests {
 
     use super::*;
 
-    fn spare(bytes_max: usize) -> (SpareMemory, Instant) {
-        let spare = SpareMemory::default();
+    fn spare(bytes_max: usize) -> (LargeRequestMemory, Instant) {
+        let spare = LargeRequestMemory::default();
         spare.set_limit(bytes_max);
         (spare, now() + 2 * WAIT_MAX)
     }

@@ -11,7 +11,7 @@ use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::{Clock, Instant, SystemClock, now};
 use raftcache_base::runtime::task;
-use raftcache_base::spare_memory::SpareMemory;
+use raftcache_base::spare_memory::LargeRequestMemory;
 use raftcache_base::trace::{KeyPrefix, RequestSummary, SlowRequest, Timeline, Tracer};
 use raftcache_client::shared::traceparent::Traceparent;
 use raftcache_core::acl::{Access, Rights};
@@ -49,7 +49,7 @@ pub struct FrontEnd {
     pub limits: FrontLimits,
     pub tracer: Arc<Tracer>,
     pub(crate) oversized: Arc<OversizedRequests>,
-    pub(crate) spare: SpareMemory,
+    pub(crate) spare: LargeRequestMemory,
     pub(crate) retry_hint: RetryHint,
     /// A Redis connection reserves its own memory, and counts its errors as it renders them.
     is_resp: bool,

@@ -95,12 +95,12 @@ where
             self.pause = None;
             return;
         };
-        let spares = &self.network.context.spares;
-        let is_spare = sent.last != sent.prev && spares.on_matched(self.network.target, last);
+        let pacing = &self.network.context.pacing;
+        let is_spare = sent.last != sent.prev && pacing.on_matched(self.network.target, last);
         if std::mem::take(&mut self.skips_pause) || !is_spare || !sent.is_small {
             self.pause = None;
         } else if self.pause.is_none() && self.network.has_log_time() {
-            self.pause = Some(spares.pause(last.index));
+            self.pause = Some(pacing.pause(last.index));
         }
     }
 
@@ -111,7 +111,7 @@ where
         // Heartbeats, and commit indices that waited, need no wait after them.
         self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
         if self.idle_after.is_some() {
-            self.commit_due.as_mut().reset(now() + self.network.context.spares.lag_max());
+            self.commit_due.as_mut().reset(now() + self.network.context.pacing.lag_max());
         }
         let is_small = (1..=SPARE_ENTRIES_MAX).contains(&request.entries.len())
             && request.entries.iter().map(entry_bytes).sum::<u64>() <= SPARE_BYTES_MAX;
@@ -140,7 +140,7 @@ where
         let log = &self.network.context.log;
         let entries = pin!(log.reaches_past(sent));
         let hurried =
-            pin!(self.network.context.spares.hurried(self.network.node, self.commit_sent));
+            pin!(self.network.context.pacing.hurried(self.network.node, self.commit_sent));
         let more = select(entries, select(self.commit_due.as_mut(), hurried));
         if self.in_flight.is_empty() {
             more.await;
@@ -158,9 +158,9 @@ where
             if let Ok(Some(sent)) = timeout_at(pause.check_at, self.in_flight.next()).await {
                 return Some(sent);
             }
-            let spares = &self.network.context.spares;
-            let hurried = spares.hurried(self.network.node, self.commit_sent);
-            if timeout_at(pause.check_at, hurried).await.is_ok() || !spares.extend(pause) {
+            let pacing = &self.network.context.pacing;
+            let hurried = pacing.hurried(self.network.node, self.commit_sent);
+            if timeout_at(pause.check_at, hurried).await.is_ok() || !pacing.extend(pause) {
                 self.skips_pause = pause.ends_in_contest;
                 self.pause = None;
             }

@@ -48,7 +48,7 @@ use crate::send_rate::SendRate;
 use crate::settings::RaftSettings;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, stored_file};
 use crate::snapshot::send::send_snapshot;
-use crate::spare::Spares;
+use crate::spare::FollowerPacing;
 use crate::state_machine::StateMachine;
 use crate::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
 
@@ -78,7 +78,7 @@ pub struct NetworkContext {
     /// Lists followers whose log is shorter than what they acknowledged.
     lost: LostReplicas,
     pub(crate) quorum: Arc<QuorumTracker>,
-    pub(crate) spares: Arc<Spares>,
+    pub(crate) pacing: Arc<FollowerPacing>,
     /// See `Replica::announced_commit`.
     pub(crate) announced_commit: Arc<AtomicU64>,
     /// Held for moments.
@@ -180,7 +180,7 @@ impl NetworkContext {
         NetworkContext {
             own: key.replica,
             group: key.group,
-            spares: Arc::new(Spares::new(key, log.clone(), Arc::clone(&clock))),
+            pacing: Arc::new(FollowerPacing::new(key, log.clone(), Arc::clone(&clock))),
             transport,
             files,
             send_rate,
@@ -576,7 +576,7 @@ impl<M: StateMachine> RaftNetworkV2<TypeConfig> for PeerNetwork<M> {
             let error = io::Error::other("not implemented");
             return Err(RPCError::Unreachable(Unreachable::new(&error)));
         }
-        self.context.spares.on_hand_over(request.from_leader().leader_id.term);
+        self.context.pacing.on_hand_over(request.from_leader().leader_id.term);
         let bytes =
             self.call(FrameKind::TransferLeader, encode(&request), option.soft_ttl()).await?;
         decode(&bytes, "transfer response").map_err(|e| malformed(&e))

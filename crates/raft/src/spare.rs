@@ -29,8 +29,8 @@ const WITHHELD_MAX: u64 = 32;
 /// One pause in so many is skipped. All followers then get the same entry at once, and the fastest serve the majority.
 const CONTEST_EVERY: u64 = 8;
 
-/// A leader's view of which followers are spare.
-pub(crate) struct Spares {
+/// Paces a leader's appends to its spare followers, which the majority does not need.
+pub(crate) struct FollowerPacing {
     own: ReplicaId,
     lag_us: u64,
     log: LogStore,
@@ -57,12 +57,21 @@ pub(crate) struct AppendPause {
     expected: u64,
 }
 
-impl Spares {
+impl FollowerPacing {
     pub(crate) fn new(key: LogKey, log: LogStore, clock: Arc<LogClock>) -> Self {
         let is_shard = key.group != GroupId::CONTROLLER;
         let lag_us = if is_shard { SHARD_LAG_US } else { CONTROLLER_LAG_US };
         let (matched, handed_over, urgent, hurried) = Default::default();
-        Spares { own: key.replica, lag_us, log, clock, matched, handed_over, urgent, hurried }
+        FollowerPacing {
+            own: key.replica,
+            lag_us,
+            log,
+            clock,
+            matched,
+            handed_over,
+            urgent,
+            hurried,
+        }
     }
 
     pub(crate) fn hurry(&self, node: NodeId, index: u64) {

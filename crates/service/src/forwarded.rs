@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::heavy;
-use raftcache_base::spare_memory::SpareReservation;
+use raftcache_base::spare_memory::LargeRequestReservation;
 use raftcache_base::trace::{StageTimes, Timeline};
 use raftcache_base::transport::PeerRefusal;
 use raftcache_core::codec::forward::{
@@ -134,7 +134,7 @@ async fn submit<G: LocalGroup>(
 /// Counts against the node's spare memory, and as long work, until it is sent.
 struct LargeResponse {
     frame: Bytes,
-    _reservation: SpareReservation,
+    _reservation: LargeRequestReservation,
     _working: Option<LongWorkGuard>,
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use raftcache_base::reply_budget::delivery::Recipient;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::spare_memory::SpareMemory;
+use raftcache_base::spare_memory::LargeRequestMemory;
 use raftcache_base::trace::{self, Stage, Tracer};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::keyspace::slot_of_position;
@@ -56,7 +56,7 @@ pub(crate) struct Dispatcher<G> {
     pub(crate) measures: Measures,
     pub(crate) mitigator: Mitigator,
     pub(crate) tracer: Arc<Tracer>,
-    pub(crate) spare: SpareMemory,
+    pub(crate) spare: LargeRequestMemory,
     pub(crate) options: Options,
     pub(crate) status: Arc<dyn StatusSource>,
     /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.

@@ -9,7 +9,7 @@ use super::Section;
 use crate::byte_budget::{BudgetPool, ByteBudget};
 use crate::metric_set;
 use crate::script_memory::ScriptMemory;
-use crate::spare_memory::SpareMemory;
+use crate::spare_memory::LargeRequestMemory;
 
 metric_set! {
     /// All budgets of a node. They borrow from `pool`.
@@ -17,7 +17,7 @@ metric_set! {
         /// parking_lot: locked when a node starts and when metrics are read.
         budgets: Arc<Mutex<Vec<BudgetGauge>>> = Arc::default();
         pub pool: Arc<BudgetPool> = Arc::clone(pool);
-        pub spare: SpareMemory = SpareMemory::new(pool.add());
+        pub spare: LargeRequestMemory = LargeRequestMemory::new(pool.add());
         pub scripts: Arc<ScriptMemory> = Arc::new(ScriptMemory::new(pool.add()));
         /// Memory in use: `process` (all memory that the kernel cannot reclaim), `replies`, `requests`, `http_bodies`,
         /// `watches`, `resp_buffers`, `tracking`, `invalidations`, `pushes`, `subscriptions`, `spare`, `scripts`,

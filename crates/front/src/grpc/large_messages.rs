@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http::{Request, Response};
 use http_body::Frame;
-use raftcache_base::spare_memory::SpareReservation;
+use raftcache_base::spare_memory::LargeRequestReservation;
 use raftcache_core::types::NamedLimit;
 use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use tonic::Status;
@@ -74,7 +74,7 @@ struct CheckedBody {
     prefix: [u8; PREFIX_BYTES],
     /// Bytes so far, with the prefix.
     received: usize,
-    large: Option<(SpareReservation, FieldCounter)>,
+    large: Option<(LargeRequestReservation, FieldCounter)>,
 }
 
 impl CheckedBody {

@@ -12,7 +12,7 @@ use raftcache_base::byte_budget::{ByteBudget, ReservedBytes};
 use raftcache_base::metrics::Metrics;
 use raftcache_base::metrics::oversized::OversizedRequests;
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::spare_memory::{SpareMemory, SpareReservation};
+use raftcache_base::spare_memory::{LargeRequestMemory, LargeRequestReservation};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::limits::{FLAT_VALUE_BYTES_MAX, MESSAGE_BYTES_MAX};
 use raftcache_core::types::{Error, NamedLimit, Resource};
@@ -40,7 +40,7 @@ pub(super) struct Bodies {
     piece: Duration,
     /// Longest wait for the whole body.
     whole: Duration,
-    spare: SpareMemory,
+    spare: LargeRequestMemory,
     oversized: Arc<OversizedRequests>,
     refused_large: IntCounter,
     refused_slow: IntCounter,
@@ -81,7 +81,7 @@ impl Bodies {
             return Err(self.too_large(bytes_max, setting()));
         }
         let mut held = ReservedBytes::new(&self.budget);
-        let mut spare: Option<SpareReservation> = None;
+        let mut spare: Option<LargeRequestReservation> = None;
         let end = now() + self.whole;
         let mut first = Bytes::new();
         let mut all = BytesMut::new();

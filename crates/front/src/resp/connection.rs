@@ -16,7 +16,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
-use raftcache_base::spare_memory::SpareReservation;
+use raftcache_base::spare_memory::LargeRequestReservation;
 use raftcache_core::codec::resp::parse::{Parsed, Parser, ProtocolError};
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::Reason;
@@ -45,7 +45,7 @@ pub(super) struct RespConnection {
     session: Session,
     share: ReservedBuffers,
     /// Takes the place of `share` for large commands.
-    spare: Option<SpareReservation>,
+    spare: Option<LargeRequestReservation>,
     /// Bytes of the batch of commands being executed.
     batch_bytes: usize,
     /// The state last reported to `activity`: whether a command is executing, or a reply is unsent.

@@ -63,7 +63,7 @@ impl<M: StateMachine> Replica<M> {
     /// Sends the replica on `node` its entries and the commit index up to `index` without the usual delay.
     pub(crate) fn hurry(&self, node: NodeId, index: u64) {
         if node != self.inner.node {
-            self.inner.context.spares.hurry(node, index);
+            self.inner.context.pacing.hurry(node, index);
         }
     }
 
