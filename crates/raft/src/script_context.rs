@@ -16,7 +16,7 @@ use raftcache_base::script_memory::ScriptMemory;
 use raftcache_core::acl::Denial;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
-use raftcache_core::shard::machine::{ScriptOutcome, ScriptShell};
+use raftcache_core::shard::machine::{ScriptEnvironment, ScriptOutcome};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::libraries::FunctionSource;
 use raftcache_core::types::limits::SCRIPT_BUSY_MS;
@@ -158,7 +158,7 @@ impl<S> ScriptContext<S> {
     }
 }
 
-impl<S> ScriptShell for ScriptContext<S> {
+impl<S> ScriptEnvironment for ScriptContext<S> {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         self.receivers.lock().last_known(message)
     }

@@ -22,22 +22,22 @@ use crate::script_context::{
 type Job = (Arc<ScriptBatch>, Vec<Write>, oneshot::Sender<ScriptsRun>);
 
 pub(crate) struct ScriptRunner {
-    shell: Arc<Shell>,
+    env: Arc<RunnerEnvironment>,
     is_simulated: bool,
     jobs: Option<mpsc::SyncSender<Job>>,
 }
 
-type Shell = ScriptContext<Replica<Machine>>;
+type RunnerEnvironment = ScriptContext<Replica<Machine>>;
 
 impl ScriptRunner {
     pub(crate) fn new(replica: Replica<Machine>, is_simulated: bool, metrics: &Metrics) -> Self {
         let group = replica.key().group;
-        let shell = Shell::new(replica, Some(group), metrics);
-        ScriptRunner { shell: Arc::new(shell), is_simulated, jobs: None }
+        let env = RunnerEnvironment::new(replica, Some(group), metrics);
+        ScriptRunner { env: Arc::new(env), is_simulated, jobs: None }
     }
 
     pub(crate) fn control(&self) -> Arc<ScriptControl> {
-        Arc::clone(&self.shell.control)
+        Arc::clone(&self.env.control)
     }
 
     /// Runs the scripts of one entry.
@@ -49,13 +49,13 @@ impl ScriptRunner {
         let mut result = self.run_once(&scripts, Vec::new()).await;
         for _ in 0..RERUNS_MAX {
             let Ok(run) = &mut result else { break };
-            if self.shell.confirm_receivers().await {
+            if self.env.confirm_receivers().await {
                 break;
             }
             let earlier = std::mem::take(&mut run.writes);
             result = self.run_once(&scripts, earlier).await;
         }
-        self.shell.end_entry();
+        self.env.end_entry();
         result
     }
 
@@ -66,7 +66,7 @@ impl ScriptRunner {
     ) -> Result<ScriptsRun, Error> {
         let failed = Error::script_fault;
         if self.is_simulated {
-            return self.shell.run(scripts, &earlier).ok_or_else(interpreter_failed);
+            return self.env.run(scripts, &earlier).ok_or_else(interpreter_failed);
         }
         let jobs = match self.jobs.take() {
             Some(jobs) => jobs,
@@ -74,7 +74,7 @@ impl ScriptRunner {
                 self.spawn().map_err(|error| failed(format!("no thread for scripts: {error}")))?
             }
         };
-        let _working = self.shell.source.begin_long_work();
+        let _working = self.env.source.begin_long_work();
         let (sender, result) = oneshot::channel();
         // There is one job at a time. If this future is dropped, so is `jobs`, and the thread ends.
         jobs.try_send((Arc::clone(scripts), earlier, sender)).map_err(|_| interpreter_failed())?;
@@ -84,10 +84,10 @@ impl ScriptRunner {
     }
 
     fn spawn(&self) -> std::io::Result<mpsc::SyncSender<Job>> {
-        let ((sender, jobs), shell) = (mpsc::sync_channel::<Job>(1), Arc::clone(&self.shell));
+        let ((sender, jobs), env) = (mpsc::sync_channel::<Job>(1), Arc::clone(&self.env));
         let serve = move || {
             for (scripts, earlier, result) in jobs {
-                let Some(run) = shell.run(&scripts, &earlier) else { return };
+                let Some(run) = env.run(&scripts, &earlier) else { return };
                 // The batcher may have stopped.
                 drop(result.send(run));
             }
@@ -96,7 +96,7 @@ impl ScriptRunner {
     }
 }
 
-impl Shell {
+impl RunnerEnvironment {
     /// `None` after a panic.
     fn run(&self, scripts: &ScriptBatch, earlier: &[Write]) -> Option<ScriptsRun> {
         let run =
@@ -106,7 +106,7 @@ impl Shell {
     }
 }
 
-impl ShardSource for Shell {
+impl ShardSource for RunnerEnvironment {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         self.source.with_machine(read)
     }

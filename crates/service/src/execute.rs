@@ -154,7 +154,7 @@ impl<G: LocalGroup> Service<G> {
             ),
             shedder: Shedder::new(&options.admission, &metrics).map(Arc::new),
             dispatcher: Arc::new_cyclic(|dispatcher| Dispatcher {
-                marks: Default::default(),
+                baselines: Default::default(),
                 spare: metrics.budgets.spare.clone(),
                 node,
                 router,

@@ -56,7 +56,7 @@ impl<G: LocalGroup> Dispatcher<G> {
         let mut parts = self.split_by_shard(&table, Indexed::whole(steps), &mut refused);
         if caller.span == ShardSpan::Whole
             && refused.indices.is_empty()
-            && needs_marks(&parts, consistency)
+            && needs_baselines(&parts, consistency)
             && self.may_span(&caller)
         {
             parts.iter().try_for_each(|(_, part)| self.limit_steps(hot, &part.items))?;
@@ -426,7 +426,10 @@ fn repeats_kind(steps: &[TransactionStep], at: usize) -> bool {
 }
 
 /// Whether these are linearizable reads that one shard does not answer in one round.
-fn needs_marks(parts: &[(ShardId, Indexed<TransactionStep>)], consistency: Consistency) -> bool {
+fn needs_baselines(
+    parts: &[(ShardId, Indexed<TransactionStep>)],
+    consistency: Consistency,
+) -> bool {
     let is_split = parts.len() > 1
         || parts.iter().any(|(_, part)| part.items.len() > ORDINARY_ENTRY_STEPS_MAX);
     is_split

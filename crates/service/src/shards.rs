@@ -22,12 +22,12 @@ use raftcache_core::types::{
 use crate::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
 use crate::acknowledger::Acknowledger;
 use crate::attempts::{Attempts, RetryDecision, waits_at_leader};
+use crate::baseline_reads::ReadBaselines;
 use crate::busy_shards::BusyShards;
 use crate::cross_shard::Coordinator;
 use crate::forward::Forwarder;
 use crate::hot_keys::mitigator::Mitigator;
 use crate::local_group::LocalGroup;
-use crate::marked_reads::ReadMarks;
 use crate::measure::Measures;
 use crate::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
@@ -52,7 +52,7 @@ pub(crate) struct Dispatcher<G> {
     pub(crate) ids: RequestIds,
     pub(crate) acknowledger: Acknowledger<G>,
     pub(crate) abandoned: AbandonedPops,
-    pub(crate) marks: ReadMarks,
+    pub(crate) baselines: ReadBaselines,
     pub(crate) measures: Measures,
     pub(crate) mitigator: Mitigator,
     pub(crate) tracer: Arc<Tracer>,

@@ -114,7 +114,7 @@ fn reads_show_instants() -> bool {
 #[test]
 fn without_marks_a_read_shows_two_instants() {
     assert!(reads_show_instants());
-    let _disabled = disable(Safeguard::MarksFirst);
+    let _disabled = disable(Safeguard::BaselinesFirst);
     assert!(!reads_show_instants());
 }
 

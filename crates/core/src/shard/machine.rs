@@ -68,7 +68,7 @@ pub use protected_keys::declared_keys;
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
 pub use refill::{Refillable, Refilled};
 pub use script_batch::{ScriptBatch, ScriptMessages, ScriptsRun};
-pub use script_host::{ScriptOutcome, ScriptShell};
+pub use script_host::{ScriptEnvironment, ScriptOutcome};
 pub use work::EarlierGrowth;
 
 use self::anchored_replies::reply_of_one_shard;

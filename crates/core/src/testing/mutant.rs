@@ -180,8 +180,8 @@ pub enum Safeguard {
     RememberedShards,
     /// A retry that may predate a loss of its anchor is `Unknown`.
     AnchorLossUnknown,
-    /// The marks of a read over shards are fixed before it reads any.
-    MarksFirst,
+    /// The baselines of a read over shards are fixed before it reads any.
+    BaselinesFirst,
     /// A fill is checked against a version below those that a prepared batch has reserved.
     MarkExcludesReserved,
     /// Evictions and expiries count as changes after a mark.

@@ -11,7 +11,8 @@ use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::scripts::{ScriptPlan, as_step};
 use raftcache_core::shard::machine::{
     CrossBatch, CrossOutcome, CrossRequest, HeldOverlay, HeldShards, Machine, MachineConfig,
-    OverlayAnswer, OverlayRequest, ScriptBatch, ScriptOutcome, ScriptShell, ShardSource, anchor,
+    OverlayAnswer, OverlayRequest, ScriptBatch, ScriptEnvironment, ScriptOutcome, ShardSource,
+    anchor,
 };
 use raftcache_core::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
@@ -131,9 +132,9 @@ impl ShardSource for Shard<'_> {
 }
 
 /// Its clock stands still.
-macro_rules! timeless_shell {
+macro_rules! timeless_environment {
     ($of:ty) => {
-        impl ScriptShell for $of {
+        impl ScriptEnvironment for $of {
             fn now_us(&self) -> u64 {
                 0
             }
@@ -151,8 +152,8 @@ macro_rules! timeless_shell {
     };
 }
 
-timeless_shell!(Shard<'_>);
-timeless_shell!(Node);
+timeless_environment!(Shard<'_>);
+timeless_environment!(Node);
 
 impl HeldShards for Node {
     fn owner(&self, slot: Slot) -> Option<ShardId> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use raftcache_base::runtime::clock::now;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{
-    CrossBatch, CrossOutcome, CrossRun, ScriptShell as _, anchor, needs_all_shards,
+    CrossBatch, CrossOutcome, CrossRun, ScriptEnvironment as _, anchor, needs_all_shards,
 };
 use raftcache_core::shard::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};

@@ -16,7 +16,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pubsub::ChannelMessage;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossRequest, CrossRun, HeldShards, Machine, OverlayAnswer, OverlayRequest,
-    ScriptOutcome, ScriptShell,
+    ScriptEnvironment, ScriptOutcome,
 };
 use raftcache_core::testing::with_switches;
 use raftcache_core::types::libraries::FunctionSource;
@@ -70,7 +70,7 @@ impl RunnerThread {
     ) -> Result<(CrossBatch, CrossRun), Error> {
         let ((sender, mut calls), called) = (sync_channel(1), Arc::new(Notify::new()));
         let scripts = &holds.coordinator.scripts;
-        let shell = BatchShell {
+        let env = BatchEnvironment {
             scripts: Arc::clone(scripts),
             table: Arc::clone(&holds.table),
             leaders: Arc::clone(&holds.coordinator.leaders),
@@ -79,7 +79,7 @@ impl RunnerThread {
             calls: sender,
             called: Arc::clone(&called),
         };
-        self.start(Box::new(with_switches(move || shell.run(batch))))?;
+        self.start(Box::new(with_switches(move || env.run(batch))))?;
         loop {
             // The thread waits for each answer, so no send fails or blocks.
             let is_delivered = match self.next_call(&mut calls, &called).await {
@@ -142,7 +142,7 @@ impl RunnerThread {
 }
 
 /// The thread's side of one batch.
-struct BatchShell {
+struct BatchEnvironment {
     scripts: Arc<ScriptContext>,
     table: Arc<RoutingTable>,
     leaders: Arc<ShardLeaders>,
@@ -153,7 +153,7 @@ struct BatchShell {
     called: Arc<Notify>,
 }
 
-impl BatchShell {
+impl BatchEnvironment {
     fn run(self, batch: CrossBatch) {
         let run = self.scripts.with_interpreter(|interpreter| {
             let mut run = batch.run(None, &self, interpreter);
@@ -185,7 +185,7 @@ impl BatchShell {
     }
 }
 
-impl HeldShards for BatchShell {
+impl HeldShards for BatchEnvironment {
     fn owner(&self, slot: Slot) -> Option<ShardId> {
         self.table.owner(slot)
     }
@@ -244,7 +244,7 @@ impl HeldShards for BatchShell {
     }
 }
 
-impl ScriptShell for BatchShell {
+impl ScriptEnvironment for BatchEnvironment {
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         self.scripts.receivers(message)
     }

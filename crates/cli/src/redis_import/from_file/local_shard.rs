@@ -16,7 +16,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::redis::scripts::ScriptPlan;
 use raftcache_core::shard::keyspace::{EntryRef, NEVER};
 use raftcache_core::shard::machine::{
-    Machine, MachineConfig, ScriptBatch, ScriptOutcome, ScriptShell, ShardSource,
+    Machine, MachineConfig, ScriptBatch, ScriptEnvironment, ScriptOutcome, ShardSource,
 };
 use raftcache_core::types::commands::fields::{CacheSettings, Limits};
 use raftcache_core::types::database::{DATABASES, client_key};
@@ -313,7 +313,7 @@ impl ShardSource for LocalShard {
 }
 
 /// A command has no time limit here, and reports a fault in its reply.
-impl ScriptShell for LocalShard {
+impl ScriptEnvironment for LocalShard {
     fn now_us(&self) -> u64 {
         0
     }

@@ -9,7 +9,7 @@ use super::overlay::{Overlay, ShardSource};
 use super::overlay_budget::OverlayBudget;
 use super::protected_keys::declared_keys;
 use super::request_steps::RequestSteps;
-use super::script_host::{ScriptOutcome, ScriptRun, ScriptShell, interruption};
+use super::script_host::{ScriptEnvironment, ScriptOutcome, ScriptRun, interruption};
 use super::script_keys::{OwnKeys, ShardRules};
 use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
@@ -98,10 +98,10 @@ impl ScriptBatch {
     /// applied before, get `RunAgain`.
     pub fn run(
         &self,
-        shell: &(impl ShardSource + ScriptShell),
+        env: &(impl ShardSource + ScriptEnvironment),
         interpreter: &mut dyn Interpreter,
     ) -> ScriptsRun {
-        self.run_after(&[], shell, interpreter)
+        self.run_after(&[], env, interpreter)
     }
 
     /// Runs the scripts (see `run`) in place of a run that gave the results `earlier`. A script that was killed there, or
@@ -109,24 +109,24 @@ impl ScriptBatch {
     pub fn run_after(
         &self,
         earlier: &[Write],
-        shell: &(impl ShardSource + ScriptShell),
+        env: &(impl ShardSource + ScriptEnvironment),
         interpreter: &mut dyn Interpreter,
     ) -> ScriptsRun {
         let scripts = &self.batch.writes;
-        let (mut overlay, mut budget) = shell.with_machine(|shard| {
+        let (mut overlay, mut budget) = env.with_machine(|shard| {
             shard.prefetch_writes(scripts);
             (Overlay::new(shard, &self.batch), OverlayBudget::new(shard))
         });
         // Such an entry extends the locks, which the overlay does not see.
         let mut is_full = self.batch.clock.counted_ms.is_some();
-        let (mut ids, began_us) = (BTreeSet::new(), shell.now_us());
+        let (mut ids, began_us) = (BTreeSet::new(), env.now_us());
         let (mut writes, mut now_us) = (Vec::with_capacity(scripts.len()), began_us);
         let mut published = ScriptMessages { after_index: self.after_index, replies: Vec::new() };
         for Write { request_id, command } in scripts {
             let (request_id, slots) = (*request_id, Slots::of(command));
             let is_new = request_id.as_ref().is_none_or(|key| {
                 ids.insert((key.origin, key.id.session, key.id.sequence))
-                    && shell.with_machine(|shard| shard.retries.is_new(key, &slots))
+                    && env.with_machine(|shard| shard.retries.is_new(key, &slots))
             });
             let mut result = not_run(self.after_index, &slots);
             if let Some(refusal) = earlier.get(writes.len()).and_then(interruption_of) {
@@ -140,7 +140,7 @@ impl ScriptBatch {
                     has_attached: false,
                     origin: request_id.map(|key| key.origin),
                 };
-                let mut ran = attempt.run(command, shell, interpreter, &mut result);
+                let mut ran = attempt.run(command, env, interpreter, &mut result);
                 if waits_for_memory(&ran, command, interpreter) {
                     ran = Err(Refusal::RunAgain { growth: 0 });
                 }
@@ -152,8 +152,8 @@ impl ScriptBatch {
                     let reply = std::mem::replace(&mut result.reply, logged);
                     published.replies.push((writes.len(), reply));
                 }
-                let ended_us = shell.now_us();
-                shell.on_finished(outcome, ended_us.saturating_sub(now_us));
+                let ended_us = env.now_us();
+                env.on_finished(outcome, ended_us.saturating_sub(now_us));
                 now_us = ended_us;
                 is_full = budget.fills_entry(&overlay)
                     || now_us.saturating_sub(began_us) >= SCRIPT_BUSY_MS * 1_000;
@@ -183,29 +183,29 @@ impl Attempt<'_> {
     fn run(
         &mut self,
         command: &Command,
-        shell: &(impl ShardSource + ScriptShell),
+        env: &(impl ShardSource + ScriptEnvironment),
         interpreter: &mut dyn Interpreter,
         logged: &mut ScriptResult,
     ) -> Result<Reply, Refusal> {
         let settings = granted_settings(command, interpreter).unwrap_or_default();
         let request = RequestSteps::new(self.overlay, Some(settings), self.began_us);
-        match declared_keys(command).try_for_each(|key| self.overlay.load(shell, key)) {
+        match declared_keys(command).try_for_each(|key| self.overlay.load(env, key)) {
             // These keys routed the request, so the sender must find their owner.
             Err(Refusal::ForeignKey { .. }) => {
-                return Err(shell.with_machine(|shard| shard.not_owner()));
+                return Err(env.with_machine(|shard| shard.not_owner()));
             }
             loaded => loaded?,
         }
         let (rules, may_span) =
             (ShardRules::of(self.overlay), command.scripts().any(|script| script.may_span));
-        let mut keys = OwnKeys { overlay: self.overlay, source: shell, request, may_span };
-        let mut run = ScriptRun::new(&mut keys, shell, rules, settings, self.began_us);
+        let mut keys = OwnKeys { overlay: self.overlay, source: env, request, may_span };
+        let mut run = ScriptRun::new(&mut keys, env, rules, settings, self.began_us);
         let reply = run.command(command, interpreter)?;
         let time_us = run.times_us().map(|times| *times.end());
         let flags = run.into_flags();
         let RequestSteps { writes, bytes, work, memory, .. } = keys.request;
         let writes: Vec<Command> = writes.into_iter().map(|write| write.command).collect();
-        shell.with_machine(|shard| shard.admit_script(self.origin, &writes, &reply))?;
+        env.with_machine(|shard| shard.admit_script(self.origin, &writes, &reply))?;
         let expected = match command.scripts().any(|script| script.growth > 0) {
             true => u64::MAX,
             false => command.scripts().map(expected_growth).sum(),

@@ -41,7 +41,7 @@ use crate::types::{
 const CALLS_PER_POLL: u32 = 8;
 
 /// What running scripts needs from outside the core.
-pub trait ScriptShell {
+pub trait ScriptEnvironment {
     /// The number of subscribers that would receive a message.
     fn receivers(&self, message: &ChannelMessage) -> u64 {
         let _ = message;
@@ -105,7 +105,7 @@ pub(super) fn interruption(reply: &Reply) -> Option<&Refusal> {
 /// The state of one request while it runs.
 pub(super) struct ScriptRun<'a> {
     keys: &'a mut dyn ScriptKeys,
-    shell: &'a dyn ScriptShell,
+    env: &'a dyn ScriptEnvironment,
     level: Level,
     wall_ms: Option<u64>,
     clock: ScriptClock,
@@ -122,7 +122,7 @@ pub(super) struct ScriptRun<'a> {
     database: Database,
     /// The name and rights of the current script's user, if it has restrictions.
     user: Option<(Bytes, Rights)>,
-    /// The shell's clock at the start, less `ScriptKeys::waited_us`.
+    /// The environment's clock at the start, less `ScriptKeys::waited_us`.
     began_us: u64,
     calls: u32,
     /// The current script is no single command.
@@ -143,14 +143,14 @@ pub(super) struct ScriptRun<'a> {
 impl<'a> ScriptRun<'a> {
     pub(super) fn new(
         keys: &'a mut dyn ScriptKeys,
-        shell: &'a dyn ScriptShell,
+        env: &'a dyn ScriptEnvironment,
         ShardRules { level, budget, wall_ms, clock, epoch }: ShardRules,
         settings: ScriptSettings,
         began_us: u64,
     ) -> Self {
         ScriptRun {
             keys,
-            shell,
+            env,
             level,
             wall_ms,
             clock,
@@ -249,7 +249,7 @@ impl<'a> ScriptRun<'a> {
             .as_ref()
             .map(|user| Rights::parse(&user.rules).map(|rights| (user.name.clone(), rights)));
         self.user = user.transpose().map_err(|error| {
-            self.shell.report_fault(&format!("the rules of the script's user: {error}"));
+            self.env.report_fault(&format!("the rules of the script's user: {error}"));
             stopped(StopCause::Fault, 0)
         })?;
         let (keys, args) = script.args.split_at(script.key_count);
@@ -289,7 +289,7 @@ impl<'a> ScriptRun<'a> {
             Err(Abort::ReplySize) => Err(stopped(StopCause::ReplySize, self.budget.reply_bytes)),
             Err(Abort::Halted) => Err(stopped(StopCause::Fault, 0)),
             Err(Abort::Internal(detail)) => {
-                self.shell.report_fault(&detail);
+                self.env.report_fault(&detail);
                 Err(stopped(StopCause::Fault, 0))
             }
         }
@@ -371,7 +371,7 @@ impl<'a> ScriptRun<'a> {
             && let Err(denial) = rights.check(row, args)
         {
             let name = String::from_utf8_lossy(name);
-            self.shell.on_denied(&name, &denial);
+            self.env.on_denied(&name, &denial);
             return Ok(RespValue::error(format!(
                 "ERR ACL failure in script: {}",
                 denial.error(&name)
@@ -430,7 +430,7 @@ impl<'a> ScriptRun<'a> {
         if self.message_bytes > self.budget.reply_bytes {
             return Err(stopped(StopCause::ReplySize, self.budget.reply_bytes));
         }
-        let receivers = i64::try_from(self.shell.receivers(&message)).unwrap_or(i64::MAX);
+        let receivers = i64::try_from(self.env.receivers(&message)).unwrap_or(i64::MAX);
         self.messages.push(message);
         Ok(RespValue::Integer(receivers))
     }
@@ -468,12 +468,12 @@ impl<'a> ScriptRun<'a> {
 
     fn check_time(&mut self) -> Result<(), Refusal> {
         let ran_ms =
-            self.shell.now_us().saturating_sub(self.began_us + self.keys.waited_us()) / 1_000;
+            self.env.now_us().saturating_sub(self.began_us + self.keys.waited_us()) / 1_000;
         self.ran_ms = ran_ms;
         let limit = millis(self.settings.limits.script_time_max);
         match ran_ms >= limit {
             true => Err(Refusal::ScriptStopped { cause: StopCause::Time, limit }),
-            false if self.shell.is_killed(ran_ms) => Err(stopped(StopCause::Killed, 0)),
+            false if self.env.is_killed(ran_ms) => Err(stopped(StopCause::Killed, 0)),
             false => Ok(()),
         }
     }

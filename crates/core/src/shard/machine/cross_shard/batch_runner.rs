@@ -94,7 +94,7 @@ pub enum CrossOutcome {
 #[derive(Clone, Debug)]
 pub struct CrossBatch {
     pub requests: Vec<CrossRequest>,
-    /// The shell's clock before the first hold was sent.
+    /// The environment's clock before the first hold was sent.
     pub closed_us: u64,
 }
 
@@ -115,13 +115,13 @@ impl CrossBatch {
     pub fn run(
         &self,
         earlier: Option<&CrossRun>,
-        shell: &dyn HeldShards,
+        env: &dyn HeldShards,
         interpreter: &mut dyn Interpreter,
     ) -> CrossRun {
         let number = earlier.map_or(0, |earlier| earlier.number + 1);
         let mut run = CrossRun { number, ..CrossRun::default() };
-        let mut links = OverlayLinks::new(shell, number, self.closed_us);
-        let (mut ids, mut reply_bytes, began_us) = (BTreeSet::new(), 0, shell.now_us());
+        let mut links = OverlayLinks::new(env, number, self.closed_us);
+        let (mut ids, mut reply_bytes, began_us) = (BTreeSet::new(), 0, env.now_us());
         for (at, request) in self.requests.iter().enumerate() {
             let id = request.write.request_id;
             if links.is_full || id.is_some_and(|key| !ids.insert((key.origin, key.id, key.part))) {
@@ -136,7 +136,7 @@ impl CrossBatch {
             let checks_edits = script.is_some()
                 || matches!(&request.write.command, Command::Transaction(all) if all.mode == TransactionMode::Atomic);
             links.current =
-                RequestUse { script, checks_edits, seed: shell.now_us(), ..RequestUse::default() };
+                RequestUse { script, checks_edits, seed: env.now_us(), ..RequestUse::default() };
             let mut turn = RequestTurn {
                 links: &mut links,
                 shards: &mut run.shards,
@@ -152,7 +152,7 @@ impl CrossBatch {
                 Ok(reply) => CrossOutcome::Replied(reply),
                 Err(refusal) => postponed(&links, &refusal).unwrap_or(CrossOutcome::NotOwner),
             });
-            let ran_us = shell.now_us().saturating_sub(began_us + links.waited_us);
+            let ran_us = env.now_us().saturating_sub(began_us + links.waited_us);
             links.is_full |=
                 ran_us >= SCRIPT_BUSY_MS * 1_000 || reply_bytes >= TRANSACTION_REPLY_BYTES_MAX;
         }
@@ -260,7 +260,7 @@ impl RequestTurn<'_, '_> {
     /// INV-9: a commit with the shards of the first run proves that they have all finished it.
     fn repeat(&mut self, mut remembered: Reply) -> Result<Reply, Refusal> {
         if let Reply::Spanning { shards, reply } = remembered {
-            for shard in self.links.shell.all_shards() {
+            for shard in self.links.env.all_shards() {
                 if shards.contains(shard) && !is_disabled(Safeguard::RememberedShards) {
                     self.links.current.slots.entry(shard).or_default();
                 }
@@ -320,12 +320,12 @@ impl RequestTurn<'_, '_> {
         mut rules: ShardRules,
         interpreter: &mut dyn Interpreter,
     ) -> Result<Reply, Refusal> {
-        let (shell, settings) = (self.links.shell, self.links.current.script.unwrap_or_default());
+        let (env, settings) = (self.links.env, self.links.current.script.unwrap_or_default());
         let mut reruns = 0;
         let (mut result, began_us, (failed, has_attached)) = loop {
-            let began_us = shell.now_us().saturating_sub(self.links.waited_us);
+            let began_us = env.now_us().saturating_sub(self.links.waited_us);
             let mut keys = HeldKeys { links: self.links, budget: rules.budget };
-            let mut run = ScriptRun::new(&mut keys, shell, rules, settings, began_us);
+            let mut run = ScriptRun::new(&mut keys, env, rules, settings, began_us);
             let result = run.command(&self.request.write.command, interpreter);
             let times_us = run.times_us().filter(|_| result.is_ok());
             let flags = run.into_flags();
@@ -349,8 +349,8 @@ impl RequestTurn<'_, '_> {
             let logged = has_attached.then(|| without_messages(&reply));
             self.admit(Some(logged.as_ref().unwrap_or(&reply))).map(|()| reply)
         });
-        let ran_us = shell.now_us().saturating_sub(began_us + self.links.waited_us);
-        shell.on_finished(ScriptOutcome::of(&result, failed), ran_us);
+        let ran_us = env.now_us().saturating_sub(began_us + self.links.waited_us);
+        env.on_finished(ScriptOutcome::of(&result, failed), ran_us);
         result
     }
 
@@ -382,11 +382,11 @@ impl RequestTurn<'_, '_> {
         let (mut shards, mut balances) = (Vec::new(), Vec::new());
         for (shard, result) in self.ask_participants(&OverlayTask::Balance)? {
             let TaskResult::Balance(mut balance) = result else { return Err(BROKEN) };
-            balance.part.bytes = self.links.shell.quota(shard);
+            balance.part.bytes = self.links.env.quota(shard);
             shards.push(shard);
             balances.push(*balance);
         }
-        let credits = credits(&balances, self.links.shell.excess_bytes());
+        let credits = credits(&balances, self.links.env.excess_bytes());
         Ok(shards.into_iter().zip(credits.into_iter().map(Into::into)).collect())
     }
 

@@ -112,7 +112,7 @@ impl HeldKeys<'_, '_> {
     }
 
     fn for_all_shards(&self, task: &OverlayTask) -> Vec<(ShardId, OverlayTask)> {
-        self.links.shell.all_shards().into_iter().map(|shard| (shard, task.clone())).collect()
+        self.links.env.all_shards().into_iter().map(|shard| (shard, task.clone())).collect()
     }
 }
 

@@ -7,7 +7,7 @@ use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
 };
 use crate::shard::machine::request_memory::MemoryElsewhere;
-use crate::shard::machine::script_host::ScriptShell;
+use crate::shard::machine::script_host::ScriptEnvironment;
 use crate::types::commands::ScriptSettings;
 use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
 
@@ -15,7 +15,7 @@ use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
 const WALL_ERROR_MS_MAX: u64 = 100;
 
 /// What a batch needs from outside the core. The routing must not change during a run.
-pub trait HeldShards: ScriptShell {
+pub trait HeldShards: ScriptEnvironment {
     fn owner(&self, slot: Slot) -> Option<ShardId>;
 
     fn all_shards(&self) -> Vec<ShardId>;
@@ -47,7 +47,7 @@ struct OverlayLink {
     allocated: usize,
     /// The overlay's state is unknown. Its admitted requests can still be prepared.
     is_broken: bool,
-    /// When its first answer came, by the shell's clock.
+    /// When its first answer came, by the environment's clock.
     held_us: u64,
     /// It has answered an `Open`.
     is_opened: bool,
@@ -56,7 +56,7 @@ struct OverlayLink {
 }
 
 pub(super) struct OverlayLinks<'a> {
-    pub(super) shell: &'a dyn HeldShards,
+    pub(super) env: &'a dyn HeldShards,
     run: u64,
     closed_us: u64,
     links: BTreeMap<ShardId, OverlayLink>,
@@ -98,14 +98,14 @@ pub(super) enum Sharing {
 }
 
 impl<'a> OverlayLinks<'a> {
-    pub(super) fn new(shell: &'a dyn HeldShards, run: u64, closed_us: u64) -> Self {
+    pub(super) fn new(env: &'a dyn HeldShards, run: u64, closed_us: u64) -> Self {
         let (links, current) = Default::default();
-        OverlayLinks { shell, run, closed_us, links, waited_us: 0, is_full: false, current }
+        OverlayLinks { env, run, closed_us, links, waited_us: 0, is_full: false, current }
     }
 
     /// Makes the slot one to lock, and returns its shard.
     pub(super) fn use_slot(&mut self, slot: Slot) -> Result<ShardId, Refusal> {
-        let shard = self.shell.owner(slot).ok_or(Refusal::ForeignKey { slot: slot.0 })?;
+        let shard = self.env.owner(slot).ok_or(Refusal::ForeignKey { slot: slot.0 })?;
         self.current.slots.entry(shard).or_default().insert(slot);
         Ok(shard)
     }
@@ -165,9 +165,9 @@ impl<'a> OverlayLinks<'a> {
         let parallel_shards = self.parallel_shards(shards.len());
         let message = |(shard, task)| (shard, self.message(shard, task, parallel_shards));
         let requests = tasks.into_iter().map(message).collect();
-        let asked_us = if holds { self.shell.now_us() } else { 0 };
-        let mut answers = self.shell.ask(requests).into_iter();
-        let answered_us = if holds { self.shell.now_us() } else { 0 };
+        let asked_us = if holds { self.env.now_us() } else { 0 };
+        let mut answers = self.env.ask(requests).into_iter();
+        let answered_us = if holds { self.env.now_us() } else { 0 };
         self.waited_us += answered_us.saturating_sub(asked_us);
         let (mut results, mut refused) = (Vec::with_capacity(shards.len()), None);
         for shard in shards {

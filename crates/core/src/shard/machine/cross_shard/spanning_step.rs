@@ -125,9 +125,9 @@ impl HeldKeys<'_, '_> {
             .collect();
         self.links.ask(holds)?;
         by_shard.remove(&home);
-        let shell = self.links.shell;
+        let env = self.links.env;
         let fetch = |(shard, keys)| {
-            let travel = !(shell.is_local(shard) && shell.is_local(home));
+            let travel = !(env.is_local(shard) && env.is_local(home));
             (shard, OverlayTask::Fetch { keys, travel })
         };
         let mut operands = Vec::new();

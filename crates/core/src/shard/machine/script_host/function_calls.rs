@@ -21,7 +21,7 @@ impl ScriptRun<'_> {
         call: Invocation<'_>,
         interpreter: &mut dyn Interpreter,
     ) -> Result<RespValue, Abort> {
-        let table = self.shell.functions();
+        let table = self.env.functions();
         let lookup = table.as_ref().map(|table| table.function_for(&call.source.text, self.epoch));
         let found = match lookup {
             Some(FunctionLookup::Found(found)) => found,
@@ -41,7 +41,7 @@ impl ScriptRun<'_> {
     }
 }
 
-/// Reports the function to the shell while it is busy.
+/// Reports the function to the environment while it is busy.
 struct FunctionHost<'a, 'r> {
     run: &'a mut ScriptRun<'r>,
     call: Invocation<'a>,
@@ -74,7 +74,7 @@ impl ScriptHost for FunctionHost<'_, '_> {
     fn poll(&mut self) -> Result<(), Halted> {
         self.run.poll()?;
         if self.run.ran_ms >= SCRIPT_BUSY_MS && !std::mem::replace(&mut self.is_reported, true) {
-            self.run.shell.set_busy_function(Some(self.busy_function()));
+            self.run.env.set_busy_function(Some(self.busy_function()));
         }
         Ok(())
     }
@@ -83,7 +83,7 @@ impl ScriptHost for FunctionHost<'_, '_> {
 impl Drop for FunctionHost<'_, '_> {
     fn drop(&mut self) {
         if self.is_reported {
-            self.run.shell.set_busy_function(None);
+            self.run.env.set_busy_function(None);
         }
     }
 }

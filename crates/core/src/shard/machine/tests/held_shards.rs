@@ -24,7 +24,7 @@ use crate::redis::row::KeyPositions;
 use crate::redis::scripts::as_step;
 use crate::shard::machine::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, Machine,
-    MachineConfig, OverlayAnswer, OverlayRequest, ScriptOutcome, ScriptShell, ShardSource,
+    MachineConfig, OverlayAnswer, OverlayRequest, ScriptEnvironment, ScriptOutcome, ShardSource,
 };
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
@@ -70,7 +70,7 @@ struct ThreeShards {
     quota: u64,
 }
 
-impl ScriptShell for ThreeShards {
+impl ScriptEnvironment for ThreeShards {
     fn now_us(&self) -> u64 {
         self.held_us
     }

@@ -10,7 +10,7 @@ use crate::redis::plan::Plan;
 use crate::redis::scripts::ScriptPlan;
 use crate::redis::tests::plan_of;
 use crate::shard::machine::commands::tests::{WALL_MS, get, machine, put, run, set, version};
-use crate::shard::machine::{Machine, ScriptBatch, ScriptOutcome, ScriptShell, ShardSource};
+use crate::shard::machine::{Machine, ScriptBatch, ScriptEnvironment, ScriptOutcome, ShardSource};
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::commands::{ScriptUser, StopCause};
@@ -40,15 +40,15 @@ impl Interpreter for Commands {
 }
 
 /// Its clock advances by 10 microseconds at each reading.
-struct TestShell<'a>(&'a Machine, Cell<u64>);
+struct TestEnvironment<'a>(&'a Machine, Cell<u64>);
 
-impl ShardSource for TestShell<'_> {
+impl ShardSource for TestEnvironment<'_> {
     fn with_machine<T>(&self, read: impl FnOnce(&Machine) -> T) -> T {
         read(self.0)
     }
 }
 
-impl ScriptShell for TestShell<'_> {
+impl ScriptEnvironment for TestEnvironment<'_> {
     fn now_us(&self) -> u64 {
         self.1.replace(self.1.get() + 10)
     }
@@ -91,7 +91,7 @@ pub(super) fn script(sequence: u64, text: &str) -> Write {
 fn entry_at(machine: &Machine, stamp_ms: u64, writes: Vec<Write>) -> Batch {
     let batch = Batch { stamp_ms, writes, ..Batch::default() };
     let run = ScriptBatch { after_index: INDEX, batch }
-        .run(&TestShell(machine, Cell::new(0)), &mut Commands);
+        .run(&TestEnvironment(machine, Cell::new(0)), &mut Commands);
     let batch = Batch { stamp_ms, writes: run.writes, ..Batch::default() };
     assert_eq!(decode_batch(encode_batch(&batch)).unwrap(), batch);
     batch
@@ -130,7 +130,7 @@ fn a_script_touches_only_the_keys_that_it_does_not_write() {
     eval(&mut machine, vec![script(1, "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1")]);
     let batch = Batch { writes: vec![script(2, "INCR a; GET b; SET c 2 NX")], ..Batch::default() };
     let ran = ScriptBatch { after_index: INDEX, batch }
-        .run(&TestShell(&machine, Cell::new(0)), &mut Commands);
+        .run(&TestEnvironment(&machine, Cell::new(0)), &mut Commands);
     assert!(machine.wants_touch(b"a").is_some());
     assert_eq!(ran.touches, [machine.hash_of(b"b"), machine.hash_of(b"c")]);
 }
@@ -413,7 +413,7 @@ fn only_the_first_reply_of_an_applied_script_carries_its_messages() {
     let mut published = |index: u64, write: Write| {
         let batch = Batch { writes: vec![write], ..Batch::default() };
         let run = ScriptBatch { after_index: INDEX, batch }
-            .run(&TestShell(&machine, Cell::new(0)), &mut Commands);
+            .run(&TestEnvironment(&machine, Cell::new(0)), &mut Commands);
         let batch = Batch { writes: run.writes, ..Batch::default() };
         assert!(!encode_batch(&batch).windows(4).any(|bytes| bytes == b"news"), "not logged");
         let (mut replies, mut messages) = (apply(&mut machine, index, &batch), Vec::new());
@@ -511,11 +511,11 @@ fn a_second_run_of_an_entry_skips_the_script_that_ran_out_of_time() {
     let machine = shard();
     let batch = Batch { writes: vec![script(1, "INCR a"), script(2, "LOOP")], ..Batch::default() };
     let scripts = ScriptBatch { after_index: INDEX, batch };
-    let shell = TestShell(&machine, Cell::new(0));
-    let first = scripts.run(&shell, &mut Commands).writes;
-    assert!(shell.1.take() >= 1_000_000);
-    assert_eq!(scripts.run_after(&first, &shell, &mut Commands).writes, first);
-    assert!(shell.1.get() < 1_000);
+    let env = TestEnvironment(&machine, Cell::new(0));
+    let first = scripts.run(&env, &mut Commands).writes;
+    assert!(env.1.take() >= 1_000_000);
+    assert_eq!(scripts.run_after(&first, &env, &mut Commands).writes, first);
+    assert!(env.1.get() < 1_000);
 }
 
 #[test]

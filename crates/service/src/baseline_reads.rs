@@ -1,7 +1,7 @@
 //! Reads several shards at one point in time, usually without a log entry (INV-9).
 //!
-//! A *mark* is a log index that a shard had applied before a round of reads began. If no key has changed since its
-//! shard's mark, all had their values at that beginning. Half a batch cannot show: once one shard has finished it, the
+//! A *baseline* is a log index that a shard had applied before a round of reads began. If no key has changed since its
+//! shard's baseline, all had their values at that beginning. Half a batch cannot show: once one shard has finished it, the
 //! others have prepared it, and the round waits for their locks.
 
 use std::collections::BTreeMap;
@@ -35,35 +35,35 @@ const ROUNDS_MAX: usize = 3;
 const CHECKED_KEYS_MAX: usize = 4 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-struct ReadMark {
+struct ReadBaseline {
     /// A new generation has another log, and a higher version epoch.
     epoch: u32,
     index: u64,
 }
 
-impl ReadMark {
+impl ReadBaseline {
     fn of(freshness: &Freshness) -> Self {
-        ReadMark { epoch: version_epoch(freshness.version), index: freshness.index }
+        ReadBaseline { epoch: version_epoch(freshness.version), index: freshness.index }
     }
 }
 
-/// The latest mark of each shard. Held for moments.
+/// The latest baseline of each shard. Held for moments.
 #[derive(Debug, Default)]
-pub(crate) struct ReadMarks(Mutex<BTreeMap<ShardId, ReadMark>>);
+pub(crate) struct ReadBaselines(Mutex<BTreeMap<ShardId, ReadBaseline>>);
 
 /// The reads of one shard.
-struct MarkedPart {
+struct BaselinePart {
     shard: ShardId,
     reads: Indexed<Query>,
     checks: Vec<Query>,
-    mark: Option<ReadMark>,
+    baseline: Option<ReadBaseline>,
     /// Empty until they are read, and once they are outdated.
     results: Vec<StepResult>,
     /// Its results are errors, which need no validation.
     has_failed: bool,
 }
 
-impl MarkedPart {
+impl BaselinePart {
     fn new(table: &RoutingTable, shard: ShardId, reads: Indexed<Query>) -> Self {
         let seed = table.shards.get(&shard).map_or(0, |placement| placement.hash_seed);
         let keys = Vec::from_iter(reads.items.iter().flat_map(Query::keys));
@@ -71,7 +71,14 @@ impl MarkedPart {
             let hashed = keys.iter().map(|key| (hash_key(key, seed), slot_of(key)));
             Query::LastChange(Arc::new(LastChange::new(keys[0].clone(), seed, hashed)))
         }));
-        MarkedPart { shard, reads, checks, mark: None, results: Vec::new(), has_failed: false }
+        BaselinePart {
+            shard,
+            reads,
+            checks,
+            baseline: None,
+            results: Vec::new(),
+            has_failed: false,
+        }
     }
 
     fn discard_results(&mut self, caller: &Caller) {
@@ -79,28 +86,28 @@ impl MarkedPart {
         lengths.filter(|bytes| *bytes > 0).for_each(|bytes| caller.budget.release(bytes));
     }
 
-    /// Whether the results held at the mark, by the answers to `checks`. Moves the mark, and drops outdated results.
+    /// Whether the results held at the baseline, by the answers to `checks`. Moves the baseline, and drops outdated results.
     fn validate(&mut self, checked: Vec<StepResult>, caller: &Caller) -> Result<bool, Error> {
-        let (mut changed, mut until) = (None, ReadMark { epoch: u32::MAX, index: u64::MAX });
+        let (mut changed, mut until) = (None, ReadBaseline { epoch: u32::MAX, index: u64::MAX });
         for result in checked {
             let ShardAnswer::Read { answer: Answer::Size(index), freshness } = result? else {
                 return Err(ShardAnswer::mismatch());
             };
-            let at = ReadMark::of(&freshness);
-            (changed, until) = (changed.max(Some(ReadMark { index, ..at })), until.min(at));
+            let at = ReadBaseline::of(&freshness);
+            (changed, until) = (changed.max(Some(ReadBaseline { index, ..at })), until.min(at));
         }
-        let is_unchanged = |at: ReadMark| changed <= Some(at) && at <= until;
-        let mark_holds = self.mark.replace(until).is_some_and(is_unchanged)
-            || is_disabled(Safeguard::MarksFirst);
+        let is_unchanged = |at: ReadBaseline| changed <= Some(at) && at <= until;
+        let baseline_holds = self.baseline.replace(until).is_some_and(is_unchanged)
+            || is_disabled(Safeguard::BaselinesFirst);
         let is_current = self.results.iter().all(|result| match result {
-            Ok(ShardAnswer::Read { freshness, .. }) => is_unchanged(ReadMark::of(freshness)),
-            // An error such as `WrongKind` has no index, but it came between the mark and the check.
-            _ => mark_holds,
+            Ok(ShardAnswer::Read { freshness, .. }) => is_unchanged(ReadBaseline::of(freshness)),
+            // An error such as `WrongKind` has no index, but it came between the baseline and the check.
+            _ => baseline_holds,
         });
         if !is_current {
             self.discard_results(caller);
         }
-        Ok(is_current && mark_holds)
+        Ok(is_current && baseline_holds)
     }
 }
 
@@ -119,12 +126,14 @@ impl<G: LocalGroup> Dispatcher<G> {
                     TransactionStep::Read(query) => query,
                     TransactionStep::Write(_) => unreachable!("no step writes"),
                 });
-                MarkedPart::new(table, shard, Indexed { indices, items: queries.collect() })
+                BaselinePart::new(table, shard, Indexed { indices, items: queries.collect() })
             }));
         Box::pin(async move {
-            if self.read_by_marks(table, &mut parts, consistency, caller).await {
-                let indexed =
-                    |part: MarkedPart| Indexed { indices: part.reads.indices, items: part.results };
+            if self.read_by_baselines(table, &mut parts, consistency, caller).await {
+                let indexed = |part: BaselinePart| Indexed {
+                    indices: part.reads.indices,
+                    items: part.results,
+                };
                 return Indexed::merge(parts.into_iter().map(indexed).collect());
             }
             parts.iter_mut().for_each(|part| part.discard_results(caller));
@@ -136,21 +145,21 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Whether the parts have results of one point in time.
-    async fn read_by_marks(
+    async fn read_by_baselines(
         &self,
         table: &Arc<RoutingTable>,
-        parts: &mut [MarkedPart],
+        parts: &mut [BaselinePart],
         consistency: Consistency,
         caller: &Caller,
     ) -> bool {
         {
-            let marks = self.marks.0.lock();
-            parts.iter_mut().for_each(|part| part.mark = marks.get(&part.shard).copied());
+            let baselines = self.baselines.0.lock();
+            parts.iter_mut().for_each(|part| part.baseline = baselines.get(&part.shard).copied());
         }
         for _ in 0..ROUNDS_MAX {
             let mut rounds = Vec::with_capacity(parts.len());
             for part in parts.iter_mut().filter(|part| !part.has_failed) {
-                rounds.push(self.marked_round(part, consistency, caller));
+                rounds.push(self.baseline_round(part, consistency, caller));
             }
             let stands = !join_all(rounds).await.contains(&false);
             let newest = self.router.table();
@@ -160,8 +169,8 @@ impl<G: LocalGroup> Dispatcher<G> {
             {
                 return false;
             }
-            let learned = parts.iter().filter_map(|part| Some((part.shard, part.mark?)));
-            self.marks.0.lock().extend(learned);
+            let learned = parts.iter().filter_map(|part| Some((part.shard, part.baseline?)));
+            self.baselines.0.lock().extend(learned);
             if stands {
                 return true;
             }
@@ -170,9 +179,9 @@ impl<G: LocalGroup> Dispatcher<G> {
     }
 
     /// Reads the part unless it has results, and validates them.
-    async fn marked_round(
+    async fn baseline_round(
         &self,
-        part: &mut MarkedPart,
+        part: &mut BaselinePart,
         consistency: Consistency,
         caller: &Caller,
     ) -> bool {
