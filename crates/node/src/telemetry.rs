@@ -1,6 +1,7 @@
 //! L8: the log of the process, on standard error.
 
 mod log_targets;
+mod moved_modules;
 
 use std::fmt;
 use std::io::IsTerminal;

@@ -8,9 +8,12 @@ use std::collections::BTreeSet;
 
 use tracing::level_filters::LevelFilter;
 
+use super::moved_modules::MOVED;
+
 const PROGRAM: &str = "raftcache";
 
 /// A prefix of module paths, and the prefix of their public names. The longest match applies.
+/// A module in [`MOVED`] is matched by its former path.
 const NAMES: &[(&str, &str)] = &[
     ("raftcache::dev", "raftcache::cli::dev"),
     ("raftcache::doctor", "raftcache::cli::doctor"),
@@ -44,14 +47,20 @@ const NAMES: &[(&str, &str)] = &[
 
 /// `None` for a target that is its own public name.
 pub(super) fn public_name(path: &str) -> Option<String> {
-    let rows =
-        NAMES.iter().filter_map(|(prefix, public)| Some((public, path.strip_prefix(prefix)?)));
-    rows.min_by_key(|(_, rest)| rest.len()).map(|(public, rest)| format!("{public}{rest}"))
+    replace_prefix(NAMES, replace_prefix(MOVED, path).as_deref().unwrap_or(path))
+}
+
+/// Replaces the longest prefix of `path` that has a row in `table`.
+fn replace_prefix(table: &[(&str, &str)], path: &str) -> Option<String> {
+    let rows = table.iter().filter_map(|(from, to)| Some((to, path.strip_prefix(from)?)));
+    rows.min_by_key(|(_, rest)| rest.len()).map(|(to, rest)| format!("{to}{rest}"))
 }
 
 struct Directive<'a> {
     /// Empty for all modules.
     target: &'a str,
+    /// Whether the target is a module path, and not a public name.
+    is_path: bool,
     /// `[span{field}]=level`, where each part is optional.
     rest: String,
 }
@@ -59,17 +68,22 @@ struct Directive<'a> {
 impl<'a> Directive<'a> {
     fn new(text: &'a str) -> Self {
         if text.parse::<LevelFilter>().is_ok() {
-            return Directive { target: "", rest: format!("={text}") };
+            return Directive { target: "", is_path: false, rest: format!("={text}") };
         }
         let (target, rest) = text.split_at(text.find(['[', '=']).unwrap_or(text.len()));
-        Directive { target, rest: rest.to_owned() }
+        Directive { target, is_path: public_name(target).is_some(), rest: rest.to_owned() }
     }
 
     /// How closely the target names a module, if it matches. The greatest rank decides the module's level.
-    fn rank(&self, path: &str, public: &str) -> Option<(bool, Reverse<usize>, bool)> {
-        let is_path = public_name(self.target).is_some();
-        let unmatched = if is_path { path } else { public }.strip_prefix(self.target)?;
-        Some((self.target.len() > PROGRAM.len(), Reverse(unmatched.len()), is_path))
+    fn rank(&self, path: &str, former: &str, public: &str) -> Option<(bool, Reverse<usize>, bool)> {
+        let name = if self.is_path { former } else { public };
+        let distance = match name.strip_prefix(self.target) {
+            Some(unmatched) => unmatched.len(),
+            // Counting modules ranks a moved module's folder above its former parent, and below its own name.
+            None if self.is_path => path.strip_prefix(self.target)?.matches("::").count(),
+            None => return None,
+        };
+        Some((self.target.len() > PROGRAM.len(), Reverse(distance), self.is_path))
     }
 }
 
@@ -83,11 +97,18 @@ pub(super) fn with_module_paths(filter: &str) -> String {
         let below = directives.iter().filter_map(|it| it.target.strip_prefix(public));
         paths.extend(below.chain([""]).map(|rest| format!("{prefix}{rest}")));
     }
+    let former_paths = Vec::from_iter(paths.iter().cloned());
+    for (prefix, former) in MOVED {
+        let below = former_paths.iter().filter_map(|path| path.strip_prefix(former));
+        paths.extend(below.chain([""]).map(|rest| format!("{prefix}{rest}")));
+    }
     let mut extended = filter.to_owned();
     for path in &paths {
-        let Some(public) = public_name(path) else { continue };
-        let ranked =
-            directives.iter().filter_map(|it| Some((it.rank(path, &public)?, it.rest.as_str())));
+        let former = replace_prefix(MOVED, path).unwrap_or_else(|| path.clone());
+        let Some(public) = replace_prefix(NAMES, &former) else { continue };
+        let ranked = directives
+            .iter()
+            .filter_map(|it| Some((it.rank(path, &former, &public)?, it.rest.as_str())));
         let mut ranked = Vec::from_iter(ranked);
         // Of two directives with equal targets, `EnvFilter` keeps the later.
         ranked.sort_by_key(|(rank, _)| *rank);
@@ -111,9 +132,11 @@ mod tests {
     use std::sync::Arc;
 
     use raftcache_base::diagnostics::live_filter::FilterTarget as _;
-    use tracing::Dispatch;
     use tracing::dispatcher::with_default;
+    use tracing::{Dispatch, Level};
+    use tracing_subscriber::filter::Targets;
 
+    use super::{MOVED, NAMES, public_name, replace_prefix, with_module_paths};
     use crate::config::Log;
     use crate::telemetry::{FilterHandle, subscriber};
 
@@ -204,6 +227,23 @@ mod tests {
                 lines
             });
             assert_eq!(selected, [expected], "{filter}");
+        }
+    }
+
+    #[test]
+    fn a_moved_module_is_selected_by_its_public_name_and_by_both_paths() {
+        for &(path, former) in MOVED {
+            let selects = |filter: String| {
+                let targets: Targets = with_module_paths(&filter).parse().unwrap();
+                targets.would_enable(path, &Level::DEBUG)
+            };
+            let public = public_name(path).unwrap();
+            assert_eq!(public, replace_prefix(NAMES, former).unwrap());
+            let (parent, _) = former.rsplit_once("::").unwrap();
+            for name in [path, former, public.as_str()] {
+                assert!(selects(format!("error,{name}=debug,{parent}=off")), "{name}");
+            }
+            assert!(!selects(format!("debug,{former}=off")), "{former}");
         }
     }
 
