@@ -8,7 +8,7 @@ use bytes::Bytes;
 use raftcache_base::auth::User;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::command_table;
-use raftcache_core::redis::functions::{encode_payload, render_list, render_stats};
+use raftcache_core::redis::scripts::functions::{encode_payload, render_list, render_stats};
 use raftcache_core::redis::scripts::{FunctionPlan, ScriptPlan};
 use raftcache_core::types::libraries::{
     self, AddPolicy, LIBRARIES_BYTES_MAX, Library, LibraryChange,

@@ -13,7 +13,7 @@ use raftcache_core::acl::{Denial, Rights};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::error_reply::error_reply;
-use raftcache_core::redis::lowering::{Lowered, PendingReply};
+use raftcache_core::redis::plan::lowering::{Lowered, PendingReply};
 use raftcache_core::redis::plan::{Context, Plan, RenderOperation};
 use raftcache_core::redis::pops::delivers_elements;
 use raftcache_core::redis::pubsub::ChannelMessage;

@@ -229,7 +229,7 @@ const REQUEST_PATH: [&str; 6] = ["base", "controller", "core", "front", "raft", 
 
 /// Files that may search the text of an error, and why.
 const ERROR_TEXT_READERS: [(&str, &str); 5] = [
-    ("crates/core/src/redis/call_errors.rs", "a remembered reply is only text"),
+    ("crates/core/src/redis/call/call_errors.rs", "a remembered reply is only text"),
     ("crates/core/src/cluster/machine/refusal.rs", "the controller's refusal is only text"),
     ("crates/controller/src/upgrade.rs", "an older peer refuses an unknown frame with a text"),
     (

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn_blocking;
-use raftcache_core::redis::functions::decode_payload;
+use raftcache_core::redis::scripts::functions::decode_payload;
 use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{ShardId, SlotSet};
 

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::arguments::{multi_pop, timeout_seconds};
-use super::call_errors::is_wrong_type_or_no_group;
+use super::call::call_errors::is_wrong_type_or_no_group;
+use super::command_table;
 use super::parse::is;
 use super::plan::{Context, Plan};
 use super::row::Row;
-use super::stream_group_read::readiness_call;
-use super::{command_table, stream_arguments};
+use super::streams::arguments;
+use super::streams::group_read::readiness_call;
 use crate::collection::StreamId;
 use crate::types::commands::fields::Limits;
 use crate::types::waiting::{Awaited, GroupReader};
@@ -188,7 +189,7 @@ fn id_positions(call: &Call) -> Range<usize> {
 
 /// A stream's entry id as one number with the same order.
 fn entry_id(text: &[u8]) -> Option<u128> {
-    stream_arguments::entry_id(text).ok().map(StreamId::number)
+    arguments::entry_id(text).ok().map(StreamId::number)
 }
 
 fn call_of(plan: Plan) -> Option<Arc<Call>> {

@@ -50,7 +50,7 @@ macro_rules! causes {
             $(pub const $cause: Cause = Cause($tag);)+
         }
 
-        pub(super) const CAUSES: &[$crate::redis::cause::CauseRow] = &[$($crate::redis::cause::CauseRow {
+        pub(in crate::redis) const CAUSES: &[$crate::redis::cause::CauseRow] = &[$($crate::redis::cause::CauseRow {
             tag: $tag,
             events: &[$($crate::redis::cause::KeyspaceEvent { name: $name, class: $class }),+],
             on_removal: $crate::redis::cause::OnRemoval::$removal,

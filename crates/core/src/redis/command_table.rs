@@ -7,12 +7,16 @@ use hashbrown::HashTable;
 
 use super::call::{CallFn, CallRow};
 use super::cause::{self, CauseRow};
+use super::hashes::field_expiry;
+use super::keys::{dump, expiry, scan, sort, swapdb};
 use super::parse::printable;
 use super::row::{Row, Run};
+use super::scripts::functions;
+use super::streams::{acks, claims, group_read, groups, info};
+use super::strings::{bits, counters, lcs};
 use super::{
-    bits, counters, dump, expiry, field_expiry, functions, geo, hashes, hyperloglog, keys, lcs,
-    lists, pubsub, scan, scripts, server, sets, sort, sorted_sets, stream_acks, stream_claims,
-    stream_group_read, stream_groups, stream_info, streams, strings, swapdb, unsupported,
+    geo, hashes, hyperloglog, keys, lists, pubsub, scripts, server, sets, sorted_sets, streams,
+    strings, unsupported,
 };
 use crate::types::{Call, RespValue};
 
@@ -36,11 +40,11 @@ const FAMILIES: &[&[Row]] = &[
     sets::ROWS,
     sort::ROWS,
     sorted_sets::ROWS,
-    stream_acks::ROWS,
-    stream_claims::ROWS,
-    stream_group_read::ROWS,
-    stream_groups::ROWS,
-    stream_info::ROWS,
+    acks::ROWS,
+    claims::ROWS,
+    group_read::ROWS,
+    groups::ROWS,
+    info::ROWS,
     streams::ROWS,
     strings::ROWS,
     swapdb::ROWS,
@@ -57,7 +61,7 @@ const CAUSES: &[&[CauseRow]] = &[
     sets::CAUSES,
     sort::CAUSES,
     sorted_sets::CAUSES,
-    stream_groups::CAUSES,
+    groups::CAUSES,
     streams::CAUSES,
     swapdb::CAUSES,
 ];
@@ -116,7 +120,7 @@ pub fn resolve(args: &[Bytes]) -> Option<Result<&'static Row, RespValue>> {
 pub fn row_of(id: u16) -> Option<&'static Row> {
     static BY_ID: LazyLock<Vec<Option<&'static Row>>> = LazyLock::new(|| {
         let mut rows = Vec::new();
-        let unnamed = sort::STEPS.iter().chain([&stream_group_read::READINESS_ROW]);
+        let unnamed = sort::STEPS.iter().chain([&group_read::READINESS_ROW]);
         for row in commands().iter().copied().chain(subcommands()).chain(unnamed) {
             if let Run::Call(call) = row.run {
                 let at = usize::from(call.id);

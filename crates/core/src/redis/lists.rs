@@ -11,10 +11,10 @@ use super::arguments::{
     rank_range, timeout_seconds,
 };
 use super::blocking_command::BlockingCommand;
+use super::call::key_calls::{RunOnKey, on_key};
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{aggregate, number, optional, total_bytes};
-use super::key_calls::{RunOnKey, on_key};
 use super::parse::{is, parse_i64, syntax_error};
 use super::pops::IfAbandoned::{Cancel, PutBack, PutBackByKey};
 use super::row::access::{DELETE, INSERT, LENGTH, POP, READ, UPDATE};

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::blocking_command::BlockingFn;
+use super::call::key_calls::KeyCallsFn;
 use super::call::{self, CallFn, CallRow, ReadFn, TimeUse, WriteFn};
 use super::cause::Cause;
-use super::key_calls::KeyCallsFn;
 pub use super::key_positions::{KeyPositions, StoreOption};
 use super::parse::{printable, syntax_error, wrong_arity};
 use super::plan::{Context, Plan};

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use super::arguments::{
     self, ScanOptions, at_least, negatable, numkeys_error, pop_count, scan_reply,
 };
+use super::call::key_calls::{RunOnKey, on_key};
 use super::call::{Db, View};
 use super::cause::{Cause, causes};
 use super::elements::{
     aggregate, charge_element, flag, is_scanned, merged, number, optional, total_bytes,
 };
-use super::key_calls::{RunOnKey, on_key};
 use super::parse::{is, syntax_error};
 use super::picks;
 use super::pops::IfAbandoned::PutBack;

@@ -1,7 +1,7 @@
 //! The text of a Redis error reply, with the kind of error beside it.
 //!
 //! Clients and scripts write error texts too, so nothing is decided by a text. The code that refuses a request sets the
-//! kind. The kind is not encoded: `redis::call_errors` restores it for the reply of a call.
+//! kind. The kind is not encoded: `redis::call::call_errors` restores it for the reply of a call.
 
 use std::fmt;
 use std::ops::Deref;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use raftcache_core::redis::command_table;
-use raftcache_core::redis::lowering::Lowered;
+use raftcache_core::redis::plan::lowering::Lowered;
 use raftcache_core::redis::plan::{Context, Plan};
 use raftcache_core::redis::scripts::{ScriptPlan, as_step};
 use raftcache_core::shard::machine::{

@@ -17,7 +17,7 @@ use raftcache_admin_model::{
 use raftcache_base::runtime::clock::Instant;
 use raftcache_client::pb;
 use raftcache_core::acl::{Access, CopyRight};
-use raftcache_core::redis::functions::encode_payload;
+use raftcache_core::redis::scripts::functions::encode_payload;
 use raftcache_core::types::{Error, Reason, Version};
 use raftcache_service::Admin;
 use serde::Serialize;

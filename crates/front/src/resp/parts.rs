@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use raftcache_base::reply_budget::{ANSWER_OVERHEAD_BYTES, is_over_budget};
-use raftcache_core::redis::lowering::missing_result;
+use raftcache_core::redis::plan::lowering::missing_result;
 use raftcache_core::types::commands::fields::Limits;
 use raftcache_core::types::{Command, Error, RequestLimits, ShardAnswer, TransactionStep};
 

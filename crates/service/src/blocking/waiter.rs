@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
-use raftcache_core::redis::call_errors;
+use raftcache_core::redis::call::call_errors;
 use raftcache_core::redis::error_reply::error_reply;
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;

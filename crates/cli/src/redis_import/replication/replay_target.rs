@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use anyhow::{bail, ensure};
 use bytes::Bytes;
 use raftcache_client::{self as client, CallReply, Client, Options, Outcome};
-use raftcache_core::redis::call_errors;
+use raftcache_core::redis::call::call_errors;
 use raftcache_core::types::LimitSetting;
 use raftcache_core::types::limits::KEY_BYTES_MAX;
 

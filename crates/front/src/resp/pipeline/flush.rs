@@ -6,7 +6,7 @@
 use std::iter::once;
 
 use raftcache_base::reply_budget::ReplyBudget;
-use raftcache_core::redis::lowering::missing_result;
+use raftcache_core::redis::plan::lowering::missing_result;
 use raftcache_core::types::{Error, Reason, RespValue, ShardAnswer, ShardOp, TransactionStep};
 use raftcache_service::{Multi, Operation, Response, ShardSpan, Shedder};
 

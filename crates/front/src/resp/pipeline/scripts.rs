@@ -10,7 +10,7 @@ use bytes::Bytes;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::command_table;
-use raftcache_core::redis::lowering::{PendingReply, unexpected_reply};
+use raftcache_core::redis::plan::lowering::{PendingReply, unexpected_reply};
 use raftcache_core::redis::plan::{Plan, RenderOne};
 use raftcache_core::redis::scripts::{ScriptPlan, runs_script};
 use raftcache_core::types::commands::StopCause;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_base::auth::Authenticator;
 use raftcache_core::redis::row::{ChangeProof, Row};
-use raftcache_core::redis::script_reads::attached_reads;
 use raftcache_core::redis::scripts::ScriptPlan;
+use raftcache_core::redis::scripts::script_reads::attached_reads;
 use raftcache_core::types::{Error, Level, RespValue};
 
 use super::{TrackingMode, TrackingOptions};

@@ -1,4 +1,4 @@
-//! Runs one step whose keys span shards. Its row decides how: as calls on single keys (`redis::key_calls`), or on whole
+//! Runs one step whose keys span shards. Its row decides how: as calls on single keys (`redis::call::key_calls`), or on whole
 //! values at the shard of the key that it writes.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,8 +9,8 @@ use bytes::Bytes;
 use super::held_keys::HeldKeys;
 use super::operand::KeyOperand;
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
+use crate::redis::call::key_calls::{KeyCallsFn, key_calls_of};
 use crate::redis::command_table::row_of;
-use crate::redis::key_calls::{KeyCallsFn, key_calls_of};
 use crate::shard::machine::script_keys::ScriptKeys;
 use crate::types::slot::slot_of;
 use crate::types::{

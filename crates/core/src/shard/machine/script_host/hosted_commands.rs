@@ -4,10 +4,10 @@ use bytes::Bytes;
 
 use super::{ScriptRun, stopped};
 use crate::redis::error_reply::error_reply;
+use crate::redis::keys::sort::{self, SortCaller, SortHost};
+use crate::redis::keys::swapdb;
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::Row;
-use crate::redis::sort::{self, SortCaller, SortHost};
-use crate::redis::swapdb;
 use crate::types::commands::StopCause;
 use crate::types::{Consistency, Level, Refusal, RespValue};
 

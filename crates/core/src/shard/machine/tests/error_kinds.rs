@@ -1,6 +1,7 @@
 //! The kinds that `call_errors` restores agree with the texts that a shard writes.
 
-use crate::redis::{TOO_LONG, call_errors};
+use crate::redis::TOO_LONG;
+use crate::redis::call::call_errors;
 use crate::shard::machine::call_budget::{limit_error, node_memory_error};
 use crate::types::ErrorKind::{Limit, Other, OutOfMemory};
 use crate::types::LimitSetting::{Maxmemory, ProcessMemory, Request, Value};

@@ -18,7 +18,7 @@ use super::{apply, at, config};
 use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::collection::{StreamId, StreamRef};
 use crate::redis::command_table;
-use crate::redis::lowering::{Lowered, PendingReply};
+use crate::redis::plan::lowering::{Lowered, PendingReply};
 use crate::redis::plan::{Context, Plan};
 use crate::redis::row::KeyPositions;
 use crate::redis::scripts::as_step;
