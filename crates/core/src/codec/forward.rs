@@ -10,7 +10,7 @@ use super::forward_timing::{ServedTimes, SpanContext, TIMING};
 use super::log_record;
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::limits::BATCH_WRITES_MAX;
-use crate::types::reply_record::{
+use crate::types::reply::reply_record::{
     get_answer, get_found, get_reply, put_answer, put_found, put_reply,
 };
 use crate::types::wire::{self, Error};

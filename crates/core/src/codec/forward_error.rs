@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::types::commands::StopCause;
 use crate::types::error::ReasonTag;
 use crate::types::limits::FIELD_WORK;
-use crate::types::reply_record::get_slot;
+use crate::types::reply::reply_record::get_slot;
 use crate::types::wire::{self, Error};
 use crate::types::{
     Error as Failure, GroupId, Level, LimitSetting, NodeId, Reason, Resource, RoutingEpoch,

@@ -10,7 +10,7 @@ use crate::types::commands::fields::{get_bool, get_count, get_option, put_option
 use crate::types::limits::{
     POP_REPLY_HOLD_MS, PUT_BACK_MS_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSFER_PAGE_BYTES,
 };
-use crate::types::reply_record::{get_reply, put_reply};
+use crate::types::reply::reply_record::{get_reply, put_reply};
 use crate::types::wire::{Error, put_varint};
 use crate::types::{Origin, Refusal, Reply};
 

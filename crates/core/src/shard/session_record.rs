@@ -7,7 +7,7 @@ use super::session::{LISTED_SLOTS_MAX, RememberedReply, Retention, Session, Slot
 use super::stored_reply::StoredReply;
 use crate::types::commands::fields::{get_option, put_option};
 use crate::types::limits::{MIGRATION_PART_BYTES, SESSION_REPLIES_MAX};
-use crate::types::reply_record::{get_reply_of, put_reply};
+use crate::types::reply::reply_record::{get_reply_of, put_reply};
 use crate::types::wire::{Error, get_bytes, get_u8, get_varint, put_bytes, put_varint};
 use crate::types::{Origin, Refusal, Reply, RoutingEpoch, SLOTS, Slot, SlotSet};
 

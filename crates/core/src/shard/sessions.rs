@@ -33,7 +33,7 @@ use crate::types::limits::{
     REMEMBERED_BYTES_MAX, SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX,
     SESSIONS_BYTES_MAX, SESSIONS_MAX,
 };
-use crate::types::reply_record::put_reply;
+use crate::types::reply::reply_record::put_reply;
 use crate::types::slot_set::SlotSet;
 use crate::types::{IdempotencyKey, Refusal, Reply};
 

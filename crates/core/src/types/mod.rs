@@ -8,28 +8,19 @@ pub mod database;
 pub mod deadline;
 pub mod double;
 pub mod error;
-mod error_text;
 pub mod eviction_policy;
-pub mod flat_reply;
 pub mod idempotency;
 pub mod ids;
 pub mod key_type;
 pub mod level;
 pub mod libraries;
-mod limit_setting;
 pub mod limits;
 pub mod operation;
-pub mod packed_resp;
 pub mod reply;
-pub mod reply_record;
 pub mod request;
-mod request_limits;
-mod resource;
-pub mod resp_value;
 pub mod script;
 pub mod section;
 pub mod shard_entry;
-mod size_limits;
 pub mod slot_set;
 pub mod validate;
 pub mod waiting;
@@ -46,10 +37,10 @@ pub use commands::{
 };
 pub use database::{Database, KeyScope};
 pub use deadline::Deadline;
+pub use error::error_text::{ErrorKind, ErrorText};
+pub use error::resource::{Resource, RetryRule};
 pub use error::{Error, Outcome, Reason};
-pub use error_text::{ErrorKind, ErrorText};
 pub use eviction_policy::EvictionPolicy;
-pub use flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
 pub use idempotency::{CallerRequestId, IdempotencyKey, Origin, Sent};
 pub use ids::{
     Generation, GroupId, LogKey, MigrationId, NodeId, ReplicaId, RequestId, RoutingEpoch, SLOTS,
@@ -57,15 +48,15 @@ pub use ids::{
 };
 pub use key_type::{CollectionMeta, KeyType};
 pub use level::Level;
-pub use limit_setting::{LimitSetting, NamedLimit};
+pub use limits::limit_setting::{LimitSetting, NamedLimit};
+pub use limits::request_limits::RequestLimits;
+pub use limits::size_limits::SizeLimits;
 pub use operation::{
     Batch, ClockUpdate, Consistency, Freshness, ShardAnswer, ShardOp, Write, positions,
 };
-pub use packed_resp::PackedResp;
 pub use raftcache_common::slot;
+pub use reply::flat_reply::{FlatBuilder, FlatElement, FlatReply, FlatShape};
+pub use reply::packed_resp::PackedResp;
+pub use reply::resp_value::RespValue;
 pub use reply::{Answer, Found, Keys, Meta, Refusal, Reply};
-pub use request_limits::RequestLimits;
-pub use resource::{Resource, RetryRule};
-pub use resp_value::RespValue;
-pub use size_limits::SizeLimits;
 pub use slot_set::SlotSet;

@@ -33,7 +33,7 @@ use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::shard::restore::{MachineRestorer, SnapshotScanner};
 use raftcache_core::shard::snapshot_record::{Chunk, Header, Record, get_record};
 use raftcache_core::types::Level;
-use raftcache_core::types::reply_record::put_reply;
+use raftcache_core::types::reply::reply_record::put_reply;
 use raftcache_core::types::{Command, MigrationId, SlotSet};
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -7,7 +7,7 @@ use prost::Message as _;
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_client::pb;
 use raftcache_core::redis::{command_table, pops};
-use raftcache_core::types::packed_resp::INLINE_BYTES_MAX;
+use raftcache_core::types::reply::packed_resp::INLINE_BYTES_MAX;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Error, RespValue, SLOTS, Slot};
 use tonic::metadata::MetadataMap;

@@ -87,7 +87,7 @@ fn row((reason, variant): (&Reason, &Member)) -> String {
 #[test]
 fn error_reference_is_current() {
     let reasons = Reason::examples();
-    let variants = members(&read("crates/core/src/types/error.rs"), "reasons! {");
+    let variants = members(&read("crates/core/src/types/error/mod.rs"), "reasons! {");
     assert!(reasons.len() > 20, "only {reasons:?}");
     assert_eq!(variants.len(), reasons.len());
     let mut rows: Vec<String> = reasons.iter().zip(&variants).map(row).collect();

@@ -21,7 +21,7 @@ use raftcache_core::codec::wait_frames as waits;
 use raftcache_core::codec::{cluster_record, forward};
 use raftcache_core::feed::{FeedReply, TreeRequest};
 use raftcache_core::types::Level;
-use raftcache_core::types::reply_record::{get_answer, get_found, get_reply, put_reply};
+use raftcache_core::types::reply::reply_record::{get_answer, get_found, get_reply, put_reply};
 use raftcache_core::types::{
     Answer, Consistency, FillAnswer, Freshness, GetOrFill, NodeId, ReplicaId, Reply, RoutingEpoch,
     ShardId,

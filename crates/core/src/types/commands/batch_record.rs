@@ -12,7 +12,7 @@ use crate::types::batch_commit::{
     CommitDecision, CommitId, Participant, get_participants, get_shards, get_u128,
     put_participants, put_shards,
 };
-use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
+use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{
     IdempotencyKey, Origin, Reply, RequestId, RoutingEpoch, SLOTS, ShardId, Slot, SlotSet,

@@ -7,13 +7,13 @@ use super::fields::{
     CacheSettings, Limits, get_bounded, get_count, get_key, get_option, put_bounded, put_key,
     put_option,
 };
-use super::large_shape::{ARGUMENTS_CEILING, STEPS_CEILING, VALUE_BYTES_CEILING};
+use crate::types::limits::large_shape::{ARGUMENTS_CEILING, STEPS_CEILING, VALUE_BYTES_CEILING};
 use crate::types::validate::over_limit;
 use crate::types::wire::{self, get_varint, put_varint};
 use crate::types::{Error, Level};
 
 /// Counted for each key and argument besides its bytes: its framing. So the limit of bytes bounds their number too.
-pub(super) const ARGUMENT_BYTES: usize = 8;
+pub(in crate::types) const ARGUMENT_BYTES: usize = 8;
 
 /// One call of a row of the command table.
 #[derive(Clone, PartialEq, Eq, Debug)]

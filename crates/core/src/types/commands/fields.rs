@@ -6,13 +6,13 @@ use std::time::Duration;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::large_shape::VALUE_BYTES_CEILING;
-pub use super::limits_in_force::{GivenLimits, Lowering};
 use crate::section;
 use crate::text::units::{size, time};
 use crate::types::Level;
 use crate::types::compression::{self, Codec};
 use crate::types::database::{client_key, split_stored_key};
+pub use crate::types::limits::in_force::{GivenLimits, Lowering};
+use crate::types::limits::large_shape::VALUE_BYTES_CEILING;
 use crate::types::limits::{
     FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, LOCKS_MAX, SCAN_KEYS_MAX, SCRIPT_BYTES_MAX, TTL_MS_MAX,
 };

@@ -9,7 +9,7 @@ use super::fields::{
     put_option,
 };
 use crate::types::limits::{FILL_BETA_MILLI_MAX, FILL_WAIT_MS_MAX};
-use crate::types::reply_record::{get_found, put_found};
+use crate::types::reply::reply_record::{get_found, put_found};
 use crate::types::wire::{self, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Error, Found, Version};
 

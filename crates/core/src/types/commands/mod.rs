@@ -9,7 +9,7 @@
 mod acknowledge;
 mod batch_record;
 mod body;
-mod calls;
+pub(super) mod calls;
 mod counters;
 mod expiry;
 mod feed_lease;
@@ -18,9 +18,7 @@ mod fills;
 mod following;
 mod group;
 mod keys;
-mod large_shape;
 mod last_change;
-mod limits_in_force;
 mod locks;
 mod migration;
 mod operation_kind;

@@ -9,14 +9,14 @@ use super::Command;
 use super::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use super::calls::{arguments_bytes, check_arguments, get_arguments, put_arguments};
 use super::fields::{CacheSettings, Limits, get_bool, get_bounded, get_count, put_bounded};
-use super::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
 use super::transaction::decode_unnested;
 use crate::text::units::time;
 use crate::types::compression::Codec;
+use crate::types::limits::large_shape::{STEPS_CEILING, VALUE_BYTES_CEILING};
 use crate::types::limits::{
     FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, RIGHTS_BYTES_MAX, SCRIPT_BYTES_MAX, USER_NAME_BYTES_MAX,
 };
-use crate::types::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
+use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::script::{ScriptSha, ScriptSource};
 use crate::types::validate::too_long;
 use crate::types::wire::{self, get_u8, get_varint, put_bytes, put_varint};

@@ -7,12 +7,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::batch_record::BATCH_TAG;
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
-use super::large_shape::STEPS_CEILING;
 use super::scripts::{RESULT_TAG, TIMED_RESULT_TAG};
 use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;
 use crate::types::database::client_key;
 use crate::types::limits::ORDINARY_ENTRY_STEPS_MAX;
+use crate::types::limits::large_shape::STEPS_CEILING;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 use crate::types::{Database, Error, Version};
 

@@ -17,7 +17,7 @@ use crate::types::commands::fields::{
 use crate::types::commands::{
     AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases, WholeValue,
 };
-use crate::types::reply_record::{get_reply, get_slot, put_reply};
+use crate::types::reply::reply_record::{get_reply, get_slot, put_reply};
 use crate::types::wire::{Error, get_u8, get_u32, get_varint, put_bytes, put_varint};
 use crate::types::{
     Database, Level, Query, Reply, RequestLimits, RoutingEpoch, SlotSet, Transaction,

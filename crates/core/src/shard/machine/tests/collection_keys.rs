@@ -13,7 +13,7 @@ use crate::shard::digest::mix;
 use crate::shard::keyspace::VerifyCursor;
 use crate::shard::machine::Refillable;
 use crate::types::RespValue::{self, Integer, Null};
-use crate::types::reply_record::{get_answer, put_answer};
+use crate::types::reply::reply_record::{get_answer, put_answer};
 use crate::types::{CallEffect, EvictionPolicy, KeyType};
 
 /// Each type, the command that adds element `N` to the key `K`, and the one that counts the elements.

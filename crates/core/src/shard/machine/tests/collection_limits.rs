@@ -8,7 +8,7 @@ use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::types::RespValue::{self, Integer};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::limits::SHARD_BYTES_MAX_DEFAULT;
-use crate::types::reply_record::{get_answer, put_answer};
+use crate::types::reply::reply_record::{get_answer, put_answer};
 use crate::types::{CallOrigin, EvictionPolicy};
 
 const ENTRY_FULL: Reply = Reply::Refused(Refusal::EntryFull);

@@ -11,7 +11,7 @@ use crate::shard::machine::commands::tests::{get, machine, put, run, text};
 use crate::shard::tiered::TierUsage;
 use crate::types::commands::fields::{CacheSettings, Limits, value_digest};
 use crate::types::compression::Codec;
-use crate::types::reply_record::{get_answer, put_answer};
+use crate::types::reply::reply_record::{get_answer, put_answer};
 use crate::types::*;
 
 fn compressed_put(key: &str, value: &str, compression: Codec) -> Command {

@@ -12,7 +12,7 @@ use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::shard::eviction::REQUEUES_MAX;
 use crate::shard::keyspace::NEVER;
 use crate::types::EvictionPolicy::{self, *};
-use crate::types::reply_record::{get_reply, put_reply};
+use crate::types::reply::reply_record::{get_reply, put_reply};
 use crate::types::{RespValue, RoutingEpoch, SetEviction};
 
 const OOM: Reply = Reply::Refused(Refusal::OutOfMemory);

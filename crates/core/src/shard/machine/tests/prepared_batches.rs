@@ -21,7 +21,7 @@ use crate::types::batch_commit::*;
 use crate::types::commands::{
     AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
 };
-use crate::types::reply_record::{get_reply, put_reply};
+use crate::types::reply::reply_record::{get_reply, put_reply};
 use crate::types::slot::slot_of;
 use crate::types::*;
 

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use super::Reason;
+use crate::types::Reason;
 
 /// What the node that routes a request does when a resource refuses it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,15 +2,18 @@
 //!
 //! A new reason is one row of the `reasons!` table, and the encoding of its fields in `codec::forward_error`.
 
+pub(super) mod error_text;
+pub(super) mod resource;
+
 use std::time::Duration;
 
 pub use raftcache_common::outcome::Outcome;
 
 use super::LimitSetting;
 use super::commands::StopCause;
+use super::error::resource::Resource;
 use super::ids::{GroupId, NodeId, RoutingEpoch, Slot};
 use super::level::Level;
-use super::resource::Resource;
 
 /// Retry hint after a limit refused a request. The queue has moved on by then, and callers refused together do not
 /// return within one delay target.

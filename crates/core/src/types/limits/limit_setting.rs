@@ -5,10 +5,10 @@
 
 use std::fmt;
 
-use super::commands::StopCause;
-use super::commands::fields::{Limits, Lowering};
-use super::limits::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, logical_bytes};
-use super::{Error, Reason, RequestLimits};
+use super::{FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX, logical_bytes};
+use crate::types::commands::StopCause;
+use crate::types::commands::fields::{Limits, Lowering};
+use crate::types::{Error, Reason, RequestLimits};
 
 macro_rules! limit_settings {
     ($($variant:ident = $name:literal,)*) => {

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use super::LimitSetting;
+use crate::types::LimitSetting;
 
 /// What the node may conclude from an error reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,10 +1,10 @@
 //! The limits in force: a node's settings, lowered to those of the cluster. Errors name the setting that decides.
 
-use super::fields::Limits;
 use crate::text::units::time;
 use crate::types::LimitSetting::{
     self, ReadsReplySize, ScriptMemory, ScriptWrites, TransactionOperations, TransactionSize,
 };
+use crate::types::commands::fields::Limits;
 use crate::types::limits::{READS_REPLY_BYTES_MAX, SCRIPT_WRITES_MAX};
 use crate::types::{NamedLimit, RequestLimits};
 

@@ -1,7 +1,7 @@
 //! The encoding of replies and answers, used for remembered replies in snapshots, responses to peers and the digest.
 //! Tags are append only.
 
-use super::level::Level;
+use crate::types::level::Level;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::types::batch_commit::{CommitVote, ShardMask};
@@ -478,7 +478,7 @@ fn put_meta(out: &mut BytesMut, meta: Option<&Meta>) {
 fn get_meta(input: &mut Bytes) -> Result<Option<Meta>, Error> {
     let (mut collection, mut saved_bytes) = (None, 0);
     if let [COLLECTION_META, of, encoding, 1..=u8::MAX, ..] = input[..] {
-        let known = super::CollectionMeta::from_bytes([of, encoding]);
+        let known = crate::types::CollectionMeta::from_bytes([of, encoding]);
         collection = Some(known.ok_or(Error::Malformed { what: WHAT })?);
         *input = input.slice(3..);
     } else if let [COMPRESSED_META, _, _, _, _, 1..=u8::MAX, ..] = input[..] {

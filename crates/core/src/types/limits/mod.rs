@@ -1,6 +1,12 @@
 //! Fixed limits and the ceilings of configurable ones, related to each other by const assertions (INV-8). A
 //! configurable limit is in the section of the layer that enforces it; `config::rules` relates those.
 
+pub(super) mod in_force;
+pub(super) mod large_shape;
+pub(super) mod limit_setting;
+pub(super) mod request_limits;
+pub(super) mod size_limits;
+
 // Limits that clients enforce too.
 pub use raftcache_common::limits::{
     DEADLINE_MS_DEFAULT, DEADLINE_MS_MAX, MESSAGE_BYTES_MAX, PIPELINE_IN_FLIGHT_MAX,

@@ -5,9 +5,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::script::REPLY_DEPTH_MAX;
-use super::wire::{self, get_bytes, get_u8, get_u64, get_varint, put_bytes, put_varint};
-use super::{FlatReply, RespValue};
+use crate::types::script::REPLY_DEPTH_MAX;
+use crate::types::wire::{self, get_bytes, get_u8, get_u64, get_varint, put_bytes, put_varint};
+use crate::types::{FlatReply, RespValue};
 
 const WHAT: &str = "RESP value";
 
@@ -79,11 +79,11 @@ impl PackedResp {
         }
     }
 
-    pub(super) fn encode(&self, out: &mut BytesMut) {
+    pub(in crate::types) fn encode(&self, out: &mut BytesMut) {
         put_bytes(out, self.encoded());
     }
 
-    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+    pub(in crate::types) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         get_bytes(input, WHAT).map(|encoded| Self::copy_of(&encoded))
     }
 }

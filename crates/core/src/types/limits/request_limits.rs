@@ -3,11 +3,11 @@
 //! Levels 1 and 2 have constants. From level 3 on, the controller decides the limits, and apply reads them from the log.
 //! Decoders know no level, and use `RequestLimits::CEILING`.
 
-use super::Level;
-use super::limits::{
+use super::{
     FLAT_VALUE_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, ORDINARY_MEMORY_BYTES_MAX,
     TRANSACTION_BYTES_MAX, TRANSACTION_REPLY_BYTES_MAX, TRANSACTION_WORK_BYTES_MAX,
 };
+use crate::types::Level;
 
 /// A request may have one step for this many bytes of its limit.
 const BYTES_PER_STEP: usize = 128;

@@ -1,20 +1,25 @@
 //! The results of writes ([`Reply`]) and reads ([`Answer`]).
 
+pub mod flat_reply;
+pub mod packed_resp;
+pub mod reply_record;
+pub mod resp_value;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::packed_resp::PackedResp;
 use super::LimitSetting;
 use super::batch_commit::{CommitVote, ShardMask};
 use super::commands::StopCause;
 use super::commands::fields::{Value, ValueKind};
 use super::deadline::Deadline;
+use super::error::resource::Resource;
 use super::error::{Error, Reason};
 use super::ids::{RoutingEpoch, Slot, Version};
 use super::key_type::CollectionMeta;
 use super::level::Level;
 use super::limits::{FIELD_WORK, POP_REPLIES_BYTES_MAX};
-use super::packed_resp::PackedResp;
-use super::resource::Resource;
 use super::validate::invalid;
 
 /// The result of one `Write`, decided at apply. Sessions remember it, so it has an encoding (`reply_record`).

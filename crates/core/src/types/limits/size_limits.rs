@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::RequestLimits;
-use super::limits::QUOTA_FACTOR_MAX;
+use super::QUOTA_FACTOR_MAX;
+use crate::types::RequestLimits;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct SizeLimits {

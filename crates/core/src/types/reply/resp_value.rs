@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{ErrorKind, ErrorText, FlatReply, LimitSetting};
+use crate::types::{ErrorKind, ErrorText, FlatReply, LimitSetting};
 
 /// A reply, independent of the client's protocol version
 /// (<https://redis.io/docs/latest/develop/reference/protocol-spec/>). Types that RESP2 lacks are flattened on encoding,

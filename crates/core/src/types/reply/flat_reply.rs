@@ -5,8 +5,8 @@
 
 use bytes::{BufMut, Bytes};
 
-use super::RespValue;
-use super::wire::{self, get_bytes, get_u8, put_bytes};
+use crate::types::RespValue;
+use crate::types::wire::{self, get_bytes, get_u8, put_bytes};
 
 const WHAT: &str = "flat reply";
 
@@ -86,12 +86,12 @@ impl FlatReply {
         matches!(self.shape, FlatShape::Array | FlatShape::Set) || self.count.is_multiple_of(2)
     }
 
-    pub(super) fn encode(&self, out: &mut impl BufMut) {
+    pub(in crate::types) fn encode(&self, out: &mut impl BufMut) {
         out.put_u8(self.shape as u8);
         put_bytes(out, &self.elements);
     }
 
-    pub(super) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
+    pub(in crate::types) fn decode(input: &mut Bytes) -> Result<Self, wire::Error> {
         let shape = match get_u8(input, WHAT)? {
             0 => FlatShape::Array,
             1 => FlatShape::Set,

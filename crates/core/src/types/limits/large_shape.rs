@@ -2,15 +2,16 @@
 
 use bytes::Bytes;
 
-use super::calls::ARGUMENT_BYTES;
-use super::{Command, TransactionStep};
 use crate::types::RequestLimits;
+use crate::types::commands::calls::ARGUMENT_BYTES;
+use crate::types::commands::{Command, TransactionStep};
 use crate::types::limits::CALL_KEYS_MAX;
 
-pub(super) const VALUE_BYTES_CEILING: usize = RequestLimits::CEILING.value_bytes;
+pub(in crate::types) const VALUE_BYTES_CEILING: usize = RequestLimits::CEILING.value_bytes;
 /// Also of watches, of the keys of a call, and of the writes of a script.
-pub(super) const STEPS_CEILING: usize = RequestLimits::CEILING.steps;
-pub(super) const ARGUMENTS_CEILING: usize = RequestLimits::CEILING.request_bytes / ARGUMENT_BYTES;
+pub(in crate::types) const STEPS_CEILING: usize = RequestLimits::CEILING.steps;
+pub(in crate::types) const ARGUMENTS_CEILING: usize =
+    RequestLimits::CEILING.request_bytes / ARGUMENT_BYTES;
 
 const SMALL: RequestLimits = RequestLimits::SMALL;
 
