@@ -6,63 +6,55 @@
 //!
 //! A new Redis command needs nothing here: it is a row in `redis`, and is logged as a [`Call`].
 
-mod acknowledge;
-mod batch_record;
 mod body;
 pub(super) mod calls;
 mod counters;
 mod expiry;
-mod feed_lease;
 pub mod fields;
 mod fills;
-mod following;
 mod group;
+mod internal;
 mod keys;
-mod last_change;
 mod locks;
-mod migration;
 mod operation_kind;
-mod put_back;
-mod put_value;
 mod restore_piece;
 mod scan;
 mod scripts;
 mod strings;
-mod swap_databases;
 mod transaction;
 
-pub use acknowledge::Acknowledge;
+pub use internal::acknowledge::Acknowledge;
 use std::sync::Arc;
 
-pub use batch_record::{
-    AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
-};
 use bytes::{BufMut, Bytes, BytesMut};
 pub use calls::{Call, CallEffect, CallOrigin};
 pub use counters::{Increment, IncrementFloat};
 pub use expiry::{Expire, ExpireCondition};
-pub use feed_lease::{FeedMode, RecordFeed};
 pub use fields::{Condition, Expiry, Value, ValueKind};
 pub use fills::{Fill, FillAnswer, GetOrFill};
-pub use following::{FollowedSource, Replicate, ShardRole};
 pub use group::{Flush, FlushTarget, Overdraft, RaiseVersions, SetEviction, SetLevel, SetLimit};
+pub use internal::batch_record::{
+    AnchoredReply, CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,
+};
+pub use internal::feed_lease::{FeedMode, RecordFeed};
+pub use internal::following::{FollowedSource, Replicate, ShardRole};
+pub use internal::last_change::LastChange;
+pub use internal::migration::{Manifest, Migrate, MigrationStep, Part};
+pub use internal::put_back::{PopSource, PopStep, PutBack};
+pub use internal::put_value::{PutValue, WholeValue};
+pub use internal::swap_databases::SwapDatabases;
 pub use keys::{CopyKey, Delete, Inspect};
-pub use last_change::LastChange;
 pub use locks::{Lock, Renew, Unlock};
-pub use migration::{Manifest, Migrate, MigrationStep, Part};
 pub use operation_kind::OperationKind;
-pub use put_back::{PopSource, PopStep, PutBack};
-pub use put_value::{PutValue, WholeValue};
 pub use restore_piece::RestorePiece;
 pub use scan::{Scan, Size, check_scan};
 pub use scripts::{Script, ScriptResult, ScriptSettings, ScriptUser, StopCause};
 pub use strings::{Append, Get, GetRange, Set, SetRange};
-pub use swap_databases::SwapDatabases;
 pub use transaction::{Transaction, TransactionMode, TransactionStep, Watch, level_of};
 
-use self::batch_record::BATCH_TAG;
 use self::body::{CommandBody, Extended, OVERHEAD_BYTES};
 use self::fields::{CacheSettings, Limits, invalid};
+use self::internal::batch_record::BATCH_TAG;
 use self::scripts::{RESULT_TAG as SCRIPT_RESULT, TIMED_RESULT_TAG};
 use self::transaction::TAG as TRANSACTION;
 use crate::types::compression::Codec;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::batch_record::BATCH_TAG;
 use super::body::{CommandBody, OVERHEAD_BYTES};
 use super::fields::{Condition, Limits, get_count, get_key, put_key};
+use super::internal::batch_record::BATCH_TAG;
 use super::scripts::{RESULT_TAG, TIMED_RESULT_TAG};
 use super::{Call, CallEffect, Command, Query};
 use crate::types::Level;

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::Command;
-use super::body::CommandBody;
-use super::fields::{get_bool, get_count, get_option, put_option};
-use super::transaction::decode_unnested;
 use crate::types::batch_commit::{
     CommitDecision, CommitId, Participant, get_participants, get_shards, get_u128,
     put_participants, put_shards,
 };
+use crate::types::commands::Command;
+use crate::types::commands::body::CommandBody;
+use crate::types::commands::fields::{get_bool, get_count, get_option, put_option};
+use crate::types::commands::transaction::decode_unnested;
 use crate::types::reply::reply_record::{get_reply, get_slot, put_reply, reply_bytes_max};
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{
@@ -19,7 +19,7 @@ use crate::types::{
 };
 
 /// Tag of these records among the commands.
-pub(super) const BATCH_TAG: u8 = 51;
+pub(in crate::types::commands) const BATCH_TAG: u8 = 51;
 const WHAT: &str = "record of a cross-shard batch";
 /// Bounds the fixed fields of a record, a body or a reply.
 const FIXED_BYTES: usize = 80;

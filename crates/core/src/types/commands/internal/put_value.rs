@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::CommandBody;
-use super::fields::{Value, get_count, get_key, get_option, put_key, put_option};
+use crate::types::commands::body::CommandBody;
+use crate::types::commands::fields::{Value, get_count, get_key, get_option, put_key, put_option};
 use crate::types::wire::{self, get_bytes, get_u8, put_bytes, put_varint};
 
 const WHAT: &str = "whole value";

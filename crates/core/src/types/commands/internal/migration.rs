@@ -3,8 +3,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{CommandBody, OVERHEAD_BYTES};
-use super::fields::{get_bounded, put_bounded};
+use crate::types::commands::body::{CommandBody, OVERHEAD_BYTES};
+use crate::types::commands::fields::{get_bounded, put_bounded};
 use crate::types::limits::{
     MIGRATION_POSITIONS_MAX, TRANSFER_RECORD_BYTES_MAX, VERSION_IMPORTED_MAX,
 };

@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{CommandBody, OVERHEAD_BYTES};
-use super::fields::{get_bool, get_count};
+use crate::types::commands::body::{CommandBody, OVERHEAD_BYTES};
+use crate::types::commands::fields::{get_bool, get_count};
 use crate::types::limits::ACKNOWLEDGED_IDS_MAX;
 use crate::types::wire::{self, get_u64, get_varint, put_varint};
 use crate::types::{Origin, RequestId};

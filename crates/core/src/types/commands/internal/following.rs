@@ -3,9 +3,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use super::body::{CommandBody, OVERHEAD_BYTES};
-use super::fields::{get_bounded, put_bounded};
 use crate::types::RoutingEpoch;
+use crate::types::commands::body::{CommandBody, OVERHEAD_BYTES};
+use crate::types::commands::fields::{get_bounded, put_bounded};
 use crate::types::limits::{SOURCE_NAME_BYTES_MAX, TRANSFER_RECORD_BYTES_MAX, VERSION_EPOCH_MAX};
 use crate::types::wire::{self, get_bytes, get_u8, get_varint, put_bytes, put_varint};
 

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::CommandBody;
+use crate::types::commands::body::CommandBody;
 use crate::types::limits::FEED_LEASE_MS;
 use crate::types::wire::{self, get_u8, get_varint, put_varint};
 

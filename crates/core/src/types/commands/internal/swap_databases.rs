@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::CommandBody;
 use crate::types::Database;
+use crate::types::commands::body::CommandBody;
 use crate::types::database::split_stored_key;
 use crate::types::wire::{Error, get_u8};
 

@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::{CommandBody, OVERHEAD_BYTES};
-use super::fields::{get_bool, get_count, get_key, put_key};
+use crate::types::commands::body::{CommandBody, OVERHEAD_BYTES};
+use crate::types::commands::fields::{get_bool, get_count, get_key, put_key};
 use crate::types::limits::large_shape::STEPS_CEILING;
 use crate::types::wire::{self, get_u64, get_varint, put_varint};
 use crate::types::{IdempotencyKey, RequestId};

@@ -2,8 +2,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::body::CommandBody;
-use super::fields::{get_key, put_key};
+use crate::types::commands::body::CommandBody;
+use crate::types::commands::fields::{get_key, put_key};
 use crate::types::{SLOTS, Slot, wire};
 
 /// Encoded bytes of one key: its hash and its slot, little-endian.

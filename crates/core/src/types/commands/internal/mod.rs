@@ -1,0 +1,19 @@
+//! The commands and queries that nodes build for their own mechanisms.
+//!
+//! - **Pops.** A node acknowledges a delivered reply (`acknowledge.rs`), and takes back a pop whose reply reached
+//!   nobody (`put_back.rs`).
+//! - **Requests over several shards.** `batch_record.rs` has the log records of the commit. `put_value.rs` and
+//!   `swap_databases.rs` are writes inside such a commit. `last_change.rs` validates a read over several shards.
+//! - **Migrations.** `migration.rs` has the steps that the source and the target log.
+//! - **The change feed.** `feed_lease.rs` makes a group record its changes. A follower cluster logs the changes of its
+//!   source with `following.rs`.
+
+pub(super) mod acknowledge;
+pub(super) mod batch_record;
+pub(super) mod feed_lease;
+pub(super) mod following;
+pub(super) mod last_change;
+pub(super) mod migration;
+pub(super) mod put_back;
+pub(super) mod put_value;
+pub(super) mod swap_databases;
