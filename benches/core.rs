@@ -14,7 +14,7 @@ use raftcache_core::codec::log_record::{decode_batch, encode_batch};
 use raftcache_core::codec::resp::encode::{Output, Protocol};
 use raftcache_core::codec::resp::parse::{Parser, ParserLimits};
 use raftcache_core::shard::machine::{Machine, MachineConfig};
-use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::snapshot::restore::MachineRestorer;
 use raftcache_core::types::Level;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::slot_set::SlotSet;

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use raftcache_core::rdb::RdbClock;
 use raftcache_core::shard::keyspace::{Entry, NEVER};
-use raftcache_core::shard::restore::ScannedEntry;
+use raftcache_core::shard::snapshot::restore::ScannedEntry;
 use raftcache_core::text::glob;
 use raftcache_core::types::database::client_key;
 use tempfile::TempDir;

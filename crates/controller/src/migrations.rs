@@ -23,8 +23,8 @@ use raftcache_core::cluster::machine::{
     ClusterCommand, ClusterReply, DecideMigration, EndMigration, StartMigration,
 };
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable};
-use raftcache_core::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use raftcache_core::shard::machine::Machine;
+use raftcache_core::shard::migration::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{

@@ -8,7 +8,7 @@ use std::time::Duration;
 use raftcache_controller::JoinState;
 use raftcache_core::cluster::table::{Migration, Phase, RoutingTable, ShardPlacement};
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::shard::ownership;
+use raftcache_core::shard::migration::ownership;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, MigrationId, ShardId};
 use raftcache_raft::lost_replicas::LostReplica;

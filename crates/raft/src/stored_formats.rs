@@ -5,7 +5,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 use raftcache_core::cluster::machine::ClusterMachine;
 use raftcache_core::shard::machine::Machine;
-use raftcache_core::shard::snapshot_record::Chunk;
+use raftcache_core::shard::snapshot::record::Chunk;
 use raftcache_core::types::wire::{self, Newer};
 use raftcache_core::types::{GroupId, LogKey};
 use raftcache_storage::wal::LogRecord;

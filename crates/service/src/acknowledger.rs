@@ -14,8 +14,8 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::redis::pops::is_pop;
-use raftcache_core::shard::large_reply::is_large;
-use raftcache_core::shard::session::Slots;
+use raftcache_core::shard::replies::large_reply::is_large;
+use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::types::commands::Acknowledge;
 use raftcache_core::types::limits::{
     ACKNOWLEDGED_IDS_MAX, POP_REPLIES_BYTES_MAX, POP_REPLY_HOLD_MS,

@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::{Lookup, Machine};
-use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::snapshot::restore::MachineRestorer;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::batch_commit::{CommitDecision, CommitId, CommitVote, Participant};
 use raftcache_core::types::commands::{Prepare, PrepareBody};

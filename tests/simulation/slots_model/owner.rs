@@ -1,7 +1,7 @@
 //! What a group replicates of the slots that it serves: the product's own `ownership` module.
 
 use bytes::BytesMut;
-use raftcache_core::shard::ownership::{Ownership, SlotState};
+use raftcache_core::shard::migration::ownership::{Ownership, SlotState};
 use raftcache_core::types::MigrationId;
 
 use crate::slots_model::controller::{SlotBits, bits_of, set_of};

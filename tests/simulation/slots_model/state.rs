@@ -2,7 +2,7 @@
 //! expect.
 
 use raftcache_core::shard::keyspace::NEVER;
-use raftcache_core::shard::staging::to_target_time;
+use raftcache_core::shard::migration::staging::to_target_time;
 use raftcache_core::types::Manifest;
 
 use crate::slots_model::controller::{SLOTS, SlotBits};

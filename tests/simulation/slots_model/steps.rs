@@ -1,7 +1,7 @@
 //! What each step changes. Where the product's code cannot be called, this says which function it follows.
 
 use raftcache_core::shard::machine::versions_from;
-use raftcache_core::shard::ownership::SlotState;
+use raftcache_core::shard::migration::ownership::SlotState;
 
 use crate::slots_model::controller::{SLOTS, SlotBits, View};
 use crate::slots_model::machines::Number;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use raftcache_core::shard::keyspace::{Refill, Shape, logical_bytes};
-use raftcache_core::shard::snapshot_record::{PageRecord, Record, get_record};
+use raftcache_core::shard::snapshot::record::{PageRecord, Record, get_record};
 use raftcache_core::types::database::client_key;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{SlotSet, wire};

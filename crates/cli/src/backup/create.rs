@@ -14,7 +14,7 @@ use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_client::pb;
 use raftcache_client::shared::error_detail::detail_of;
 use raftcache_core::shard::follower::incomplete_slots;
-use raftcache_core::shard::snapshot_record::{Chunk, Header};
+use raftcache_core::shard::snapshot::record::{Chunk, Header};
 use raftcache_core::text::units::size;
 use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
 use raftcache_storage::snapshot_files::build_allowance;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftcache_core::shard::snapshot_record;
+use raftcache_core::shard::snapshot::record;
 use raftcache_core::types::{GroupId, Level, LogKey, ReplicaId, ShardId, SlotSet, Version, wire};
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ impl BackupManifest {
     pub(super) fn new(cluster_id: &str, unix_ms: u64) -> Self {
         BackupManifest {
             format: FORMAT,
-            snapshots: snapshot_record::format_of(Level::ONE),
+            snapshots: record::format_of(Level::ONE),
             program: env!("CARGO_PKG_VERSION").to_owned(),
             cluster_id: cluster_id.to_owned(),
             begun_unix_ms: unix_ms,
@@ -157,7 +157,7 @@ struct Formats {
 impl Formats {
     fn check(&self) -> Result<(), String> {
         let layout = ("the backup", self.format, 1, LIBRARIES_FORMAT.into());
-        let (min, max) = (SNAPSHOTS_MIN, snapshot_record::FORMAT.into());
+        let (min, max) = (SNAPSHOTS_MIN, record::FORMAT.into());
         let snapshots = self.snapshots.map(|found| ("each snapshot", found, min, max));
         for (what, found, min, max) in std::iter::once(layout).chain(snapshots) {
             if found > max {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_base::runtime::task::spawn_blocking;
 use raftcache_core::shard::machine::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
-use raftcache_core::shard::restore::EntryDecoder;
+use raftcache_core::shard::snapshot::restore::EntryDecoder;
 use raftcache_core::types::Database;
 
 use super::directory::{BackupDirectory, PartScanner};

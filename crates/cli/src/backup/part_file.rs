@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use raftcache_core::shard::snapshot_record::{self, Chunk, Header};
+use raftcache_core::shard::snapshot::record::{self, Chunk, Header};
 use raftcache_core::types::LogKey;
 use raftcache_storage::snapshot_encoder::SnapshotEncoder;
 use raftcache_storage::snapshot_files::{Error, SnapshotFile};
@@ -46,7 +46,7 @@ impl PartFileWriter {
     /// The layout of the snapshot.
     pub(super) fn format(&self) -> anyhow::Result<u8> {
         let first = self.first_chunk.clone().context("the snapshot is empty")?;
-        Ok(snapshot_record::format_of(Chunk::open(first)?.level))
+        Ok(record::format_of(Chunk::open(first)?.level))
     }
 
     pub(super) fn commit(self) -> anyhow::Result<()> {

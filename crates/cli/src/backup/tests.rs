@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use bytes::Bytes;
 use raftcache_core::shard::machine::{ExportLimits, Machine, MachineConfig};
-use raftcache_core::shard::snapshot_record::{Chunk, Header};
+use raftcache_core::shard::snapshot::record::{Chunk, Header};
 use raftcache_core::types::Level;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::*;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
-use raftcache_core::shard::catch_up::FINAL_DELTA_BYTES_MAX;
+use raftcache_core::shard::migration::catch_up::FINAL_DELTA_BYTES_MAX;
 use raftcache_core::types::{Command, Error};
 use raftcache_raft::shard_group::{Leaving, ShardGroup};
 use tokio::time::sleep;

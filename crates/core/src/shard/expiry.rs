@@ -4,8 +4,8 @@
 //! same order. That matters because reaping frees bytes and so decides evictions. Slot and version identify an
 //! entry: versions grow within a slot, whichever groups it belonged to.
 
-use super::bucket_set::BucketSet;
 use super::expiring_hashes::ExpiringHashes;
+use super::keyspace::bucket_set::BucketSet;
 use super::keyspace::{EntryId, EntryRef, NEVER};
 use crate::types::slot::{SLOTS, Slot, slot_of};
 

@@ -5,17 +5,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use raftcache_base::runtime::clock::Instant;
 use raftcache_base::runtime::watch;
-use raftcache_core::shard::catch_up::FINAL_DELTA_BYTES_MAX;
 use raftcache_core::shard::machine::{Machine, MigrationLag};
-use raftcache_core::shard::outgoing::FinalDelta;
-use raftcache_core::shard::session::Slots;
+use raftcache_core::shard::migration::catch_up::FINAL_DELTA_BYTES_MAX;
+use raftcache_core::shard::migration::outgoing::FinalDelta;
+use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Error, MigrationId, Part, Reason, SlotSet, Write};
 use tokio::time::timeout_at;
 
 use super::ShardGroup;
 
-/// Slows the writers of slots that change faster than they are sent (`raftcache_core::shard::catch_up`).
+/// Slows the writers of slots that change faster than they are sent (`raftcache_core::shard::migration::catch_up`).
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     /// Whether there is a `bound`. Without one, a write reads only this flag.

@@ -33,7 +33,7 @@
 //! - **The client leaves while it waits.** Dropping the waiter gives up its places.
 //! - **The client leaves during the pop, or the outcome is `Unknown`.** From level 3 on, the node logs `PutBack`
 //!   (`service/abandoned_pops.rs`, `core/redis/pops.rs`). The shard adds the elements of the remembered reply again
-//!   (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since (`core/shard/popped_keys.rs`). A pop
+//!   (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since (`core/shard/replies/popped_keys.rs`). A pop
 //!   under a caller's request id is never put back, because a retry can fetch its reply (INV-6).
 
 mod wait_list;

@@ -8,7 +8,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::shard::machine::{
     CrossBatch, CrossOutcome, CrossRun, ScriptEnvironment as _, anchor, needs_all_shards,
 };
-use raftcache_core::shard::session::Slots;
+use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Command, Error, Reason, Reply, ShardId};
 use tokio::sync::oneshot;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use raftcache_core::shard::session::Slots;
+use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Error, Reason, Sent, ShardAnswer, ShardOp, Write};
 

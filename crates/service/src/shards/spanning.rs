@@ -7,7 +7,7 @@ use raftcache_base::runtime::backoff::Backoff;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::trace::{self, Stage};
 use raftcache_core::shard::machine::{anchor, needs_all_shards};
-use raftcache_core::shard::session::Slots;
+use raftcache_core::shard::replies::session::Slots;
 use raftcache_core::types::request::ShardSpan;
 use raftcache_core::types::{
     Command, Error, Reason, Reply, RoutingEpoch, Sent, ShardAnswer, ShardId, ShardOp, Transaction,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raftcache_core::feed::{Cause, Content, EffectKind, FeedEvent, KeyEffect, ValueType};
 use raftcache_core::shard::follower::UpdatePacker;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
-use raftcache_core::shard::restore::MachineRestorer;
+use raftcache_core::shard::snapshot::restore::MachineRestorer;
 use raftcache_core::types::{
     Batch, ClockUpdate, Command, Deadline, FollowedSource, Level, MigrationId, Replicate, Reply,
     ShardRole, SlotSet, Value, ValueKind, Version,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use raftcache_core::codec::log_record;
 use raftcache_core::shard::machine::{Machine, MachineConfig};
-use raftcache_core::shard::restore::{MachineRestorer, SnapshotScanner};
+use raftcache_core::shard::snapshot::restore::{MachineRestorer, SnapshotScanner};
 use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use crate::shard::bucket_set::BucketSet;
 use crate::shard::digest::{fold, mix};
+use crate::shard::keyspace::bucket_set::BucketSet;
 
 const PAGE: usize = if cfg!(test) { 4 } else { 1024 };
 /// Stands for a key that has returned. The hash 0 is stored as 1.

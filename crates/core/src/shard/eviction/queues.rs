@@ -1,7 +1,7 @@
 //! The queues that all policies share: doubly linked lists through the entries. A hash table would cost two more
 //! cache misses per promotion (docs/adr/0004).
 
-use crate::shard::slab::EntryId;
+use crate::shard::keyspace::slab::EntryId;
 
 /// The number of ranks. Each has one queue for the keys that a volatile policy protects, and one for the others.
 pub const RANKS: u8 = 32;

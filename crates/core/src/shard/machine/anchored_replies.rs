@@ -3,9 +3,9 @@
 
 use super::Machine;
 use crate::shard::batch_state::PreparedCommit;
-use crate::shard::large_reply::{LargeReply, is_large};
-use crate::shard::session::{RetryStatus, Slots};
-use crate::shard::stored_reply::weight_of;
+use crate::shard::replies::large_reply::{LargeReply, is_large};
+use crate::shard::replies::session::{RetryStatus, Slots};
+use crate::shard::replies::stored_reply::weight_of;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::batch_commit::ShardMask;
 use crate::types::commands::{AnchoredReply, PreparedRequest};

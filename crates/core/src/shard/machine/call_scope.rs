@@ -14,7 +14,7 @@ use crate::redis::call::{Db, Ttl, View, wrong_type};
 use crate::redis::cause::Cause;
 use crate::shard::digest::fold;
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, Shape};
-use crate::shard::popped_keys::PoppedKey;
+use crate::shard::replies::popped_keys::PoppedKey;
 use crate::types::limits::{DRAIN_RESERVE_SHARE, WORK_LOOKUP_BYTES, WORK_SCAN_BYTES};
 use crate::types::{
     Call, CallEffect, CallOrigin, CollectionType, Condition, Level, Refusal, RespValue, ValueKind,

@@ -6,7 +6,7 @@ use crate::feed::{Effect, EffectKind, Point, RecordBody};
 use crate::redis::cause::Cause;
 use crate::redis::command_table::call_row;
 use crate::shard::keyspace::{EntryId, EntryRef, slot_of_position};
-use crate::shard::ownership::{Ownership, SlotState};
+use crate::shard::migration::ownership::{Ownership, SlotState};
 use crate::shard::recording::effect_ring::{Attachment, EffectHeader};
 use crate::shard::recording::recorder::{Recorder, Unrecorded};
 use crate::shard::recording::recording_lease::FeedLease;

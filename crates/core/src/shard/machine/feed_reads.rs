@@ -12,7 +12,7 @@ use crate::feed::{
 use crate::shard::keyspace::{
     EntryRef, position, slot_of_position, slot_position, slot_position_last,
 };
-use crate::shard::ownership::SlotState;
+use crate::shard::migration::ownership::SlotState;
 use crate::shard::recording::effect_ring::{
     Attachment, EffectHeader, EffectRef, EffectRing, Recorded,
 };

@@ -4,7 +4,7 @@
 
 use super::Machine;
 use crate::shard::keyspace::{Entry, EntryRef, slot_position, slot_position_last};
-use crate::shard::ownership::SlotState;
+use crate::shard::migration::ownership::SlotState;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::slot::slot_of;
 use crate::types::{Database, Refusal, Slot, Watch};

@@ -3,8 +3,8 @@
 
 use super::Machine;
 use crate::redis::pops::{is_pop, is_revocable};
-use crate::shard::large_reply::{LargeReply, is_large};
-use crate::shard::session::Slots;
+use crate::shard::replies::large_reply::{LargeReply, is_large};
+use crate::shard::replies::session::Slots;
 use crate::types::reply::STEP_REPLY_BYTES;
 use crate::types::{
     CallEffect, Command, IdempotencyKey, Origin, Refusal, Reply, SlotSet, TransactionStep,

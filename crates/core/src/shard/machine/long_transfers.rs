@@ -5,7 +5,7 @@ use super::Machine;
 use crate::collection::joins_fragments;
 use crate::shard::follower::is_long_update;
 use crate::shard::pieces::CollectionPiece;
-use crate::shard::snapshot_record::{Record, get_record};
+use crate::shard::snapshot::record::{Record, get_record};
 use crate::testing::tiny;
 use crate::types::{Command, Migrate, MigrationStep};
 

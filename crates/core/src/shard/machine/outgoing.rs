@@ -1,16 +1,16 @@
-//! The leader reads the slots of an outgoing migration (see `shard::outgoing`). Nothing here changes replicated
+//! The leader reads the slots of an outgoing migration (see `shard::migration::outgoing`). Nothing here changes replicated
 //! state.
 
 use super::Machine;
-use crate::shard::catch_up::{FENCED_ENTRY_BYTES_MAX, FENCED_TREE_BYTES_MAX};
 use crate::shard::eviction::Links;
 use crate::shard::keyspace::{
     EntryId, EntryRef, slot_of_position, slot_position, slot_position_last,
 };
-pub use crate::shard::outgoing::MigrationLag;
-use crate::shard::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
-use crate::shard::outgoing_trees::TreeDelta;
-use crate::shard::popped_keys::PoppedKey;
+use crate::shard::migration::catch_up::{FENCED_ENTRY_BYTES_MAX, FENCED_TREE_BYTES_MAX};
+pub use crate::shard::migration::outgoing::MigrationLag;
+use crate::shard::migration::outgoing::{FinalDelta, OutgoingMigration, PartWriter};
+use crate::shard::migration::outgoing_trees::TreeDelta;
+use crate::shard::replies::popped_keys::PoppedKey;
 use crate::shard::unfilled::Unfilled;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::{Manifest, MigrationId, Part, Slot, SlotSet};

@@ -3,9 +3,9 @@
 
 use super::Machine;
 use crate::redis::pops::{is_pop, is_revocable};
-use crate::shard::session::Slots;
-use crate::shard::session_record::join_fragments;
-use crate::shard::staging::StagedSession;
+use crate::shard::migration::staging::StagedSession;
+use crate::shard::replies::session::Slots;
+use crate::shard::replies::session_record::join_fragments;
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLIES_BYTES_MAX, REMEMBERED_BYTES_MAX};
 use crate::types::{Command, IdempotencyKey, MigrationId, Origin, Refusal, Reply};

@@ -9,7 +9,7 @@ use super::late_answer::{LateAnswer, LateSink, part_of};
 use super::prefetch::GROUP;
 use crate::shard::digest::{EntrySums, fold};
 use crate::shard::keyspace::{EntryId, EntryRef, NEVER, VerifyCursor};
-use crate::shard::ownership::Ownership;
+use crate::shard::migration::ownership::Ownership;
 use crate::types::Level;
 use crate::types::limits::LOCKS_BYTES_SHARE;
 use crate::types::slot::slot_of;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::Machine;
 use super::overlay::ShardSource;
 use crate::shard::keyspace::EntryRef;
-use crate::shard::session::Slots;
+use crate::shard::replies::session::Slots;
 use crate::types::limits::{FLAT_VALUE_BYTES_MAX, ORDINARY_MEMORY_BYTES_MAX};
 use crate::types::{CallEffect, Command, Refusal, RequestLimits, TransactionStep, Write};
 

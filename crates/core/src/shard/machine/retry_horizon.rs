@@ -14,9 +14,9 @@
 use std::collections::BTreeMap;
 
 use super::Machine;
-use crate::shard::ownership::SlotState;
-use crate::shard::session::{Session, Slots};
-use crate::shard::staging::StagedSession;
+use crate::shard::migration::ownership::SlotState;
+use crate::shard::migration::staging::StagedSession;
+use crate::shard::replies::session::{Session, Slots};
 use crate::types::{Command, IdempotencyKey, MigrationId, Origin, Slot, SlotSet, Write};
 
 /// The upper 32 bits of a marker's id. The migration and the horizons of nodes and of callers follow, 32 bits each.

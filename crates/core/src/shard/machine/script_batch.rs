@@ -13,7 +13,7 @@ use super::script_host::{ScriptEnvironment, ScriptOutcome, ScriptRun, interrupti
 use super::script_keys::{OwnKeys, ShardRules};
 use crate::redis::pubsub::without_messages;
 use crate::shard::keyspace::logical_bytes;
-use crate::shard::session::Slots;
+use crate::shard::replies::session::Slots;
 use crate::types::limits::SCRIPT_BUSY_MS;
 use crate::types::script::Interpreter;
 use crate::types::{Batch, Command, Origin, Refusal, Reply, Script, ScriptResult, Write};

@@ -6,7 +6,7 @@
 use super::Machine;
 use super::anchored_replies::reply_of_one_shard;
 use crate::redis::pops::is_pop;
-use crate::shard::session::{RetryStatus, Slots};
+use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Command, Refusal, Reply, ScriptResult, Write};
 

@@ -9,7 +9,7 @@ use super::Machine;
 use super::evict::Footprint;
 use crate::shard::eviction::{Grade, Links};
 use crate::shard::keyspace::EntryId;
-use crate::shard::session::Slots;
+use crate::shard::replies::session::Slots;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::Prepare;
 use crate::types::slot::slot_of;

@@ -9,8 +9,8 @@ use crate::collection::Large;
 use crate::redis::cause::Cause;
 use crate::shard::digest::{of_entry, of_mark};
 use crate::shard::eviction::{Grade, Links};
+use crate::shard::keyspace::packed::PACKED_BYTES_MAX;
 use crate::shard::keyspace::{EntryId, EntryParts, EntryRef, NEVER, Shape};
-use crate::shard::packed::PACKED_BYTES_MAX;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::{Found, Value, Version};
 

@@ -46,7 +46,7 @@ use super::tests::model::Model;
 use super::tests::model::random::{any_log, owned};
 use super::{Lookup, Machine, MachineConfig};
 use crate::shard::keyspace::{Keyspace, logical_bytes};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::slot_set::SlotSet;

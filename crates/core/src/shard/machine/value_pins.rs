@@ -9,7 +9,7 @@ use super::Machine;
 use crate::feed::Content;
 use crate::shard::follower::{SourceUpdate, key_effect};
 use crate::shard::keyspace::position;
-use crate::shard::staging::Staging;
+use crate::shard::migration::staging::Staging;
 use crate::shard::tiered::{PinnedValue, TierLink, TierUsage, WeakValue};
 use crate::types::commands::CommitRecord;
 use crate::types::{

@@ -1,4 +1,4 @@
-//! Snapshots of the machine: `shard::snapshot` has the walk, `shard::restore` the restore.
+//! Snapshots of the machine: `shard::snapshot` has the walk, `shard::snapshot::restore` the restore.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{Machine, MachineConfig};
 use crate::shard::snapshot::SnapshotWalk;
-use crate::shard::snapshot_record::Header;
+use crate::shard::snapshot::record::Header;
 use crate::shard::unfilled::Unfilled;
 use crate::types::slot_set::SlotSet;
 

@@ -6,7 +6,7 @@ use crate::shard::digest::fold;
 use crate::types::wire::{Error, get_varint, put_varint};
 use crate::types::{FeedMode, RecordFeed};
 
-/// The lease's tag among the records of `snapshot_record`.
+/// The lease's tag among the records of `snapshot::record`.
 pub const RECORD_FEED_LEASE: u8 = 14;
 
 /// A deadline in log time for each mode; 0 if that mode is off.

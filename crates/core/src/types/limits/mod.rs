@@ -192,7 +192,7 @@ pub const PUT_BACK_MS_MAX: u64 = 4 * 60 * 1_000;
 pub const REMEMBERED_BYTES_MAX: usize = 6656 * 1024;
 /// Request ids in one acknowledgement.
 pub const ACKNOWLEDGED_IDS_MAX: usize = 1024;
-/// A session unused for this long is forgotten, milliseconds of the group's age (`shard::retry_memory`).
+/// A session unused for this long is forgotten, milliseconds of the group's age (`shard::replies::retry_memory`).
 pub const SESSION_IDLE_MS_MAX: u64 = 10 * 60 * 1_000;
 /// Most that one log entry adds to the age of a group, milliseconds, however far log time jumps.
 pub const AGE_STEP_MS_MAX: u64 = 1_000;

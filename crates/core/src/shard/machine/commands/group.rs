@@ -11,9 +11,9 @@ use crate::shard::eviction::EvictionHistory;
 use crate::shard::expiry::Deadlines;
 use crate::shard::keyspace::{EntryId, Keyspace, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
-use crate::shard::ownership::SlotState;
+use crate::shard::migration::ownership::SlotState;
+use crate::shard::migration::staging::Staging;
 use crate::shard::recording::recorder::Unrecorded;
-use crate::shard::staging::Staging;
 use crate::types::{
     Database, Flush, FlushTarget, RaiseVersions, Reply, SetLevel, SetLimit, SlotSet,
 };
@@ -161,7 +161,7 @@ impl Machine {
 mod tests {
     use super::*;
     use crate::shard::machine::commands::tests::*;
-    use crate::shard::restore::MachineRestorer;
+    use crate::shard::snapshot::restore::MachineRestorer;
     use crate::types::Command;
 
     #[test]

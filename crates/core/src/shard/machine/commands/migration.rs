@@ -1,4 +1,4 @@
-//! `Migrate`: the steps by which slots leave or join this group. See `shard::ownership` for their states.
+//! `Migrate`: the steps by which slots leave or join this group. See `shard::migration::ownership` for their states.
 
 use std::sync::Arc;
 
@@ -6,10 +6,10 @@ use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
 use crate::shard::machine::evict::Footprint;
 use crate::shard::machine::{Machine, entry_bytes_max};
-use crate::shard::ownership::SlotState;
-use crate::shard::popped_keys::PoppedKey;
+use crate::shard::migration::ownership::SlotState;
+use crate::shard::migration::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
 use crate::shard::recording::recorder::Unrecorded;
-use crate::shard::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};
+use crate::shard::replies::popped_keys::PoppedKey;
 use crate::testing::probe::{Probe, reached};
 use crate::types::{Level, Manifest, Migrate, MigrationId, MigrationStep, Part, Reply, SlotSet};
 

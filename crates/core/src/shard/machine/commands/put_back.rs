@@ -3,8 +3,8 @@
 use crate::redis::pops::{finishes_if_abandoned, inverse_of};
 use crate::shard::keyspace::NEVER;
 use crate::shard::machine::Machine;
-use crate::shard::session::Slots;
-use crate::shard::stored_reply::StoredReply;
+use crate::shard::replies::session::Slots;
+use crate::shard::replies::stored_reply::StoredReply;
 use crate::types::commands::PutBack;
 use crate::types::slot::slot_of;
 use crate::types::{Call, CallEffect, Refusal, Reply, RespValue};

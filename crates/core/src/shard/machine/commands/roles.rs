@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::shard::follower::{CopyState, FollowPoint, MovedCursor};
 use crate::shard::keyspace::EntryRef;
 use crate::shard::machine::{Machine, versions_from};
-use crate::shard::snapshot_record::follower_record;
+use crate::shard::snapshot::record::follower_record;
 use crate::types::slot::slot_of;
 use crate::types::{
     Command, Expiry, Flush, FlushTarget, MigrationId, Refusal, Reply, ShardRole, SlotSet,

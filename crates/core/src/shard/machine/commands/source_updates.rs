@@ -13,7 +13,7 @@ use crate::shard::follower::{SourceStep, SourceUpdate, UpdateError, key_effect, 
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, NEVER, Shape};
 use crate::shard::machine::evict::Footprint;
 use crate::shard::machine::{Machine, versions_from};
-use crate::shard::ownership::SlotState;
+use crate::shard::migration::ownership::SlotState;
 use crate::shard::pieces::NumberedPage;
 use crate::shard::unspillable;
 use crate::shard::uploads::Upload;

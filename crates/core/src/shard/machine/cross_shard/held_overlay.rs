@@ -17,7 +17,7 @@ use crate::shard::machine::overlay::{Overlay, ShardSource};
 use crate::shard::machine::overlay_budget::OverlayBudget;
 use crate::shard::machine::request_steps::RequestSteps;
 use crate::shard::machine::script_keys::ShardRules;
-use crate::shard::session::{RetryStatus, Slots};
+use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{
     AnchoredReply, PrepareBody, PreparedRequest, PreparedWrite, RoomCredit,

@@ -1,7 +1,7 @@
 use super::*;
 use crate::shard::machine::MachineConfig;
 use crate::shard::machine::tests::{SEED, apply, at, put};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_MAX};
 use crate::types::slot::slot_of;

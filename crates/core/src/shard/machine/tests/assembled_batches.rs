@@ -8,7 +8,7 @@ use super::{at, config, put, value_of};
 use crate::codec::part_record::{ShardEntry, check_entry_format, encode_commands, is_long};
 use crate::shard::assembly::checksum_with;
 use crate::shard::machine::{Machine, MachineConfig};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::{
     Batch, Command, EvictionPolicy, Level, Refusal, Reply, RequestId, SlotSet, Transaction,
     TransactionStep, Watch, Write, wire,

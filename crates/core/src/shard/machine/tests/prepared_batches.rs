@@ -15,7 +15,7 @@ use crate::redis::pops::put_backs;
 use crate::shard::assembly::checksum_with;
 use crate::shard::machine::commands::tests::version;
 use crate::shard::machine::{Machine, MachineConfig};
-use crate::shard::session::{RetryStatus, Slots};
+use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, disable};
 use crate::types::batch_commit::*;
 use crate::types::commands::{

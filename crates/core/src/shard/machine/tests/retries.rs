@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::{apply, at, config, delete, put, write};
 use crate::shard::machine::Machine;
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_BYTES_MAX, SESSIONS_MAX};
 use crate::types::{
     Command, Condition, IdempotencyKey, Increment, Origin, Refusal, Reply, RequestId, Sent,

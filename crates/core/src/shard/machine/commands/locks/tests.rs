@@ -2,7 +2,7 @@ use super::*;
 use crate::shard::machine::commands::tests::*;
 use crate::shard::machine::tests::config;
 use crate::shard::machine::{MachineConfig, versions_from};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::{
     Answer, Batch, ClockUpdate, Command, Condition, Deadline, Delete, Expiry, Flush, Get,
     Increment, Inspect, Level, Query, RequestId, SetLimit, Transaction, TransactionStep, Watch,

@@ -7,7 +7,7 @@ use crate::shard::machine::tests::model::random::{any_write, key};
 use crate::shard::machine::tests::policies::{change, check_restored};
 use crate::shard::machine::tests::{SEED, apply, at, put, set, write};
 use crate::shard::machine::{Lookup, MachineConfig};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::Level;
 use crate::types::slot::slot_of;
 use crate::types::{

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use crate::feed::{FeedReply, FeedRequest, Topology};
 use crate::shard::machine::tests::{at, config, write};
 use crate::shard::machine::{Machine, MachineConfig, version_epoch, versions_from};
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::slot::slot_of;
 use crate::types::{
     Batch, Command, FeedMode, Flush, Generation, Level, Migrate, MigrationId, MigrationStep,

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::shard::machine::tests::call_rows::restored;
-use crate::shard::restore::MachineRestorer;
+use crate::shard::snapshot::restore::MachineRestorer;
 use crate::testing::tiny;
 
 impl ThreeShards {

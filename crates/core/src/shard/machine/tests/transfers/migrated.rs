@@ -1,10 +1,10 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::shard::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use crate::shard::machine::MigrationLag;
 use crate::shard::machine::tests::long_strings::fill_long;
 use crate::shard::machine::tests::{apply, at};
+use crate::shard::migration::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use crate::types::slot::slot_of;
 use crate::types::{
     Command, Flush, Migrate, MigrationId, MigrationStep, Part, Reply, RoutingEpoch, SlotSet,

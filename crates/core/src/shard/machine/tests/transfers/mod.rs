@@ -17,7 +17,9 @@ use super::config;
 use crate::shard::digest::of_entry;
 use crate::shard::machine::commands::tests::{OFF_MS, run, say};
 use crate::shard::machine::{Machine, MachineConfig};
-use crate::shard::restore::{EntryDecoder, MachineRestorer, ScannedEntry, SnapshotScanner};
+use crate::shard::snapshot::restore::{
+    EntryDecoder, MachineRestorer, ScannedEntry, SnapshotScanner,
+};
 use crate::types::{ClockUpdate, Command, Level, Refusal, Reply, RespValue, wire};
 
 /// `@x` is one of two keys of a family, `@?` any key, `N` a number, and `WIDE` an element that no small form holds.

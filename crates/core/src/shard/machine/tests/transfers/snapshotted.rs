@@ -1,6 +1,6 @@
 use super::*;
 use crate::shard::machine::tests::{apply, at};
-use crate::shard::snapshot_record::format_of;
+use crate::shard::snapshot::record::format_of;
 use crate::types::{Command, Flush};
 
 fn step(machine: &mut Machine, line: &str) -> (RespValue, u64) {

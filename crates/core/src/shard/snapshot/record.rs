@@ -9,19 +9,19 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::assembly::{LoggedPart, RECORD_PART};
-use super::batch_state::RECORD_BATCH_PIECE;
-use super::eviction::EvictionRecord;
-use super::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
-use super::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
-use super::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
-use super::removals::{Removals, get_removals};
-use super::session::Session;
-use super::session_record::{get_session, put_session};
-pub use super::snapshot_header::Header;
-use super::staging::Staging;
-use super::unfilled::{Unfilled, ValueHoles};
+pub use super::header::Header;
 use crate::collection::{Large, Pages, page_level, validate_small};
+use crate::shard::assembly::{LoggedPart, RECORD_PART};
+use crate::shard::batch_state::RECORD_BATCH_PIECE;
+use crate::shard::eviction::EvictionRecord;
+use crate::shard::keyspace::{Entry, EntryParts, EntryRef, Refill, Shape};
+use crate::shard::migration::staging::Staging;
+use crate::shard::recording::recording_lease::{FeedLease, RECORD_FEED_LEASE};
+use crate::shard::removals::{Removals, get_removals};
+use crate::shard::replies::popped_keys::{PoppedKey, RECORD_POPPED_KEY};
+use crate::shard::replies::session::Session;
+use crate::shard::replies::session_record::{get_session, put_session};
+use crate::shard::unfilled::{Unfilled, ValueHoles};
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::wire::{
     Error, get_bytes, get_u8, get_u32, get_u64, get_varint, put_bytes, put_varint,
@@ -172,7 +172,7 @@ impl ChunkWriter {
 ///
 /// # Panics
 /// If it holds a large collection, which needs `TreeRecords`.
-pub(super) fn put_entry(
+pub(in crate::shard) fn put_entry(
     out: &mut BytesMut,
     holes: &mut ValueHoles,
     entry: &EntryRef<'_>,
@@ -494,8 +494,8 @@ fn get_entry(input: &mut Bytes, shape: Shape) -> Result<EntryRecord, Error> {
 mod tests {
     use super::*;
     use crate::shard::keyspace::Keyspace;
-    use crate::shard::ownership::Ownership;
-    use crate::shard::retry_memory::Ages;
+    use crate::shard::migration::ownership::Ownership;
+    use crate::shard::replies::retry_memory::Ages;
     use crate::types::wire::hex;
     use crate::types::{Slot, SlotSet};
 

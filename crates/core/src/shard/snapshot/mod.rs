@@ -7,20 +7,24 @@
 //!
 //! A large collection is cloned when the walk reaches it, and written in pages over as many chunks as it needs.
 
+mod header;
+pub mod record;
+pub mod restore;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
+use self::record::{ChunkWriter, Header, TreeRecords, follower_record};
 use super::assembly::LoggedPart;
 use super::batch_state::piece_record;
 use super::eviction::{EvictionExport, Links};
 use super::keyspace::{Entry, EntryId, EntryRef, Keyspace};
-use super::popped_keys::PoppedKey;
+use super::migration::staging::Staging;
 use super::removals::Removals;
-use super::session::Session;
-use super::snapshot_record::{ChunkWriter, Header, TreeRecords, follower_record};
-use super::staging::Staging;
+use super::replies::popped_keys::PoppedKey;
+use super::replies::session::Session;
 use super::unfilled::Unfilled;
 use super::uploads::Uploads;
 use crate::collection::Large;

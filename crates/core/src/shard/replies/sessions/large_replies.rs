@@ -2,9 +2,9 @@
 //! admitted while the held ones fit that budget, so a table exceeds it by one reply at most (INV-8).
 
 use super::{Sessions, WriteStamp};
-use crate::shard::large_reply::LargeReply;
-use crate::shard::session::{RememberedReply, Retention, Slots};
-use crate::shard::stored_reply::StoredReply;
+use crate::shard::replies::large_reply::LargeReply;
+use crate::shard::replies::session::{RememberedReply, Retention, Slots};
+use crate::shard::replies::stored_reply::StoredReply;
 use crate::types::{IdempotencyKey, Reply, SlotSet};
 
 /// Whether nothing may displace the reply.

@@ -10,13 +10,13 @@ use std::mem::take;
 
 use bytes::{Bytes, BytesMut};
 
-use super::digest::of_entry;
-use super::keyspace::{Entry, EntryRef, logical_bytes, position_of, slot_of_position};
 use super::outgoing_trees::{OutgoingTrees, TreeDelta};
-use super::recording::recording_lease::FeedLease;
-use super::snapshot_record::{put_entry, put_session_record};
 use super::staging::StagedSession;
-use super::unfilled::{Unfilled, ValueHoles};
+use crate::shard::digest::of_entry;
+use crate::shard::keyspace::{Entry, EntryRef, logical_bytes, position_of, slot_of_position};
+use crate::shard::recording::recording_lease::FeedLease;
+use crate::shard::snapshot::record::{put_entry, put_session_record};
+use crate::shard::unfilled::{Unfilled, ValueHoles};
 use crate::types::limits::{MIGRATION_PART_BYTES, MIGRATION_POSITIONS_MAX};
 use crate::types::{Manifest, MigrationId, Part, SlotSet};
 

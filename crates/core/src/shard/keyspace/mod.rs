@@ -6,21 +6,28 @@
 //! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
 //! hash. Scans walk it, and slots find their keys (docs/adr/0008).
 
+pub(super) mod bucket_set;
+mod cache_entry;
+mod entry_data;
+mod entry_sizes;
+mod key_index;
+pub(super) mod packed;
+pub mod shape;
+pub(super) mod slab;
+
 use std::sync::Arc;
 
-use super::bucket_set::BucketSet;
-pub use super::cache_entry::hash_key;
-pub use super::cache_entry::{Entry, EntryParts, EntryRef, NEVER};
-pub use super::entry_data::ValueBytes;
-use super::entry_data::{EntryData, SplitData};
-use super::entry_sizes::{EntrySizes, TRACKED_BYTES_MIN};
+use self::bucket_set::BucketSet;
+pub use self::cache_entry::{Entry, EntryParts, EntryRef, NEVER, hash_key};
+pub use self::entry_data::ValueBytes;
+use self::entry_data::{EntryData, SplitData};
+use self::entry_sizes::{EntrySizes, TRACKED_BYTES_MIN};
+use self::key_index::KeyIndex;
+pub use self::shape::{Refill, Shape};
+pub use self::slab::EntryId;
+use self::slab::{CellClass, Slab};
 use super::eviction::{Link, Links};
-use super::key_index::KeyIndex;
-use super::packed;
-pub use super::shape::{Refill, Shape};
-pub use super::slab::EntryId;
-use super::slab::{CellClass, Slab};
-use super::snapshot_record::EntryRecord;
+use super::snapshot::record::EntryRecord;
 use super::tiered::{SPILLED_BYTES_MIN, TierLink, TierUsage, TieredValue, WeakValue};
 use crate::collection::Large;
 use crate::types::database::DATABASES;

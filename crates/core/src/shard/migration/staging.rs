@@ -7,15 +7,15 @@ use std::ops::Bound;
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::digest::{fold, of_entry};
-use super::eviction::tick_of;
-use super::follower::MovedCursor;
-use super::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
-use super::popped_keys::{PoppedKey, PoppedKeys};
-use super::recording::recording_lease::FeedLease;
-use super::session::Session;
-use super::snapshot_record::{Record, get_record};
 use crate::collection::{Large, ValueClock};
+use crate::shard::digest::{fold, of_entry};
+use crate::shard::eviction::tick_of;
+use crate::shard::follower::MovedCursor;
+use crate::shard::keyspace::{Entry, EntryRef, Keyspace, NEVER, position_of};
+use crate::shard::recording::recording_lease::FeedLease;
+use crate::shard::replies::popped_keys::{PoppedKey, PoppedKeys};
+use crate::shard::replies::session::Session;
+use crate::shard::snapshot::record::{Record, get_record};
 use crate::types::wire::{Error, get_u8, get_u64, get_varint, put_varint};
 use crate::types::{Level, Manifest, Origin, Part};
 
@@ -94,8 +94,8 @@ pub struct Staging {
     /// Parts received so far.
     parts: u32,
     /// Only in a follower cluster.
-    pub(super) cursor: Option<MovedCursor>,
-    pub(super) popped: PoppedKeys,
+    pub(in crate::shard) cursor: Option<MovedCursor>,
+    pub(in crate::shard) popped: PoppedKeys,
     entries: BTreeMap<u32, Vec<StagedEntry>>,
     /// The entries with large collections, by key. Until the seal, one may lack pages or patches.
     trees: BTreeMap<Bytes, StagedEntry>,
@@ -257,7 +257,7 @@ impl Staging {
     }
 
     /// Adds an entry to the totals and the digest. A `SnapshotScanner` calls it without storing the entry.
-    pub(super) fn on_insert(&mut self, entry: &EntryRef<'_>) {
+    pub(in crate::shard) fn on_insert(&mut self, entry: &EntryRef<'_>) {
         self.keys += 1;
         self.bytes += entry.bytes();
         self.unspillable_bytes += entry.unspillable_bytes();

@@ -7,12 +7,12 @@ pub(super) const TRACKED_BYTES_MIN: u64 = 64 * 1024;
 
 /// The number of entries of each size.
 #[derive(Debug, Default)]
-pub(super) struct EntrySizes(BTreeMap<u64, usize>);
+pub(in crate::shard) struct EntrySizes(BTreeMap<u64, usize>);
 
 impl EntrySizes {
     /// Adds an entry if `sign` is 1, and subtracts it if it is -1.
     #[cold]
-    pub(super) fn count(&mut self, bytes: u64, sign: i8) {
+    pub(in crate::shard) fn count(&mut self, bytes: u64, sign: i8) {
         let count = self.0.entry(bytes).or_default();
         *count = count.strict_add_signed(sign.into());
         if *count == 0 {
@@ -20,7 +20,7 @@ impl EntrySizes {
         }
     }
 
-    pub(super) fn largest(&self) -> u64 {
+    pub(in crate::shard) fn largest(&self) -> u64 {
         self.0.last_key_value().map_or(0, |(bytes, _)| *bytes)
     }
 }

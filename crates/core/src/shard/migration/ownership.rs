@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::digest::fold;
+use crate::shard::digest::fold;
 use crate::types::wire::{Error, get_u8, get_varint, put_varint};
 use crate::types::{MigrationId, RoutingEpoch, SLOTS, Slot, SlotSet};
 

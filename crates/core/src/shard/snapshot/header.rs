@@ -1,10 +1,10 @@
-//! The header of a snapshot, which its first chunk begins with (`snapshot_record`).
+//! The header of a snapshot, which its first chunk begins with (`snapshot::record`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::ownership::Ownership;
-use super::retry_memory::Ages;
+use crate::shard::migration::ownership::Ownership;
+use crate::shard::replies::retry_memory::Ages;
 use crate::types::Level;
 use crate::types::wire::{Error, get_u8, get_u64};
 
@@ -44,7 +44,7 @@ pub struct Header {
 }
 
 impl Header {
-    pub(super) fn encode(&self, out: &mut BytesMut) {
+    pub(in crate::shard) fn encode(&self, out: &mut BytesMut) {
         for value in [
             self.log_time_ms,
             self.bytes_max,

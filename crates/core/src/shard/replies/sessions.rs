@@ -22,12 +22,12 @@ use bytes::BytesMut;
 use lru::LruCache;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::digest::fold;
 use super::session::{
     LISTED_SLOTS_MAX, REPLY_BYTES, RememberedReply, Retention, RetryStatus, SESSION_BYTES, Session,
     Slots,
 };
 use super::stored_reply::StoredReply;
+use crate::shard::digest::fold;
 use crate::testing::probe::{Probe, reached};
 use crate::types::limits::{
     REMEMBERED_BYTES_MAX, SESSION_IDLE_MS_MAX, SESSION_REPLIES_MAX, SESSION_REPLY_BYTES_MAX,

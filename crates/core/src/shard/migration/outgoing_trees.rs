@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::eviction::Links;
-use super::keyspace::{EntryRef, Keyspace, logical_bytes};
-use super::snapshot_record::{TreeRecords, tree_removed};
 use crate::collection::Large;
+use crate::shard::eviction::Links;
+use crate::shard::keyspace::{EntryRef, Keyspace, logical_bytes};
+use crate::shard::snapshot::record::{TreeRecords, tree_removed};
 use crate::types::limits::{MIGRATION_PART_BYTES, TRANSFER_PAGE_BYTES};
 
 /// Lag of one write besides its change in size. It is more than a typical patch: elements cost the target more than

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use super::digest::fold;
 use super::large_reply::LargeReply;
 use super::session::{RetryStatus, Session, Slots};
 use super::session_record::{join_fragments, split_session};
 use super::sessions::{Sessions, WriteStamp};
 use super::stored_reply::StoredReply;
+use crate::shard::digest::fold;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::limits::AGE_STEP_MS_MAX;
 use crate::types::slot_set::SlotSet;

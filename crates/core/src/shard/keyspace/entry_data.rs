@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::tiered::TieredValue;
 use crate::collection::Large;
+use crate::shard::tiered::TieredValue;
 
 /// A clone shares the data.
 #[derive(Clone, Debug)]

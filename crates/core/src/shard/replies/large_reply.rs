@@ -4,7 +4,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::digest::fold;
+use crate::shard::digest::fold;
 use crate::testing::tiny;
 use crate::types::commands::fields::{get_bool, get_count, get_option, put_option};
 use crate::types::limits::{

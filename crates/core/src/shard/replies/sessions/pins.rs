@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::Sessions;
-use crate::shard::session::Retention;
+use crate::shard::replies::session::Retention;
 use crate::types::limits::{POP_REPLIES_BYTES_MAX, POP_REPLY_HOLD_MS};
 use crate::types::{IdempotencyKey, RequestId};
 

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::digest::fold;
 use super::stored_reply::StoredReply;
+use crate::shard::digest::fold;
 use crate::types::limits::{
     MIGRATION_REPLY_BYTES_MAX, ORDINARY_ENTRY_STEPS_MAX, SESSION_REPLIES_MAX,
 };

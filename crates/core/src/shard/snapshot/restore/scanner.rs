@@ -7,7 +7,7 @@ use crate::collection::Large;
 use crate::shard::digest::EntrySums;
 use crate::shard::eviction::tick_of;
 use crate::shard::keyspace::{Entry, Keyspace};
-use crate::shard::snapshot_record::{Header, Record, TreeRecords, get_record, put_entry};
+use crate::shard::snapshot::record::{Header, Record, TreeRecords, get_record, put_entry};
 use crate::shard::unfilled::ValueHoles;
 use crate::types::limits::TRANSFER_PAGE_BYTES;
 use crate::types::wire::Error;

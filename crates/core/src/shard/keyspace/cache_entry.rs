@@ -10,8 +10,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::entry_data::{EntryData, SplitData, ValueBytes};
 use super::shape::{Refill, Shape};
-use super::tiered::{SPILLED_BYTES_MIN, StoredValue, TierLink, TieredValue, ValueSource};
 use crate::collection::{CollectionRef, FieldDeadlines, Large, PagedString, StringValue};
+use crate::shard::tiered::{SPILLED_BYTES_MIN, StoredValue, TierLink, TieredValue, ValueSource};
 use crate::types::database::{client_key, split_stored_key};
 use crate::types::limits::logical_bytes;
 use crate::types::{Database, ValueKind, compression};
@@ -48,7 +48,7 @@ pub struct Entry {
 
 impl Entry {
     /// Copies key, value and `rest`, so that the entry does not keep the batch's buffer alive.
-    pub(super) fn new(seed: u64, parts: EntryParts<'_>, rest: &[&[u8]]) -> Self {
+    pub(in crate::shard) fn new(seed: u64, parts: EntryParts<'_>, rest: &[&[u8]]) -> Self {
         let rest_len: usize = rest.iter().map(|piece| piece.len()).sum();
         let mut data = Vec::with_capacity(parts.key.len() + parts.value.len() + rest_len);
         data.extend_from_slice(parts.key);
@@ -108,7 +108,7 @@ impl Entry {
     }
 
     /// A filled entry with another `Refill::soft_ms`. `data_hash` must be its `hash_with_soft_ms`.
-    pub(super) fn with_soft_ms(self, soft_ms: u64, data_hash: u64) -> Self {
+    pub(in crate::shard) fn with_soft_ms(self, soft_ms: u64, data_hash: u64) -> Self {
         let view = self.view();
         let data = match view.tiered() {
             Some(value) => EntryData::Split(SplitData::Tiered { value: value.clone(), soft_ms }),
@@ -120,7 +120,7 @@ impl Entry {
 
 /// The hash of an entry's key, and that of its key and value when it was created.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Hashes {
+pub(in crate::shard) enum Hashes {
     Known {
         key: u32,
         data: u64,
@@ -136,23 +136,28 @@ pub(super) enum Hashes {
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRef<'a> {
     /// The stored key, the value unless it is tiered, and the `Refill` of a filled entry.
-    pub(super) data: &'a [u8],
+    pub(in crate::shard) data: &'a [u8],
     /// A handle on `data`, if that has an allocation of its own.
-    pub(super) shared: Option<&'a EntryData>,
+    pub(in crate::shard) shared: Option<&'a EntryData>,
     /// When it expires, log time in milliseconds; `NEVER` if it does not.
     pub deadline_ms: u64,
     /// Version of the last write.
     pub version: u64,
-    pub(super) hashes: Hashes,
-    pub(super) key_len: u16,
+    pub(in crate::shard) hashes: Hashes,
+    pub(in crate::shard) key_len: u16,
     pub kind: ValueKind,
-    pub(super) shape: Shape,
+    pub(in crate::shard) shape: Shape,
 }
 
 impl<'a> EntryRef<'a> {
     /// A plain entry whose `data` begins with `parts.key`, which has the hash `key_hash`.
     #[inline]
-    pub(super) fn new(seed: u64, key_hash: u32, parts: EntryParts<'_>, data: &'a [u8]) -> Self {
+    pub(in crate::shard) fn new(
+        seed: u64,
+        key_hash: u32,
+        parts: EntryParts<'_>,
+        data: &'a [u8],
+    ) -> Self {
         let EntryParts { key, kind, deadline_ms, version, .. } = parts;
         EntryRef {
             data,
@@ -174,7 +179,7 @@ impl<'a> EntryRef<'a> {
     }
 
     /// Its value and deadline under another key, without a `Refill`. Copies a flat value, and shares the pages of a tree.
-    pub(super) fn renamed(self, seed: u64, key: &[u8], version: u64) -> Entry {
+    pub(in crate::shard) fn renamed(self, seed: u64, key: &[u8], version: u64) -> Entry {
         let EntryRef { kind, deadline_ms, .. } = self;
         if let Some(tree) = self.tree() {
             return Entry::of_tree(seed, key, tree.clone().with_refill(None), deadline_ms, version);
@@ -284,20 +289,20 @@ impl<'a> EntryRef<'a> {
     }
 
     /// The key, `stored`, and the `Refill` of a filled entry, optionally with another `soft_ms`.
-    pub(super) fn joined(&self, stored: &[u8], soft_ms: Option<u64>) -> Vec<u8> {
+    pub(in crate::shard) fn joined(&self, stored: &[u8], soft_ms: Option<u64>) -> Vec<u8> {
         let Some(refill) = self.refill() else { return [self.key(), stored].concat() };
         let refill = Refill { soft_ms: soft_ms.unwrap_or(refill.soft_ms), ..refill };
         [self.key(), stored, &refill.to_bytes()].concat()
     }
 
     /// The data hash that a filled entry has with another `Refill::soft_ms`.
-    pub(super) fn hash_with_soft_ms(&self, soft_ms: u64, seed: u64) -> u64 {
+    pub(in crate::shard) fn hash_with_soft_ms(&self, soft_ms: u64, seed: u64) -> u64 {
         hash_data(&self.joined(&self.stored_bytes(), Some(soft_ms)), self.key_len.into(), seed)
     }
 
     /// Logical bytes of its large collection or paged string; 0 for any other entry.
     #[inline]
-    pub(super) fn tree_bytes(&self) -> usize {
+    pub(in crate::shard) fn tree_bytes(&self) -> usize {
         self.tree().map_or(0, |tree| tree.logical_bytes() as usize)
     }
 
@@ -342,7 +347,7 @@ impl<'a> EntryRef<'a> {
 
     /// Whether key and value are still those that were written. The pages of a tree and the records of the tier have
     /// their own checks.
-    pub(super) fn is_intact(&self, seed: u64) -> bool {
+    pub(in crate::shard) fn is_intact(&self, seed: u64) -> bool {
         let now = match self.tiered().map(TieredValue::resident) {
             None => hash_data(self.data, self.key_len.into(), seed),
             Some(Some(stored)) => hash_data(&self.joined(&stored, None), self.key_len.into(), seed),
@@ -392,7 +397,7 @@ impl<'a> EntryRef<'a> {
 
     /// The stored bytes within `data`: none of a tree or a tiered value.
     #[inline]
-    pub(super) fn inline_value(&self) -> &'a [u8] {
+    pub(in crate::shard) fn inline_value(&self) -> &'a [u8] {
         &self.data[usize::from(self.key_len)..self.value_end()]
     }
 
@@ -416,7 +421,7 @@ impl<'a> EntryRef<'a> {
 
     /// A copy of a small value, or a handle on a large one, for a client's read, which counts towards promotion.
     #[inline]
-    pub(super) fn read_value(&self) -> StoredValue {
+    pub(in crate::shard) fn read_value(&self) -> StoredValue {
         if let Some(value) = self.tiered() {
             value.note_read();
         }

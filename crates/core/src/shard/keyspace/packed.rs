@@ -14,9 +14,9 @@
 
 use super::cache_entry::{EntryRef, Hashes, NEVER};
 use super::entry_data::EntryData;
-use super::eviction::Link;
 use super::shape::Shape;
 use super::slab::{CELL_BYTES_MIN, CELL_STEP, CellClass};
+use crate::shard::eviction::Link;
 use crate::types::ValueKind;
 
 /// Most bytes of key and value within a cell. A read copies these, and shares larger ones.

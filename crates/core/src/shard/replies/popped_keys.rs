@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{BufMut, Bytes, BytesMut};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::digest::fold;
-use super::keyspace::NEVER;
+use crate::shard::digest::fold;
+use crate::shard::keyspace::NEVER;
 use crate::types::commands::fields::{get_key, put_key};
 use crate::types::database::client_key;
 use crate::types::limits::POPPED_KEYS_BYTES_MAX;
