@@ -3,78 +3,55 @@
 //! Everything here is a function of the log alone: no clock, no random source, no memory pressure.
 //! Two replicas that applied the same entries hold the same entries, order and sessions (INV-3).
 
-mod anchored_replies;
-mod call_budget;
+mod budgets;
 mod call_scope;
+mod capacity;
 mod commands;
 mod cross_shard;
-mod evict;
-mod expired_fields;
-mod expired_queues;
-mod expired_room;
+mod expired;
 mod export;
 mod feed_hooks;
 mod feed_reads;
-mod granted_memory;
 mod key_access;
-mod key_limits;
-mod large_replies;
 mod last_changes;
-mod late_answer;
-mod long_entries;
-mod long_requests;
-mod long_transfers;
+mod long;
 mod outgoing;
-mod overdraft;
 mod overlay;
-mod overlay_budget;
-mod paged_strings;
-mod pop_replies;
 mod prefetch;
-mod protected_keys;
 mod read;
-mod refill;
-mod request_memory;
-mod request_steps;
-mod retry_horizon;
-mod scan;
-mod script_batch;
-mod script_host;
-mod script_keys;
-mod script_results;
+mod replies;
+mod scripts;
 mod slot_locks;
 mod step_runner;
 mod store;
-mod trial;
 mod value_pins;
 mod walk;
-mod work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+pub use budgets::work::EarlierGrowth;
+pub use capacity::key_limits::entry_bytes_max;
+pub use capacity::protected_keys::declared_keys;
 pub use commands::{Garbage, decimal_sum};
 pub use cross_shard::{
     CrossBatch, CrossOutcome, CrossRequest, CrossRun, HeldOverlay, HeldShards, OverlayAnswer,
     OverlayRequest, ShardEffects, anchor, needs_all_shards,
 };
-pub use expired_room::RoomDemand;
+pub use expired::room::RoomDemand;
 pub use export::{ExportClock, ExportLimits, ExportedEntry, ExportedForm};
-pub use key_limits::entry_bytes_max;
-pub use late_answer::LateAnswer;
 pub use outgoing::MigrationLag;
 pub use overlay::ShardSource;
-pub use protected_keys::declared_keys;
+pub use read::late_answer::LateAnswer;
+pub use read::refill::{Refillable, Refilled};
 pub use read::{DatabaseStats, Due, Lookup, MachineStats, TTL_LAG_MS_MAX, byte_range};
-pub use refill::{Refillable, Refilled};
-pub use script_batch::{ScriptBatch, ScriptMessages, ScriptsRun};
-pub use script_host::{ScriptEnvironment, ScriptOutcome};
-pub use work::EarlierGrowth;
+pub use scripts::batch::{ScriptBatch, ScriptMessages, ScriptsRun};
+pub use scripts::host::{ScriptEnvironment, ScriptOutcome};
 
-use self::anchored_replies::reply_of_one_shard;
-use self::call_budget::CallBudget;
+use self::budgets::call_budget::CallBudget;
+use self::budgets::trial::Fit;
 use self::feed_hooks::MachineFeed;
-use self::trial::Fit;
+use self::replies::anchored::reply_of_one_shard;
 use super::assembly::Assembly;
 use super::batch_state::CommitState;
 use super::digest::{of_entry, of_mark};
@@ -203,7 +180,7 @@ pub struct Machine {
     watcher: Option<SharedWatcher>,
     feed: MachineFeed,
     changes: last_changes::ChangeIndexes,
-    expired_queues: expired_queues::ExpiredQueues,
+    expired_queues: expired::queues::ExpiredQueues,
     evictions: u64,
     /// Evictions of keys without a deadline.
     lasting_evictions: u64,

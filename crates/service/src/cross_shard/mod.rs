@@ -24,7 +24,7 @@
 //! 6. **Finish.** The batch commits if all shards have prepared (`core/shard/batch_ledger.rs`). Each shard logs `Finish`,
 //!    which applies or drops the effects and unlocks the slots. A batch with only one shard skips this round.
 //! 7. **Reply.** The coordinator answers once every shard has committed (`commit.rs`). The slot of a request's first key
-//!    remembers the reply for a retry (`core/shard/machine/anchored_replies.rs`).
+//!    remembers the reply for a retry (`core/shard/machine/replies/anchored.rs`).
 //!
 //! # When a step fails
 //!

@@ -1,4 +1,4 @@
-//! `EVAL` and its variants, and `SCRIPT`. The leader runs a script: see `shard::machine::script_batch`.
+//! `EVAL` and its variants, and `SCRIPT`. The leader runs a script: see `shard::machine::scripts::batch`.
 
 pub mod functions;
 pub mod script_reads;

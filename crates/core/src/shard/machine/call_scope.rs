@@ -6,8 +6,8 @@ use std::ops::Deref;
 use bytes::BytesMut;
 
 use super::Machine;
-use super::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
-use super::request_memory::freed_at_once;
+use super::budgets::call_budget::{CallMeter, collection_too_large, new_collection_bytes_max};
+use super::budgets::request_memory::freed_at_once;
 use crate::collection::{Collection, CollectionRef, Form, StringValue};
 use crate::redis::TOO_LONG;
 use crate::redis::call::{Db, Ttl, View, wrong_type};

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::Machine;
-use super::evict::Footprint;
+use super::capacity::evict::Footprint;
 use crate::shard::eviction::{Grade, Links};
 use crate::shard::keyspace::EntryId;
 use crate::shard::replies::session::Slots;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::Machine;
-use super::evict::Footprint;
+use super::capacity::evict::Footprint;
 use crate::collection::Large;
 use crate::redis::cause::Cause;
 use crate::shard::digest::{of_entry, of_mark};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::shard::batch_state::{PreparedCommit, SwapProgress};
 use crate::shard::machine::Machine;
-use crate::shard::machine::long_requests::UNLIMITED;
+use crate::shard::machine::long::requests::UNLIMITED;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::batch_commit::{CommitDecision, CommitId, CommitVote, NoCause};
 use crate::types::commands::{CommitRecord, Prepare, PrepareBody, PreparedWrite};

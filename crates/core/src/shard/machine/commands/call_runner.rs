@@ -5,11 +5,11 @@ use std::sync::atomic::Ordering;
 
 use crate::redis::call::{CallFn, WriteFn};
 use crate::redis::command_table;
-use crate::shard::machine::call_budget::{CallMeter, limit_error, node_memory_error};
+use crate::shard::machine::budgets::call_budget::{CallMeter, limit_error, node_memory_error};
+use crate::shard::machine::budgets::work::ApplyWork;
 use crate::shard::machine::call_scope::CallScope;
-use crate::shard::machine::late_answer::LateSink;
-use crate::shard::machine::long_requests::UNLIMITED;
-use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::long::requests::UNLIMITED;
+use crate::shard::machine::read::late_answer::LateSink;
 use crate::shard::machine::{Due, Machine};
 use crate::types::limits::{BATCH_WORK_BYTES_MAX, FLAT_VALUE_BYTES_MAX, KEY_BYTES_MAX};
 use crate::types::{

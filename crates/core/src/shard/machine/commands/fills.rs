@@ -2,7 +2,7 @@
 
 use crate::shard::keyspace::{EntryParts, NEVER, Refill, Shape};
 use crate::shard::machine::Machine;
-use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::budgets::work::ApplyWork;
 use crate::testing::probe::{Probe, reached};
 use crate::types::slot::slot_of;
 use crate::types::{Condition, Fill, Refusal, Reply, Version};

@@ -2,8 +2,8 @@
 //! and `RENAMENX`).
 
 use crate::redis::cause::Cause;
-use crate::shard::machine::call_budget::collection_too_large;
-use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::budgets::call_budget::collection_too_large;
+use crate::shard::machine::budgets::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::types::{CopyKey, Database, Delete, Refusal, Reply, Version};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::shard::eviction::Grade;
 use crate::shard::keyspace::{Entry, EntryId, slot_position, slot_position_last};
-use crate::shard::machine::evict::Footprint;
+use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::{Machine, entry_bytes_max};
 use crate::shard::migration::ownership::SlotState;
 use crate::shard::migration::staging::{DecodedPart, SealedStaging, StagedEntry, Staging};

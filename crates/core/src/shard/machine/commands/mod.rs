@@ -23,7 +23,7 @@ mod transaction;
 pub use counters::sum as decimal_sum;
 pub use group::Garbage;
 
-use super::work::ApplyWork;
+use super::budgets::work::ApplyWork;
 use super::{Machine, REAP_TICK};
 use crate::types::limits::BATCH_WORK_BYTES_MAX;
 use crate::types::{Command, Refusal, Reply};

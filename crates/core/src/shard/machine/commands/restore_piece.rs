@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::collection::{Large, page_level};
 use crate::shard::keyspace::{Entry, EntryParts, NEVER, Shape, logical_bytes};
 use crate::shard::machine::Machine;
-use crate::shard::machine::evict::Footprint;
+use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::pieces::{CollectionPiece, NumberedPage};
 use crate::shard::uploads::Upload;
 use crate::types::database::client_key;

@@ -5,7 +5,7 @@ use crate::shard::eviction::{Links, tick_of};
 use crate::shard::follower::{SourceStep, key_effect};
 use crate::shard::keyspace::{EntryId, slot_position, slot_position_last};
 use crate::shard::machine::Machine;
-use crate::shard::machine::evict::Footprint;
+use crate::shard::machine::capacity::evict::Footprint;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::slot::slot_of;
 use crate::types::{Slot, SlotSet};

@@ -11,7 +11,7 @@ use crate::feed::{
 use crate::shard::eviction::{Grade, Links};
 use crate::shard::follower::{SourceStep, SourceUpdate, UpdateError, key_effect, stored_bytes};
 use crate::shard::keyspace::{Entry, EntryId, EntryParts, NEVER, Shape};
-use crate::shard::machine::evict::Footprint;
+use crate::shard::machine::capacity::evict::Footprint;
 use crate::shard::machine::{Machine, versions_from};
 use crate::shard::migration::ownership::SlotState;
 use crate::shard::pieces::NumberedPage;

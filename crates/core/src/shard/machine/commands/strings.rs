@@ -2,7 +2,7 @@
 
 use crate::redis::cause::Cause;
 use crate::shard::keyspace::{EntryId, EntryParts, NEVER, ValueBytes};
-use crate::shard::machine::work::ApplyWork;
+use crate::shard::machine::budgets::work::ApplyWork;
 use crate::shard::machine::{Machine, condition_holds, is_wrong_kind_for};
 use crate::types::{Append, Expiry, Refusal, Reply, Set, SetRange, ValueKind, Version};
 

@@ -1,7 +1,7 @@
 //! `Transaction`: several operations on one shard, applied atomically.
 
+use crate::shard::machine::budgets::trial::Fit;
 use crate::shard::machine::step_runner::{AtLimit, StepsRun, run_steps};
-use crate::shard::machine::trial::Fit;
 use crate::shard::machine::{Machine, condition_holds};
 use crate::testing::probe::{Probe, reached};
 use crate::types::commands::TransactionMode;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::overlay_links::{OverlayLinks, Sharing};
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use crate::shard::keyspace::slot_of_position;
-use crate::shard::machine::script_keys::ScriptKeys;
+use crate::shard::machine::scripts::keys::ScriptKeys;
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::SwapDatabases;
 use crate::types::slot::slot_of;

@@ -13,10 +13,10 @@ use super::room_balance::RoomBalance;
 use crate::redis::pops::is_pop;
 use crate::shard::keyspace::logical_bytes;
 use crate::shard::machine::Machine;
+use crate::shard::machine::overlay::budget::OverlayBudget;
+use crate::shard::machine::overlay::request_steps::RequestSteps;
 use crate::shard::machine::overlay::{Overlay, ShardSource};
-use crate::shard::machine::overlay_budget::OverlayBudget;
-use crate::shard::machine::request_steps::RequestSteps;
-use crate::shard::machine::script_keys::ShardRules;
+use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::replies::session::{RetryStatus, Slots};
 use crate::testing::mutant::{Safeguard, is_disabled};
 use crate::types::commands::{

@@ -7,9 +7,9 @@ use super::overlay_message::{
     OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, ShardEffects, TaskResult,
 };
 use super::room_balance::RoomBalance;
-use crate::shard::machine::evict::Footprint;
-use crate::shard::machine::request_memory::MemoryElsewhere;
-use crate::shard::machine::script_keys::ShardRules;
+use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
+use crate::shard::machine::capacity::evict::Footprint;
+use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, get_option, put_key, put_option,

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::overlay_message::{
     BROKEN, OverlayAnswer, OverlayRequest, OverlayTask, RequestStart, TaskResult,
 };
-use crate::shard::machine::request_memory::MemoryElsewhere;
-use crate::shard::machine::script_host::ScriptEnvironment;
+use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
+use crate::shard::machine::scripts::host::ScriptEnvironment;
 use crate::types::commands::ScriptSettings;
 use crate::types::{Refusal, Reply, ShardId, Slot, SlotSet};
 

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use super::operand::KeyOperand;
 use super::room_balance::RoomBalance;
 use crate::redis::command_table;
-use crate::shard::machine::request_memory::MemoryElsewhere;
-use crate::shard::machine::script_keys::ShardRules;
+use crate::shard::machine::budgets::request_memory::MemoryElsewhere;
+use crate::shard::machine::scripts::keys::ShardRules;
 use crate::shard::script_clock::ScriptClock;
 use crate::types::commands::{
     AnchoredReply, PrepareBody, RoomCredit, ScriptSettings, SwapDatabases,

@@ -2,7 +2,7 @@
 //!
 //! A shard that would evict or refuse gets a credit for the room that the request frees in other shards.
 
-use crate::shard::machine::evict::Footprint;
+use crate::shard::machine::capacity::evict::Footprint;
 
 /// A shard that exceeds its part by more than one in this many gets credit only against the free room of the sources.
 /// Otherwise a source that is refilled after each move would let its target grow without bound (INV-8).

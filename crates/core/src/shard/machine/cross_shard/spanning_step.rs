@@ -11,7 +11,7 @@ use super::operand::KeyOperand;
 use super::overlay_message::{BROKEN, OverlayTask, TaskResult};
 use crate::redis::call::key_calls::{KeyCallsFn, key_calls_of};
 use crate::redis::command_table::row_of;
-use crate::shard::machine::script_keys::ScriptKeys;
+use crate::shard::machine::scripts::keys::ScriptKeys;
 use crate::types::slot::slot_of;
 use crate::types::{
     Answer, Call, CallEffect, Command, PackedResp, Query, Refusal, Reply, RespValue, ShardId,

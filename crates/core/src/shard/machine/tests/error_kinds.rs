@@ -2,7 +2,7 @@
 
 use crate::redis::TOO_LONG;
 use crate::redis::call::call_errors;
-use crate::shard::machine::call_budget::{limit_error, node_memory_error};
+use crate::shard::machine::budgets::call_budget::{limit_error, node_memory_error};
 use crate::types::ErrorKind::{Limit, Other, OutOfMemory};
 use crate::types::LimitSetting::{Maxmemory, ProcessMemory, Request, Value};
 use crate::types::commands::StopCause;

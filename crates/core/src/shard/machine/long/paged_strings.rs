@@ -1,0 +1,99 @@
+//! Stores and edits the strings that are too long for one allocation or one record of a transfer.
+//!
+//! They are trees, so they are neither compressed nor spilled to the disk tier.
+
+use crate::collection::{PagedString, STRING_CHUNK_BYTES, StringValue};
+use crate::shard::keyspace::{Entry, EntryId, EntryParts, Refill};
+use crate::shard::machine::Machine;
+use crate::shard::machine::capacity::evict::Footprint;
+use crate::testing::tiny;
+use crate::types::limits::FLAT_VALUE_BYTES_MAX;
+use crate::types::{Reply, SetRange, ValueKind, Version};
+
+/// The longest flat string, and the bytes of a longer one's chunks.
+#[inline]
+fn paging() -> (usize, u16) {
+    tiny::or((FLAT_VALUE_BYTES_MAX, STRING_CHUNK_BYTES), (24, 11))
+}
+
+/// Whether a byte of UTF-8 lies inside a character.
+fn is_continuation(byte: u8) -> bool {
+    byte & 0xc0 == 0x80
+}
+
+impl Machine {
+    /// Whether a plain string of this length is stored as a tree.
+    #[inline]
+    pub(in crate::shard::machine) fn needs_pages(&self, value_len: usize) -> bool {
+        value_len > paging().0 && self.level.has_paged_strings()
+    }
+
+    /// Replaces the entry at `found`, or inserts a new one, for a plain value that `needs_pages`.
+    #[cold]
+    pub(in crate::shard::machine) fn put_paged(
+        &mut self,
+        found: Option<EntryId>,
+        parts: EntryParts<'_>,
+        refill: Option<Refill>,
+    ) {
+        let EntryParts { key, value, kind, deadline_ms, version } = parts;
+        let seed = self.keyspace.seed();
+        let tree = PagedString::new(value, paging().1, seed).into_tree(kind);
+        let tree = tree.with_refill(refill.map(Refill::to_bytes));
+        self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
+    }
+
+    /// Changes the string at `found`, or an empty one, and stores it as a tree. `parts` has no value, and the deadline of
+    /// the key.
+    pub(in crate::shard::machine) fn edit_paged(
+        &mut self,
+        found: Option<EntryId>,
+        parts: EntryParts<'_>,
+        edit: impl FnOnce(&mut PagedString),
+    ) {
+        let EntryParts { key, kind, deadline_ms, version, .. } = parts;
+        let edited = |mut string: PagedString| {
+            edit(&mut string);
+            string.into_tree(kind)
+        };
+        if let Some(id) = found.filter(|id| self.keyspace.get(*id).is_paged()) {
+            let before = self.footprint();
+            self.change_tree(id, |tree| {
+                (edited(tree.into_string().expect("the entry is paged")), version)
+            });
+            return self.evict_to_fit(before, Footprint::default(), Some(id));
+        }
+        let seed = self.keyspace.seed();
+        let old = found.map(|id| self.keyspace.get(id).value()).unwrap_or_default();
+        let tree = edited(PagedString::new(&old, paging().1, seed));
+        self.put(found, &Entry::of_tree(seed, key, tree, deadline_ms, version).view());
+    }
+
+    /// `SETRANGE` or `APPEND`, after its checks, if the resulting `value_len` needs pages.
+    pub(in crate::shard::machine) fn set_paged_range(
+        &mut self,
+        found: Option<EntryId>,
+        range: &SetRange,
+        value_len: usize,
+        version: u64,
+    ) -> Reply {
+        let (offset, data) = (range.offset as usize, &range.value.data);
+        let old = found.map(|id| self.keyspace.get(id));
+        let cuts_character = |old: StringValue| {
+            is_continuation(old.byte(offset)) || is_continuation(old.byte(offset + data.len()))
+        };
+        let is_text = range.value.kind == ValueKind::Text
+            && old.is_none_or(|old| {
+                old.kind.plain() == ValueKind::Text && !cuts_character(old.string_value())
+            });
+        let parts = EntryParts {
+            key: &range.key,
+            value: &[],
+            kind: if is_text { ValueKind::Text } else { ValueKind::Bytes },
+            deadline_ms: old.map_or(self.deadline_after(range.new_ttl_ms), |old| old.deadline_ms),
+            version,
+        };
+        self.edit_paged(found, parts, |string| string.write(offset, data));
+        Reply::Length { version: Version(version), value_bytes: value_len as u64 }
+    }
+}

@@ -1,0 +1,106 @@
+//! Scans and counts the keys of a group. See docs/adr/0008.
+
+use bytes::Bytes;
+
+use crate::shard::keyspace::{EntryRef, slot_of_position, slot_position, slot_position_last};
+use crate::shard::machine::{Due, Machine};
+use crate::text::glob;
+use crate::types::database::split_stored_key;
+use crate::types::limits::SCAN_BYTES_MAX;
+use crate::types::{KeyType, Keys, Scan, Size};
+
+/// Steps of pattern matching in one call, not counting the key that exceeds the limit.
+const MATCH_STEPS_MAX: usize = 1 << 20;
+/// Steps that a key of another database counts as: a call passes over at most 8,192 of them.
+const SKIP_STEPS: usize = 128;
+
+impl Machine {
+    /// Returns client keys from a position on. Looks at `keys_max` keys, and stops sooner when their bytes or the
+    /// matching steps reach a limit. It always stops after all keys of a position, so the next call continues at the
+    /// same place on any replica, and no key that exists throughout is missed.
+    pub(in crate::shard::machine) fn scan(
+        &self,
+        scan: &Scan,
+        leader_now_ms: u64,
+    ) -> Result<Keys, Due> {
+        let (mut found, mut looked, mut bytes, mut steps) = (Keys::default(), 0, 0, 0);
+        if self.keyspace.totals(scan.database).keys == 0 {
+            return Ok(found);
+        }
+        let mut reached = None;
+        for (position, entry) in self.keyspace.walk(scan.first, scan.last) {
+            let enough = looked >= scan.keys_max.max(1)
+                || bytes >= SCAN_BYTES_MAX
+                || steps >= MATCH_STEPS_MAX;
+            if enough && reached != Some(position) {
+                found.next = Some(position);
+                break;
+            }
+            reached = Some(position);
+            if !scan.slots.contains(slot_of_position(position)) {
+                continue;
+            }
+            let (database, key) = split_stored_key(entry.key());
+            if database != scan.database {
+                steps += SKIP_STEPS;
+                continue;
+            }
+            looked += 1;
+            let type_of = || KeyType(entry.collection().map(|value| value.collection_type()));
+            if scan.key_type.is_some_and(|wanted| wanted != type_of()) {
+                continue;
+            }
+            if let Some(pattern) = &scan.pattern {
+                let (matched, took) = glob::matches(pattern, key);
+                steps += took;
+                if !matched {
+                    continue;
+                }
+            }
+            if self.alive(&entry, leader_now_ms)? {
+                bytes += key.len();
+                found.keys.push(Bytes::copy_from_slice(key));
+                found.positions.push(position);
+            }
+        }
+        Ok(found)
+    }
+
+    /// Counts the live keys of these slots, exactly by log time. A deadline that the leader's clock has passed asks
+    /// for a tick, as in any read. Linear in the keys of these slots or of the other slots here, whichever are
+    /// fewer slots, and in the expired entries that are not reaped yet.
+    pub(in crate::shard::machine) fn size(
+        &self,
+        size: &Size,
+        leader_now_ms: u64,
+    ) -> Result<u64, Due> {
+        let (slots, held) = (&size.slots, self.keyspace.totals(size.database).keys);
+        if held == 0 {
+            return Ok(0);
+        }
+        let is_counted = |entry: &EntryRef<'_>| entry.database() == size.database;
+        let mut others = self.ownership.hidden();
+        others.insert_all(self.ownership.owned());
+        others.remove_all(slots);
+        let of_slot = |slot| {
+            let entries = self.keyspace.walk(slot_position(slot), slot_position_last(slot));
+            entries.filter(|(_, entry)| is_counted(entry))
+        };
+        if others.len() < slots.len() {
+            match self.deadlines.first_after(self.log_time_ms) {
+                Some(deadline_ms) if deadline_ms <= leader_now_ms => return Err(Due(deadline_ms)),
+                _ => {}
+            }
+            let due = self.deadlines.due(self.log_time_ms);
+            let due = due.filter(|id| is_counted(&self.keyspace.get(*id))).count();
+            let alive = |(_, entry): &(u32, EntryRef<'_>)| entry.is_alive(self.log_time_ms);
+            let others = others.iter().flat_map(of_slot).filter(alive).count();
+            return Ok((held - due - others) as u64);
+        }
+        let mut alive = 0;
+        for (_, entry) in slots.iter().flat_map(of_slot) {
+            alive += u64::from(self.alive(&entry, leader_now_ms)?);
+        }
+        Ok(alive)
+    }
+}

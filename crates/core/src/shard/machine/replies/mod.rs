@@ -1,0 +1,12 @@
+//! The machine's rules for remembered replies (INV-6). `shard::replies` stores them.
+//!
+//! Some writes need room for their reply before they take effect. A pop acts only if its reply can be pinned
+//! (`pops.rs`). A write with a large reply waits while earlier ones fill their budget (`large.rs`). A request over
+//! several shards reserves the room in the shard of its anchor (`anchored.rs`).
+//!
+//! Replies migrate with their slots. `retry_horizon.rs` tells the leader how far back those of a slot reach.
+
+pub(super) mod anchored;
+mod large;
+mod pops;
+mod retry_horizon;
