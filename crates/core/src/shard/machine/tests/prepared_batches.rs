@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::BytesMut;
 
 use super::call_rows::{redis, restored};
-use super::pinned_replies::{id, migrate, pass, request, send};
+use super::remembered_replies::pinned_replies::{id, migrate, pass, request, send};
 use super::script_rules::script;
 use super::transfers::{chunks_of, must, restore};
 use super::{at, config, put, value_of};

@@ -1,7 +1,7 @@
 //! `RESTORE` under the limits and policies of a shard.
 
 use super::call_rows::{level_two, redis, restored, run_at};
-use super::long_strings::level_three;
+use super::large_requests::long_strings::level_three;
 use super::policies::{change, one};
 use super::*;
 use crate::types::{EvictionPolicy, RespValue};

@@ -396,7 +396,7 @@ fn apply_repeats_the_random_choices_and_stream_ids_of_a_script() {
 
 #[test]
 fn a_script_whose_pops_cannot_be_returned_has_no_effect() {
-    let mut machine = super::collection_limits::with_long_elements(30);
+    let mut machine = super::collections::collection_limits::with_long_elements(30);
     let scripts = vec![script(1, "LPOP k; LPOP k 25"), script(2, "LPOP k 15; LPOP k 15")];
     for reply in eval(&mut machine, scripts) {
         assert!(matches!(
@@ -460,7 +460,7 @@ fn keys_works_in_a_script_if_no_other_shard_can_match() {
 
 #[test]
 fn a_script_checks_its_time_after_each_long_read() {
-    let mut machine = super::collection_limits::with_long_elements(1);
+    let mut machine = super::collections::collection_limits::with_long_elements(1);
     let limits = Limits { script_time_max: crate::text::units::time::ms(1), ..Limits::default() };
     let reads = command(&["LINDEX k 0"; 110].join("; "), &limits);
     let stopped = Refusal::ScriptStopped { cause: StopCause::Time, limit: 1 };

@@ -1,7 +1,7 @@
 //! No write runs behind a step whose reply was refused.
 
 use super::call_rows::{level_two, redis};
-use super::collection_limits::step;
+use super::collections::collection_limits::step;
 use super::policies::change;
 use super::script_rules::{eval, script};
 use super::*;
@@ -25,7 +25,7 @@ fn with_large_values(level: Level, policy: EvictionPolicy) -> Machine {
 /// In a long entry of a shard with the lowest request limits, where a refusal is final.
 fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin) -> Reply {
     machine.with_limits(RequestLimits::SMALL, |machine| {
-        collection_limits::together(machine, lines, origin)
+        collections::collection_limits::together(machine, lines, origin)
     })
 }
 

@@ -219,7 +219,7 @@ fn long_values_push_out_only_the_readers_that_need_them() {
 #[test]
 fn a_watcher_gets_a_paged_string_without_its_value() {
     for mode in [FeedMode::Changes, FeedMode::Replication] {
-        let mut machine = recording(long_strings::level_three(), mode);
+        let mut machine = recording(large_requests::long_strings::level_three(), mode);
         let from = end(&machine);
         must(&mut machine, "setbit k 10000000 1");
         must(&mut machine, "append k x");

@@ -2,7 +2,7 @@ use bytes::BytesMut;
 
 use super::*;
 use crate::shard::machine::MigrationLag;
-use crate::shard::machine::tests::long_strings::fill_long;
+use crate::shard::machine::tests::large_requests::long_strings::fill_long;
 use crate::shard::machine::tests::{apply, at};
 use crate::shard::migration::catch_up::{CatchUp, CatchUpStep, FINAL_DELTA_BYTES_MAX};
 use crate::types::slot::slot_of;

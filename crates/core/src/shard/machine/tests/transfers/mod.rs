@@ -160,7 +160,7 @@ fn level_3() -> MachineConfig {
 fn must_huge(machine: &mut Machine, line: &str) {
     let huge: String = (0..1_700).map(|n| format!("{n:01000}")).collect();
     // The planner of the tests takes no long argument.
-    let mut command = super::pinned_replies::request(0, line).command;
+    let mut command = super::remembered_replies::pinned_replies::request(0, line).command;
     let Command::Call(call) = &mut command else { panic!("{line} is no call") };
     let args = &mut std::sync::Arc::make_mut(call).args;
     for arg in args.iter_mut().filter(|arg| arg.starts_with(b"HUGE")) {

@@ -1,7 +1,7 @@
 use bytes::BytesMut;
 
 use super::*;
-use crate::shard::machine::tests::long_strings::{fill_long, level_three};
+use crate::shard::machine::tests::large_requests::long_strings::{fill_long, level_three};
 use crate::shard::machine::tests::{apply, at};
 use crate::shard::machine::{ExportLimits, ExportedForm};
 use crate::shard::pieces::{CollectionPiece, PieceSource};

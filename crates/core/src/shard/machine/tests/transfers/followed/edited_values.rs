@@ -1,7 +1,7 @@
 //! An edit costs a follower about what it changes.
 
 use super::*;
-use crate::shard::machine::tests::long_strings::fill_long;
+use crate::shard::machine::tests::large_requests::long_strings::fill_long;
 
 /// Runs the lines, syncs the follower without a listing, and returns the bytes that it logs.
 fn logged_bytes(source: &mut SourceShard, follower: &mut Machine, lines: &[String]) -> usize {

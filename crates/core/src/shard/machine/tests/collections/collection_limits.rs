@@ -1,10 +1,10 @@
 //! The limits on the size of a collection, and on the work and the replies of calls (INV-8).
 
-use super::call_rows::{level_two, redis};
 use super::collection_keys::read;
-use super::policies::change;
-use super::*;
 use crate::codec::log_record::{decode_batch, encode_batch};
+use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::policies::change;
+use crate::shard::machine::tests::*;
 use crate::types::RespValue::{self, Integer};
 use crate::types::commands::fields::{CacheSettings, Limits};
 use crate::types::limits::SHARD_BYTES_MAX_DEFAULT;
@@ -13,7 +13,7 @@ use crate::types::{CallOrigin, EvictionPolicy};
 
 const ENTRY_FULL: Reply = Reply::Refused(Refusal::EntryFull);
 
-pub(super) fn step(line: &str) -> TransactionStep {
+pub(in crate::shard::machine::tests) fn step(line: &str) -> TransactionStep {
     let mut step = crate::redis::tests::step(&Vec::from_iter(line.split(' ')));
     if let TransactionStep::Write(command) = &mut step {
         command.stamp(&Limits::default(), &CacheSettings::default());
@@ -21,11 +21,15 @@ pub(super) fn step(line: &str) -> TransactionStep {
     step
 }
 
-pub(super) fn command(line: &str) -> Write {
+pub(in crate::shard::machine::tests) fn command(line: &str) -> Write {
     write(step(line).write().unwrap().clone())
 }
 
-pub(super) fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin) -> Reply {
+pub(in crate::shard::machine::tests) fn together(
+    machine: &mut Machine,
+    lines: &[&str],
+    origin: CallOrigin,
+) -> Reply {
     let mut steps: Vec<_> = lines.iter().map(|line| step(line)).collect();
     steps.iter_mut().filter_map(TransactionStep::call_mut).for_each(|call| call.origin = origin);
     let batch = at(0, vec![write(Command::Transaction(Transaction::new(Vec::new(), steps)))]);
@@ -33,7 +37,7 @@ pub(super) fn together(machine: &mut Machine, lines: &[&str], origin: CallOrigin
 }
 
 /// The list `k` has this many elements of 100,000 bytes.
-pub(super) fn with_long_elements(count: usize) -> Machine {
+pub(in crate::shard::machine::tests) fn with_long_elements(count: usize) -> Machine {
     let mut machine = level_two(SHARD_BYTES_MAX_DEFAULT);
     apply(&mut machine, &at(0, vec![command(&format!("rpush k {}", "v".repeat(100_000))); count]));
     machine

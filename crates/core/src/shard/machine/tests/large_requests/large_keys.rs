@@ -1,8 +1,8 @@
 //! Keys that are larger than their shard's quota.
 
-use super::call_rows::restored;
-use super::policies::{one, redis};
-use super::*;
+use crate::shard::machine::tests::call_rows::restored;
+use crate::shard::machine::tests::policies::{one, redis};
+use crate::shard::machine::tests::*;
 use crate::types::{EvictionPolicy, RespValue, SetEviction, SizeLimits};
 
 const QUOTA: u64 = 128 << 10;

@@ -1,10 +1,10 @@
 //! INV-6 and INV-8 for replies above the limit of the fast path, and for transactions over most slots.
 
 use super::pinned_replies::{id, migrate, pass, request};
-use super::script_rules::eval;
-use super::transfers::{chunks_of, must, restore};
-use super::{apply, at, config};
 use crate::redis::pops::put_backs;
+use crate::shard::machine::tests::script_rules::eval;
+use crate::shard::machine::tests::transfers::{chunks_of, must, restore};
+use crate::shard::machine::tests::{apply, at, config};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::commands::Acknowledge;
 use crate::types::limits::{POP_REPLY_HOLD_MS, SNAPSHOT_CHUNK_BYTES};

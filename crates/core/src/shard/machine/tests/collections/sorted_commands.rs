@@ -1,7 +1,7 @@
 //! Behaviour of the sorted-set and stream commands that Redis cannot be the oracle for.
 
-use super::call_rows::{level_two, redis, run_at};
 use crate::shard::machine::Machine;
+use crate::shard::machine::tests::call_rows::{level_two, redis, run_at};
 use crate::types::RespValue::{self, Array, Bulk, Double, Integer};
 
 /// A sorted set `z` of 30 members, which do not fit one reply.

@@ -3,8 +3,8 @@
 
 use proptest::prelude::*;
 
-use super::{apply, at, config, delete, put, write};
 use crate::shard::machine::Machine;
+use crate::shard::machine::tests::{apply, at, config, delete, put, write};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::limits::{SESSION_IDLE_MS_MAX, SESSIONS_BYTES_MAX, SESSIONS_MAX};
 use crate::types::{

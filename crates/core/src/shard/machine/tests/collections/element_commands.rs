@@ -1,7 +1,7 @@
 //! Behaviour of the hash and set commands that Redis cannot be the oracle for.
 
-use super::call_rows::{level_two, redis};
 use crate::shard::machine::Machine;
+use crate::shard::machine::tests::call_rows::{level_two, redis};
 use crate::types::RespValue::{self, Array, Bulk, Integer};
 
 /// A hash `h` and a set `s` of 30 elements, which do not fit one reply.

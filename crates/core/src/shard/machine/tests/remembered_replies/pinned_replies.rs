@@ -1,10 +1,10 @@
 //! INV-6 for pops: a retry gets the element that its first attempt removed.
 
-use super::call_rows::restored;
-use super::script_rules::{eval, script};
-use super::{apply, at, config, put};
 use crate::codec::log_record::{decode_batch, encode_batch};
 use crate::redis::tests::step;
+use crate::shard::machine::tests::call_rows::restored;
+use crate::shard::machine::tests::script_rules::{eval, script};
+use crate::shard::machine::tests::{apply, at, config, put};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::commands::Acknowledge;
 use crate::types::commands::fields::{CacheSettings, Limits};
@@ -25,12 +25,12 @@ fn stamped(line: &str) -> TransactionStep {
     step
 }
 
-pub(super) fn id(sequence: u64) -> RequestId {
+pub(in crate::shard::machine::tests) fn id(sequence: u64) -> RequestId {
     RequestId { session: 1, sequence }
 }
 
 /// One command, a transaction of several, or a script.
-pub(super) fn request(sequence: u64, text: &str) -> Write {
+pub(in crate::shard::machine::tests) fn request(sequence: u64, text: &str) -> Write {
     let command = match text.split_once(": ") {
         Some(("script", text)) => return script(sequence, text),
         Some((_, text)) => {
@@ -42,7 +42,10 @@ pub(super) fn request(sequence: u64, text: &str) -> Write {
     Write { request_id: Some(id(sequence).into()), command }
 }
 
-pub(super) fn send(machine: &mut Machine, write: impl Into<Write>) -> Reply {
+pub(in crate::shard::machine::tests) fn send(
+    machine: &mut Machine,
+    write: impl Into<Write>,
+) -> Reply {
     let write: Write = write.into();
     if write.command.has_script() {
         return eval(machine, vec![write]).remove(0);
@@ -68,7 +71,7 @@ fn pop(machine: &mut Machine, sequence: u64, text: &str) -> Reply {
     reply
 }
 
-pub(super) fn pass(machine: &mut Machine, time_ms: u64) {
+pub(in crate::shard::machine::tests) fn pass(machine: &mut Machine, time_ms: u64) {
     for _ in 0..time_ms / 1_000 {
         apply(machine, &at(machine.log_time_ms() + 1_000, Vec::new()));
     }
@@ -120,7 +123,10 @@ fn overdue_replies_yield_only_the_space_that_new_pops_need() {
     assert!(pop(machine, 3, "lpop a") == first[2]);
 }
 
-pub(super) fn migrate(machine: &mut Machine, step: MigrationStep) -> bool {
+pub(in crate::shard::machine::tests) fn migrate(
+    machine: &mut Machine,
+    step: MigrationStep,
+) -> bool {
     let (migration, slots) = (MigrationId(1), [slot_of(b"a")].into_iter().collect());
     let step = Migrate { migration, slots, epoch: RoutingEpoch(1), step };
     send(machine, Command::Migrate(step)) == Reply::Done

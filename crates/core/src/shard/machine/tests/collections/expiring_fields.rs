@@ -1,13 +1,13 @@
 //! Hash fields that expire (INV-3, INV-4).
 
-use super::call_rows::{redis, restored};
-use super::pinned_replies::{request, send};
-use super::prepared_batches::{batch_of, commit, prepare};
-use super::transfers::must;
-use super::{apply, at, config};
 use crate::redis::plan::Plan;
 use crate::redis::tests::planned;
 use crate::shard::digest::mix;
+use crate::shard::machine::tests::call_rows::{redis, restored};
+use crate::shard::machine::tests::prepared_batches::{batch_of, commit, prepare};
+use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
+use crate::shard::machine::tests::transfers::must;
+use crate::shard::machine::tests::{apply, at, config};
 use crate::shard::machine::{Due, Machine, MachineConfig};
 use crate::types::RespValue::Integer;
 use crate::types::*;

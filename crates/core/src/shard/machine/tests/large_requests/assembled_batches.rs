@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use super::policies::change;
-use super::script_rules::{INDEX, entry, script};
-use super::{at, config, put, value_of};
 use crate::codec::part_record::{ShardEntry, check_entry_format, encode_commands, is_long};
 use crate::shard::assembly::checksum_with;
+use crate::shard::machine::tests::policies::change;
+use crate::shard::machine::tests::script_rules::{INDEX, entry, script};
+use crate::shard::machine::tests::{at, config, put, value_of};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::shard::snapshot::restore::MachineRestorer;
 use crate::types::{

@@ -1,10 +1,12 @@
 //! A request beyond the budget of an ordinary entry has no effect there, and runs whole in a long one.
 
-use super::call_rows::{level_two, redis};
-use super::collection_keys::read;
-use super::collection_limits::{command, step, together, with_long_elements};
-use super::script_rules::{INDEX, entry, eval, script};
-use super::*;
+use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::collections::collection_keys::read;
+use crate::shard::machine::tests::collections::collection_limits::{
+    command, step, together, with_long_elements,
+};
+use crate::shard::machine::tests::script_rules::{INDEX, entry, eval, script};
+use crate::shard::machine::tests::*;
 use crate::types::RespValue::{self, Integer};
 use crate::types::commands::StopCause;
 use crate::types::{CallOrigin, IdempotencyKey, Origin, PackedResp, RequestLimits};

@@ -1,10 +1,10 @@
 //! An abandoned pop is taken back once (INV-6), and never into a key that was deleted since (INV-4).
 
-use super::call_rows::{redis, restored};
-use super::config;
 use super::pinned_replies::{id, migrate, pass, request, send};
-use super::transfers::{fill, must};
 use crate::redis::pops::{is_revocable, needs_client, put_backs};
+use crate::shard::machine::tests::call_rows::{redis, restored};
+use crate::shard::machine::tests::config;
+use crate::shard::machine::tests::transfers::{fill, must};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::slot::slot_of;
 use crate::types::*;

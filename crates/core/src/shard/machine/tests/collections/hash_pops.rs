@@ -1,10 +1,10 @@
 //! `HGETDEL`, whose reply holds the only copy of the values.
 
-use super::call_rows::{redis, restored};
-use super::config;
-use super::pinned_replies::{request, send};
-use super::transfers::must;
 use crate::redis::pops::{is_pop, is_revocable};
+use crate::shard::machine::tests::call_rows::{redis, restored};
+use crate::shard::machine::tests::config;
+use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
+use crate::shard::machine::tests::transfers::must;
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::{Level, Refusal, Reply, RespValue};
 

@@ -1,9 +1,6 @@
 //! Collections under the commands and rules that hold for every key.
 
-use super::call_rows::{level_two, redis, restored};
 use super::collection_limits::{command, step};
-use super::policies::change;
-use super::*;
 use crate::redis::call::wrong_type;
 use crate::redis::command_table;
 use crate::redis::plan::Plan;
@@ -12,6 +9,9 @@ use crate::redis::tests::planned;
 use crate::shard::digest::mix;
 use crate::shard::keyspace::VerifyCursor;
 use crate::shard::machine::Refillable;
+use crate::shard::machine::tests::call_rows::{level_two, redis, restored};
+use crate::shard::machine::tests::policies::change;
+use crate::shard::machine::tests::*;
 use crate::types::RespValue::{self, Integer, Null};
 use crate::types::reply::reply_record::{get_answer, put_answer};
 use crate::types::{CallEffect, EvictionPolicy, KeyType};
@@ -90,7 +90,7 @@ fn a_collection_is_copied_renamed_moved_and_expires() {
     }
 }
 
-pub(super) fn read(line: &str) -> Query {
+pub(in crate::shard::machine::tests) fn read(line: &str) -> Query {
     let TransactionStep::Read(query) = step(line) else { panic!("{line} writes") };
     query
 }

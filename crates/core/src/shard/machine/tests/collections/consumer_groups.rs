@@ -1,12 +1,12 @@
 //! Consumer groups under retries, limits and an idle log. The differential test covers their replies.
 
-use super::call_rows::{redis, restored};
 use super::collection_limits::{assert_refused, command, step};
-use super::pinned_replies::{request, send};
-use super::policies::change;
-use super::transfers::must;
-use super::{apply, at, config, put};
 use crate::redis::pops::is_pop;
+use crate::shard::machine::tests::call_rows::{redis, restored};
+use crate::shard::machine::tests::policies::change;
+use crate::shard::machine::tests::remembered_replies::pinned_replies::{request, send};
+use crate::shard::machine::tests::transfers::must;
+use crate::shard::machine::tests::{apply, at, config, put};
 use crate::shard::machine::{Machine, MachineConfig};
 use crate::types::RespValue::{self, Array, Integer};
 use crate::types::{Answer, EvictionPolicy, Level, Reply, TransactionStep};

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use proptest::sample::select;
 
-use super::call_rows::{level_two, redis};
-use super::transfers::{chunks_of, must, restore};
-use super::*;
 use crate::redis::TOO_LONG;
 use crate::redis::plan::Plan;
 use crate::redis::tests::planned;
 use crate::shard::machine::commands::tests::{get, run, text};
+use crate::shard::machine::tests::call_rows::{level_two, redis};
+use crate::shard::machine::tests::transfers::{chunks_of, must, restore};
+use crate::shard::machine::tests::*;
 use crate::testing::tiny;
 use crate::types::RespValue::{self, Integer};
 use crate::types::{Append, Fill, RequestLimits, SetRange};
@@ -38,12 +38,12 @@ fn any_line() -> impl Strategy<Value = String> {
     })
 }
 
-pub(super) fn level_three() -> Machine {
+pub(in crate::shard::machine::tests) fn level_three() -> Machine {
     Machine { level: Level::THREE, ..level_two(256 << 20) }
 }
 
 /// Fills a key with `LONG_BYTES` of text that becomes stale after 100 ms.
-pub(super) fn fill_long(machine: &mut Machine, key: &'static str) {
+pub(in crate::shard::machine::tests) fn fill_long(machine: &mut Machine, key: &'static str) {
     let fill = Fill {
         key: key.into(),
         value: text(&"é".repeat(LONG_BYTES / 2)),

@@ -1,0 +1,9 @@
+//! Tests of collections: the rules and limits that all types share, and the commands of each type.
+
+pub(super) mod collection_keys;
+pub(super) mod collection_limits;
+mod consumer_groups;
+mod element_commands;
+mod expiring_fields;
+mod hash_pops;
+mod sorted_commands;

@@ -1,0 +1,6 @@
+//! Tests of remembered replies (INV-6): retries, large replies, and the replies of pops.
+
+mod large_replies;
+pub(super) mod pinned_replies;
+mod put_backs;
+pub(crate) mod retries;
