@@ -27,7 +27,7 @@ from typing import NamedTuple
 from local_cluster import LocalCluster, Node, output, running_as
 
 KEYS = 256
-# A checked row has 40 batches and steps: one cycle of the followers' pauses in crates/raft/src/spare.rs.
+# A checked row has 40 batches and steps: one cycle of the followers' pauses in crates/raft/src/replication/follower_pacing.rs.
 ROW_COMMANDS = 5 * KEYS
 STEP_NS = 5_000_000
 # Of writes, the least of so many counts stands: a rare timer adds a tenth to the count that it falls into.

@@ -4,7 +4,7 @@
 //! record of promises is the product's own code. All clocks run at one rate, so a lease takes its whole promise.
 
 use raftcache_core::testing::mutant::{Safeguard, disable, is_disabled};
-use raftcache_raft::promises::Promises;
+use raftcache_raft::election::promises::Promises;
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const OLD_TERM: u64 = 1;

@@ -12,9 +12,9 @@ use raftcache_core::codec::cluster_record::{
     decode_command, encode_command, encode_entry, encode_reply,
 };
 use raftcache_core::types::{Error, NodeId, Outcome, Reason};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::apply::cluster_machine::ClusterStateMachine;
+use raftcache_raft::apply::state_machine::Applied;
 use raftcache_raft::controller_group::ControllerGroup;
-use raftcache_raft::state_machine::Applied;
 use tokio::sync::RwLockWriteGuard;
 use tokio::time::timeout_at;
 

@@ -9,7 +9,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::cluster::machine::lineage_of;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, NodeId, RoutingEpoch};
-use raftcache_raft::cluster_machine::ClusterStateMachine;
+use raftcache_raft::apply::cluster_machine::ClusterStateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
 use tokio::time::{sleep, timeout};
 

@@ -11,10 +11,10 @@ use raftcache_controller::{ControllerHost, HostError, ReplicaHost};
 use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;
 use raftcache_core::types::{Error, GroupId, LogKey, NodeId, Reason, ReplicaId};
+use raftcache_raft::apply::state_machine::StateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
-use raftcache_raft::lost_replicas::LostReplica;
 use raftcache_raft::replica::{Replica, StartError, members};
-use raftcache_raft::state_machine::StateMachine;
+use raftcache_raft::replication::lost_replicas::LostReplica;
 
 use crate::host::{Host, disk_failed};
 

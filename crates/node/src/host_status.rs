@@ -11,11 +11,11 @@ use raftcache_core::shard::machine::Machine;
 use raftcache_core::shard::migration::ownership;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, MigrationId, ShardId};
-use raftcache_raft::lost_replicas::LostReplica;
-use raftcache_raft::quorum::{Quorum, QuorumState};
+use raftcache_raft::apply::state_machine::StateMachine;
+use raftcache_raft::apply::summary::Summary;
+use raftcache_raft::election::quorum::{Quorum, QuorumState};
 use raftcache_raft::replica::Replica;
-use raftcache_raft::state_machine::StateMachine;
-use raftcache_raft::summary::Summary;
+use raftcache_raft::replication::lost_replicas::LostReplica;
 use raftcache_service::{ReplicaStatus, StatusSource};
 
 use crate::clock_guard::describe;

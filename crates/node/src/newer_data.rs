@@ -10,7 +10,7 @@ use anyhow::Context;
 use raftcache_controller::{FoundersFile, FoundersStore};
 use raftcache_core::codec::cluster_record;
 use raftcache_core::types::wire;
-use raftcache_raft::stored_formats::{check_first_chunk, check_record};
+use raftcache_raft::formats::stored_formats::{check_first_chunk, check_record};
 use raftcache_storage::disk::Disk;
 use raftcache_storage::identity;
 use raftcache_storage::replicas_started::ReplicasStarted;

@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::transport::Transport as _;
 use raftcache_core::types::GroupId;
 use raftcache_core::types::ids::names;
-use raftcache_raft::quorum::{Quorum, QuorumState};
+use raftcache_raft::election::quorum::{Quorum, QuorumState};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 

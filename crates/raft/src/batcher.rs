@@ -54,14 +54,14 @@ use self::reaping::{Reaping, TICKS_PER_ENTRY};
 use self::take::Taken;
 use self::ticks::Ticks;
 use self::turns::Turns;
+use crate::apply::state_machine::Applied;
 use crate::cross_shard::link::BatchLink;
 use crate::delay::{DelayWatch, refusal};
 use crate::log_clock::Stamp;
 use crate::metrics::RaftMetrics;
+use crate::reads::touches::Touches;
 use crate::replica::{Replica, WriteResult};
-use crate::script_runner::ScriptRunner;
-use crate::state_machine::Applied;
-use crate::touches::Touches;
+use crate::scripts::runner::ScriptRunner;
 use crate::types::term_of;
 
 /// Most touches in an entry that carries nothing else.

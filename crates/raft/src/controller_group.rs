@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use raftcache_base::transport::{FrameKind, PeerRefusal};
 use raftcache_core::types::{LogKey, NodeId};
 
-use crate::cluster_machine::ClusterStateMachine;
+use crate::apply::cluster_machine::ClusterStateMachine;
 use crate::replica::{Replica, ReplicaDeps, StartError};
 
 pub type ControllerGroup = Replica<ClusterStateMachine>;

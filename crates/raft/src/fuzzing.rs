@@ -9,14 +9,14 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteResponse};
 use raftcache_core::types::{NodeId, ReplicaId};
 
 use crate::cross_shard::{Message, Response};
-use crate::frame_codec::{
+use crate::formats::frame_codec::{
     AnswerExtras, AppendExtras, LeaderLogTime, LifeClock, decode, decode_append,
     decode_append_response, encode, encode_append, encode_append_response,
 };
+use crate::formats::message_record::Recorded;
 use crate::log::entry_codec::{
     decode_entry, decode_log_id, decode_vote, encode_log_id, encode_vote, put_payload,
 };
-use crate::message_record::Recorded;
 use crate::messages::{AppendResponse, RequestVote};
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, decode_frame, encode_frame};

@@ -16,7 +16,7 @@ use raftcache_core::time::log_time::{
 use raftcache_core::types::{ClockUpdate, ReplicaId};
 use tokio::sync::Notify;
 
-use crate::frame_codec::{AnswerExtras, LeaderLogTime};
+use crate::formats::frame_codec::{AnswerExtras, LeaderLogTime};
 use crate::types::TypeConfig;
 
 /// Microseconds of a millisecond.

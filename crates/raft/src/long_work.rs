@@ -10,7 +10,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::GroupId;
 use tokio::sync::{Notify, OwnedMutexGuard, Semaphore};
 
-use crate::overlay_memory::NodeOverlayMemory;
+use crate::scripts::overlay_memory::NodeOverlayMemory;
 
 /// 1 MiB, so that heartbeats and small entries never queue behind much more.
 pub(crate) const PARTS_IN_FLIGHT_MAX: usize = 4;

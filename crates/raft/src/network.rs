@@ -31,25 +31,25 @@ use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
 use raftcache_storage::snapshot_files::SnapshotFiles;
 
 use self::leases::{FollowerLease, LeaseDemand};
-use crate::acknowledged::Acknowledged;
-use crate::append_pipeline::AppendPipeline;
-use crate::digests::Digests;
-use crate::frame_codec::{
+use crate::apply::state_machine::StateMachine;
+use crate::election::promises::Promises;
+use crate::election::quorum::{QuorumTracker, majority_time};
+use crate::formats::frame_codec::{
     AppendExtras, LifeClock, addressed, decode, decode_append_response, encode, encode_append,
 };
 use crate::log::entry_codec::encode_vote;
 use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
-use crate::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
 use crate::messages::{AppendResponse, RequestVote};
-use crate::promises::Promises;
-use crate::quorum::{QuorumTracker, majority_time};
-use crate::send_rate::SendRate;
+use crate::replication::acknowledged::Acknowledged;
+use crate::replication::append_pipeline::AppendPipeline;
+use crate::replication::digests::Digests;
+use crate::replication::follower_pacing::FollowerPacing;
+use crate::replication::lost_replicas::{LostReplica, LostReplicas, WHAT_SHORTENED};
+use crate::replication::send_rate::SendRate;
 use crate::settings::RaftSettings;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, stored_file};
 use crate::snapshot::send::send_snapshot;
-use crate::spare::FollowerPacing;
-use crate::state_machine::StateMachine;
 use crate::types::{LogId, ReplicaNode, TypeConfig, Vote, first_log_id, term_of};
 
 pub(crate) type Rpc<T> = Result<T, RPCError<TypeConfig>>;

@@ -137,7 +137,7 @@ impl RaftSettings {
             heartbeat_interval: time::millis(self.heartbeat),
             election_timeout_min,
             election_timeout_max,
-            // One timer a node beats for all its groups: see `heartbeat.rs`.
+            // One timer a node beats for all its groups: see `election/heartbeat.rs`.
             enable_heartbeat: false,
             enable_elect: false,
             enable_pre_vote: Some(self.pre_vote),

@@ -35,19 +35,19 @@ use tokio_util::task::TaskTracker;
 pub use self::leaving::Leaving;
 use self::leaving::Throttle;
 use self::locked_reads::{ReadWait, refuse_locked, shown_version};
-use crate::barrier::Barrier;
 pub use crate::batcher::donors::Donor;
 pub use crate::batcher::limit::{LimitPlan, QuotaLink};
 use crate::batcher::{BatchQueue, Batcher};
 use crate::cross_shard::recovery;
 use crate::fill_tokens::FillTokens;
 use crate::key_watches::{ChangedKeys, KeyWatch, KeyWatches, ShardWatchers};
-use crate::late_answers::LateAnswers;
 use crate::metrics::RaftMetrics;
+use crate::reads::barrier::Barrier;
+use crate::reads::late_answers::LateAnswers;
+use crate::reads::touches::{ReadReports, Touches};
 use crate::replica::{Chunks, Replica, ReplicaDeps, StartError};
-use crate::script_context::ScriptControl;
-use crate::script_runner::ScriptRunner;
-use crate::touches::{ReadReports, Touches};
+use crate::scripts::context::ScriptControl;
+use crate::scripts::runner::ScriptRunner;
 
 /// A read of a time to live asks for a tick if log time lags by more than this, milliseconds. Beyond
 /// `TTL_LAG_MS_MAX` the read waits for the tick.

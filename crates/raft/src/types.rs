@@ -8,8 +8,8 @@ use openraft::vote::RaftLeaderId;
 use raftcache_core::types::{NodeId, ReplicaId};
 use serde::{Deserialize, Serialize};
 
+use crate::apply::state_machine::Applied;
 use crate::runtime::SeededRuntime;
-use crate::state_machine::Applied;
 
 /// Payload of a normal entry: encoded once by the proposer, the same bytes in every log and frame.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -21,8 +21,8 @@ use raftcache_core::types::{
     Answer, Error, FillAnswer, GroupId, NodeId, Reason, Reply, RequestLimits, RoutingEpoch, Write,
     reply,
 };
-use raftcache_raft::late_answers::LateAnswers;
 use raftcache_raft::long_work::LongWorkGuard;
+use raftcache_raft::reads::late_answers::LateAnswers;
 use tracing::Instrument;
 
 use crate::admission::Admission;

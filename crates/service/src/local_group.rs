@@ -12,8 +12,8 @@ use raftcache_core::types::{
     Write,
 };
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch};
-use raftcache_raft::late_answers::LateAnswers;
 use raftcache_raft::long_work::LongWorkGuard;
+use raftcache_raft::reads::late_answers::LateAnswers;
 use raftcache_raft::replica::Chunks;
 use raftcache_raft::shard_group::ShardGroup;
 

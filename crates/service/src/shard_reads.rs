@@ -17,7 +17,7 @@ use raftcache_core::types::{
     Answer, Consistency, Error, GroupId, NodeId, Query, Reason, RoutingEpoch, ShardAnswer, ShardId,
     ShardOp, TransactionStep,
 };
-use raftcache_raft::late_answers::LateAnswers;
+use raftcache_raft::reads::late_answers::LateAnswers;
 
 use crate::attempts::{Attempts, RetryDecision};
 use crate::forward::UnansweredReads;

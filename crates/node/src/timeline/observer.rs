@@ -8,7 +8,7 @@ use raftcache_base::metrics::event_log::{ClusterEvent, ClusterEventKind};
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::ids::names;
 use raftcache_core::types::{GroupId, NodeId};
-use raftcache_raft::quorum::QuorumState;
+use raftcache_raft::election::quorum::QuorumState;
 use raftcache_raft::replica::Leader;
 
 use super::{peers, table_events};

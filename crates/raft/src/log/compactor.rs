@@ -15,14 +15,14 @@ use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
 use raftcache_storage::snapshot_files::build_allowance;
 
-use crate::applied_by_all;
-use crate::applied_machine::SharedMachine;
+use crate::apply::applied_machine::SharedMachine;
+use crate::apply::state_machine::StateMachine;
+use crate::apply::state_store::StateStore;
 use crate::log::store::LogStore;
 use crate::network::NetworkContext;
+use crate::replication::applied_by_all;
 use crate::snapshot::build::BuildStatus;
 use crate::snapshot::trigger::trigger_until_covered;
-use crate::state_machine::StateMachine;
-use crate::state_store::StateStore;
 use crate::types::TypeConfig;
 
 /// A snapshot that takes longer is not waited for; the next growth of the log looks again.

@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use raftcache_core::types::wire::{Error, get_u8};
 use raftcache_core::types::{ReplicaId, wire};
 
-use crate::message_record::{decode, encode};
+use crate::formats::message_record::{decode, encode};
 use crate::types::{Entry, LogId, Payload, Vote, log_id, term_of};
 
 const BLANK: u8 = 0;

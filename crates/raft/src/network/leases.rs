@@ -8,7 +8,7 @@ use raftcache_core::types::ReplicaId;
 use tokio::sync::Notify;
 
 use super::NetworkContext;
-use crate::quorum::is_majority;
+use crate::election::quorum::is_majority;
 use crate::settings::lease;
 
 /// The promise on a link without delay. A failover under lease reads takes up to this long.

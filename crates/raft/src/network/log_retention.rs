@@ -7,7 +7,7 @@ use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{NodeId, ReplicaId};
 
 use super::NetworkContext;
-use crate::frame_codec::addressed;
+use crate::formats::frame_codec::addressed;
 use crate::log::entry_codec::encode_vote;
 use crate::replica::members::BEHIND_MAX;
 use crate::types::Vote;

@@ -13,7 +13,7 @@ use raftcache_storage::snapshot_files::build_allowance;
 use tokio::sync::oneshot;
 
 use super::{Replica, StateMachine, internal};
-use crate::deferred_drop::drop_elsewhere;
+use crate::apply::deferred_drop::drop_elsewhere;
 use crate::snapshot::data::stored_file;
 use crate::snapshot::kept::KeptSnapshot;
 

@@ -32,9 +32,9 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 use tokio::time::timeout_at;
 
 use super::{Replica, StateMachine};
-use crate::frame_codec::addressed;
+use crate::election::quorum::is_majority;
+use crate::formats::frame_codec::addressed;
 use crate::log::entry_codec::encode_vote;
-use crate::quorum::is_majority;
 use crate::types::Vote;
 
 /// The answers of a voter.

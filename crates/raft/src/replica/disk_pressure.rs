@@ -16,7 +16,7 @@ use raftcache_core::types::{Command, Error, Reason, Resource, Write};
 use raftcache_storage::health::LowSpace;
 
 use super::{Replica, StateMachine};
-use crate::frame_codec::decode;
+use crate::formats::frame_codec::decode;
 use crate::log::compactor;
 use crate::types::{LogId, TypeConfig};
 

@@ -21,11 +21,11 @@ use raftcache_core::types::{NodeId, ReplicaId};
 use tokio::time::{sleep, sleep_until};
 
 use super::{Inner, Replica, StateMachine};
-use crate::frame_codec::{addressed, encode};
+use crate::election::suspicion::{PollAnswer, Stance, should_campaign};
+use crate::formats::frame_codec::{addressed, encode};
 use crate::log::entry_codec::encode_vote;
 use crate::messages::RequestVote;
 use crate::metrics::RaftMetrics;
-use crate::suspicion::{PollAnswer, Stance, should_campaign};
 use crate::types::Vote;
 
 /// Pauses between polls. The voters' redials are a few milliseconds apart.

@@ -9,7 +9,7 @@ use raftcache_base::transport::PeerRefusal;
 
 use super::peer_frames::refuse;
 use super::{Replica, StateMachine};
-use crate::frame_codec::decode;
+use crate::formats::frame_codec::decode;
 use crate::messages::RequestVote;
 use crate::types::{Entry, first_log_id, vote_for_nobody};
 

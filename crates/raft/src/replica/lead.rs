@@ -13,7 +13,7 @@ use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 
 use super::{Replica, StateMachine, internal};
-use crate::state_machine::Applied;
+use crate::apply::state_machine::Applied;
 use crate::types::{Payload, TypeConfig};
 
 type ReadError = RaftError<TypeConfig, LinearizableReadError<TypeConfig>>;

@@ -11,8 +11,8 @@ use raftcache_base::runtime::watch;
 use raftcache_core::types::{Error, Reason, ReplicaId};
 
 use super::{Inner, Leader, Replica, StateMachine};
+use crate::election::quorum::{Quorum, QuorumRole, QuorumState};
 use crate::metrics::RaftMetrics;
-use crate::quorum::{Quorum, QuorumRole, QuorumState};
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// Names a leader only while it has a quorum, as far as this replica can tell.

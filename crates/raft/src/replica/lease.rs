@@ -19,7 +19,7 @@ use std::time::Duration;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 
 use super::{Inner, Replica, StateMachine};
-use crate::heartbeat::Beat as _;
+use crate::election::heartbeat::Beat as _;
 
 /// No term is above it: there is no lease.
 const ALL_TERMS: u64 = u64::MAX;

@@ -10,11 +10,11 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 
 use super::disk_pressure::SpaceNeed;
 use super::{Replica, StateMachine};
-use crate::applied_machine::OnPanic;
+use crate::apply::applied_machine::OnPanic;
+use crate::apply::summary::Summary;
 use crate::log::compactor;
 use crate::long_work::{LongWork, LongWorkGuard};
-use crate::send_rate::SendRate;
-use crate::summary::Summary;
+use crate::replication::send_rate::SendRate;
 use crate::types::term_of;
 
 /// Who leads a group, as this replica believes.

@@ -13,14 +13,16 @@ use raftcache_core::types::{NodeId, ReplicaId, wire};
 use super::early_election::LastAppend;
 use super::members::BEHIND_MAX;
 use super::{Replica, StateMachine};
-use crate::applied_by_all;
-use crate::digests::Mismatch;
-use crate::frame_codec::{AnswerExtras, decode, decode_append, encode, encode_append_response};
+use crate::formats::frame_codec::{
+    AnswerExtras, decode, decode_append, encode, encode_append_response,
+};
+use crate::formats::stored_formats::check_entry;
 use crate::log::compactor;
 use crate::log::entry_codec::decode_vote;
 use crate::messages::{AppendResponse, RequestVote};
 use crate::metrics::RaftMetrics;
-use crate::stored_formats::check_entry;
+use crate::replication::applied_by_all;
+use crate::replication::digests::Mismatch;
 use crate::types::{TypeConfig, first_log_id, term_of};
 
 impl<M: StateMachine> Replica<M> {

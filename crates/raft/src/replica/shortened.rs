@@ -13,7 +13,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 
 use super::{Replica, StateMachine};
-use crate::lost_replicas::{LostReplica, WHAT_SHORTENED};
+use crate::replication::lost_replicas::{LostReplica, WHAT_SHORTENED};
 use crate::types::{LogId, Vote};
 
 impl<M: StateMachine> Replica<M> {

@@ -13,9 +13,9 @@ use raftcache_storage::wal::Wal;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::{Replica, StateMachine};
-use crate::applied_machine::{AppliedMachine, SharedMachine};
+use crate::apply::applied_machine::{AppliedMachine, SharedMachine};
+use crate::apply::machine_lock::MachineLock;
 use crate::log::recovery::for_each_entry;
-use crate::machine_lock::MachineLock;
 use crate::snapshot::install::FileRestore;
 use crate::snapshot::meta::{encode_meta, stored_meta};
 use crate::tier::cold_streams::fill;

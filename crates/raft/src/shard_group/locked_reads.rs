@@ -9,7 +9,7 @@ use tokio::time::sleep_until;
 
 use super::{ShardGroup, late};
 use crate::cross_shard::link::ReaderTurn;
-use crate::late_answers::LateAnswers;
+use crate::reads::late_answers::LateAnswers;
 
 /// Why a leader cannot answer a read yet.
 pub(super) enum ReadWait {

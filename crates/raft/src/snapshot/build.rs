@@ -11,13 +11,13 @@ use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_storage::health::{LowSpace, Reporter};
 use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 
-use crate::applied_machine::SharedMachine;
-use crate::deferred_drop::drop_elsewhere;
+use crate::apply::applied_machine::SharedMachine;
+use crate::apply::deferred_drop::drop_elsewhere;
+use crate::apply::state_machine::StateMachine;
 use crate::snapshot::data::{SnapshotData, SnapshotOf, current_snapshot};
 use crate::snapshot::kept::BackupState;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::pace::WalkPace;
-use crate::state_machine::StateMachine;
 use crate::tier::cold_streams::fill;
 use crate::tier::replica_tier::ReplicaTier;
 use crate::types::{SnapshotMeta, TypeConfig};

@@ -8,8 +8,8 @@ use raftcache_base::runtime::watch;
 use raftcache_core::types::LogKey;
 use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles, SnapshotWriter};
 
+use crate::apply::state_machine::StateMachine;
 use crate::snapshot::meta::stored_meta;
-use crate::state_machine::StateMachine;
 use crate::types::{LogId, SnapshotMeta, TypeConfig};
 
 /// openraft's snapshot of such a machine.

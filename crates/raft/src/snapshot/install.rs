@@ -11,8 +11,8 @@ use raftcache_storage::snapshot_files::{
     SnapshotEpoch, SnapshotFile, SnapshotFiles, SnapshotWriter,
 };
 
-use crate::applied_machine::AppliedMachine;
-use crate::state_machine::{Restorer, StateMachine};
+use crate::apply::applied_machine::AppliedMachine;
+use crate::apply::state_machine::{Restorer, StateMachine};
 use crate::tier::cold_streams::{new_restorer, spill};
 use crate::tier::residency::Residency;
 use crate::types::LogId;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftcache_core::types::LogKey;
 use raftcache_storage::snapshot_files::SnapshotFile;
 
-use crate::message_record::{decode, encode};
+use crate::formats::message_record::{decode, encode};
 use crate::types::SnapshotMeta;
 
 /// Metadata as stored in the file and sent ahead of the chunks.

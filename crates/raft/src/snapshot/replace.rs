@@ -9,9 +9,9 @@ use std::sync::Arc;
 use raftcache_core::types::LogKey;
 use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles};
 
-use crate::applied_machine::SharedMachine;
+use crate::apply::applied_machine::SharedMachine;
+use crate::apply::state_machine::StateMachine;
 use crate::snapshot::install::{FileRestore, log_time_grows};
-use crate::state_machine::StateMachine;
 
 /// Returns the machine of `file`. After an error the replica has no state, and must stop.
 pub(crate) async fn vacate_and_load<M: StateMachine>(

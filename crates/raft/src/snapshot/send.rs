@@ -14,7 +14,7 @@ use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{NodeId, ReplicaId, wire};
 use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles};
 
-use crate::frame_codec::{addressed, decode};
+use crate::formats::frame_codec::{addressed, decode};
 use crate::network::NetworkContext;
 use crate::runtime::random_u64;
 use crate::snapshot::meta::encode_meta;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use openraft::Raft;
 use openraft::errors::Fatal;
 
-use crate::state_machine::StateMachine;
-use crate::state_store::StateStore;
+use crate::apply::state_machine::StateMachine;
+use crate::apply::state_store::StateStore;
 use crate::types::TypeConfig;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

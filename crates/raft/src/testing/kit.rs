@@ -37,13 +37,13 @@ use raftcache_storage::tier::{ScratchLog, TierSettings, ValueLog};
 use raftcache_storage::wal::Wal;
 use tokio_util::sync::CancellationToken;
 
-use crate::heartbeat::Heartbeats;
+use crate::election::heartbeat::Heartbeats;
 use crate::log::spill::LogTier;
 use crate::long_work::LongWork;
-use crate::lost_replicas::LostReplicas;
 use crate::metrics::RaftMetrics;
 use crate::replica::{ReplicaDeps, StartError};
-use crate::send_rate::SendRate;
+use crate::replication::lost_replicas::LostReplicas;
+use crate::replication::send_rate::SendRate;
 use crate::settings::RaftSettings;
 use crate::shard_group::ShardGroup;
 use crate::tier::residency::Residency;

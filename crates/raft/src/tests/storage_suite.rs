@@ -16,9 +16,9 @@ use raftcache_storage::sled_wal::SledWal;
 use raftcache_storage::snapshot_files::SnapshotFiles;
 use raftcache_storage::wal::{FlushMode, Recovered, Wal};
 
-use crate::digests::Digests;
+use crate::apply::state_store::StateStore;
 use crate::log::store::LogStore;
-use crate::state_store::StateStore;
+use crate::replication::digests::Digests;
 use crate::types::TypeConfig;
 
 #[derive(Clone, Copy)]

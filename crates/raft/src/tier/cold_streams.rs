@@ -7,7 +7,7 @@ use std::sync::Arc;
 use raftcache_core::shard::tiered::WeakValue;
 use raftcache_core::shard::unfilled::Unfilled;
 
-use crate::state_machine::Restorer;
+use crate::apply::state_machine::Restorer;
 use crate::tier::replica_tier::ReplicaTier;
 use crate::tier::residency::Residency;
 

@@ -16,10 +16,10 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::timeout_at;
 use tokio_util::sync::CancellationToken;
 
-use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
-use crate::lost_replicas::{LostReplica, LostReplicas};
+use crate::apply::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
+use crate::apply::state_machine::{Applied, StateMachine};
 use crate::replica::ReplicaDeps;
-use crate::state_machine::{Applied, StateMachine};
+use crate::replication::lost_replicas::{LostReplica, LostReplicas};
 use crate::tier::residency::{LOADING_BYTES_MAX, Residency};
 
 /// Cheap to clone. The default has no tier.

@@ -20,7 +20,7 @@ use raftcache_core::types::{
     Command, Error, GroupId, Reason, Reply, Resource, RoutingEpoch, Write,
 };
 use raftcache_raft::cross_shard::Participants;
-use raftcache_raft::script_context::ScriptContext;
+use raftcache_raft::scripts::context::ScriptContext;
 use tokio::sync::{Notify, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout_at;

@@ -24,7 +24,7 @@ use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::script::BusyFunction;
 use raftcache_core::types::{Error, ShardId, Slot};
 use raftcache_raft::cross_shard::LocalOverlay;
-use raftcache_raft::script_context::{
+use raftcache_raft::scripts::context::{
     RERUNS_MAX, ScriptContext, interpreter_failed, script_thread,
 };
 use tokio::runtime::Handle;

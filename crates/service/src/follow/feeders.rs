@@ -12,8 +12,8 @@ use raftcache_core::cluster::follow_config::FollowConfig;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{LogKey, NodeId, RoutingEpoch, ShardId, Slot};
+use raftcache_raft::apply::summary::Summary;
 use raftcache_raft::shard_group::ShardGroup;
-use raftcache_raft::summary::Summary;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 

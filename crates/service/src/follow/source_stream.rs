@@ -14,7 +14,7 @@ use raftcache_core::feed::{Cursor, Detail, FeedEvent, Filter, TreeReply, TreeReq
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::validate::invalid;
 use raftcache_core::types::{Error, Level, Reason, RoutingEpoch, Slot, SlotSet};
-use raftcache_raft::send_rate::SendRate;
+use raftcache_raft::replication::send_rate::SendRate;
 use tokio::time::timeout_at;
 
 use super::link_format::{

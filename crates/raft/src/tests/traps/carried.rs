@@ -15,8 +15,8 @@ use raftcache_core::types::{
     Batch, Command, Consistency, Expiry, FeedMode, Get, Level, NodeId, Query, ReplicaId, SetLevel,
 };
 
-use crate::frame_codec::{AppendExtras, addressed, decode_append, encode, encode_append};
-use crate::late_answers::LateAnswers;
+use crate::formats::frame_codec::{AppendExtras, addressed, decode_append, encode, encode_append};
+use crate::reads::late_answers::LateAnswers;
 use crate::replica::Replica;
 use crate::testing::kit::{Cluster, Options, Tapped, get, put, set, soon};
 use crate::types::{TypeConfig, Vote};

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::types::{Batch, Consistency, Expiry, Reason};
 
+use crate::apply::state_machine::StateMachine;
 use crate::metrics::RaftMetrics;
-use crate::state_machine::StateMachine;
 use crate::testing::kit::{Cluster, Options, get, put, set};
 
 #[tokio::test(start_paused = true)]

@@ -22,11 +22,11 @@ use raftcache_storage::sim_files::SimFiles;
 use raftcache_storage::snapshot_files::SnapshotFiles;
 use tokio_util::sync::CancellationToken;
 
-use crate::heartbeat::Heartbeats;
+use crate::election::heartbeat::Heartbeats;
 use crate::long_work::LongWork;
-use crate::lost_replicas::LostReplicas;
 use crate::replica::{Replica, ReplicaDeps};
-use crate::send_rate::SendRate;
+use crate::replication::lost_replicas::LostReplicas;
+use crate::replication::send_rate::SendRate;
 use crate::settings::RaftSettings;
 use crate::testing::kit::{Cluster, Options, Tapped, WALL_MS, Wire, WiredTransport};
 

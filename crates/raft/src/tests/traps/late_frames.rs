@@ -11,7 +11,7 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{NodeId, ReplicaId};
 use tokio::time::timeout;
 
-use crate::frame_codec::{AppendExtras, addressed, encode_append};
+use crate::formats::frame_codec::{AppendExtras, addressed, encode_append};
 use crate::replica::Replica;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, encode_frame};

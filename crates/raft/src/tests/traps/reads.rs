@@ -12,7 +12,7 @@ use raftcache_core::codec::log_record::encode_batch;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Batch, Command, Consistency};
 
-use crate::frame_codec::decode_append;
+use crate::formats::frame_codec::decode_append;
 use crate::settings::{RaftSettings, lease};
 use crate::testing::kit::*;
 

@@ -26,17 +26,17 @@ use raftcache_storage::sim_files::SimFiles;
 use raftcache_storage::snapshot_files::SnapshotFiles;
 use raftcache_storage::wal::Recovered;
 
-use crate::digests::Digests;
-use crate::frame_codec::{
+use crate::formats::frame_codec::{
     AnswerExtras, AppendExtras, addressed, decode, decode_append_response, encode, encode_append,
     encode_append_response,
 };
 use crate::log::store::LogStore;
 use crate::log_clock::{AppliedTime, LogClock};
-use crate::lost_replicas::LostReplicas;
 use crate::messages::{AppendResponse, RequestVote};
 use crate::network::{NetworkContext, NetworkFactory, PeerNetwork};
-use crate::send_rate::SendRate;
+use crate::replication::digests::Digests;
+use crate::replication::lost_replicas::LostReplicas;
+use crate::replication::send_rate::SendRate;
 use crate::settings::RaftSettings;
 use crate::testing::kit::{Cluster, GROUP, Options, put};
 use crate::types::{Entry, LogId, ReplicaNode, TypeConfig, Vote, log_id};

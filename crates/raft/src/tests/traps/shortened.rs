@@ -9,7 +9,7 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, LogKey, NodeId, Reason, ReplicaId};
 use raftcache_storage::sim_wal::DiskCopy;
 
-use crate::frame_codec::{addressed, encode};
+use crate::formats::frame_codec::{addressed, encode};
 use crate::messages::RequestVote;
 use crate::testing::kit::{Cluster, GROUP, Options, get, put, soon};
 use crate::types::{TypeConfig, Vote, log_id};

@@ -11,7 +11,7 @@ use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{Expiry, FillAnswer, GetOrFill, NodeId, ReplicaId};
 
-use crate::frame_codec::{addressed, decode};
+use crate::formats::frame_codec::{addressed, decode};
 use crate::metrics::RaftMetrics;
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::send::{SnapshotFrame, decode_frame, encode_frame};
@@ -263,7 +263,7 @@ async fn without_waiting_for_the_install_a_late_snapshot_makes_two_callers_fill(
 
 #[tokio::test(start_paused = true)]
 async fn a_newer_snapshot_or_entry_is_refused_by_name_and_the_replica_goes_on() {
-    use crate::frame_codec::{AppendExtras, encode_append};
+    use crate::formats::frame_codec::{AppendExtras, encode_append};
     use crate::types::{Entry, Payload, SnapshotMeta, Vote};
 
     let cluster = Cluster::with(Options::default()).await;

@@ -14,10 +14,10 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{NodeId, ReplicaId, wire};
 
-use crate::frame_codec::addressed;
+use crate::apply::state_machine::StateMachine;
+use crate::apply::state_store::StateStore;
+use crate::formats::frame_codec::addressed;
 use crate::network::NetworkContext;
-use crate::state_machine::StateMachine;
-use crate::state_store::StateStore;
 use crate::types::TypeConfig;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

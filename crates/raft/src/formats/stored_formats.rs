@@ -10,9 +10,9 @@ use raftcache_core::types::wire::{self, Newer};
 use raftcache_core::types::{GroupId, LogKey};
 use raftcache_storage::wal::LogRecord;
 
-use crate::cluster_machine::ClusterStateMachine;
+use crate::apply::cluster_machine::ClusterStateMachine;
+use crate::apply::state_machine::StateMachine;
 use crate::log::entry_codec::decode_parts;
-use crate::state_machine::StateMachine;
 use crate::types::{Entry, log_id};
 
 /// Fails if a newer build wrote the entry's payload.

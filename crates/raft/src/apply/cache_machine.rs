@@ -14,8 +14,8 @@ use raftcache_core::types::batch_commit::CommitDecision;
 use raftcache_core::types::commands::CommitRecord;
 use raftcache_core::types::{Batch, Command, Level, wire};
 
-use crate::state_machine::{Applied, Removed, Restorer, StateMachine};
-use crate::summary::Summary;
+use crate::apply::state_machine::{Applied, Removed, Restorer, StateMachine};
+use crate::apply::summary::Summary;
 
 /// The bug that `Safeguard::LoggedTime` prevents: a replica applies an entry by its own clock.
 #[cfg(any(test, feature = "testing"))]

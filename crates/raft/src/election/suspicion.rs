@@ -11,8 +11,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{ReplicaId, wire};
 
+use crate::election::quorum::is_majority;
 use crate::log::entry_codec::{get_log_id_option, put_log_id_option};
-use crate::quorum::is_majority;
 use crate::types::LogId;
 
 /// A voter's view of one leader. Tags go over the wire, append only.

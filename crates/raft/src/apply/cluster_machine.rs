@@ -10,7 +10,7 @@ use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::script::{ScriptSha, ScriptSource};
 use raftcache_core::types::{Level, wire};
 
-use crate::state_machine::{Applied, Restorer, StateMachine};
+use crate::apply::state_machine::{Applied, Restorer, StateMachine};
 
 /// Decodes commands, applies them, encodes replies. A snapshot has the cluster's state as one chunk, whatever size is
 /// asked for, and then chunks of scripts.

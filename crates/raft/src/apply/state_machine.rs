@@ -8,7 +8,7 @@ use raftcache_core::shard::unfilled::Unfilled;
 use raftcache_core::types::{Level, Reply, wire};
 use serde::{Deserialize, Serialize};
 
-use crate::summary::Summary;
+use crate::apply::summary::Summary;
 
 /// The result of applying one entry; openraft hands it back to the proposer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::machine_lock::MachineLock;
+use crate::apply::machine_lock::MachineLock;
 use crate::types::{LogId, StoredMembership};
 
 /// The machine and how far it is applied, always changed together.

@@ -19,23 +19,23 @@ use raftcache_storage::health::Reporter;
 use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
 use tokio_util::sync::CancellationToken;
 
-use crate::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
-use crate::deferred_drop::drop_elsewhere;
-use crate::digests::Digests;
+use crate::apply::applied_machine::{AppliedMachine, OnPanic, SharedMachine};
+use crate::apply::deferred_drop::drop_elsewhere;
+use crate::apply::machine_lock::MachineLock;
+use crate::apply::state_machine::{Applied, Removed, StateMachine};
 use crate::entry_timer::EntryTimer;
 use crate::log::deferred::{DeferredReader, is_placeholder};
 use crate::log::entry_codec::entry_bytes;
 use crate::log::store::LogStore;
 use crate::long_work::LongWork;
-use crate::machine_lock::MachineLock;
 use crate::metrics::RaftMetrics;
+use crate::replication::digests::Digests;
 use crate::snapshot::build::{BuildStatus, SnapshotBuilder};
 use crate::snapshot::data::{OnDemandBuild, SnapshotData, SnapshotOf, current_snapshot};
 use crate::snapshot::install::{check_install, restore_file};
 use crate::snapshot::meta::encode_meta;
 use crate::snapshot::pace::{WalkPace, WalkState};
 use crate::snapshot::replace::vacate_and_load;
-use crate::state_machine::{Applied, Removed, StateMachine};
 use crate::tier::replica_tier::ReplicaTier;
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -534,7 +534,7 @@ mod tests {
     use raftcache_storage::wal::Recovered;
 
     use super::*;
-    use crate::cluster_machine::ClusterStateMachine;
+    use crate::apply::cluster_machine::ClusterStateMachine;
     use crate::types::log_id;
 
     fn store() -> StateStore<ClusterStateMachine> {

@@ -7,11 +7,11 @@ use raftcache_core::types::limits::APPEND_BYTES_MAX;
 use raftcache_core::types::wire::Error;
 use raftcache_core::types::{ReplicaId, wire};
 
+pub use crate::formats::message_record::{decode, encode};
 use crate::log::entry_codec::{
     decode_entry, get_log_id, get_log_id_option, get_vote, payload_parts, put_log_id,
     put_log_id_option, put_vote,
 };
-pub use crate::message_record::{decode, encode};
 use crate::messages::AppendResponse;
 use crate::types::{Entry, LogId, TypeConfig, term_of};
 

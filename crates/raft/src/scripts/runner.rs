@@ -14,7 +14,7 @@ use raftcache_core::types::{Error, Write};
 use tokio::sync::oneshot;
 
 use crate::replica::Replica;
-use crate::script_context::{
+use crate::scripts::context::{
     RERUNS_MAX, ScriptContext, ScriptControl, interpreter_failed, script_thread,
 };
 

@@ -15,10 +15,10 @@ use raftcache_base::trace::{self, Stage, WaitKind};
 use raftcache_core::types::{Error, Reason, Resource};
 use tokio::sync::{Notify, oneshot};
 
+use crate::apply::state_machine::StateMachine;
 use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
 use crate::settings::RaftSettings;
-use crate::state_machine::StateMachine;
 
 struct QueuedRead {
     queued_at: Instant,

@@ -21,9 +21,9 @@ use raftcache_base::runtime::heavy;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Notify;
 
-use crate::applied_machine::AppliedMachine;
-use crate::state_machine::StateMachine;
-use crate::summary::Summary;
+use crate::apply::applied_machine::AppliedMachine;
+use crate::apply::state_machine::StateMachine;
+use crate::apply::summary::Summary;
 use crate::types::LogId;
 
 /// A thread that waits for the lock checks this often whether a long entry has taken it.
@@ -258,7 +258,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::cluster_machine::ClusterStateMachine;
+    use crate::apply::cluster_machine::ClusterStateMachine;
     use crate::types::{StoredMembership, log_id};
 
     /// The runtime has one thread, so any call that blocked would hang this test.

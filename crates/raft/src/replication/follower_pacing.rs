@@ -13,9 +13,9 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use tokio::sync::Notify;
 
+use crate::election::quorum::is_majority;
 use crate::log::store::LogStore;
 use crate::log_clock::LogClock;
-use crate::quorum::is_majority;
 use crate::types::LogId;
 
 /// A pause checks this often whether the follower is needed. If another one stalls, a write waits for two checks.

@@ -21,7 +21,7 @@ use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::time::clock_rate::{RateMeter, age_bound_ms};
 
-use crate::frame_codec::{AppendExtras, LifeClock};
+use crate::formats::frame_codec::{AppendExtras, LifeClock};
 use crate::runtime::random_u64;
 
 /// When an append arrived, by the follower's own clock, microseconds since its start.

@@ -24,10 +24,10 @@ use raftcache_core::types::script::{BusyFunction, Interpreter};
 use raftcache_core::types::{Error, GroupId};
 use raftcache_script::STACK_BYTES;
 
-use crate::granted_vm::{GrantedVm, IdleVm};
 use crate::metrics::RaftMetrics;
-use crate::overlay_memory::OverlayReservation;
-use crate::script_receivers::ScriptReceivers;
+use crate::scripts::granted_vm::{GrantedVm, IdleVm};
+use crate::scripts::overlay_memory::OverlayReservation;
+use crate::scripts::receivers::ScriptReceivers;
 
 /// An entry's scripts run again at most this often: with other counts of receivers, they may publish on other channels.
 pub const RERUNS_MAX: usize = 2;

@@ -12,10 +12,10 @@ use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use raftcache_base::runtime::clock::now;
 use tokio::time::{Sleep, sleep_until, timeout_at};
 
+use crate::apply::state_machine::StateMachine;
 use crate::log::entry_codec::entry_bytes;
 use crate::network::{PeerNetwork, Rpc};
-use crate::spare::AppendPause;
-use crate::state_machine::StateMachine;
+use crate::replication::follower_pacing::AppendPause;
 use crate::types::{LogId, TypeConfig};
 
 /// A spare follower pauses only after an append of at most so many bytes and entries: one that catches up never does.
