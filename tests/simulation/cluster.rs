@@ -18,7 +18,7 @@ use raftcache_base::runtime::task;
 use raftcache_base::transport::sim::SimNetwork;
 use raftcache_base::transport::{FrameKind, Handler, PeerRefusal};
 use raftcache_controller as controller;
-use raftcache_controller::founders::MemoryFounders;
+use raftcache_controller::formation::founders::MemoryFounders;
 use raftcache_core::cluster::table::{RoutingTable, ShardPlacement};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::{Command, Generation, GroupId, Level, NodeId, ShardId, Write};

@@ -14,8 +14,8 @@ use raftcache_core::types::script::ScriptSha;
 use raftcache_core::types::{Error, NodeId, Outcome, Reason};
 use tokio::time::timeout_at;
 
+use crate::formation::hello::check_hello;
 use crate::handle::Controller;
-use crate::hello::check_hello;
 use crate::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };

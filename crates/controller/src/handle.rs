@@ -18,10 +18,10 @@ use raftcache_storage::directory_level::DirectoryLevel;
 use tokio::sync::{Notify, RwLock, Semaphore};
 use tokio_util::sync::CancellationToken;
 
+use crate::formation::founders::{Founders, FoundersStore, saved_recovery};
+use crate::formation::join_state::JoinState;
 use crate::formation::{Formation, FormationStep};
-use crate::founders::{Founders, FoundersStore, saved_recovery};
 use crate::host::ControllerHost;
-use crate::join_state::JoinState;
 use crate::settings::Cluster;
 use crate::timing::WARN_EVERY;
 

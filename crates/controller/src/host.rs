@@ -11,7 +11,7 @@ use raftcache_core::types::{Error, LogKey, NodeId, ReplicaId};
 use raftcache_raft::controller_group::ControllerGroup;
 use raftcache_raft::replica::members;
 
-use crate::balance::Leadership;
+use crate::leaders::balance::Leadership;
 
 /// Why a node could not do what the driver asked.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

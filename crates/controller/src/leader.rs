@@ -23,7 +23,7 @@ use crate::handle::{Controller, ShardsRead, internal};
 /// A no-op barrier: when it is applied, so is every entry that was proposed before it.
 pub(crate) const READ_SHARDS: ClusterCommand =
     ClusterCommand::ChangeShards(ChangeShards::Add { shards: 0 });
-/// How long the leader keeps a node's read: well beyond `shard_orders::SEND_WITHIN`.
+/// How long the leader keeps a node's read: well beyond `splits::shard_orders::SEND_WITHIN`.
 const READ_RETENTION: Duration = Duration::from_secs(60);
 
 impl Controller {

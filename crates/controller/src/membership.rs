@@ -10,10 +10,10 @@ use raftcache_core::cluster::machine::{ClusterCommand, ClusterReply, Form, Regis
 use raftcache_core::types::{Level, ReplicaId};
 use tokio::time::{sleep, timeout};
 
+use crate::formation::hello::check_hello;
+use crate::formation::join_state::JoinState;
 use crate::formation::{FormationStep, WaitReason};
 use crate::handle::Controller;
-use crate::hello::check_hello;
-use crate::join_state::JoinState;
 use crate::messages::{Hello, decode, encode};
 use crate::timing::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};
 

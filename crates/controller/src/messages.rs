@@ -8,7 +8,7 @@ use raftcache_core::types::{Level, NodeId, RoutingEpoch};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::founders::Founders;
+use crate::formation::founders::Founders;
 
 /// A node's identity and its view of the cluster. Both the request and the response of a hello.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

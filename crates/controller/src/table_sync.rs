@@ -13,7 +13,7 @@ use raftcache_raft::apply::cluster_machine::ClusterStateMachine;
 use raftcache_raft::controller_group::ControllerGroup;
 use tokio::time::{sleep, timeout};
 
-use crate::founders::Founders;
+use crate::formation::founders::Founders;
 use crate::handle::Controller;
 use crate::messages::{TableAnswer, TableRequest, encode};
 use crate::timing::{BACKOFF, HELLO_TIMEOUT, POLL_INTERVAL};

@@ -37,10 +37,10 @@ use raftcache_storage::sim_wal::{SimDisk, SimWal};
 use raftcache_storage::snapshot_files::SnapshotFiles;
 use tokio_util::sync::CancellationToken;
 
-use crate::founders::MemoryFounders;
+use crate::formation::founders::MemoryFounders;
+use crate::formation::join_state::JoinState;
 use crate::handle::{Controller, ControllerSettings};
 use crate::host::{ControllerHost, HostError};
-use crate::join_state::JoinState;
 use crate::settings::Cluster;
 
 struct NodeHandler(Controller);

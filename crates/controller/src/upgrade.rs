@@ -15,8 +15,8 @@ use raftcache_core::types::{Error, GroupId, Level, NodeId, Outcome, Reason};
 use raftcache_service::NodeLevels;
 use tokio::time::{sleep, timeout_at};
 
+use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
-use crate::join_state::JoinState;
 use crate::messages::{LevelAnswer, LevelRequest, decode, encode};
 use crate::propose::{NO_OP, epoch_of};
 use crate::timing::{ATTEMPT_TIMEOUT, RETRY_PAUSE};

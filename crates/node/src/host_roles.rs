@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use raftcache_base::runtime::clock::Instant;
-use raftcache_controller::balance::Leadership;
+use raftcache_controller::leaders::balance::Leadership;
 use raftcache_controller::{ControllerHost, HostError, ReplicaHost};
 use raftcache_core::cluster::membership::{MembershipStep, Replacement};
 use raftcache_core::cluster::reconcile::StartReplica;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use raftcache_base::runtime::task;
 use raftcache_base::transport::SharedTransport;
-use raftcache_controller::{
-    Controller, Migrations, MoveAlarm, Quotas, ShardSetting, auto_split, leader_load,
-};
+use raftcache_controller::leaders::load;
+use raftcache_controller::splits::auto_split;
+use raftcache_controller::{Controller, Migrations, MoveAlarm, Quotas, ShardSetting};
 use raftcache_service::SharedService;
 use raftcache_service::metrics::ServiceMetrics;
 use tokio::task::JoinHandle;
@@ -41,8 +41,7 @@ pub(crate) fn balance_shards(
     let migrations = Migrations::new(controller.clone(), service.clone());
     let hot_keys = Arc::clone(service.hot_keys());
     let metrics = || host.metrics.of::<ServiceMetrics>().balance.clone();
-    let leaders =
-        leader_load::run(controller.clone(), Arc::clone(&hot_keys), metrics(), cancel.clone());
+    let leaders = load::run(controller.clone(), Arc::clone(&hot_keys), metrics(), cancel.clone());
     let splits = auto_split::run(controller.clone(), service.clone(), metrics(), cancel.clone());
     let load = process_load::run(
         Arc::clone(host),

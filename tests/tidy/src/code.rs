@@ -233,7 +233,7 @@ const ERROR_TEXT_READERS: [(&str, &str); 5] = [
     ("crates/core/src/cluster/machine/refusal.rs", "the controller's refusal is only text"),
     ("crates/controller/src/upgrade.rs", "an older peer refuses an unknown frame with a text"),
     (
-        "crates/controller/src/user_exchange.rs",
+        "crates/controller/src/users/exchange.rs",
         "an older peer refuses an unknown frame with a text",
     ),
     ("crates/service/src/follow/link_format.rs", "an older source refuses a request with a text"),

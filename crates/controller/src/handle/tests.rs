@@ -17,7 +17,7 @@ use raftcache_core::types::{GroupId, Outcome};
 use raftcache_storage::directory_level::MemoryLevel;
 
 use super::*;
-use crate::founders::{Founders, MemoryFounders};
+use crate::formation::founders::{Founders, MemoryFounders};
 use crate::host::HostError;
 use crate::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,

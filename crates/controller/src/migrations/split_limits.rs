@@ -9,7 +9,7 @@ use raftcache_core::types::{Command, Error, SetLimit, ShardId, SlotSet};
 use raftcache_raft::shard_group::ShardGroup;
 
 use super::{Migrations, PART_TIMEOUT};
-use crate::split_overflow::SLOT_SHARE;
+use crate::splits::overflow::SLOT_SHARE;
 use crate::timing::REPORT_TIMEOUT;
 
 /// A slot with more keys stays, because it would pause its target.

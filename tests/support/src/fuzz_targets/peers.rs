@@ -5,7 +5,7 @@ use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
 use raftcache_base::pubsub::fuzzed_frames;
-use raftcache_controller::founders::Founders;
+use raftcache_controller::formation::founders::Founders;
 use raftcache_controller::messages::{
     ControlAnswer, ControlRequest, Hello, TableAnswer, TableRequest, decode, encode,
 };

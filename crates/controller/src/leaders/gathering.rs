@@ -1,6 +1,6 @@
 //! Decides which leaders belong on the node of their plain clients, which saves the forwarding. Pure.
 //!
-//! A leader comes on stricter conditions than those on which it stays, so `leader_load` does not move it back.
+//! A leader comes on stricter conditions than those on which it stays, so `leaders::load` does not move it back.
 
 use std::collections::BTreeMap;
 

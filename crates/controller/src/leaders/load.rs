@@ -1,4 +1,4 @@
-//! Spreads the preferred leaders by load, except those that `leader_gathering` takes to their clients. The controller's
+//! Spreads the preferred leaders by load, except those that `leaders::gathering` takes to their clients. The controller's
 //! leader decides, and `balance` transfers the leaderships.
 //!
 //! Every shift lowers the larger load of two nodes, so under a steady load the shifts end.
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
-use crate::leader_gathering::LeaderGatherer;
+use crate::leaders::gathering::LeaderGatherer;
 use crate::timing::REPORT_TIMEOUT;
 
 /// The time that the rates of a `HotView` cover.

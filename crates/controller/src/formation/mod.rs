@@ -7,12 +7,17 @@
 //!
 //! All nodes must be given the same seeds; that is what makes "the lowest" the same node for all.
 
+pub mod founders;
+pub(crate) mod hello;
+pub(crate) mod join_state;
+mod waiting;
+
 use std::collections::BTreeMap;
 
 use raftcache_core::cluster::machine::Founder;
 use raftcache_core::types::NodeId;
 
-use crate::founders::Founders;
+use self::founders::Founders;
 use crate::messages::Hello;
 
 /// Why this node cannot take part; an operator has to act.

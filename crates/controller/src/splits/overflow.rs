@@ -12,7 +12,7 @@ use raftcache_service::SharedService;
 use tokio::time::sleep;
 
 use crate::handle::Controller;
-use crate::split_policy::bytes_on;
+use crate::splits::policy::bytes_on;
 use crate::timing::POLL_INTERVAL;
 
 /// One migration of a split moves at most one part in this many of `maxmemory`, because a node holds it twice.

@@ -9,7 +9,7 @@ use raftcache_core::cluster::machine::ReportSilent;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
-use crate::balance::Leadership;
+use crate::leaders::balance::Leadership;
 
 /// Far below `cluster.replace_after`, because keeping another replica copies no keys.
 const SILENCE_MAX: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use raftcache_core::cluster::machine::ReportSilent;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{LogKey, NodeId, ReplicaId};
 
-use crate::balance::Leadership;
+use crate::leaders::balance::Leadership;
 
 /// A shorter limit for a joining replica: it blocks all other changes of its shard, and has no data to lose yet.
 const JOINING_SILENCE_MAX: Duration = Duration::from_secs(60);

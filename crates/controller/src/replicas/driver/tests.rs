@@ -16,8 +16,8 @@ use raftcache_core::types::{Error, Generation, GroupId, Reason, RoutingEpoch, Sh
 use raftcache_raft::replica::members;
 
 use super::*;
-use crate::balance::Leadership;
 use crate::handle::tests::{Peers, controller};
+use crate::leaders::balance::Leadership;
 use crate::messages::{ControlAnswer, ControlRequest, decode, encode};
 
 /// A replica, and the members its group began with.

@@ -1,4 +1,4 @@
-//! Orders the splits that `split_policy` decides, on the controller's leader (docs/adr/0040-automatic-shards.md).
+//! Orders the splits that `splits::policy` decides, on the controller's leader (docs/adr/0040-automatic-shards.md).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
 use crate::propose::decode_reply;
-use crate::split_policy::{PlannedSplit, SplitPolicy, can_split};
+use crate::splits::policy::{PlannedSplit, SplitPolicy, can_split};
 use crate::timing::REPORT_TIMEOUT;
 
 const READING_INTERVAL_MAX: Duration = Duration::from_secs(3);

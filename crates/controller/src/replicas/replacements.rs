@@ -16,9 +16,9 @@ use raftcache_core::cluster::table::{GroupReplicas, Replacing, RoutingTable};
 use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 
+use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
 use crate::host::ReplicaHost;
-use crate::join_state::JoinState;
 use crate::timing::{BACKOFF, REPORT_TIMEOUT};
 
 /// Timeout of one membership change. The replacement is then evaluated again.

@@ -8,7 +8,7 @@ use raftcache_core::cluster::machine::NODES_MAX;
 use raftcache_core::cluster::table::{NO_STORE, RoutingTable};
 use raftcache_core::types::NodeId;
 
-use crate::founders::Founders;
+use crate::formation::founders::Founders;
 use crate::handle::Controller;
 use crate::messages::{Hello, decode, encode};
 use crate::timing::HELLO_TIMEOUT;

@@ -16,13 +16,13 @@ use raftcache_core::types::{Generation, GroupId, LogKey, NodeId, ReplicaId, Rout
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::balance::Balancer;
+use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
 use crate::host::{HostError, ReplicaHost};
-use crate::join_state::JoinState;
-use crate::replacements::Replacements;
-use crate::silence::SilenceDetector;
-use crate::stalled_shrinks::StalledShrinks;
+use crate::leaders::balance::Balancer;
+use crate::replicas::replacements::Replacements;
+use crate::replicas::silence::SilenceDetector;
+use crate::replicas::stalled_shrinks::StalledShrinks;
 use crate::timing::{BACKOFF, REPORT_TIMEOUT};
 
 /// Interval of the driver's pass when there is nothing to retry.

@@ -10,8 +10,8 @@ use raftcache_core::cluster::stored_users::StoredUsers;
 use raftcache_core::types::{GroupId, Level, NodeId};
 use tokio::time::{sleep, timeout, timeout_at};
 
+use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
-use crate::join_state::JoinState;
 use crate::messages::{UsersMessage, decode, encode};
 use crate::timing::{HELLO_TIMEOUT, POLL_INTERVAL};
 

@@ -7,8 +7,8 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::text::units::size;
 use raftcache_core::types::Error;
 
+use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
-use crate::join_state::JoinState;
 use crate::settings::Cluster;
 use crate::shard_count;
 use crate::timing::WARN_EVERY;

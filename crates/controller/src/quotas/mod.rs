@@ -1,6 +1,9 @@
 //! Gives each group on this node its quota, and reports the demand of the groups that this node leads
 //! (docs/adr/0016-quotas.md).
 
+mod eviction_changes;
+mod memory_reports;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +28,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::handle::Controller;
-use crate::split_overflow::SplitOverflow;
+use crate::splits::overflow::SplitOverflow;
 use crate::timing::REPORT_TIMEOUT;
 
 /// How often a leader checks its group when nothing wakes it.

@@ -12,9 +12,9 @@ use raftcache_core::types::{Error, NodeId, Reason, ReplicaId};
 use raftcache_raft::controller_group::ControllerGroup;
 use tokio::time::sleep;
 
+use crate::formation::join_state::JoinState;
 use crate::handle::Controller;
 use crate::host::HostError;
-use crate::join_state::JoinState;
 use crate::timing::BACKOFF;
 
 impl Controller {

@@ -1,0 +1,9 @@
+//! Chooses the node that leads each shard.
+//!
+//! The routing table names a preferred leader for each shard. The controller's leader moves that preference to the node
+//! of the shard's plain clients, which saves the forwarding (`gathering.rs`). It spreads the other preferences by load
+//! (`load.rs`). Each node then transfers its leaderships to the preferred replicas (`balance.rs`).
+
+pub mod balance;
+mod gathering;
+pub mod load;
