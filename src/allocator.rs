@@ -93,7 +93,7 @@ mod tests {
     const THREADS: usize = 16;
 
     fn resident_mib() -> usize {
-        (raftcache_node::memory_guard::resident_bytes().unwrap() >> 20) as usize
+        (raftcache_node::guards::memory_guard::resident_bytes().unwrap() >> 20) as usize
     }
 
     async fn on_all_threads<T: Send + 'static>(work: fn() -> T) -> Vec<T> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftcache_base::diagnostics::finding::Finding;
-use raftcache_node::checkup::Checkup;
 use raftcache_node::config::{self, Config, Loaded};
+use raftcache_node::doctor::Checkup;
 
 use super::reach::{self, is_loopback};
 

@@ -13,7 +13,7 @@ use raftcache_cli::target::{Target, json};
 use raftcache_client::pb;
 use raftcache_core::time::log_time::AGREE_US;
 use raftcache_core::types::NodeId;
-use raftcache_node::checkup;
+use raftcache_node::doctor;
 
 use super::{Examined, reach};
 
@@ -47,7 +47,7 @@ async fn visit(
     addr: &str,
 ) -> anyhow::Result<Visit> {
     let mut visit = Visit { node, ..Visit::default() };
-    let reply_timeout = checkup::TIMEOUT + target.timeout;
+    let reply_timeout = doctor::TIMEOUT + target.timeout;
     let (mut admin, page) = match every_node::connect(target, (node, addr), reply_timeout).await {
         Ok(connected) => connected,
         Err(error) => {

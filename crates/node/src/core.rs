@@ -38,22 +38,22 @@ use raftcache_storage::snapshot_files::SnapshotFiles;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::checkup::Checkup;
 use crate::config::Config;
+use crate::doctor::Checkup;
 use crate::environment::Environment;
-use crate::feed_rings::RingBudget;
+use crate::guards::memory_guard::MemoryGuard;
+use crate::guards::{
+    clock_guard, low_disk, memory_check, memory_guard, quorum_guard, storage_guard,
+};
 use crate::handler::PeerHandler;
-use crate::host::Host;
-use crate::host_roles::ControlHost;
-use crate::memory_guard::MemoryGuard;
-use crate::memory_shares::MemoryShares;
+use crate::host::roles::ControlHost;
+use crate::host::{Host, held_replicas, leftovers, lost};
+use crate::memory::feed_rings::RingBudget;
+use crate::memory::shares::MemoryShares;
+use crate::memory::{page_cache, spill_storage};
 use crate::node_control::NodeControl;
 use crate::shard_tasks::{announce_long_work, balance_shards, connect_service};
-use crate::{
-    above_quota, clock_guard, held_replicas, host_lost, last_majority, leftovers, local_users,
-    low_disk, memory_check, memory_guard, page_cache, quorum_guard, spill_storage, storage_guard,
-    timeline,
-};
+use crate::{above_quota, last_majority, local_users, timeline};
 
 /// Heartbeats after which every leader has received the status of this node's replicas.
 const PROPAGATION_HEARTBEATS: u32 = 2;
@@ -418,7 +418,7 @@ fn spawn_guards(
     let mut guards = vec![
         task::spawn("storage guard", storage_guard::run(host(), cancel())),
         task::spawn("low disk", low_disk::run(host(), cancel())),
-        task::spawn("lost replicas", host_lost::run(host(), cancel())),
+        task::spawn("lost replicas", lost::run(host(), cancel())),
         task::spawn("quorum guard", quorum_guard::run(host(), cancel())),
         task::spawn("routes", quorum_guard::find_routes(host(), cancel())),
         task::spawn("clock guard", clock_guard::run(host(), cancel())),

@@ -23,7 +23,8 @@ use raftcache_storage::wal::{self, FlushMode, Wal};
 use raftcache_storage::wal_slot::WalSlot;
 
 use crate::config::{Config, Durability, WalEngine};
-use crate::{memory_guard, newer_data};
+use crate::guards::memory_guard;
+use crate::newer_data;
 
 /// Transport, disks, clock and identity of a node.
 #[derive(Clone, Debug)]

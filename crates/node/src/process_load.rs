@@ -11,7 +11,7 @@ use raftcache_service::metrics::ServiceMetrics;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::cpu_meter::{CpuMeter, CpuUse};
+use crate::guards::cpu_meter::{CpuMeter, CpuUse};
 use crate::host::Host;
 
 const PERIOD: Duration = Duration::from_secs(2);

@@ -29,8 +29,8 @@ use tokio_util::sync::CancellationToken;
 use crate::config::Config;
 use crate::core::Node;
 use crate::environment::{DataDir, Environment};
+use crate::guards::{cpu_guard, memory_guard};
 use crate::open_files::BACKLOG;
-use crate::{cpu_guard, memory_guard};
 
 const NO_THREAD: &str = "cannot start the thread for TLS handshakes";
 
@@ -74,8 +74,8 @@ pub fn start(config: &Config) -> BoxFuture<'_, anyhow::Result<RunningNode>> {
 }
 
 async fn start_serving(config: &Config) -> anyhow::Result<RunningNode> {
-    let config = &crate::sizing::sized(memory_guard::fitted(config));
-    if let Some(limits) = crate::sizing::lowered_limits(config) {
+    let config = &crate::memory::sizing::sized(memory_guard::fitted(config));
+    if let Some(limits) = crate::memory::sizing::lowered_limits(config) {
         tracing::info!(limits, "setting lowered to fit the memory limit");
     }
     let (environment, data, security) = open(config.clone()).await?;

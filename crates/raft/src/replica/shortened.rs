@@ -4,7 +4,7 @@
 //! A write that it acknowledged may exist in one other log only. If it voted, it could help to elect a leader that
 //! never heard of that write; if it led, it would be that leader. So from the moment it finds out, by the first append
 //! of a leader that remembers, it takes part in nothing any more: it refuses votes, transfers and snapshots, does not
-//! campaign, and answers appends with a flag that says so. Its node stops it and remembers that (`node/host_lost.rs`).
+//! campaign, and answers appends with a flag that says so. Its node stops it and remembers that (`node/host/lost.rs`).
 
 use std::sync::atomic::Ordering;
 

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::environment::SHARD_LOGS;
-use crate::memory_guard;
+use crate::guards::memory_guard;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Up to this limit, dirty pages can fill a container before the kernel writes them back.

@@ -6,7 +6,7 @@ use raftcache_core::types::RequestLimits;
 use sysinfo::System;
 
 use crate::config::Config;
-use crate::memory_guard;
+use crate::guards::memory_guard;
 
 /// The memory of a process without data.
 const BASE_BYTES: u64 = 128 << 20;

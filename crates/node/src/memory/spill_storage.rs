@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::environment::Environment;
-use crate::memory_shares::MemoryShares;
+use crate::memory::shares::MemoryShares;
 
 /// Below the data directory.
 const SCRATCH_DIR: &str = "scratch";

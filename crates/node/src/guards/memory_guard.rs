@@ -15,10 +15,10 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::feed_rings;
+use crate::guards::memory_pressure::MemoryPressure;
 use crate::host::Host;
-use crate::memory_pressure::MemoryPressure;
-use crate::memory_shares::MemoryShares;
+use crate::memory::feed_rings;
+use crate::memory::shares::MemoryShares;
 
 /// A node under full write load grows by a few MiB in this time.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);

@@ -8,7 +8,7 @@ use raftcache_service::{AdmissionLimits, Shedder};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use crate::cpu_meter::CpuMeter;
+use crate::guards::cpu_meter::CpuMeter;
 
 /// A multiple of the kernel's default period of a quota, so that throttling does not distort a sample.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -18,7 +18,7 @@ use raftcache_raft::replica::Replica;
 use raftcache_raft::replication::lost_replicas::LostReplica;
 use raftcache_service::{ReplicaStatus, StatusSource};
 
-use crate::clock_guard::describe;
+use crate::guards::clock_guard::describe;
 use crate::host::Host;
 
 /// A group may lack a leader for this multiple of the no-quorum limit: enough for an election with one split vote.

@@ -1,5 +1,8 @@
 //! The checks of `raftcache doctor` on a node's own machine. They are the same before its start and while it runs.
 
+mod disk;
+mod tier;
+
 use std::fs::read_to_string;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +16,10 @@ use rustix::process::{Resource, getrlimit};
 use tokio::sync::Mutex;
 
 use crate::config::Config;
-use crate::memory_shares::MemoryShares;
-use crate::{disk_checkup, memory_guard, open_files, sizing, tier_checkup};
+use crate::guards::memory_guard;
+use crate::memory::shares::MemoryShares;
+use crate::memory::sizing;
+use crate::open_files;
 
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 /// With a tier, logs and buffers need a third of the limit beside the data in memory.
@@ -63,8 +68,8 @@ fn examine(config: &Config, data_bytes: u64) -> Vec<Finding> {
     let lowered = sizing::lowered_limits(config);
     findings.extend(lowered.map(|limits| Finding::ok("memory", format!("to fit it, {limits}"))));
     findings.push(clock());
-    findings.extend(disk_checkup::examine(config, data_bytes));
-    findings.extend(tier_checkup::examine(&config.tier, data_bytes));
+    findings.extend(disk::examine(config, data_bytes));
+    findings.extend(tier::examine(&config.tier, data_bytes));
     match config.load_security().map(|security| security.certificates) {
         Ok(Some(loaded)) => findings.extend(certificates(config, &loaded)),
         Ok(None) => findings.push(Finding::ok("certificates", "TLS is off")),

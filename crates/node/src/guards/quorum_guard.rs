@@ -13,8 +13,8 @@ use raftcache_raft::election::quorum::{Quorum, QuorumState};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::guards::leader_log::LeaderLog;
 use crate::host::Host;
-use crate::leader_log::LeaderLog;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Groups lose their quorum a heartbeat or two apart. An incomplete line is followed by another, but no sooner than

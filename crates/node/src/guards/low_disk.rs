@@ -15,8 +15,8 @@ use raftcache_storage::health::{LowSpace, check_space};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use crate::guards::peer_space;
 use crate::host::Host;
-use crate::peer_space;
 
 /// The free space is read again before writers of this speed reach the reserve, within `POLL_MIN` and `POLL_MAX`.
 const WRITTEN_BYTES_PER_MS_MAX: u64 = 1 << 20;

@@ -1,5 +1,12 @@
 //! Runs the replicas that the routing table places on this node.
 
+pub(crate) mod held_replicas;
+pub(crate) mod leftovers;
+pub(crate) mod lost;
+pub(crate) mod roles;
+mod status;
+mod survivor;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -45,7 +52,7 @@ pub struct Host {
     /// The transport of the service and the controller.
     pub(crate) relay: Arc<RelayTransport>,
     pub(crate) sentinel: Arc<raftcache_front::resp::sentinel::Sentinel>,
-    pub(crate) peer_space: crate::peer_space::PeerSpace,
+    pub(crate) peer_space: crate::guards::peer_space::PeerSpace,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) send_rate: SendRate,
     pub(crate) long_work: LongWork,

@@ -6,8 +6,8 @@ use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
+use crate::guards::memory_guard;
 use crate::host::Host;
-use crate::memory_guard;
 
 /// All rings together take one part in this many of the memory limit.
 pub(crate) fn share(config: &Config) -> u64 {

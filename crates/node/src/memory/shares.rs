@@ -3,7 +3,8 @@
 use raftcache_core::testing::tiny;
 
 use crate::config::Config;
-use crate::{feed_rings, memory_guard, sizing};
+use crate::guards::memory_guard;
+use crate::memory::{feed_rings, sizing};
 
 /// Stands in for a limit that the system does not report.
 const LIMIT_ASSUMED: u64 = 1 << 30;
