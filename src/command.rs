@@ -5,12 +5,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches as _, Parser, Subcommand};
-use raftcache_cli::{
-    alarm, backup, bench, breakers_command, call_command, cert, check, controller,
-    eviction_command, exit, follow_command, hot_keys_command, keys, kubernetes, log_level, node,
-    rebalance, redis_export, redis_import, replicas_command, scan, shard, slowlog, status, target,
-    upgrade, users, watch_command,
+use raftcache_cli::admin::{
+    alarm, controller, eviction, follow, node, rebalance, replicas, shard, upgrade,
 };
+use raftcache_cli::connection::target;
+use raftcache_cli::data::{call, keys, scan, watch};
+use raftcache_cli::diagnostics::{breakers, check, hot_keys, log_level, slowlog, status};
+use raftcache_cli::{backup, bench, cert, exit, kubernetes, redis_export, redis_import, users};
 
 use crate::{config, dev, doctor, help, local_files, manual, serve, store};
 
@@ -57,7 +58,7 @@ enum Command {
     Shard(shard::Command),
     /// Show or change the number of replicas.
     #[command(subcommand)]
-    Replicas(replicas_command::Command),
+    Replicas(replicas::Command),
     /// Transfer the leadership of a shard.
     #[command(subcommand)]
     Leader(shard::LeaderCommand),
@@ -76,7 +77,7 @@ enum Command {
     /// List the slow requests of all nodes, and where their time went. Exit code 1 if a node is missing.
     Slowlog(slowlog::Args),
     /// List the cluster's hot keys, or change how they are detected and mitigated.
-    HotKeys(hot_keys_command::Args),
+    HotKeys(hot_keys::Args),
     /// Show the circuit breakers of all nodes. Exit code 1 if a node is missing.
     CircuitBreakers(target::TargetArgs),
     /// Create, verify or restore a backup.
@@ -92,13 +93,13 @@ enum Command {
     ///
     /// `promote` exits with 1 if the cluster is promoted, but its copy was incomplete, or a shard did not report it.
     #[command(subcommand)]
-    Follow(follow_command::Command),
+    Follow(follow::Command),
     /// Recover the controller, the Raft group that holds the cluster state.
     #[command(subcommand)]
     Controller(controller::Command),
     /// Show or change the eviction policy and the size of the cache.
     #[command(subcommand)]
-    Eviction(eviction_command::Command),
+    Eviction(eviction::Command),
     /// Show or raise the cluster's level during a rolling upgrade.
     ///
     /// `status` exits with 0 even if the upgrade is not finished. `finish` exits with 2 if a node has an older build,
@@ -134,7 +135,7 @@ enum Command {
     /// `--json`, each line is an object with `key`, or with `key_bytes` for a binary key.
     Scan(scan::Args),
     /// Print every change of a key, a prefix or all keys.
-    Watch(watch_command::Args),
+    Watch(watch::Args),
     /// Run a Redis data command, for example SETBIT k 7 1. Exit code 1 if its reply is an error.
     ///
     /// The reply is printed as by `redis-cli`: with types and quotes on a terminal, and unchanged in a pipe. An error
@@ -142,7 +143,7 @@ enum Command {
     /// `value_bytes` instead of `value_base64`.
     ///
     /// A flag after the command is refused. To send it as an argument, write `raftcache call -- SET k --json`.
-    Call(call_command::Args),
+    Call(call::Args),
     /// Check a configuration file.
     #[command(subcommand)]
     Config(config::Command),
@@ -206,21 +207,21 @@ impl Command {
             Command::Node(command) => node::run(command),
             Command::Shard(command) => shard::run(command),
             Command::Leader(command) => shard::run_leader(command),
-            Command::Replicas(command) => replicas_command::run(command),
+            Command::Replicas(command) => replicas::run(command),
             Command::Rebalance(args) => rebalance::run(args),
             Command::Migrations(args) => shard::run_migrations(args),
             Command::Check(target) => check::run(target),
             Command::Slowlog(args) => slowlog::run(args),
-            Command::HotKeys(args) => hot_keys_command::run(args),
-            Command::CircuitBreakers(args) => breakers_command::run(args),
+            Command::HotKeys(args) => hot_keys::run(args),
+            Command::CircuitBreakers(args) => breakers::run(args),
             Command::Doctor(args) => doctor::run(args),
             Command::LogLevel(args) => log_level::run(args),
             Command::Backup(command) => backup::run(command),
             Command::Import(args) => redis_import::run(*args),
             Command::Export(args) => redis_export::run(*args),
-            Command::Follow(command) => follow_command::run(command),
+            Command::Follow(command) => follow::run(command),
             Command::Controller(command) => controller::run(command),
-            Command::Eviction(command) => eviction_command::run(command),
+            Command::Eviction(command) => eviction::run(command),
             Command::Upgrade(command) => upgrade::run(command),
             Command::User(command) => users::run(command),
             Command::Kubernetes(command) => kubernetes::run(command),
@@ -230,8 +231,8 @@ impl Command {
             Command::Del(args) => keys::del(args),
             Command::Incr(args) => keys::incr(args),
             Command::Scan(args) => scan::run(args),
-            Command::Watch(args) => watch_command::run(args),
-            Command::Call(args) => call_command::run(args),
+            Command::Watch(args) => watch::run(args),
+            Command::Call(args) => call::run(args),
             Command::Config(command) => Ok(config::run(command)),
             Command::Store(args) => store::run(args),
             Command::Bench(args) => bench::run(args),

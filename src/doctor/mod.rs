@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use raftcache_base::diagnostics::finding::{Finding, Severity};
-use raftcache_cli::target::{Target, TargetArgs};
+use raftcache_cli::connection::target::{Target, TargetArgs};
 use raftcache_cli::{block_on, exit};
 use serde::Serialize;
 

@@ -2,8 +2,8 @@
 
 use clap::builder::{PossibleValue, StyledStr};
 use clap::{Arg, Args as _, Command, CommandFactory as _};
+use raftcache_cli::connection::target::TargetArgs;
 use raftcache_cli::exit;
-use raftcache_cli::target::TargetArgs;
 
 use crate::Cli;
 use crate::help::GROUPS;

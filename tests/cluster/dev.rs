@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use raftcache_cli::http_client::http_get;
+use raftcache_cli::connection::http_client::http_get;
 use raftcache_core::types::limits::FLAT_VALUE_BYTES_MAX;
 use raftcache_front::testing::grpc_json::Reflection;
 use raftcache_test_support::client::{client, get, set, value};

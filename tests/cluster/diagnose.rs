@@ -3,7 +3,7 @@
 use std::io::Read as _;
 use std::process::Command;
 
-use raftcache_cli::http_client::{http_call, http_get};
+use raftcache_cli::connection::http_client::{http_call, http_get};
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;
 

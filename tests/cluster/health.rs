@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::task::spawn;
-use raftcache_cli::http_client::http_get;
+use raftcache_cli::connection::http_client::http_get;
 use raftcache_test_support::client::{client, set, within};
 use raftcache_test_support::harness::{ProcessCluster, Shape};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

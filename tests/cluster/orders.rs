@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use bytes::Bytes;
 use http::Method;
-use raftcache_cli::http_client::http_call;
+use raftcache_cli::connection::http_client::http_call;
 use raftcache_core::types::GroupId;
 use raftcache_test_support::harness::{FORMS, ProcessCluster, Shape};
 use raftcache_test_support::process::until;

@@ -14,8 +14,8 @@ use raftcache_loadgen::keys::Distribution;
 use raftcache_loadgen::{Options, Sizes, System, Target, Via, plot, replay};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::ports::{self, PortKind};
-use crate::security_args::SecurityArgs;
+use crate::connection::ports::{self, PortKind};
+use crate::connection::security_args::SecurityArgs;
 use crate::{render, trace_file};
 
 /// Without --rate the load is a closed loop: each caller sends its next operation after the previous reply.

@@ -19,9 +19,9 @@ use tempfile::TempDir;
 
 use crate::backup::directory::{BackupDirectory, PartScanner};
 use crate::backup::{Location, copy_cluster};
+use crate::connection::target::Target;
 use crate::exit::Error;
 use crate::progress::Progress;
-use crate::target::Target;
 
 /// A batch ends at either limit. The bytes are those after decompression.
 const BATCH_KEYS: usize = 1_000;

@@ -3,51 +3,29 @@
 //! Internal to raftcache: any version may change any item.
 #![forbid(unsafe_code)]
 
-mod admin_session;
-pub mod alarm;
+pub mod admin;
 pub mod backup;
 pub mod bench;
-pub mod breakers_command;
-pub mod call_command;
 pub mod cert;
-pub mod check;
 mod cluster_snapshot;
 mod confirmation;
-pub mod controller;
-pub mod every_node;
-pub mod eviction_command;
+pub mod connection;
+pub mod data;
+pub mod diagnostics;
 pub mod exit;
-pub mod follow_command;
 pub mod format3;
-pub mod hot_keys_command;
-mod http_addr;
-pub mod http_client;
 mod interrupt;
 mod key_report;
-pub mod keys;
 pub mod kubernetes;
-pub mod log_level;
 mod new_password;
-pub mod node;
 mod poll;
-mod ports;
 pub mod progress;
-pub mod rebalance;
 pub mod redis_export;
 pub mod redis_import;
 mod redis_server;
 pub mod render;
-pub mod replicas_command;
-pub mod scan;
-mod security_args;
-pub mod shard;
-pub mod slowlog;
-pub mod status;
-pub mod target;
 mod trace_file;
-pub mod upgrade;
 pub mod users;
-pub mod watch_command;
 
 use std::io;
 use std::process::ExitCode;

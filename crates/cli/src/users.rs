@@ -10,10 +10,10 @@ use raftcache_core::acl::{CopyRight, Rights};
 use serde::Serialize;
 use serde_json::json;
 
+use crate::connection::target::{Target, TargetArgs};
+use crate::data::keys::connect;
 use crate::exit::Error;
-use crate::keys::connect;
 use crate::new_password::NewPasswordArgs;
-use crate::target::{Target, TargetArgs};
 use crate::{block_on, render};
 
 /// What client libraries send by themselves. `-@dangerous` takes `CLIENT KILL` out of `@connection`, and the flushes

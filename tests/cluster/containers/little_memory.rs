@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
-use raftcache_cli::http_client::http_get;
+use raftcache_cli::connection::http_client::http_get;
 use raftcache_test_support::client::{client, get, set, value, within};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use raftcache_base::tls::{NODE_NAME, TlsSettings};
-use raftcache_cli::http_client::HttpClient;
+use raftcache_cli::connection::http_client::HttpClient;
 use raftcache_client::shared::stream::Stream;
 use raftcache_client::{Security, SecurityBuilder};
 use raftcache_node::config::Config;

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftcache_admin_model::{Ack, ClusterStatus};
-use raftcache_cli::alarm::{run_ack, run_list};
-use raftcache_cli::keys::{Set, Streams, run_del, run_get, run_set};
-use raftcache_cli::status::run_status;
-use raftcache_cli::target::Target;
+use raftcache_cli::admin::alarm::{run_ack, run_list};
+use raftcache_cli::connection::target::Target;
+use raftcache_cli::data::keys::{Set, Streams, run_del, run_get, run_set};
+use raftcache_cli::diagnostics::status::run_status;
 use raftcache_client::{DeleteOptions, Expiry, GetOptions, Only, SetOptions};
 use raftcache_core::types::{NodeId, Reason, ShardId};
 use raftcache_front::testing::fake::FrontEnds;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftcache_admin_model::StatusPage;
 use raftcache_base::runtime::clock::now;
-use raftcache_cli::http_client::{fetch, http_get};
+use raftcache_cli::connection::http_client::{fetch, http_get};
 
 use crate::mount::Mount;
 use crate::ports::free_ports;

@@ -19,8 +19,8 @@ use raftcache_core::types::{Level, ShardId};
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Response, Status};
 
+use crate::connection::target::{Admin, Target, denial, json, refused};
 use crate::exit::Error;
-use crate::target::{Admin, Target, denial, json, refused};
 
 /// Pause before a node that cannot do the job is asked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

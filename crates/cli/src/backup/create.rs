@@ -29,11 +29,11 @@ use super::save_settings;
 use super::series::{BackupSeries, KeptBackup, PruneReport};
 use super::store::Location;
 use super::verify::read_back;
+use crate::connection::target::{Target, denial};
 use crate::exit::Error;
 use crate::interrupt::{self, unless_interrupted};
 use crate::poll::poll_until;
 use crate::progress::Progress;
-use crate::target::{Target, denial};
 
 /// Timeout for the leader's confirmation of its leadership, and for each later chunk.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);

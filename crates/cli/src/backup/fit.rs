@@ -11,8 +11,8 @@ use super::connections::NodeConnection;
 use super::directory::BackupDirectory;
 use super::restore::request_in;
 use super::verify::Inventory;
+use crate::connection::target::{json, refused};
 use crate::exit::Error;
-use crate::target::{json, refused};
 
 async fn restore_check(
     node: &NodeConnection,

@@ -32,8 +32,8 @@ pub use store::Location;
 pub use verify::run_verify;
 
 use crate::block_on;
+use crate::connection::target::{Target, TargetArgs};
 use crate::progress::Progress;
-use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

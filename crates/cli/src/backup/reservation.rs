@@ -6,8 +6,8 @@ use raftcache_client::pb;
 use raftcache_core::cluster::backup_state::RESERVATION_MS;
 
 use super::connections::Connections;
+use crate::connection::target::Admin;
 use crate::exit::Error;
-use crate::target::Admin;
 
 const RENEW_EVERY: Duration = Duration::from_millis(RESERVATION_MS / 5);
 

@@ -29,9 +29,9 @@ use super::reservation::with_reserved;
 use super::restore_settings::{RestoredSettings, SettingKind, SettingsPlan};
 use super::store::Location;
 use super::verify::Inventory;
+use crate::connection::target::{Target, denial, refused};
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
-use crate::target::{Target, denial, refused};
 
 /// Deadline of one request. The node retries within it, and then says which entries are left.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

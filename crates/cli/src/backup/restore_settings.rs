@@ -14,8 +14,8 @@ use super::connections::{Connections, NodeConnection};
 use super::directory::BackupDirectory;
 use super::fit;
 use super::save_settings::SettingsCopy;
+use crate::connection::target::Admin;
 use crate::exit::Error;
-use crate::target::Admin;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]

@@ -13,8 +13,8 @@ use tonic::{Code, Streaming};
 
 use super::connections::{Connections, ELECTION_WAIT, NodeConnection, describe};
 use super::directory::BackupDirectory;
+use crate::connection::target::Admin;
 use crate::exit::Error;
-use crate::target::Admin;
 
 pub(super) const SETTINGS_FILE: &str = "settings.json";
 /// Each text behind its length as a varint, oldest first.

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
+use crate::connection::http_client::HttpClient;
 use crate::exit::Error;
-use crate::http_client::HttpClient;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -10,10 +10,10 @@ use raftcache_admin_model::{Change, EvictionPage, NodeOrder};
 use raftcache_client::Security;
 
 use super::cluster_view::ClusterView;
+use crate::connection::http_client::HttpClient;
+use crate::connection::security_args::SecurityArgs;
+use crate::connection::target::json;
 use crate::exit::Error;
-use crate::http_client::HttpClient;
-use crate::security_args::SecurityArgs;
-use crate::target::json;
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);

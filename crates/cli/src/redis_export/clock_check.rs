@@ -4,10 +4,10 @@ use anyhow::ensure;
 use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_client::{CallReply, Client, Options};
 
+use crate::connection::target::Target;
 use crate::exit::Error;
 use crate::redis_server::CLOCK_DIFFERENCE_MS_MAX;
 use crate::redis_server::masters::RedisMasters;
-use crate::target::Target;
 
 /// A plain call cannot run `TIME`.
 const TIME_SCRIPT: &str = "local time = redis.call('TIME') return time[1] * 1000 + time[2] / 1000";

@@ -21,11 +21,11 @@ use self::server_output::ServerOutput;
 use self::totals::ExportTotals;
 use crate::block_on;
 use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey};
+use crate::connection::target::{Target, TargetArgs};
 use crate::exit::after_output;
 use crate::interrupt::unless_interrupted;
 use crate::progress::Progress;
 use crate::redis_server::url::ServerFlags;
-use crate::target::{Target, TargetArgs};
 
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("output").required(true).args(["file", "to"]))]

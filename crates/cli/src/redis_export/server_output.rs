@@ -18,12 +18,12 @@ use super::encoding::{
 };
 use super::totals::{ExportResult, ExportTotals};
 use crate::cluster_snapshot::SnapshotKey;
+use crate::connection::target::Target;
 use crate::exit::Error;
 use crate::redis_server::connection::{RedisConnection, command, error_text};
 use crate::redis_server::libraries::ServerLibraries;
 use crate::redis_server::masters::RedisMasters;
 use crate::redis_server::url::RedisServer;
-use crate::target::Target;
 
 /// The largest value that goes in one command.
 const RESTORE_BYTES_MAX: u64 = 4 << 20;

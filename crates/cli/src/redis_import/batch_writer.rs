@@ -19,11 +19,11 @@ use super::imported_key::ImportRules;
 pub(crate) use super::imported_key::{ImportedKey, ImportedValue};
 use super::totals::ImportTotals;
 use super::{RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::connection::target::{Target, json, refused};
+use crate::data::keys::connect;
 use crate::exit::{self, Error};
 use crate::key_report::name_key;
-use crate::keys::connect;
 use crate::redis_server::connection::command;
-use crate::target::{Target, json, refused};
 
 const BATCHES_IN_FLIGHT: usize = 6;
 const _: () = assert!(BATCHES_IN_FLIGHT <= UPLOADS_MAX);

@@ -16,8 +16,8 @@ use raftcache_client::shared::error_detail::detail_of;
 use tonic::{Code, Request, Status};
 
 use super::{RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::connection::target::{self, Admin, Target, connect_admin, denial};
 use crate::exit::Error;
-use crate::target::{self, Admin, Target, connect_admin, denial};
 
 /// After the first node, the others have this long to answer. An advertised address may be unreachable from here.
 const OTHER_NODES_WAIT: Duration = Duration::from_millis(500);

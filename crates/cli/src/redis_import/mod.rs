@@ -24,8 +24,8 @@ use anyhow::Context as _;
 use raftcache_base::runtime::secret::Secret;
 
 use crate::block_on;
+use crate::connection::target::{Target, TargetArgs};
 use crate::redis_server::url::ServerFlags;
-use crate::target::{Target, TargetArgs};
 
 /// The import gives up when the source or the cluster has been unavailable for this long.
 const RETRY_TIME_MAX: Duration = Duration::from_secs(60);

@@ -12,12 +12,12 @@ use super::batch_writer::{BatchWriter, ImportedKey};
 use super::key_reader::{KeyRead, KeyReader};
 use super::totals::ImportTotals;
 use super::{ImportOptions, PROGRESS_INTERVAL, RETRY_PAUSE, RETRY_TIME_MAX};
+use crate::connection::target::Target;
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
 use crate::redis_server::connection::{ServerRestarted, SlotsMoved};
 use crate::redis_server::libraries::ServerLibraries;
 use crate::redis_server::url::RedisServer;
-use crate::target::Target;
 
 /// How often the scan of one database begins again.
 const RESCANS_MAX: usize = 8;

@@ -10,8 +10,8 @@ use raftcache_client::{Security, SecurityBuilder};
 use rustls::ClientConfig;
 
 use super::tls::TlsFiles;
+use crate::connection::security_args::warn_of_password;
 use crate::exit::Error;
-use crate::security_args::warn_of_password;
 
 const UNKNOWN_PARAMETER: &str = "the query may have only db, protocol and ssl_check_hostname";
 

@@ -34,9 +34,9 @@ use super::batch_writer::BatchWriter;
 use super::rdb_file::{RdbItem, RdbKey, name_module_data};
 use super::totals::ImportTotals;
 use super::{ImportOptions, PROGRESS_INTERVAL};
+use crate::connection::target::Target;
 use crate::exit::{Error, after_output};
 use crate::progress::Progress;
-use crate::target::Target;
 
 pub(super) async fn run(
     path: &Path,

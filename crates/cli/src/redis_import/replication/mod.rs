@@ -52,12 +52,12 @@ use super::batch_writer::BatchWriter;
 use super::key_reader::KeyReader;
 use super::totals::ImportTotals;
 use super::{ImportOptions, RETRY_PAUSE};
+use crate::connection::target::Target;
 use crate::exit::{self, Error, after_output};
 use crate::progress::Progress;
 use crate::redis_server::CLOCK_DIFFERENCE_MS_MAX;
 use crate::redis_server::connection::{RedisConnection, array, bulk, bulks, command, integer};
 use crate::redis_server::url::RedisServer;
-use crate::target::Target;
 
 /// How long either side may be away. A shard remembers a request id for twice as long.
 const OUTAGE_MAX: Duration = Duration::from_secs(300);

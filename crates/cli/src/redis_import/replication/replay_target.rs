@@ -15,8 +15,8 @@ use super::OUTAGE_MAX;
 use super::followed_keys::{FollowedKeys, SourceKey};
 use super::replay_plan::GuardedWrite;
 use super::source_command::SourceWrite;
+use crate::connection::target::Target;
 use crate::redis_server::connection::command;
-use crate::target::Target;
 
 const REPLAY_SCRIPT: &str = include_str!("replay.lua");
 /// A plain call has only database 0.

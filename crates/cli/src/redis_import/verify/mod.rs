@@ -24,6 +24,7 @@ use super::ImportOptions;
 use super::imported_key::{ANY_SEED, ImportedValue};
 use super::key_reader::{KeyRead, KeyReader};
 use crate::cluster_snapshot::{ClusterSnapshot, KeySelection, SnapshotKey};
+use crate::connection::target::Target;
 use crate::exit::after_output;
 use crate::interrupt::unless_interrupted;
 use crate::key_report::{name_key, name_library};
@@ -31,7 +32,6 @@ use crate::progress::Progress;
 use crate::redis_server::libraries::ServerLibraries;
 use crate::redis_server::masters::RedisMasters;
 use crate::redis_server::url::RedisServer;
-use crate::target::Target;
 
 /// A collection of the source is read up to this size, or to twice that of the cluster's value (INV-8).
 const SOURCE_BYTES_MIN: u64 = 256 << 20;

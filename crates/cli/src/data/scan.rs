@@ -8,8 +8,8 @@ use raftcache_client::ScanOptions;
 use serde_json::json;
 
 use crate::block_on;
-use crate::keys::{Streams, connect, exit, streams};
-use crate::target::{Target, TargetArgs};
+use crate::connection::target::{Target, TargetArgs};
+use crate::data::keys::{Streams, connect, exit, streams};
 
 /// Keys that a shard examines for one page.
 const PAGE_KEYS: u32 = 1_000;

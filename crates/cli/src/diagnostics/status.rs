@@ -11,9 +11,10 @@ use raftcache_client::Security;
 use raftcache_client::pb::health_response::Status;
 use raftcache_core::text::units::time;
 
-use crate::security_args::SecurityArgs;
-use crate::target::{Target, TargetArgs, health as health_of, page};
-use crate::{block_on, exit, http_addr, render};
+use crate::connection::http_addr;
+use crate::connection::security_args::SecurityArgs;
+use crate::connection::target::{Target, TargetArgs, health as health_of, page};
+use crate::{block_on, exit, render};
 
 /// Shorter than the timeouts of health check runners, so that the command can still print the reason.
 const HEALTH_TIMEOUT_MS: u64 = 2_000;

@@ -13,12 +13,12 @@ use raftcache_core::types::{Generation, GroupId, NodeId, ShardId};
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
-use crate::admin_session::AdminSession;
-use crate::eviction_command::{loss_warning, staying_shards};
+use crate::admin::eviction::{loss_warning, staying_shards};
+use crate::admin::session::AdminSession;
+use crate::connection::target::{Admin, Target, TargetArgs, json, refused};
+use crate::diagnostics::status::cluster_status;
 use crate::poll::poll_until;
 use crate::progress::Progress;
-use crate::status::cluster_status;
-use crate::target::{Admin, Target, TargetArgs, json, refused};
 use crate::{block_on, exit, render};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use raftcache_admin_model::CheckPage;
 use raftcache_client::pb;
 
-use crate::target::{Target, TargetArgs, connect_admin, json, refused};
+use crate::connection::target::{Target, TargetArgs, connect_admin, json, refused};
 use crate::{block_on, exit, render};
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(600);

@@ -8,10 +8,10 @@ use raftcache_admin_model::MovesPage;
 use raftcache_base::runtime::clock::now;
 use raftcache_client::pb;
 
-use crate::admin_session::AdminSession;
+use crate::admin::session::AdminSession;
+use crate::connection::target::{Admin, Target, TargetArgs, json};
 use crate::poll::poll_until;
 use crate::progress::Progress;
-use crate::target::{Admin, Target, TargetArgs, json};
 use crate::{block_on, exit, render};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

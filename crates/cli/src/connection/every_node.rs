@@ -8,8 +8,8 @@ use raftcache_admin_model::{StatusPage, TableSummary};
 use raftcache_core::types::NodeId;
 use tonic::{Code, Status};
 
+use crate::connection::target::{Admin, Target, connect_admin, page, refused};
 use crate::exit::Error;
-use crate::target::{Admin, Target, connect_admin, page, refused};
 
 /// The routing table, and a gRPC address for each node. An address of `--addr` wins over the advertised one.
 pub async fn find(target: &Target) -> anyhow::Result<(TableSummary, BTreeMap<NodeId, String>)> {

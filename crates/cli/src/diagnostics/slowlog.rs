@@ -12,7 +12,7 @@ use raftcache_admin_model::{SlowLogPage, SlowLogRow};
 use raftcache_core::types::NodeId;
 use serde::Serialize;
 
-use crate::target::{Target, TargetArgs};
+use crate::connection::target::{Target, TargetArgs};
 use crate::{block_on, exit, render};
 
 /// The longest stages of a request that the table shows.

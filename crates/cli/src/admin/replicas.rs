@@ -11,11 +11,11 @@ use raftcache_client::pb;
 use raftcache_core::text::units::size;
 use raftcache_core::types::NodeId;
 
-use crate::admin_session::AdminSession;
+use crate::admin::session::AdminSession;
+use crate::connection::target::{Admin, Target, TargetArgs, json};
 use crate::poll::poll_until;
 use crate::progress::Progress;
 use crate::render::aligned;
-use crate::target::{Admin, Target, TargetArgs, json};
 use crate::{block_on, exit};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

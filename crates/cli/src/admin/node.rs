@@ -11,10 +11,10 @@ use raftcache_client::pb;
 use raftcache_core::types::NodeId;
 use tonic::Code;
 
-use crate::admin_session::AdminSession;
+use crate::admin::session::AdminSession;
+use crate::connection::target::{Admin, Target, TargetArgs, json};
 use crate::poll::poll_until;
 use crate::progress::Progress;
-use crate::target::{Admin, Target, TargetArgs, json};
 use crate::{block_on, exit, render};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use http::Method;
 use raftcache_admin_model::BreakersPage;
 
-use crate::target::{Target, TargetArgs};
+use crate::connection::target::{Target, TargetArgs};
 use crate::{block_on, exit};
 
 pub fn run(args: TargetArgs) -> anyhow::Result<ExitCode> {

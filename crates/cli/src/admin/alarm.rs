@@ -11,9 +11,10 @@ use raftcache_core::cluster::table::ReplicaPlacement;
 use raftcache_core::types::limits::ALARMS_MAX;
 use raftcache_core::types::{Generation, NodeId, ReplicaId, ShardId};
 
-use crate::status::{cluster_status, status_by_any_port};
-use crate::target::{Target, TargetArgs, page as status_page, refused};
-use crate::{block_on, exit, http_addr, render};
+use crate::connection::http_addr;
+use crate::connection::target::{Target, TargetArgs, page as status_page, refused};
+use crate::diagnostics::status::{cluster_status, status_by_any_port};
+use crate::{block_on, exit, render};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

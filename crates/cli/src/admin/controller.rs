@@ -9,7 +9,7 @@ use raftcache_client::pb;
 use raftcache_core::types::NodeId;
 use tonic::Request;
 
-use crate::target::{Target, TargetArgs, json, refused};
+use crate::connection::target::{Target, TargetArgs, json, refused};
 use crate::{block_on, render};
 
 /// Includes the node's search for a leader of the old controller.

@@ -16,9 +16,9 @@ use raftcache_core::types::limits::SOURCE_SECRET_BYTES_MAX;
 use tonic::{Response, Status};
 
 use crate::confirmation::confirm;
+use crate::connection::security_args::{strip_tls_schemes, warn_of_password};
+use crate::connection::target::{Admin, Target, TargetArgs, json, refused};
 use crate::exit::Error;
-use crate::security_args::{strip_tls_schemes, warn_of_password};
-use crate::target::{Admin, Target, TargetArgs, json, refused};
 use crate::{block_on, render};
 
 const HEADING: &str = "TLS and authentication at the source";

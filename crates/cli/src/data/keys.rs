@@ -18,8 +18,8 @@ use raftcache_core::types::RequestLimits;
 use serde_json::json;
 
 use crate::block_on;
+use crate::connection::target::{Target, TargetArgs};
 use crate::exit::{Error, NO};
-use crate::target::{Target, TargetArgs};
 
 /// The output streams of a command.
 #[derive(Debug)]

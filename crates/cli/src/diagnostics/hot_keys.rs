@@ -8,8 +8,8 @@ use raftcache_client::pb;
 use raftcache_core::cluster::hot_key_config::HotKeyConfig;
 use raftcache_core::text::units::{size, time};
 
-use crate::every_node::call_failed;
-use crate::target::{Target, TargetArgs, json};
+use crate::connection::every_node::call_failed;
+use crate::connection::target::{Target, TargetArgs, json};
 use crate::{block_on, render};
 
 #[derive(Debug, clap::Args)]

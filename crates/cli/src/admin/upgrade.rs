@@ -12,8 +12,8 @@ use raftcache_client::pb;
 use raftcache_core::types::Level;
 
 use crate::confirmation::confirm;
+use crate::connection::target::{Admin, Target, TargetArgs, json, refused};
 use crate::poll::poll_until;
-use crate::target::{Admin, Target, TargetArgs, json, refused};
 use crate::{block_on, exit, render};
 
 /// How long `finish` waits for the shards to follow the cluster's level.

@@ -10,9 +10,9 @@ use raftcache_core::types::database::DATABASES;
 use serde_json::{Value, json};
 
 use crate::block_on;
-use crate::keys::{Streams, connect, exit, streams, with_version};
-use crate::scan::escaped;
-use crate::target::{Target, TargetArgs};
+use crate::connection::target::{Target, TargetArgs};
+use crate::data::keys::{Streams, connect, exit, streams, with_version};
+use crate::data::scan::escaped;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

@@ -12,8 +12,8 @@ use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::text::units::size;
 
 use crate::confirmation::confirm;
-use crate::status::cluster_status;
-use crate::target::{Target, TargetArgs, json, refused};
+use crate::connection::target::{Target, TargetArgs, json, refused};
+use crate::diagnostics::status::cluster_status;
 use crate::{block_on, render};
 
 const OLD_BUILD: &str =

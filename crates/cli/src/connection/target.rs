@@ -25,10 +25,10 @@ use serde::de::DeserializeOwned;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request, Status};
 
+use crate::connection::http_client::HttpClient;
+use crate::connection::ports::{self, PortKind, explain};
+use crate::connection::security_args::SecurityArgs;
 use crate::exit::{self, Error};
-use crate::http_client::HttpClient;
-use crate::ports::{self, PortKind, explain};
-use crate::security_args::SecurityArgs;
 
 /// The nodes of `raftcache dev`.
 const ADDRS_DEFAULT: [&str; 3] = ["127.0.0.1:8080", "127.0.0.1:8082", "127.0.0.1:8084"];

@@ -8,9 +8,9 @@ use raftcache_client::CallReply;
 use serde_json::json;
 
 use crate::block_on;
+use crate::connection::target::{Target, TargetArgs};
+use crate::data::keys::connect;
 use crate::exit::{Error, after_output};
-use crate::keys::connect;
-use crate::target::{Target, TargetArgs};
 
 /// The flags of `raftcache call`. After the command's name they would be sent as arguments.
 #[rustfmt::skip]

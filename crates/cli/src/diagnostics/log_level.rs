@@ -10,9 +10,10 @@ use raftcache_client::pb;
 use raftcache_core::text::units::time;
 use raftcache_core::types::NodeId;
 
+use crate::connection::every_node;
+use crate::connection::target::{Target, TargetArgs, json};
 use crate::exit::{self, Error};
-use crate::target::{Target, TargetArgs, json};
-use crate::{block_on, every_node, render};
+use crate::{block_on, render};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

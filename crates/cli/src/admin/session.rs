@@ -9,9 +9,9 @@ use raftcache_core::types::RoutingEpoch;
 use tokio::time::timeout;
 use tonic::{Response, Status};
 
+use crate::connection::target::{Admin, Target, refused};
 use crate::exit;
 use crate::poll::poll_until;
-use crate::target::{Admin, Target, refused};
 
 /// Pause between two searches for a node.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(200);

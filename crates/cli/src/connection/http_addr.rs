@@ -8,9 +8,9 @@ use raftcache_admin_model::user_input::deprecated;
 use raftcache_admin_model::{Ack, AlarmsPage, ReadyPage};
 use serde::Deserialize;
 
+use crate::connection::ports;
+use crate::connection::target::Target;
 use crate::exit::Error;
-use crate::ports;
-use crate::target::Target;
 
 /// The address to ask over HTTP after a gRPC call failed with `error`. Prints the warning.
 ///
