@@ -15,8 +15,8 @@ use raftcache_base::metrics::Metrics;
 use raftcache_core::types::Expiry;
 use raftcache_raft::testing::kit::{Cluster, Options};
 use raftcache_raft::testing::workload::{set, within};
-use raftcache_storage::raft_engine_wal::RaftEngineWal;
-use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::engine::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::engine::sled_wal::SledWal;
 use raftcache_storage::wal::{FlushMode, Wal};
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 

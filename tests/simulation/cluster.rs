@@ -32,9 +32,9 @@ use raftcache_service::{NodeStatus, ReplicaStatus, SharedService};
 use raftcache_storage::directory_level::{DirectoryLevel as _, MemoryLevel};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
 use raftcache_storage::sim_files::{SimFiles, SimFilesBackup};
-use raftcache_storage::sim_wal::{DiskCopy, SimDisk, SimWal};
 use raftcache_storage::wal::Wal;
-use raftcache_storage::wal_slot::WalSlot;
+use raftcache_storage::wal::sim_wal::{DiskCopy, SimDisk, SimWal};
+use raftcache_storage::wal::wal_slot::WalSlot;
 use tokio_util::sync::CancellationToken;
 
 use crate::capacity::pressure;

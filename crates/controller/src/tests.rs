@@ -33,8 +33,8 @@ use raftcache_raft::settings::RaftSettings;
 use raftcache_storage::directory_level::MemoryLevel;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::sim_files::SimFiles;
-use raftcache_storage::sim_wal::{SimDisk, SimWal};
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
+use raftcache_storage::wal::sim_wal::{SimDisk, SimWal};
 use tokio_util::sync::CancellationToken;
 
 use crate::formation::founders::MemoryFounders;

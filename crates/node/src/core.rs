@@ -34,7 +34,7 @@ use raftcache_service::{
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 

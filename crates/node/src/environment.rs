@@ -13,14 +13,13 @@ use raftcache_core::types::{GroupId, Level, NodeId};
 use raftcache_service::follow::{GrpcDialer, SourceDialer};
 use raftcache_storage::directory_level::DirectoryLevel;
 use raftcache_storage::disk::{Disk, RealDisk};
+use raftcache_storage::engine::{raft_engine_wal, sled_wal};
 use raftcache_storage::health::{NodeStorage, StorageHealth};
 use raftcache_storage::identity::{self, DirLock, Identity, boot_id};
-use raftcache_storage::raft_engine_wal;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::set_aside;
-use raftcache_storage::sled_wal;
+use raftcache_storage::wal::wal_slot::WalSlot;
 use raftcache_storage::wal::{self, FlushMode, Wal};
-use raftcache_storage::wal_slot::WalSlot;
 
 use crate::config::{Config, Durability, WalEngine};
 use crate::guards::memory_guard;

@@ -15,7 +15,7 @@ use raftcache_storage::disk::Disk;
 use raftcache_storage::identity;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
-use raftcache_storage::snapshot_files::{self, SnapshotFiles};
+use raftcache_storage::snapshot::files::{self, SnapshotFiles};
 use raftcache_storage::users_file;
 use raftcache_storage::wal::{self, LogAccess, Wal};
 
@@ -44,7 +44,7 @@ fn check_snapshots(files: &SnapshotFiles) -> anyhow::Result<()> {
         match files.current(key).and_then(|file| file.map_or(Ok(None), |mut f| f.next_chunk())) {
             Ok(Some(chunk)) => check_first_chunk(key, chunk)
                 .with_context(|| format!("snapshot file {}", files.path(key).display()))?,
-            Err(error @ snapshot_files::Error::Newer { .. }) => return Err(error.into()),
+            Err(error @ files::Error::Newer { .. }) => return Err(error.into()),
             Ok(None) | Err(_) => {}
         }
     }

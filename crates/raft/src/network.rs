@@ -28,7 +28,7 @@ use raftcache_base::transport::{self, FrameKind, SharedTransport};
 use raftcache_core::testing::mutant::{Safeguard, fails_early, is_disabled};
 use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId, wire};
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 
 use self::leases::{FollowerLease, LeaseDemand};
 use crate::apply::state_machine::StateMachine;

@@ -33,7 +33,7 @@ use raftcache_core::text::units::time::millis;
 use raftcache_core::types::{Error, LogKey, NodeId, Reason, ReplicaId};
 use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::health::Reporter;
-use raftcache_storage::snapshot_files::{self, SnapshotFiles};
+use raftcache_storage::snapshot::files::{self, SnapshotFiles};
 use raftcache_storage::wal::{self, Wal};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -107,7 +107,7 @@ pub enum StartError {
     LogLost(LogKey),
     /// The snapshot is not as it was written. As with a damaged log, no later start could do better.
     #[error(transparent)]
-    SnapshotDamaged(snapshot_files::Error),
+    SnapshotDamaged(files::Error),
     /// A setting openraft refuses.
     #[error("raft settings: {0}")]
     Settings(#[from] openraft::ConfigError),
@@ -481,9 +481,7 @@ async fn open_log<M: StateMachine>(
 async fn not_recovered(key: LogKey, files: &Arc<SnapshotFiles>, why: String) -> StartError {
     let reader = Arc::clone(files);
     match files.offload(move || reader.verify(key)).await {
-        Err(damage @ snapshot_files::Error::Damaged { .. })
-            if !is_disabled(Safeguard::DamagedSnapshot) =>
-        {
+        Err(damage @ files::Error::Damaged { .. }) if !is_disabled(Safeguard::DamagedSnapshot) => {
             StartError::SnapshotDamaged(damage)
         }
         Ok(()) | Err(_) => StartError::Recovery(why),

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use raftcache_core::types::Level;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 
-use crate::raft_engine_directory::{self as directory, Directory};
+use crate::engine::raft_engine_directory::{self as directory, Directory};
 use crate::replicas_started::{SetAside, Sets};
-use crate::store_record::{self as record, Head};
+use crate::snapshot::format;
+use crate::wal::store_record::{self as record, Head};
 use crate::wal::{LogRecord, WalOp};
-use crate::{identity, replicas_started, shortened_replicas, snapshot_format};
+use crate::{identity, replicas_started, shortened_replicas};
 
 const KEY: LogKey = LogKey { group: GroupId(3), replica: ReplicaId(300) };
 
@@ -31,7 +32,7 @@ pub fn sound() -> Vec<Vec<u8>> {
     let head = Head { first_seq: 9, purged, vote: Some(marker.clone()), committed: None };
     let mut directory = Directory::default();
     directory.add(KEY);
-    let end = snapshot_format::End { meta: marker, chunks: 2, bytes: 300, chain: 7, hash: 9 };
+    let end = format::End { meta: marker, chunks: 2, bytes: 300, chain: 7, hash: 9 };
     let aside = LogKey { group: GroupId(3), replica: ReplicaId(200) };
     let set_aside = vec![SetAside { key: aside, at_ms: 1_700_000_000_000 }];
     let sets = Sets { started: [KEY].into(), lost: [KEY].into(), set_aside };
@@ -40,8 +41,8 @@ pub fn sound() -> Vec<Vec<u8>> {
         record::encode_head(b"k", &head)[4..].to_vec(),
         record::encode_manifest(1, &vec![(KEY, 7)]).sealed()[4..].to_vec(),
         directory.encode()[4..].to_vec(),
-        snapshot_format::encode_header(KEY, "cache").to_vec(),
-        snapshot_format::encode_end(&end).to_vec(),
+        format::encode_header(KEY, "cache").to_vec(),
+        format::encode_end(&end).to_vec(),
         identity::encode(Level::MAX, 1 << 70, NodeId(7), 3, Some("boot"), 1)[4..].to_vec(),
         replicas_started::encode(&sets)[4..].to_vec(),
         shortened_replicas::encode(&sets.lost)[4..].to_vec(),
@@ -91,15 +92,15 @@ pub fn take(input: &[u8]) -> bool {
         3 => round_trips(Directory::decode(&sealed(directory::KEY)), |directory| {
             Directory::decode(&directory.encode())
         }),
-        4 => round_trips(snapshot_format::decode_header(bytes()), |(key, name)| {
-            snapshot_format::decode_header(snapshot_format::encode_header(*key, name))
+        4 => round_trips(format::decode_header(bytes()), |(key, name)| {
+            format::decode_header(format::encode_header(*key, name))
         }),
         5 => {
             let trailer = body.first_chunk().copied();
-            let _ = trailer.map(snapshot_format::decode_trailer);
-            let _ = body.first_chunk().copied().map(snapshot_format::read_frame_head);
-            round_trips(snapshot_format::decode_end(bytes()), |end| {
-                snapshot_format::decode_end(snapshot_format::encode_end(end))
+            let _ = trailer.map(format::decode_trailer);
+            let _ = body.first_chunk().copied().map(format::read_frame_head);
+            round_trips(format::decode_end(bytes()), |end| {
+                format::decode_end(format::encode_end(end))
             })
         }
         6 => identity::decode(small()).is_ok(),

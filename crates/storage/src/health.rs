@@ -17,8 +17,8 @@ use raftcache_core::text::units::size;
 use crate::disk::{self, Disk};
 use crate::identity::Identity;
 use crate::metrics::StorageMetrics;
-use crate::snapshot_files::SnapshotFiles;
-use crate::wal_slot::WalSlot;
+use crate::snapshot::files::SnapshotFiles;
+use crate::wal::wal_slot::WalSlot;
 
 /// Against flapping, free space must exceed the reserve by `1 / HYSTERESIS` of it before a node leads again.
 const HYSTERESIS: u64 = 4;

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 use crate::disk::{Disk, FileReader, FileWriter};
 use crate::scratch_file::ScratchFile;
-use crate::sim_wal::next_random;
+use crate::wal::sim_wal::next_random;
 
 /// A node's simulated file system: outlives the node's crashes.
 #[derive(Debug)]

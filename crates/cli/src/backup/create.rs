@@ -17,7 +17,7 @@ use raftcache_core::shard::follower::incomplete_slots;
 use raftcache_core::shard::snapshot::record::{Chunk, Header};
 use raftcache_core::text::units::size;
 use raftcache_core::types::{GroupId, ShardId, SlotSet, Version};
-use raftcache_storage::snapshot_files::build_allowance;
+use raftcache_storage::snapshot::files::build_allowance;
 use serde::Serialize;
 use tokio::time::timeout;
 use tonic::{Request, Status, Streaming};

@@ -7,8 +7,8 @@ use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
 use raftcache_core::shard::snapshot::record::{self, Chunk, Header};
 use raftcache_core::types::LogKey;
-use raftcache_storage::snapshot_encoder::SnapshotEncoder;
-use raftcache_storage::snapshot_files::{Error, SnapshotFile};
+use raftcache_storage::snapshot::encoder::SnapshotEncoder;
+use raftcache_storage::snapshot::files::{Error, SnapshotFile};
 
 use super::counts::KeyCounts;
 use super::manifest::{BackupPart, MANIFEST, part_file_name};

@@ -10,7 +10,7 @@ use raftcache_core::shard::snapshot::record::Header;
 use raftcache_core::shard::snapshot::restore::{ScannedEntry, SnapshotScanner};
 use raftcache_core::types::slot::slot_of;
 use raftcache_core::types::wire;
-use raftcache_storage::snapshot_files;
+use raftcache_storage::snapshot::files;
 
 use super::manifest::{BackupPart, MANIFEST};
 use super::part_file::PartFileReader;
@@ -84,7 +84,7 @@ impl PartScanner {
         let Some(chunk) = self.file.next_chunk()? else { return Ok(None) };
         match self.scanner.push(chunk) {
             Err(wire::Error::Newer(newer)) => {
-                Err(snapshot_files::Error::Newer { path: self.path.clone(), newer }.into())
+                Err(files::Error::Newer { path: self.path.clone(), newer }.into())
             }
             pushed => pushed.map(Some).with_context(|| format!("{} is damaged", self.part.name())),
         }

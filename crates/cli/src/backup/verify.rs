@@ -12,7 +12,7 @@ use raftcache_core::shard::keyspace::EntryRef;
 use raftcache_core::text::units::size;
 use raftcache_core::types::limits::DRAIN_RESERVE_SHARE;
 use raftcache_core::types::{Database, Level, SlotSet, Version};
-use raftcache_storage::snapshot_files;
+use raftcache_storage::snapshot::files;
 
 use super::counts::KeyCounts;
 use super::directory::{BackupDirectory, BackupManifest, BackupPart};
@@ -166,7 +166,7 @@ impl Inventory {
 /// Fails if the store is unavailable or a newer build wrote the file, which is not damage. Any other result passes through.
 fn only_damage<T>(read: anyhow::Result<T>) -> Result<anyhow::Result<T>, Error> {
     let Err(error) = read else { return Ok(read) };
-    if matches!(error.downcast_ref(), Some(snapshot_files::Error::Newer { .. })) {
+    if matches!(error.downcast_ref(), Some(files::Error::Newer { .. })) {
         return Err(Error::Usage(error.to_string()));
     }
     match error.downcast::<Error>() {

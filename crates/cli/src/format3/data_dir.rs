@@ -14,12 +14,12 @@ use raftcache_core::types::wire::{self, get_bytes, get_u8, get_u32, get_u64, get
 use raftcache_core::types::{GroupId, LogKey};
 use raftcache_storage::disk::{self, RealDisk};
 use raftcache_storage::engine::Engine as _;
+use raftcache_storage::engine::raft_engine_wal::{self, RaftEngine};
+use raftcache_storage::engine::sled_wal::{self, Sled};
 use raftcache_storage::identity::boot_id;
-use raftcache_storage::raft_engine_wal::{self, RaftEngine};
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
-use raftcache_storage::sled_wal::{self, Sled};
-use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles};
+use raftcache_storage::snapshot::files::{SnapshotFile, SnapshotFiles};
 use raftcache_storage::wal::{FlushMode, Wal};
 
 use super::usage;

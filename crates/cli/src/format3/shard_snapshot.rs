@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use bytes::{Buf as _, Bytes};
 use raftcache_core::types::Value;
 use raftcache_core::types::wire::{Error, get_bytes, get_u8, get_u32, get_u64};
-use raftcache_storage::snapshot_files::SnapshotFile;
+use raftcache_storage::snapshot::files::SnapshotFile;
 
 use super::log_entry::{WRITES_MAX, get_kind, get_list, get_option, get_u128, number, unknown};
 use super::request_memory::{OldSession, REQUESTS_MAX};

@@ -159,7 +159,7 @@ async fn restart(host: &Arc<Host>, pause: Option<Duration>, backoff: &mut Backof
 
 impl Host {
     /// Removes half-written snapshots of replicas that do not run. Blocks on the device.
-    fn sweep(&self) -> Result<(), raftcache_storage::snapshot_files::Error> {
+    fn sweep(&self) -> Result<(), raftcache_storage::snapshot::files::Error> {
         if self.durable() {
             self.shard_files.sweep()?;
         }

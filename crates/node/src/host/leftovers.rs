@@ -10,7 +10,7 @@ use raftcache_core::types::{GroupId, LogKey, ReplicaId};
 use raftcache_storage::health::NodeStorage;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::Wal;
 
 use crate::host::{Host, disk_failed};
@@ -285,8 +285,8 @@ mod tests {
     use bytes::Bytes;
     use raftcache_storage::disk::Disk;
     use raftcache_storage::sim_files::SimFiles;
-    use raftcache_storage::sim_wal::{SimDisk, SimWal};
     use raftcache_storage::wal::WalOp;
+    use raftcache_storage::wal::sim_wal::{SimDisk, SimWal};
 
     use super::*;
 

@@ -41,9 +41,9 @@ use raftcache_storage::health::{NodeStorage, Reporter};
 use raftcache_storage::identity;
 use raftcache_storage::replicas_started::ReplicasStarted;
 use raftcache_storage::shortened_replicas::ShortenedReplicas;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::tier::ValueLog;
-use raftcache_storage::wal_slot::WalSlot;
+use raftcache_storage::wal::wal_slot::WalSlot;
 
 /// Replicas of one node.
 pub struct Host {

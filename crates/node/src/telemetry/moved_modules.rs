@@ -27,4 +27,8 @@ pub(super) const MOVED: &[(&str, &str)] = &[
     ("raftcache_raft::replication::applied_by_all", "raftcache_raft::applied_by_all"),
     ("raftcache_raft::replication::lost_replicas", "raftcache_raft::lost_replicas"),
     ("raftcache_raft::scripts::context", "raftcache_raft::script_context"),
+    ("raftcache_storage::engine::raft_engine_wal", "raftcache_storage::raft_engine_wal"),
+    ("raftcache_storage::snapshot::writer", "raftcache_storage::snapshot_writer"),
+    ("raftcache_storage::wal::engine_wal", "raftcache_storage::engine_wal"),
+    ("raftcache_storage::wal::flusher", "raftcache_storage::flusher"),
 ];

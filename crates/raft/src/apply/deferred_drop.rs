@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftcache_base::runtime::task;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 
 /// Drops the value on a thread that may block.
 pub(crate) fn drop_elsewhere(files: &Arc<SnapshotFiles>, dropped: Option<Box<dyn Send>>) {

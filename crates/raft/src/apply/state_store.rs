@@ -16,7 +16,7 @@ use raftcache_core::testing::probe::{Probe, reached};
 use raftcache_core::types::LogKey;
 use raftcache_storage::fatal_entries::EntryMarker;
 use raftcache_storage::health::Reporter;
-use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
+use raftcache_storage::snapshot::files::{SnapshotEpoch, SnapshotFiles};
 use tokio_util::sync::CancellationToken;
 
 use crate::apply::applied_machine::{AppliedMachine, OnPanic, SharedMachine};

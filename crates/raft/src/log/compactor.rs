@@ -13,7 +13,7 @@ use futures_util::{Stream, StreamExt as _, stream};
 use openraft::Raft;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::Fatal;
-use raftcache_storage::snapshot_files::build_allowance;
+use raftcache_storage::snapshot::files::build_allowance;
 
 use crate::apply::applied_machine::SharedMachine;
 use crate::apply::state_machine::StateMachine;

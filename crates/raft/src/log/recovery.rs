@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use raftcache_core::types::{LogKey, wire};
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::{Error, LogAccess, LogRecord, Recovered, Wal};
 use tokio::sync::{Semaphore, mpsc};
 

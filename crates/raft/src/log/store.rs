@@ -17,7 +17,7 @@ use raftcache_base::runtime::watch;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::APPEND_BYTES_MAX;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::{self, LogRecord, Recovered, Wal, WalOp};
 use tokio::sync::Notify;
 

@@ -8,8 +8,7 @@ use futures_util::stream::{BoxStream, StreamExt as _, TryStreamExt as _, once, t
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task;
 use raftcache_core::types::{Error, Reason};
-use raftcache_storage::snapshot_files::SnapshotFile;
-use raftcache_storage::snapshot_files::build_allowance;
+use raftcache_storage::snapshot::files::{SnapshotFile, build_allowance};
 use tokio::sync::oneshot;
 
 use super::{Replica, StateMachine, internal};

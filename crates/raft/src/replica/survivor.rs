@@ -8,7 +8,7 @@ use raftcache_core::shard::tiered::PinnedValue;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_storage::fatal_entries::EntryMarker;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::Wal;
 use tokio::sync::{Semaphore, mpsc};
 

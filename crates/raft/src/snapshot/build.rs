@@ -9,7 +9,7 @@ use prometheus::Histogram;
 use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_storage::health::{LowSpace, Reporter};
-use raftcache_storage::snapshot_files::{SnapshotEpoch, SnapshotFiles};
+use raftcache_storage::snapshot::files::{SnapshotEpoch, SnapshotFiles};
 
 use crate::apply::applied_machine::SharedMachine;
 use crate::apply::deferred_drop::drop_elsewhere;

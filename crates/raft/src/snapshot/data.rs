@@ -6,7 +6,7 @@ use std::sync::Arc;
 use openraft::storage::Snapshot;
 use raftcache_base::runtime::watch;
 use raftcache_core::types::LogKey;
-use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles, SnapshotWriter};
+use raftcache_storage::snapshot::files::{SnapshotFile, SnapshotFiles, SnapshotWriter};
 
 use crate::apply::state_machine::StateMachine;
 use crate::snapshot::meta::stored_meta;

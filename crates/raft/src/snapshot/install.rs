@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_core::shard::tiered::WeakValue;
 use raftcache_core::types::{LogKey, wire};
-use raftcache_storage::snapshot_files::{
+use raftcache_storage::snapshot::files::{
     SnapshotEpoch, SnapshotFile, SnapshotFiles, SnapshotWriter,
 };
 

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::watch;
 use raftcache_core::types::Error;
-use raftcache_storage::snapshot_files::SnapshotFile;
+use raftcache_storage::snapshot::files::SnapshotFile;
 use tokio::sync::oneshot;
 use tokio_util::sync::DropGuard;
 

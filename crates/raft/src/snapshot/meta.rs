@@ -4,7 +4,7 @@ use std::io;
 
 use bytes::Bytes;
 use raftcache_core::types::LogKey;
-use raftcache_storage::snapshot_files::SnapshotFile;
+use raftcache_storage::snapshot::files::SnapshotFile;
 
 use crate::formats::message_record::{decode, encode};
 use crate::types::SnapshotMeta;

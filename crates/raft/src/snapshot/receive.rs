@@ -12,7 +12,7 @@ use raftcache_base::transport::PeerRefusal;
 use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::LogKey;
 use raftcache_storage::health::Reporter;
-use raftcache_storage::snapshot_files::{self, SnapshotEpoch, SnapshotFiles, SnapshotWriter};
+use raftcache_storage::snapshot::files::{self, SnapshotEpoch, SnapshotFiles, SnapshotWriter};
 use tokio::sync::Mutex;
 
 use crate::apply::applied_machine::SharedMachine;
@@ -87,7 +87,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
     }
 
     /// Reports a failed write and refuses the frame; the leader starts again later.
-    fn not_written(&self, error: &snapshot_files::Error) -> PeerRefusal {
+    fn not_written(&self, error: &files::Error) -> PeerRefusal {
         self.storage
             .report_transient("snapshot", &format!("snapshot received for {}: {error}", self.key));
         refuse(error)
@@ -191,7 +191,7 @@ impl<M: StateMachine> SnapshotReceiver<M> {
         // All writes that need disk space come before the call to openraft, which stops the replica for good if an
         // install fails.
         let (mut writer, meta) = (Box::new(transfer.writer), encode_meta(&transfer.meta));
-        let seal = move || -> Result<SnapshotData<M>, snapshot_files::Error> {
+        let seal = move || -> Result<SnapshotData<M>, files::Error> {
             writer.seal(meta)?;
             Ok(match machine {
                 Some(machine) => SnapshotData::Received { writer, machine },

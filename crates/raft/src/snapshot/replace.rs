@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use raftcache_core::types::LogKey;
-use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles};
+use raftcache_storage::snapshot::files::{SnapshotFile, SnapshotFiles};
 
 use crate::apply::applied_machine::SharedMachine;
 use crate::apply::state_machine::StateMachine;

@@ -12,7 +12,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::{self, FrameKind};
 use raftcache_core::types::limits::SNAPSHOT_CHUNKS_IN_FLIGHT_MAX;
 use raftcache_core::types::{NodeId, ReplicaId, wire};
-use raftcache_storage::snapshot_files::{SnapshotFile, SnapshotFiles};
+use raftcache_storage::snapshot::files::{SnapshotFile, SnapshotFiles};
 
 use crate::formats::frame_codec::{addressed, decode};
 use crate::network::NetworkContext;

@@ -31,10 +31,10 @@ use raftcache_storage::fatal_entries::FatalEntries;
 use raftcache_storage::health::Reporter;
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::SimFiles;
-use raftcache_storage::sim_wal::{SimDisk, SimWal};
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::tier::{ScratchLog, TierSettings, ValueLog};
 use raftcache_storage::wal::Wal;
+use raftcache_storage::wal::sim_wal::{SimDisk, SimWal};
 use tokio_util::sync::CancellationToken;
 
 use crate::election::heartbeat::Heartbeats;

@@ -9,9 +9,9 @@ use raftcache_core::types::limits::SNAPSHOT_CHUNK_BYTES;
 use raftcache_core::types::*;
 use raftcache_storage::metrics::StorageMetrics;
 use raftcache_storage::sim_files::ScratchFaults;
-use raftcache_storage::sim_wal::SimWal;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::Wal;
+use raftcache_storage::wal::sim_wal::SimWal;
 
 use crate::replica::survivor::recover_machine;
 use crate::testing::kit::{Cluster, get, put, soon};

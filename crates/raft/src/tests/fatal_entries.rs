@@ -6,8 +6,8 @@ use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::testing::probe::{self, Probe};
 use raftcache_core::types::{Command, Level, LogKey, NodeId, SetLevel, SlotSet};
 use raftcache_storage::fatal_entries::FatalEntries;
-use raftcache_storage::sim_wal::SimWal;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
+use raftcache_storage::wal::sim_wal::SimWal;
 
 use crate::replica::StartError;
 use crate::replica::survivor::recover_machine;

@@ -9,11 +9,11 @@ use raftcache_core::shard::machine::{Machine, MachineConfig};
 use raftcache_core::types::Level;
 use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
+use raftcache_storage::engine::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::engine::sled_wal::SledWal;
 use raftcache_storage::health::Reporter;
-use raftcache_storage::raft_engine_wal::RaftEngineWal;
 use raftcache_storage::sim_files::SimFiles;
-use raftcache_storage::sled_wal::SledWal;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::{FlushMode, Recovered, Wal};
 
 use crate::apply::state_store::StateStore;

@@ -21,7 +21,7 @@ use raftcache_core::types::NodeId;
 use raftcache_raft::metrics::RaftMetrics;
 use raftcache_raft::settings::RaftSettings;
 use raftcache_raft::testing::kit::{Cluster, NODES, Options};
-use raftcache_storage::sled_wal::{FlushMode, SledWal};
+use raftcache_storage::engine::sled_wal::{FlushMode, SledWal};
 use raftcache_storage::testing::disk_bytes;
 use raftcache_storage::wal::Wal;
 use watch::{MIB, Peaks, watch};

@@ -5,11 +5,11 @@ use std::path::Path;
 use bytes::Bytes;
 use raftcache_core::types::LogKey;
 
+use crate::engine::raft_engine_wal::RaftEngine;
+use crate::engine::sled_wal::Sled;
 use crate::engine::{Change, Engine, Numbered, WriteLevel};
-use crate::raft_engine_wal::RaftEngine;
-use crate::sled_wal::Sled;
-use crate::snapshot_format::{FRAME_HEAD_BYTES, Kind, MAGIC, frame_head};
-use crate::store_record as record;
+use crate::snapshot::format::{FRAME_HEAD_BYTES, Kind, MAGIC, frame_head};
+use crate::wal::store_record as record;
 
 /// A chunk of a shard's snapshot, without records.
 pub fn shard_chunk(format: u8) -> Bytes {
@@ -56,6 +56,6 @@ pub fn write_raised(path: &Path, sled: bool, log: LogKey, part: &str) {
 
 fn write<E: Engine>(path: &Path, changes: Vec<Change>) {
     E::open(path, &E::Sizes::default()).unwrap().write(changes, WriteLevel::Device).unwrap();
-    let mark = crate::flush_mark::FlushMark::open(&path.join("flushed"), true);
+    let mark = crate::wal::flush_mark::FlushMark::open(&path.join("flushed"), true);
     mark.unwrap().advance(1).unwrap();
 }

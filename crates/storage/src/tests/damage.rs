@@ -8,10 +8,9 @@ use raftcache_base::metrics::Metrics;
 use raftcache_core::types::LogKey;
 
 use super::wal_suite::{copy_dir, entries, key, submit};
-use crate::sled_wal::{FlushMode, SledWal, open_db};
-use crate::store_record as record;
-use crate::store_record::Head;
-use crate::wal::{Error, Recovered, Wal, WalOp};
+use crate::engine::sled_wal::{FlushMode, SledWal, open_db};
+use crate::wal::store_record::Head;
+use crate::wal::{Error, Recovered, Wal, WalOp, store_record as record};
 
 fn open(path: &Path) -> Result<Arc<SledWal>, Error> {
     SledWal::open(path, Metrics::new(), FlushMode::Always)

@@ -13,15 +13,15 @@ use tempfile::TempDir;
 
 use super::wal_suite::{entries, key, submit};
 use crate::disk::{Disk, RealDisk};
+use crate::engine::sled_wal::SledWal;
 use crate::health::{NodeStorage, StorageHealth};
 use crate::identity::Identity;
 use crate::replicas_started::ReplicasStarted;
 use crate::sim_files::SimFiles;
-use crate::sim_wal::{SimDisk, SimWal};
-use crate::sled_wal::SledWal;
-use crate::snapshot_files::{Error, SnapshotFiles};
+use crate::snapshot::files::{Error, SnapshotFiles};
+use crate::wal::sim_wal::{SimDisk, SimWal};
+use crate::wal::wal_slot::WalSlot;
 use crate::wal::{FlushMode, Wal, WalOp};
-use crate::wal_slot::WalSlot;
 use crate::{disk, wal};
 
 const DELAY: Duration = Duration::from_millis(1);
@@ -179,7 +179,7 @@ fn a_directory_that_was_replaced_is_not_taken_for_this_store() {
 
 fn snapshot(
     files: &SnapshotFiles,
-    epoch: crate::snapshot_files::SnapshotEpoch,
+    epoch: crate::snapshot::files::SnapshotEpoch,
 ) -> Result<(), Error> {
     let mut writer = files.begin(key(1, 1), epoch, "test")?;
     writer.append_chunk(Bytes::from_static(b"chunk"))?;

@@ -15,10 +15,10 @@ use tempfile::TempDir;
 
 use super::wal_suite::{entries, key};
 use crate::disk::{Disk, RealDisk};
+use crate::engine::raft_engine_wal::{RaftEngine, RaftEngineWal, Sizes};
 use crate::engine::{Change, Engine, ReclaimSizes, Visit, WriteLevel};
-use crate::engine_wal::EngineWal;
 use crate::metrics::StorageMetrics;
-use crate::raft_engine_wal::{RaftEngine, RaftEngineWal, Sizes};
+use crate::wal::engine_wal::EngineWal;
 use crate::wal::{Error, FlushMode, Wal, WalOp};
 
 /// Ends a test that would otherwise hang.

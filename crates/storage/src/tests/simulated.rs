@@ -12,13 +12,13 @@ use raftcache_core::types::limits::WAL_QUEUE_MAX;
 
 use super::wal_suite::{entries, key, small, submit};
 use crate::disk::{Disk, RealDisk, offload, read_small, replace};
-use crate::flusher::{FlusherShared, Submission};
-use crate::log_state::LogState;
+use crate::engine::raft_engine_wal::RaftEngineWal;
+use crate::engine::sled_wal::{FlushMode, SledWal, open_db};
 use crate::metrics::StorageMetrics;
-use crate::raft_engine_wal::RaftEngineWal;
 use crate::sim_files::SimFiles;
-use crate::sim_wal::{SimDisk, SimWal};
-use crate::sled_wal::{FlushMode, SledWal, open_db};
+use crate::wal::flusher::{FlusherShared, Submission};
+use crate::wal::log_state::LogState;
+use crate::wal::sim_wal::{SimDisk, SimWal};
 use crate::wal::{Error, Wal, WalOp};
 
 const DELAY: Duration = Duration::from_millis(5);

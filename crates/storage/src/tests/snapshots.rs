@@ -12,7 +12,7 @@ use crate::identity;
 use crate::identity::{DirLock, Identity};
 use crate::replicas_started::ReplicasStarted;
 use crate::sim_files::SimFiles;
-use crate::snapshot_files::{Error, SnapshotFile, SnapshotFiles};
+use crate::snapshot::files::{Error, SnapshotFile, SnapshotFiles};
 
 const DIR: &str = "/snapshots";
 

@@ -13,11 +13,11 @@ use tokio::runtime::Runtime;
 
 pub(crate) use super::wal_model::{Model, entries, key};
 use crate::engine::Engine;
-use crate::engine_wal::EngineWal;
-use crate::raft_engine_wal::{RaftEngine, Sizes};
-use crate::sim_wal::{SimDisk, SimWal};
-use crate::sled_wal::Sled;
+use crate::engine::raft_engine_wal::{RaftEngine, Sizes};
+use crate::engine::sled_wal::Sled;
 pub(crate) use crate::testing::{Answer, submit};
+use crate::wal::engine_wal::EngineWal;
+use crate::wal::sim_wal::{SimDisk, SimWal};
 use crate::wal::{Error, FlushMode, LogAccess, LogRecord, Recovered, Wal, WalOp};
 
 /// A store and how to start it again.

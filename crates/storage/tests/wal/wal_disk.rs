@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
-use raftcache_storage::raft_engine_wal::RaftEngineWal;
-use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::engine::raft_engine_wal::RaftEngineWal;
+use raftcache_storage::engine::sled_wal::SledWal;
 use raftcache_storage::testing::disk_bytes;
 use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::{GroupId, LogKey, ReplicaId};
-use raftcache_storage::raft_engine_wal::{RaftEngineWal, Sizes};
-use raftcache_storage::sled_wal::SledWal;
+use raftcache_storage::engine::raft_engine_wal::{RaftEngineWal, Sizes};
+use raftcache_storage::engine::sled_wal::SledWal;
 use raftcache_storage::wal::{FlushMode, LogRecord, Wal, WalOp};
 
 static ALONE: parking_lot::Mutex<()> = parking_lot::Mutex::new(());

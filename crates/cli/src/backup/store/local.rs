@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use raftcache_storage::disk::{Disk as _, FileReader, FileWriter, RealDisk};
 use raftcache_storage::identity::DirLock;
-use raftcache_storage::snapshot_files::is_unfinished_snapshot;
+use raftcache_storage::snapshot::files::is_unfinished_snapshot;
 
 use super::{BackupStore, Location, NewFile, StoreListing, StoreLock};
 

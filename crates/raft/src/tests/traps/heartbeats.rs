@@ -19,7 +19,7 @@ use raftcache_core::types::slot_set::SlotSet;
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use raftcache_storage::health::Reporter;
 use raftcache_storage::sim_files::SimFiles;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use tokio_util::sync::CancellationToken;
 
 use crate::election::heartbeat::Heartbeats;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftcache_base::runtime::task;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{LogKey, NodeId, ReplicaId};
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 
 use crate::replica::StartError;
 use crate::testing::kit::{Cluster, GROUP, Options, put, soon};

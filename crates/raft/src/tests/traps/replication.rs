@@ -23,7 +23,7 @@ use raftcache_core::testing::mutant::{
 };
 use raftcache_core::types::{GroupId, LogKey, NodeId, ReplicaId};
 use raftcache_storage::sim_files::SimFiles;
-use raftcache_storage::snapshot_files::SnapshotFiles;
+use raftcache_storage::snapshot::files::SnapshotFiles;
 use raftcache_storage::wal::Recovered;
 
 use crate::formats::frame_codec::{

@@ -7,7 +7,7 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::{Consistency, LogKey, NodeId, Reason, ReplicaId};
-use raftcache_storage::sim_wal::DiskCopy;
+use raftcache_storage::wal::sim_wal::DiskCopy;
 
 use crate::formats::frame_codec::{addressed, encode};
 use crate::messages::RequestVote;

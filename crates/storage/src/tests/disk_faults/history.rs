@@ -10,8 +10,8 @@ use raftcache_core::types::LogKey;
 
 use super::image::Image;
 use crate::engine::Engine;
-use crate::engine_wal::EngineWal;
 use crate::tests::wal_suite::{Model, entries, key};
+use crate::wal::engine_wal::EngineWal;
 use crate::wal::{FlushMode, Recovered, Wal, WalOp};
 
 /// A number below `end`.

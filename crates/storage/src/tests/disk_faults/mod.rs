@@ -28,10 +28,10 @@ use self::faults::{Case, FAULTS, Fault, damage};
 use self::history::{LogStates, Round};
 use super::wal_suite::{small, submit};
 use crate::engine::Engine;
-use crate::engine_wal::EngineWal;
-use crate::flush_mark::FlushMark;
-use crate::raft_engine_wal::RaftEngine;
-use crate::sled_wal::Sled;
+use crate::engine::raft_engine_wal::RaftEngine;
+use crate::engine::sled_wal::Sled;
+use crate::wal::engine_wal::EngineWal;
+use crate::wal::flush_mark::FlushMark;
 use crate::wal::{Error, FlushMode, Wal, WalOp};
 
 const HISTORIES: u64 = 6;

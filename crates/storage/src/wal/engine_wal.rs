@@ -20,15 +20,15 @@ use raftcache_core::types::LogKey;
 use raftcache_core::types::limits::WAL_MANIFEST_FULL_EVERY;
 
 use crate::engine::Engine;
-use crate::flush_mark::FlushMark;
-use crate::flusher::{Flusher, FlusherShared, Submission};
-use crate::log_state::Replay;
-use crate::raft_engine_wal::RaftEngine;
-use crate::reclaimer::Reclaimer;
-use crate::sled_wal::Sled;
-use crate::store_record as record;
+use crate::engine::raft_engine_wal::RaftEngine;
+use crate::engine::sled_wal::Sled;
+use crate::wal::flush_mark::FlushMark;
+use crate::wal::flusher::{Flusher, FlusherShared, Submission};
+use crate::wal::log_state::Replay;
+use crate::wal::reclaimer::Reclaimer;
 use crate::wal::{
     Error, FlushCallback, FlushMode, LogAccess, Recovered, ScannedLog, VisitRecord, Wal, WalOp,
+    store_record as record,
 };
 
 /// Subdirectories of all engines: a store holds one of them.

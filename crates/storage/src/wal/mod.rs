@@ -1,5 +1,17 @@
 //! The write-ahead log of a node: one for all groups, so that one flush serves them all.
 
+pub mod engine_wal;
+pub(crate) mod flush_mark;
+pub(crate) mod flusher;
+mod log_image;
+pub(crate) mod log_state;
+pub mod memory_wal;
+mod reclaimer;
+#[cfg(any(test, feature = "testing"))]
+pub mod sim_wal;
+pub(crate) mod store_record;
+pub mod wal_slot;
+
 use std::fmt::Debug;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -9,8 +9,8 @@ use parking_lot::Mutex;
 use raftcache_core::types::LogKey;
 
 use crate::disk::{Disk, FileWriter};
-use crate::snapshot_encoder::SnapshotEncoder;
-use crate::snapshot_files::{Error, SnapshotEpoch, SnapshotEpochs, SnapshotFile};
+use crate::snapshot::encoder::SnapshotEncoder;
+use crate::snapshot::files::{Error, SnapshotEpoch, SnapshotEpochs, SnapshotFile};
 
 /// Bytes after which a snapshot is synced. A flush of the write-ahead log queues at the device
 /// behind a sync, and one sync of a whole shard holds it up for hundreds of milliseconds.

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 use raftcache_core::types::LogKey;
 
 use crate::engine::{Change, LogPart};
-use crate::log_image::{LogImage, check_append};
-use crate::store_record::{self as record, Head};
+use crate::wal::log_image::{LogImage, check_append};
+use crate::wal::store_record::{self as record, Head};
 use crate::wal::{Error, LogRecord, Recovered, VisitRecord, WalOp};
 
 /// Bytes of entries after which a record is closed and the next begun. Well below sled's segment

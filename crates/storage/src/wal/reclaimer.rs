@@ -13,8 +13,8 @@ use raftcache_base::runtime::task;
 
 use crate::disk::{Disk as _, RealDisk};
 use crate::engine::{Engine, ReclaimSizes};
-use crate::flusher::{FlusherShared, catch_panic};
 use crate::wal::Error;
+use crate::wal::flusher::{FlusherShared, catch_panic};
 
 /// Passes that the flusher waits for in a row. raft-engine rewrites a long log in the tenth.
 const AWAITED_PASSES_MAX: usize = 10;

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use raftcache_core::types::LogKey;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::snapshot_files::Error;
-use crate::snapshot_format::{self as format, End, Kind};
+use crate::snapshot::files::Error;
+use crate::snapshot::format::{self, End, Kind};
 
 /// Appends bytes to the file.
 type Append<'a> = &'a mut dyn FnMut(&[u8]) -> io::Result<()>;

@@ -13,8 +13,8 @@ use raftcache_core::types::{LogKey, wire};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{Disk, FileReader};
-use crate::snapshot_format::{self as format, End, Kind};
-pub use crate::snapshot_writer::SnapshotWriter;
+use crate::snapshot::format::{self, End, Kind};
+pub use crate::snapshot::writer::SnapshotWriter;
 
 /// The slowest build that is waited for. All replicas of a node may read their cold values at once.
 const BUILD_BYTES_PER_SECOND_MIN: u64 = 1024 * 1024;

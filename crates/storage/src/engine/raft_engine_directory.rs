@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use raftcache_core::types::wire::{get_varint, put_varint};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
-use crate::store_record::{self as record, Error};
+use crate::wal::store_record::{self as record, Error};
 
 /// Key of the directory, covered by its checksum.
 pub(crate) const KEY: &[u8] = b"directory";

@@ -15,7 +15,7 @@ use bytes::{BufMut, Bytes};
 use raftcache_core::types::wire::{get_bytes, get_u8, get_varint, put_bytes, put_varint};
 use raftcache_core::types::{GroupId, LogKey, ReplicaId, wire};
 
-use crate::log_image::LogImage;
+use crate::wal::log_image::LogImage;
 use crate::wal::{self, LogRecord, WalOp};
 
 const FORMAT: u8 = 1;

@@ -11,12 +11,11 @@ use parking_lot::Mutex;
 use raftcache_base::metrics::Metrics;
 use raftcache_core::types::LogKey;
 
+use crate::engine::sled_files::SledFiles;
 use crate::engine::{Change, Engine, LogPart, Visit, WriteLevel};
-use crate::engine_wal::EngineWal;
-use crate::sled_files::SledFiles;
-use crate::store_record as record;
 pub use crate::wal::FlushMode;
-use crate::wal::{Error, Wal};
+use crate::wal::engine_wal::EngineWal;
+use crate::wal::{Error, Wal, store_record as record};
 
 /// sled's page cache: the logs are read once, at open. Its default is 1 GiB.
 const CACHE_BYTES: u64 = 32 * 1024 * 1024;

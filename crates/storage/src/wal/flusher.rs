@@ -19,11 +19,11 @@ use raftcache_core::types::limits::{
 use raftcache_core::types::{LogKey, limits};
 
 use crate::engine::{Change, Engine, WriteLevel};
-use crate::flush_mark::FlushMark;
-use crate::log_state::LogState;
 use crate::metrics::StorageMetrics;
-use crate::reclaimer::{Passes, Reclaimer};
-use crate::store_record::{self as record, Manifest};
+use crate::wal::flush_mark::FlushMark;
+use crate::wal::log_state::LogState;
+use crate::wal::reclaimer::{Passes, Reclaimer};
+use crate::wal::store_record::{self as record, Manifest};
 use crate::wal::{Error, FlushCallback, FlushMode, WalOp};
 
 /// After a batch, commit indexes wait this long for an append to be written with. By themselves they would cost a
@@ -459,7 +459,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::raft_engine_wal::RaftEngineWal;
+    use crate::engine::raft_engine_wal::RaftEngineWal;
     use crate::tests::wal_suite::{entries, key, submit};
     use crate::wal::Wal;
 

@@ -3,14 +3,21 @@
 //! Every engine stores the same numbered, checksummed records (`store_record`), heads and manifests, so that
 //! planning (`flusher`, `log_state`), replay and the checks at open (`engine_wal`) are shared.
 
+pub(crate) mod raft_engine_directory;
+mod raft_engine_files;
+pub mod raft_engine_wal;
+mod raft_engine_zeros;
+mod sled_files;
+pub mod sled_wal;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
 use raftcache_core::types::LogKey;
 
-pub use crate::store_record::Numbered;
 use crate::wal::Error;
+pub use crate::wal::store_record::Numbered;
 
 /// One change to an engine's contents. The changes of a batch are applied in order, atomically.
 #[derive(Debug)]

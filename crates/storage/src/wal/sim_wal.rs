@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::types::LogKey;
 
-use crate::log_image::LogImage;
+use crate::wal::log_image::LogImage;
 use crate::wal::{Error, FlushCallback, Recovered, Wal, WalOp};
 
 /// One node's disk: outlives the node's crashes.

@@ -33,12 +33,13 @@ use raftcache_base::metrics::Metrics;
 use raftcache_core::types::LogKey;
 use rustix::io::Errno;
 
-use crate::engine::{Change, Engine, LogPart, Numbered, ReclaimSizes, Visit, WriteLevel};
-use crate::engine_wal::EngineWal;
-use crate::raft_engine_directory::{self as directory, Directory, META};
-use crate::raft_engine_zeros::ZeroingFiles;
-use crate::wal::{Error, FlushMode, Wal};
-use crate::{raft_engine_files as files, store_record as record};
+use crate::engine::raft_engine_directory::{self as directory, Directory, META};
+use crate::engine::raft_engine_zeros::ZeroingFiles;
+use crate::engine::{
+    Change, Engine, LogPart, Numbered, ReclaimSizes, Visit, WriteLevel, raft_engine_files as files,
+};
+use crate::wal::engine_wal::EngineWal;
+use crate::wal::{Error, FlushMode, Wal, store_record as record};
 
 /// Key of a log's head.
 const HEAD: &[u8] = b"head";
