@@ -9,7 +9,7 @@ use raftcache_base::metrics::event_log::EventLog;
 use raftcache_core::acl::{Access, CopyRight, Denial, Rights};
 use raftcache_core::types::{Error, Reason};
 
-use crate::order_event::OrderOrigin;
+use crate::admin::order_event::OrderOrigin;
 use crate::socket::activity::Activity;
 
 /// Most characters of an order in the log.

@@ -14,8 +14,8 @@ use raftcache_core::types::{Error, Reason, RespValue};
 use raftcache_service::Execute;
 
 use crate::access::audit;
-use crate::order_event::OrderSummary;
-use crate::order_wording::named;
+use crate::admin::order_event::OrderSummary;
+use crate::admin::order_wording::named;
 
 /// Runs a subcommand that its caller may run. A mistake in it is a reply.
 ///

@@ -5,8 +5,8 @@ use raftcache_core::types::{Database, Error, ShardOp};
 use raftcache_service::Operation;
 
 use crate::access::Sender;
-use crate::order_event::{OrderEvent, OrderFailure as _, OrderOrigin, OrderSummary};
-use crate::order_wording::clause;
+use crate::admin::order_event::{OrderEvent, OrderFailure as _, OrderOrigin, OrderSummary};
+use crate::admin::order_wording::clause;
 use crate::socket::activity::Activity;
 
 /// All kinds share one box, so that other operations test a single null pointer.

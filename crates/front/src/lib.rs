@@ -8,11 +8,10 @@
 
 pub mod access;
 mod acl_commands;
+pub mod admin;
 mod compiler_thread;
 mod cross_shard;
-pub mod diagnosis;
 mod epilogue;
-pub mod follow_page;
 pub mod front_end;
 pub mod front_handle;
 pub mod front_limits;
@@ -20,12 +19,8 @@ mod function_commands;
 pub mod generic_call;
 pub mod grpc;
 mod heavy_polls;
-pub mod hot_keys_page;
 pub mod http;
 pub mod metrics;
-pub mod order_event;
-pub mod order_wording;
-pub mod orders;
 mod publishing;
 pub mod resp;
 mod retry_hint;
@@ -35,7 +30,6 @@ pub mod socket;
 pub mod testing;
 #[cfg(test)]
 mod tests;
-pub mod upgrade_page;
 pub mod validate;
 mod watch_session;
 

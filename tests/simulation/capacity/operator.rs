@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::random::Random;
 use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{NodeId, ShardId, Slot};
-use raftcache_front::orders::Perform as _;
+use raftcache_front::admin::orders::Perform as _;
 use serde_json::{Value, from_value, json};
 
 use super::dataset::usage;

@@ -17,8 +17,8 @@ use raftcache_core::cluster::follow_config::{FollowOrder, FollowPhase, StartFoll
 use raftcache_core::cluster::machine::{ChangeShards, Order};
 use raftcache_core::shard::machine::version_epoch;
 use raftcache_core::types::{Reason, Reply, ShardAnswer, Version};
-use raftcache_front::follow_page::{FollowStartOrder, follow_page};
-use raftcache_front::orders::Perform as _;
+use raftcache_front::admin::follow_page::{FollowStartOrder, follow_page};
+use raftcache_front::admin::orders::Perform as _;
 use raftcache_service::Response;
 use tokio::time::sleep;
 

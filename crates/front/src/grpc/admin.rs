@@ -28,15 +28,15 @@ use self::conversions::{alarm, start_order};
 use super::rpc_access::sender;
 use super::service::deadline;
 use super::{error_status, import};
-use crate::diagnosis::{check_page, doctor_page, log_level_page};
-use crate::follow_page::follow_page_by;
+use crate::admin::diagnosis::{check_page, doctor_page, log_level_page};
+use crate::admin::follow_page::follow_page_by;
+use crate::admin::hot_keys_page::hot_keys_page;
+use crate::admin::order_event::{OrderOrigin, OrderSummary};
+use crate::admin::order_wording::{CHECK, DOCTOR, Summarize as _};
+use crate::admin::orders::{Perform, change_slots, perform_listed, shard_id};
+use crate::admin::upgrade_page::upgrade_page;
 use crate::front_end::FrontEnd;
 use crate::function_commands::restore_absent;
-use crate::hot_keys_page::hot_keys_page;
-use crate::order_event::{OrderOrigin, OrderSummary};
-use crate::order_wording::{CHECK, DOCTOR, Summarize as _};
-use crate::orders::{Perform, change_slots, perform_listed, shard_id};
-use crate::upgrade_page::upgrade_page;
 use crate::validate::invalid;
 
 /// Serves `cache.AdminService`.

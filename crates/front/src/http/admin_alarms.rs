@@ -9,7 +9,7 @@ use raftcache_core::cluster::machine::alarms::Alarm;
 
 use super::handler::{Http, Shared, respond};
 use super::problem::Problem;
-use crate::orders::perform_listed;
+use crate::admin::orders::perform_listed;
 
 pub(super) async fn list(State(http): Shared) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();

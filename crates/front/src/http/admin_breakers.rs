@@ -7,7 +7,7 @@ use raftcache_core::types::database::split_stored_key;
 use raftcache_service::breakers::{Breakers, KeyBreaker};
 
 use super::handler::Shared;
-use crate::hot_keys_page::escaped;
+use crate::admin::hot_keys_page::escaped;
 
 fn row(KeyBreaker { stored_key, access, state }: KeyBreaker) -> KeyBreakerRow {
     let (database, key) = split_stored_key(&stored_key);

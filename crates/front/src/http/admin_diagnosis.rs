@@ -7,9 +7,9 @@ use raftcache_admin_model::LogLevelOrder;
 
 use super::handler::{Shared, respond};
 use super::request_head::RequestHead;
-use crate::diagnosis::{doctor_page, log_level_page};
-use crate::order_event::OrderSummary;
-use crate::order_wording::{DOCTOR, Summarize as _};
+use crate::admin::diagnosis::{doctor_page, log_level_page};
+use crate::admin::order_event::OrderSummary;
+use crate::admin::order_wording::{DOCTOR, Summarize as _};
 
 pub(super) async fn doctor(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {

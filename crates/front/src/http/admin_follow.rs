@@ -5,8 +5,8 @@ use axum::response::{IntoResponse, Response};
 use raftcache_core::acl::Access;
 
 use super::handler::{Shared, respond};
-use crate::follow_page::{FollowStartOrder, follow_page};
-use crate::orders::perform_listed;
+use crate::admin::follow_page::{FollowStartOrder, follow_page};
+use crate::admin::orders::perform_listed;
 
 pub(super) async fn status(State(http): Shared) -> Response {
     match http.admit_gather() {

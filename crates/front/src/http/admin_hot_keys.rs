@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 
 pub(super) use super::admin_orders::set_hot_key_config as set;
 use super::handler::{Shared, respond};
-use crate::hot_keys_page::hot_keys_page;
+use crate::admin::hot_keys_page::hot_keys_page;
 
 pub(super) async fn list(State(http): Shared) -> Response {
     respond(Ok(axum::Json(hot_keys_page(&*http.admin)).into_response()))

@@ -1,4 +1,4 @@
-//! Operator commands (`front::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
+//! Operator commands (`front::admin::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
 //! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction` and `/admin/check`.
 
 use axum::extract::{Request, State};
@@ -20,10 +20,10 @@ use super::handler::{Http, Shared, respond};
 use super::path::Parameters;
 use super::problem::Problem;
 use super::request_head::RequestHead;
-use crate::diagnosis::check_page;
-use crate::order_event::{OrderOrigin, OrderSummary};
-use crate::order_wording::CHECK;
-use crate::orders::perform_listed;
+use crate::admin::diagnosis::check_page;
+use crate::admin::order_event::{OrderOrigin, OrderSummary};
+use crate::admin::order_wording::CHECK;
+use crate::admin::orders::perform_listed;
 
 /// Defines one handler for each order, from its name and body type.
 macro_rules! orders {

@@ -10,7 +10,7 @@ use raftcache_base::trace::SlowEntry;
 use super::handler::Shared;
 use super::path::Parameters;
 use super::request_head::RequestHead;
-use crate::order_wording::CLEAR_SLOW_LOG;
+use crate::admin::order_wording::CLEAR_SLOW_LOG;
 
 const COUNT_DEFAULT: usize = 128;
 

@@ -20,7 +20,7 @@ use tokio::sync::SemaphorePermit;
 
 use super::handler::{GATHERS_MAX, Http, Shared};
 use super::problem::Problem;
-use crate::upgrade_page::upgrade_page;
+use crate::admin::upgrade_page::upgrade_page;
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

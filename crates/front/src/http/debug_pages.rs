@@ -18,7 +18,7 @@ use super::handler::{Http, Shared, respond};
 use super::path::Parameters;
 use super::problem::{Problem, ProblemKind};
 use super::route_access::sender;
-use crate::order_event::OrderSummary;
+use crate::admin::order_event::OrderSummary;
 use crate::validate::invalid;
 
 const INDEX: &str = r#"<!doctype html>

@@ -39,9 +39,9 @@ use super::shared::Resp;
 use super::transaction::{self, Exec};
 use super::{dispatch, procedure, server};
 use crate::access::Authorization;
+use crate::admin::order_wording::Summarize as _;
 use crate::cross_shard::has_several_slots;
 use crate::front_end::RequestContext;
-use crate::order_wording::Summarize as _;
 use crate::socket::activity::Activity;
 use crate::{access, acl_commands, heavy_polls};
 

@@ -14,6 +14,7 @@ pub(super) const MOVED: &[(&str, &str)] = &[
     ("raftcache_controller::splits::auto_split", "raftcache_controller::auto_split"),
     ("raftcache_controller::users::changes", "raftcache_controller::user_changes"),
     ("raftcache_controller::users::exchange", "raftcache_controller::user_exchange"),
+    ("raftcache_front::admin::follow_page", "raftcache_front::follow_page"),
     ("raftcache_node::guards::clock_guard", "raftcache_node::clock_guard"),
     ("raftcache_node::guards::leader_log", "raftcache_node::leader_log"),
     ("raftcache_node::guards::memory_check", "raftcache_node::memory_check"),

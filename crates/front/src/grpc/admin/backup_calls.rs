@@ -20,10 +20,10 @@ use tonic::{Request, Response, Status};
 
 use super::AdminGrpc;
 use crate::access::Category;
+use crate::admin::order_event::{OrderOrigin, OrderSummary};
 use crate::grpc::error_status;
 use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
-use crate::order_event::{OrderOrigin, OrderSummary};
 
 /// An admin with `-acl` must not get the hashes of passwords through a backup.
 fn reads_users(rights: &Rights) -> bool {

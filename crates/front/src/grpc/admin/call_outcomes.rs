@@ -6,7 +6,7 @@ use raftcache_core::types::Outcome;
 use raftcache_service::Imported;
 use tonic::Status;
 
-use crate::order_event::OrderFailure;
+use crate::admin::order_event::OrderFailure;
 
 impl OrderFailure for Status {
     fn explain(&self) -> (OrderOutcome, String) {

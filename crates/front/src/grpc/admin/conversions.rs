@@ -4,7 +4,7 @@ use raftcache_client::pb;
 use raftcache_core::cluster::machine::alarms::Alarm;
 use raftcache_service::follow::SourceAccess;
 
-use crate::follow_page::FollowStartOrder;
+use crate::admin::follow_page::FollowStartOrder;
 
 pub(super) fn start_order(given: pb::FollowStartRequest) -> FollowStartOrder {
     let pb::FollowStartRequest { tls, cacert, tls_server_name, user, .. } = given;

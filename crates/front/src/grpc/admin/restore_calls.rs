@@ -21,11 +21,11 @@ use raftcache_service::{Import, Imported};
 use tonic::{Request, Response, Status};
 
 use super::{AdminGrpc, call_outcomes};
+use crate::admin::order_event::{OrderOrigin, OrderSummary};
+use crate::admin::order_wording::{enumerate, named};
 use crate::grpc::rpc_access::sender;
 use crate::grpc::service::deadline;
 use crate::grpc::{import, import_keys};
-use crate::order_event::{OrderOrigin, OrderSummary};
-use crate::order_wording::{enumerate, named};
 use crate::validate::invalid;
 
 /// Escapes can double the users, and the other settings are small.

@@ -8,7 +8,7 @@ use raftcache_core::types::RespValue;
 
 use super::Pipeline;
 use crate::access::audit;
-use crate::order_event::OrderSummary;
+use crate::admin::order_event::OrderSummary;
 use crate::resp::change_relay::{FeedDemand, FeedNeed};
 use crate::resp::notifications::names_notifications;
 use crate::resp::reply_sink::ReplySink;

@@ -15,7 +15,7 @@ use tracing::Level;
 
 use super::{info, maxmemory, slowlog};
 use crate::access::audit;
-use crate::order_wording::Summarize as _;
+use crate::admin::order_wording::Summarize as _;
 use crate::resp::action::{Action, PubSubAction};
 use crate::resp::session::Session;
 use crate::resp::shared::Resp;

@@ -9,7 +9,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
 use crate::access::audit;
-use crate::order_wording::CLEAR_SLOW_LOG;
+use crate::admin::order_wording::CLEAR_SLOW_LOG;
 use crate::resp::action::Action;
 use crate::resp::shared::Resp;
 

@@ -8,7 +8,7 @@ use raftcache_admin_model::{
 use raftcache_core::cluster::eviction_config::EvictionChange;
 use raftcache_core::text::units::size::print_rounded;
 
-use crate::order_event::OrderSummary;
+use crate::admin::order_event::OrderSummary;
 
 pub(crate) const CHECK: &str = "run a check of the node's replicas";
 pub(crate) const DOCTOR: &str = "run the doctor on the node";

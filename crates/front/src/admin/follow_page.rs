@@ -14,9 +14,9 @@ use raftcache_service::follow::SourceAccess;
 use raftcache_service::{Admin, StartFollowing};
 use serde::Deserialize;
 
-use crate::order_event::OrderSummary;
-use crate::order_wording::{DATA_LOSS, Summarize, clause, enumerate};
-use crate::orders::Perform;
+use crate::admin::order_event::OrderSummary;
+use crate::admin::order_wording::{DATA_LOSS, Summarize, clause, enumerate};
+use crate::admin::orders::Perform;
 use crate::validate::invalid;
 
 /// How long to wait for another node.

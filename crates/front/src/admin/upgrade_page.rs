@@ -9,7 +9,7 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::types::Error;
 use raftcache_service::Admin;
 
-use crate::orders::Perform;
+use crate::admin::orders::Perform;
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use raftcache_core::types::slot::slot_of;
 use raftcache_service::Admin;
 use raftcache_service::hot_keys::{KeyLoad, Subject};
 
-use crate::orders::Perform;
+use crate::admin::orders::Perform;
 
 pub fn hot_keys_page(service: &dyn Admin) -> HotKeysPage {
     let (view, table) = (service.hot_view(), service.table());

@@ -21,8 +21,8 @@ use raftcache_core::types::{Error, Level, NodeId, Reason, ReplicaId, ShardId};
 use raftcache_service::{Admin, RecoverShard};
 use serde::Serialize;
 
-use crate::order_event::OrderOrigin;
-use crate::order_wording::Summarize;
+use crate::admin::order_event::OrderOrigin;
+use crate::admin::order_wording::Summarize;
 use crate::validate::invalid;
 
 /// An order that changes the cluster.
