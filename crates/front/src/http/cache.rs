@@ -12,15 +12,15 @@ use raftcache_service::{self as service, Multi, Operation};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::body::{json_or_empty, parsed};
+use super::batch::{operation, results};
 use super::handler::{Http, Shared, respond};
-use super::idempotency::with_id;
-use super::path::{self, Parameters};
-use super::precondition::{self, OfGet, etag, etag_as, never_matches};
 use super::problem::Problem;
-use super::request_head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
+use super::request::body::{json_or_empty, parsed};
+use super::request::head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
+use super::request::idempotency::with_id;
+use super::request::path::{self, Parameters};
+use super::request::precondition::{self, OfGet, etag, etag_as, never_matches};
 use super::value::Entry;
-use super::{batch_operation, batch_results};
 use crate::FrontLimits;
 use crate::validate::invalid;
 
@@ -108,7 +108,7 @@ impl Http {
             }
             response => response.into_shard(),
         };
-        let sum = answer.and_then(|answer| batch_results::sum(&answer));
+        let sum = answer.and_then(|answer| results::sum(&answer));
         let sum = sum.map_err(|error| self.problem(&error))?;
         Ok(([(header::ETAG, etag(sum.version.version))], axum::Json(sum)).into_response())
     }
@@ -217,5 +217,5 @@ struct IncrementBody<'a> {
 
 fn increment_of(key: Bytes, body: &[u8]) -> Result<Command, Error> {
     let body: IncrementBody<'_> = parsed(body)?;
-    batch_operation::increment_by(key, body.by)
+    operation::increment_by(key, body.by)
 }

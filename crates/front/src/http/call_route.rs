@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
 use super::batch::Bounded;
-use super::body::{is_json, not_json, parsed};
 use super::handler::{Http, Shared, respond};
-use super::idempotency::request_id_of_call;
-use super::path::Parameters;
 use super::problem::Problem;
-use super::request_head::{RequestHead, consistency_of};
+use super::request::body::{is_json, not_json, parsed};
+use super::request::head::{RequestHead, consistency_of};
+use super::request::idempotency::request_id_of_call;
+use super::request::path::Parameters;
 use super::value::{Base64, Text, of_base64};
 use crate::front_end::FrontEnd;
 use crate::generic_call::{self, GenericCall};

@@ -15,8 +15,8 @@ use raftcache_core::text::units::time;
 use raftcache_core::types::{Error, Reason};
 
 use super::handler::{Http, Shared, respond};
-use super::path::Parameters;
 use super::problem::{Problem, ProblemKind};
+use super::request::path::Parameters;
 use super::route_access::sender;
 use crate::admin::order_event::OrderSummary;
 use crate::validate::invalid;

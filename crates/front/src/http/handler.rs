@@ -15,9 +15,9 @@ use raftcache_service::{self as service, Admin};
 use serde::Serialize;
 use tokio::sync::Semaphore;
 
-use super::body::Bodies;
 use super::problem::{Problem, with_nosniff};
-use super::request_head::RequestHead;
+use super::request::body::Bodies;
+use super::request::head::RequestHead;
 use super::scrape::Scrape;
 use crate::FrontLimits;
 use crate::front_end::{Checked, FrontEnd};

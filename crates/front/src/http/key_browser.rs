@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use super::handler::{Http, Shared, respond};
 use super::json_version::VersionMembers;
-use super::path::Parameters;
-use super::request_head::RequestHead;
+use super::request::head::RequestHead;
+use super::request::path::Parameters;
 use super::value::{Base64, of_base64};
 use crate::front_end::RequestContext;
 use crate::generic_call::without_touch;

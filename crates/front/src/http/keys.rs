@@ -9,10 +9,10 @@ use raftcache_service::{self as service, Operation, ScanRequest};
 use serde::Serialize;
 
 use super::handler::{Http, Shared, respond};
-use super::idempotency::with_id;
-use super::path::Parameters;
 use super::problem::Problem;
-use super::request_head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
+use super::request::head::{CONSISTENCY, MAX_STALENESS, RequestHead, consistency};
+use super::request::idempotency::with_id;
+use super::request::path::Parameters;
 use super::value::Base64;
 use crate::validate::invalid;
 

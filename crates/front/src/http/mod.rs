@@ -1,42 +1,26 @@
 //! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
 //!
 //! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`], [`keys`] or
-//! [`call_route`]. [`request_head`] and [`body`] read it, [`value`] and [`precondition`] translate it, and
-//! [`idempotency`] derives its request id. Errors are rendered as a [`problem`].
+//! [`call_route`]. [`request::head`] and [`request::body`] read it, [`value`] and [`request::precondition`] translate it, and
+//! [`request::idempotency`] derives its request id. Errors are rendered as a [`problem`].
 
-mod admin_alarms;
-pub mod admin_breakers;
-mod admin_diagnosis;
-mod admin_follow;
-mod admin_hot_keys;
-mod admin_nodes;
-mod admin_orders;
-mod admin_placement;
-pub mod admin_slowlog;
-mod admin_timeline;
+pub mod admin;
 mod batch;
-mod batch_operation;
-mod batch_results;
-mod body;
 mod browser;
 mod cache;
 mod call_route;
-mod cluster_status;
 mod console;
 mod debug_pages;
 mod handler;
 pub mod http_options;
 pub mod http_server;
-mod idempotency;
 mod json_version;
 mod key_browser;
 mod keys;
 mod pages;
-mod path;
-mod precondition;
 pub mod problem;
 mod put;
-mod request_head;
+mod request;
 pub mod route_access;
 mod scrape;
 mod seconds;
@@ -72,33 +56,33 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
         .route("/keys", get(key_browser::list))
         .route("/keys/inspect", post(key_browser::inspect))
         .route("/watch", get(watch_route::watch))
-        .route("/admin/alarms", get(admin_alarms::list))
-        .route("/admin/alarms/ack", post(admin_alarms::ack))
-        .route("/admin/nodes", get(admin_nodes::list).post(admin_orders::change_node))
-        .route("/admin/eviction", get(admin_orders::eviction).post(admin_orders::set_eviction))
-        .route("/admin/follow", get(admin_follow::status))
-        .route("/admin/follow/start", post(admin_follow::start))
-        .route("/admin/follow/stop", post(admin_orders::stop_following))
-        .route("/admin/follow/promote", post(admin_orders::promote))
-        .route("/admin/hot-keys", get(admin_hot_keys::list))
-        .route("/admin/hot-key-config", get(admin_hot_keys::config).post(admin_hot_keys::set))
-        .route("/admin/circuit-breakers", get(admin_breakers::list))
-        .route("/admin/leaders", post(admin_orders::transfer_leader))
-        .route("/admin/rebalance", post(admin_orders::rebalance))
-        .route("/admin/replicas", get(admin_orders::replicas).post(admin_orders::set_replicas))
-        .route("/admin/check", post(admin_orders::check))
-        .route("/admin/controller/recover", post(admin_orders::recover))
-        .route("/admin/shards/recover", post(admin_orders::recover_shard))
-        .route("/admin/slowlog", get(admin_slowlog::list).delete(admin_slowlog::reset))
-        .route("/admin/slots", post(admin_orders::change_slots))
-        .route("/admin/events", get(admin_timeline::events))
-        .route("/admin/history", get(admin_timeline::history))
-        .route("/admin/placement", get(admin_placement::page))
-        .route("/admin/cluster/status", get(cluster_status::page))
-        .route("/admin/upgrade", get(cluster_status::upgrade))
-        .route("/admin/upgrade/finish", post(admin_orders::finish_upgrade))
-        .route("/admin/doctor", post(admin_diagnosis::doctor))
-        .route("/admin/log-level", get(admin_diagnosis::level).post(admin_diagnosis::set_level))
+        .route("/admin/alarms", get(admin::alarms::list))
+        .route("/admin/alarms/ack", post(admin::alarms::ack))
+        .route("/admin/nodes", get(admin::nodes::list).post(admin::orders::change_node))
+        .route("/admin/eviction", get(admin::orders::eviction).post(admin::orders::set_eviction))
+        .route("/admin/follow", get(admin::follow::status))
+        .route("/admin/follow/start", post(admin::follow::start))
+        .route("/admin/follow/stop", post(admin::orders::stop_following))
+        .route("/admin/follow/promote", post(admin::orders::promote))
+        .route("/admin/hot-keys", get(admin::hot_keys::list))
+        .route("/admin/hot-key-config", get(admin::hot_keys::config).post(admin::hot_keys::set))
+        .route("/admin/circuit-breakers", get(admin::breakers::list))
+        .route("/admin/leaders", post(admin::orders::transfer_leader))
+        .route("/admin/rebalance", post(admin::orders::rebalance))
+        .route("/admin/replicas", get(admin::orders::replicas).post(admin::orders::set_replicas))
+        .route("/admin/check", post(admin::orders::check))
+        .route("/admin/controller/recover", post(admin::orders::recover))
+        .route("/admin/shards/recover", post(admin::orders::recover_shard))
+        .route("/admin/slowlog", get(admin::slowlog::list).delete(admin::slowlog::reset))
+        .route("/admin/slots", post(admin::orders::change_slots))
+        .route("/admin/events", get(admin::timeline::events))
+        .route("/admin/history", get(admin::timeline::history))
+        .route("/admin/placement", get(admin::placement::page))
+        .route("/admin/cluster/status", get(admin::cluster_status::page))
+        .route("/admin/upgrade", get(admin::cluster_status::upgrade))
+        .route("/admin/upgrade/finish", post(admin::orders::finish_upgrade))
+        .route("/admin/doctor", post(admin::diagnosis::doctor))
+        .route("/admin/log-level", get(admin::diagnosis::level).post(admin::diagnosis::set_level))
         .route("/debug/pprof", get(debug_pages::index))
         .route("/debug/pprof/", get(debug_pages::index))
         .route("/debug/pprof/profile", get(debug_pages::profile))
@@ -127,7 +111,7 @@ pub fn router(service: Arc<dyn Admin>, limits: FrontLimits, metrics: &Arc<Metric
 
 /// Refuses a condition on a resource that has no version.
 async fn unversioned(request: Request, next: Next) -> Response {
-    match precondition::of_unversioned(request.method(), request.headers()) {
+    match request::precondition::of_unversioned(request.method(), request.headers()) {
         Ok(()) => next.run(request).await,
         Err(problem) => problem.into_response(),
     }

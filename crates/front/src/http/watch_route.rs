@@ -17,9 +17,9 @@ use serde::Serialize;
 
 use super::handler::{Http, Shared, respond};
 use super::json_version::VersionMembers;
-use super::path::Parameters;
 use super::problem::Problem;
-use super::request_head::RequestHead;
+use super::request::head::RequestHead;
+use super::request::path::Parameters;
 use super::seconds;
 use super::value::{Base64, JsonValue, OfText};
 use crate::validate::invalid;

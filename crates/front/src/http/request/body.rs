@@ -19,9 +19,9 @@ use raftcache_core::types::{Error, NamedLimit, Resource};
 use serde::Deserialize;
 use tokio::time::timeout_at;
 
-use super::problem::{Problem, ProblemKind};
 use crate::front_limits::ClientLimits;
 use crate::heavy_polls;
+use crate::http::problem::{Problem, ProblemKind};
 use crate::validate::invalid;
 
 /// How much of a refused body is read on, and for how long.
@@ -33,7 +33,7 @@ const PARSER_MESSAGE_CHARS_MAX: usize = 200;
 
 /// The bodies that are being read.
 #[derive(Debug)]
-pub(super) struct Bodies {
+pub(in crate::http) struct Bodies {
     /// Bytes of them that this node holds.
     budget: ByteBudget,
     /// Longest wait for the next chunk.
@@ -48,7 +48,7 @@ pub(super) struct Bodies {
 }
 
 impl Bodies {
-    pub(super) fn new(limits: &ClientLimits, metrics: &Metrics) -> Self {
+    pub(in crate::http) fn new(limits: &ClientLimits, metrics: &Metrics) -> Self {
         let refused = |limit| metrics.refused.with_label_values(&[limit]);
         Bodies {
             budget: metrics.budgets.named("http_bodies", limits.http_bodies_size_max),
@@ -64,7 +64,7 @@ impl Bodies {
 
     /// Reads a body of at most `bytes_max` bytes to its end. One that comes in a single piece is not
     /// copied. `setting` names the limit in the error.
-    pub(super) async fn read(
+    pub(in crate::http) async fn read(
         &self,
         headers: &HeaderMap,
         mut body: Body,
@@ -175,20 +175,20 @@ fn content_length(headers: &HeaderMap) -> Option<u64> {
 }
 
 /// Whether a body is JSON by its type: `application/json`, or one that ends in `+json`.
-pub(super) fn is_json(headers: &HeaderMap) -> bool {
+pub(in crate::http) fn is_json(headers: &HeaderMap) -> bool {
     let Some(kind) = media_type(headers) else { return false };
     kind.eq_ignore_ascii_case("application/json")
         || kind.len() > 5 && kind.as_bytes()[kind.len() - 5..].eq_ignore_ascii_case(b"+json")
 }
 
 /// The type of a body without its parameters.
-pub(super) fn media_type(headers: &HeaderMap) -> Option<&str> {
+pub(in crate::http) fn media_type(headers: &HeaderMap) -> Option<&str> {
     let kind = headers.get(header::CONTENT_TYPE)?.to_str().ok()?;
     Some(kind.split(';').next().unwrap_or_default().trim())
 }
 
 /// A body that must be JSON.
-pub(super) fn not_json() -> Problem {
+pub(in crate::http) fn not_json() -> Problem {
     ProblemKind::UnsupportedMediaType.problem("Content-Type must be application/json")
 }
 
@@ -196,7 +196,10 @@ pub(super) fn not_json() -> Problem {
 ///
 /// # Errors
 /// If there is a body, and its type is not JSON.
-pub(super) fn json_or_empty<'a>(headers: &HeaderMap, body: &'a [u8]) -> Result<&'a [u8], Problem> {
+pub(in crate::http) fn json_or_empty<'a>(
+    headers: &HeaderMap,
+    body: &'a [u8],
+) -> Result<&'a [u8], Problem> {
     if without_bom(body).is_empty() {
         return Ok(b"{}");
     }
@@ -209,7 +212,7 @@ fn without_bom(body: &[u8]) -> &[u8] {
 }
 
 /// A body that must be JSON of one shape.
-pub(super) fn parsed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> {
+pub(in crate::http) fn parsed<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> {
     let body = without_bom(body);
     // An array would be taken as the members in their order.
     if !body.trim_ascii_start().starts_with(b"{") {

@@ -5,14 +5,14 @@ use raftcache_core::types::{Answer, Error, Found, Reply, ShardAnswer};
 use serde::Serialize;
 use serde_json::value::RawValue;
 
-use super::batch_operation::Verb;
-use super::json_version::VersionMembers;
-use super::problem::Problem;
-use super::value::Entry;
+use super::operation::Verb;
+use crate::http::json_version::VersionMembers;
+use crate::http::problem::Problem;
+use crate::http::value::Entry;
 
 /// The answer to a batch.
 #[derive(Debug, Serialize)]
-pub(super) struct Results<'a> {
+pub(in crate::http) struct Results<'a> {
     /// One for each operation, in order.
     results: Vec<OneResult<'a>>,
 }
@@ -132,17 +132,17 @@ fn mismatch() -> Problem {
 
 /// The result of an increment.
 #[derive(Debug, Serialize)]
-pub(super) struct Sum {
+pub(in crate::http) struct Sum {
     value: Box<RawValue>,
     #[serde(flatten)]
-    pub(super) version: VersionMembers,
+    pub(in crate::http) version: VersionMembers,
 }
 
 /// The answer to an increment.
 ///
 /// # Errors
 /// If it is one to something else.
-pub(super) fn sum(answer: &ShardAnswer) -> Result<Sum, Error> {
+pub(in crate::http) fn sum(answer: &ShardAnswer) -> Result<Sum, Error> {
     let found = match answer {
         ShardAnswer::Written(reply) => sum_of(reply),
         ShardAnswer::Read { .. } | ShardAnswer::Fill(_) => None,

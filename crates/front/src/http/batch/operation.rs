@@ -9,16 +9,16 @@ use raftcache_core::types::{
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::json_version::VersionArgument;
-use super::seconds::expiry_of;
-use super::value::{Text, given, of_base64, one_value};
 use crate::FrontLimits;
+use crate::http::json_version::VersionArgument;
+use crate::http::seconds::expiry_of;
+use crate::http::value::{Text, given, of_base64, one_value};
 use crate::validate::{self, invalid};
 
 /// The `op` of a batch operation. It also selects how the result is rendered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Verb {
+pub(in crate::http) enum Verb {
     Set,
     GetSet,
     Get,
@@ -33,7 +33,7 @@ pub(super) enum Verb {
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct BatchOperation<'a> {
+pub(in crate::http) struct BatchOperation<'a> {
     op: Verb,
     #[serde(borrow, default)]
     key: Option<Text<'a>>,
@@ -161,7 +161,7 @@ impl BatchOperation<'_> {
 }
 
 /// `key` or `key_base64`, exactly one.
-pub(super) fn key_of(
+pub(in crate::http) fn key_of(
     limits: &FrontLimits,
     key: Option<&Text<'_>>,
     base64: Option<&Text<'_>>,
@@ -180,7 +180,7 @@ fn expire(key: Bytes, expiry: Expiry) -> Command {
 }
 
 /// A whole number is added as one; one with a point or an exponent as a decimal number.
-pub(super) fn increment_by(key: Bytes, by: Option<&RawValue>) -> Result<Command, Error> {
+pub(in crate::http) fn increment_by(key: Bytes, by: Option<&RawValue>) -> Result<Command, Error> {
     let text = by.map_or("1", RawValue::get);
     if let Ok(delta) = text.parse::<i64>() {
         return Ok(Command::Increment(Increment { key, delta, new_ttl_ms: None }));

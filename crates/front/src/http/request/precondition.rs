@@ -7,19 +7,19 @@
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, header};
 use raftcache_core::types::{Condition, Error, Version};
 
-use super::problem::{Problem, ProblemKind};
+use crate::http::problem::{Problem, ProblemKind};
 use crate::validate::invalid;
 
 /// Ends the tag of the bytes alone.
 const RAW: &str = "-raw";
 
 /// The tag of a version.
-pub(super) fn etag(version: Version) -> HeaderValue {
+pub(in crate::http) fn etag(version: Version) -> HeaderValue {
     etag_as(version, false)
 }
 
 /// The tag of a version as JSON, or of its bytes alone.
-pub(super) fn etag_as(version: Version, raw: bool) -> HeaderValue {
+pub(in crate::http) fn etag_as(version: Version, raw: bool) -> HeaderValue {
     let suffix = if raw { RAW } else { "" };
     HeaderValue::try_from(format!("\"{}{suffix}\"", version.0)).expect("ASCII in quotes")
 }
@@ -82,7 +82,7 @@ fn list(mut text: &str) -> Option<Vec<Tag>> {
 
 /// The precondition of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum Precondition {
+pub(in crate::http) enum Precondition {
     /// To be checked where the write is applied.
     If(Condition),
     /// No version has such a tag, so the write fails without a call to the service.
@@ -90,7 +90,7 @@ pub(super) enum Precondition {
 }
 
 /// A condition that no key can meet.
-pub(super) fn never_matches() -> Problem {
+pub(in crate::http) fn never_matches() -> Problem {
     ProblemKind::PreconditionFailed.problem("If-Match: no version has such a tag")
 }
 
@@ -98,7 +98,7 @@ pub(super) fn never_matches() -> Problem {
 ///
 /// # Errors
 /// If a header is malformed, or asks for what cannot be checked as one with the write.
-pub(super) fn of_put(headers: &HeaderMap) -> Result<Precondition, Error> {
+pub(in crate::http) fn of_put(headers: &HeaderMap) -> Result<Precondition, Error> {
     let if_match = tags(headers, &header::IF_MATCH, "if-match")?;
     let if_none_match = tags(headers, &header::IF_NONE_MATCH, "if-none-match")?;
     match (if_match, if_none_match) {
@@ -114,7 +114,7 @@ pub(super) fn of_put(headers: &HeaderMap) -> Result<Precondition, Error> {
 ///
 /// # Errors
 /// Fails as [`of_put`] does for `If-Match`. Any `If-None-Match` is refused: it has no meaning here.
-pub(super) fn of_delete(headers: &HeaderMap) -> Result<Precondition, Error> {
+pub(in crate::http) fn of_delete(headers: &HeaderMap) -> Result<Precondition, Error> {
     if headers.contains_key(header::IF_NONE_MATCH) {
         return Err(invalid("if-none-match", "is not allowed for DELETE"));
     }
@@ -128,7 +128,7 @@ pub(super) fn of_delete(headers: &HeaderMap) -> Result<Precondition, Error> {
 ///
 /// # Errors
 /// `precondition_failed`, with the name of the header.
-pub(super) fn of_unversioned(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
+pub(in crate::http) fn of_unversioned(method: &Method, headers: &HeaderMap) -> Result<(), Problem> {
     let writes = !method.is_safe();
     let name = if headers.get_all(header::IF_MATCH).iter().any(|tags| tags != "*") {
         "If-Match"
@@ -157,7 +157,7 @@ fn of_match(tags: &Tags) -> Result<Precondition, Error> {
 
 /// The conditions of a GET.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct OfGet {
+pub(in crate::http) struct OfGet {
     if_match: Option<Tags>,
     if_none_match: Option<Tags>,
 }
@@ -167,7 +167,7 @@ impl OfGet {
     ///
     /// # Errors
     /// If a header is malformed.
-    pub(super) fn of(headers: &HeaderMap) -> Result<Self, Error> {
+    pub(in crate::http) fn of(headers: &HeaderMap) -> Result<Self, Error> {
         let if_match = tags(headers, &header::IF_MATCH, "if-match")?;
         let if_none_match = tags(headers, &header::IF_NONE_MATCH, "if-none-match")?;
         Ok(OfGet { if_match, if_none_match })
@@ -177,7 +177,7 @@ impl OfGet {
     ///
     /// # Errors
     /// If `If-Match` does not hold.
-    pub(super) fn not_modified(
+    pub(in crate::http) fn not_modified(
         &self,
         current: Option<Version>,
         raw: bool,

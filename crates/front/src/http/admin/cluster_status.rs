@@ -18,9 +18,9 @@ use raftcache_core::types::{
 use serde::Serialize;
 use tokio::sync::SemaphorePermit;
 
-use super::handler::{GATHERS_MAX, Http, Shared};
-use super::problem::Problem;
 use crate::admin::upgrade_page::upgrade_page;
+use crate::http::handler::{GATHERS_MAX, Http, Shared};
+use crate::http::problem::Problem;
 
 /// How long to wait for another node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,14 +104,14 @@ struct Replica {
     digest: Option<String>,
 }
 
-pub(super) async fn page(State(http): Shared) -> Response {
+pub(in crate::http) async fn page(State(http): Shared) -> Response {
     match http.cluster_status().await {
         Ok(page) => axum::Json(page).into_response(),
         Err(problem) => problem.into_response(),
     }
 }
 
-pub(super) async fn upgrade(State(http): Shared) -> Response {
+pub(in crate::http) async fn upgrade(State(http): Shared) -> Response {
     let _permit = match http.admit_gather() {
         Ok(permit) => permit,
         Err(error) => return http.problem(&error).into_response(),
@@ -138,7 +138,7 @@ impl Http {
     }
 
     /// Asks every other node for its status. The caller holds a permit of `admit_gather`.
-    pub(super) async fn gather(&self, own: NodeStatus) -> ClusterStatus {
+    pub(in crate::http) async fn gather(&self, own: NodeStatus) -> ClusterStatus {
         let service = &self.admin;
         let mut own = StatusPage::new(own, &service.table());
         own.status = own.status.with_counters(Some(self.scrape.counters()));

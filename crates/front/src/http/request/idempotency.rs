@@ -21,9 +21,9 @@ use raftcache_core::types::{
 use raftcache_service::{Multi, Operation};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::request_head::RequestHead;
-use super::seconds;
+use super::head::RequestHead;
 use crate::front_end::Checked;
+use crate::http::seconds;
 use crate::validate::{invalid, millis_up};
 
 /// Name of the header, as errors give it.
@@ -42,7 +42,7 @@ const TAG_CALL: u8 = 3;
 ///
 /// # Errors
 /// If the key is empty, too long, or given twice, or its age is no number of seconds.
-pub(super) fn request_id(
+pub(in crate::http) fn request_id(
     headers: &HeaderMap,
     operation: &Operation,
 ) -> Result<Option<CallerRequestId>, Error> {
@@ -59,7 +59,7 @@ pub(super) fn request_id(
 ///
 /// # Errors
 /// Fails as `request_id` does.
-pub(super) fn request_id_of_call(
+pub(in crate::http) fn request_id_of_call(
     headers: &HeaderMap,
     database: Database,
     args: &[Bytes],
@@ -136,7 +136,7 @@ fn id(hash: &Xxh3) -> RequestId {
 }
 
 /// Pairs an operation with the request id of its `Idempotency-Key`, if any.
-pub(super) fn with_id(head: &RequestHead, operation: Operation) -> Result<Checked, Error> {
+pub(in crate::http) fn with_id(head: &RequestHead, operation: Operation) -> Result<Checked, Error> {
     let id = request_id(head.headers(), &operation)?;
     Ok((operation, id))
 }

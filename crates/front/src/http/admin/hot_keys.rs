@@ -3,14 +3,14 @@
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 
-pub(super) use super::admin_orders::set_hot_key_config as set;
-use super::handler::{Shared, respond};
+pub(in crate::http) use super::orders::set_hot_key_config as set;
 use crate::admin::hot_keys_page::hot_keys_page;
+use crate::http::handler::{Shared, respond};
 
-pub(super) async fn list(State(http): Shared) -> Response {
+pub(in crate::http) async fn list(State(http): Shared) -> Response {
     respond(Ok(axum::Json(hot_keys_page(&*http.admin)).into_response()))
 }
 
-pub(super) async fn config(State(http): Shared) -> Response {
+pub(in crate::http) async fn config(State(http): Shared) -> Response {
     axum::Json(http.front.table().hot_keys).into_response()
 }

@@ -5,13 +5,13 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::LogLevelOrder;
 
-use super::handler::{Shared, respond};
-use super::request_head::RequestHead;
 use crate::admin::diagnosis::{doctor_page, log_level_page};
 use crate::admin::order_event::OrderSummary;
 use crate::admin::order_wording::{DOCTOR, Summarize as _};
+use crate::http::handler::{Shared, respond};
+use crate::http::request::head::RequestHead;
 
-pub(super) async fn doctor(State(http): Shared, head: Parts) -> Response {
+pub(in crate::http) async fn doctor(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
         Ok(origin) => {
             let mut event = origin.begin(OrderSummary::new(DOCTOR));
@@ -23,11 +23,11 @@ pub(super) async fn doctor(State(http): Shared, head: Parts) -> Response {
     }
 }
 
-pub(super) async fn level(State(http): Shared) -> Response {
+pub(in crate::http) async fn level(State(http): Shared) -> Response {
     respond(http.done(log_level_page(LogLevelOrder::default(), &*http.admin)))
 }
 
-pub(super) async fn set_level(State(http): Shared, request: Request) -> Response {
+pub(in crate::http) async fn set_level(State(http): Shared, request: Request) -> Response {
     let order = http.read_order::<LogLevelOrder>(request).await;
     respond(order.and_then(|(order, origin, _)| {
         http.done(origin.begin(order.summary()).end(log_level_page(order, &*http.admin)))

@@ -1,5 +1,8 @@
 //! `POST /cache/batch`: several operations as one request.
 
+pub(super) mod operation;
+pub(super) mod results;
+
 use std::fmt;
 
 use axum::extract::{Request, State};
@@ -12,16 +15,16 @@ use raftcache_service::{self as service, Multi, Operation};
 use serde::de::{IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::batch_operation::{BatchOperation, Verb, key_of, of_operation};
-use super::batch_results::results;
-use super::body::{is_json, not_json, parsed};
+use self::operation::{BatchOperation, Verb, key_of, of_operation};
+use self::results::results;
 use super::handler::{Http, Shared, respond};
-use super::idempotency::with_id;
 use super::json_version::VersionArgument;
-use super::path::Parameters;
-use super::precondition;
 use super::problem::Problem;
-use super::request_head::{RequestHead, consistency_of};
+use super::request::body::{is_json, not_json, parsed};
+use super::request::head::{RequestHead, consistency_of};
+use super::request::idempotency::with_id;
+use super::request::path::Parameters;
+use super::request::precondition;
 use super::value::Text;
 use crate::FrontLimits;
 use crate::front_end::Checked;

@@ -15,20 +15,20 @@ use raftcache_core::types::Error;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::body::{json_or_empty, parsed};
-use super::handler::{Http, Shared, respond};
-use super::path::Parameters;
-use super::problem::Problem;
-use super::request_head::RequestHead;
 use crate::admin::diagnosis::check_page;
 use crate::admin::order_event::{OrderOrigin, OrderSummary};
 use crate::admin::order_wording::CHECK;
 use crate::admin::orders::perform_listed;
+use crate::http::handler::{Http, Shared, respond};
+use crate::http::problem::Problem;
+use crate::http::request::body::{json_or_empty, parsed};
+use crate::http::request::head::RequestHead;
+use crate::http::request::path::Parameters;
 
 /// Defines one handler for each order, from its name and body type.
 macro_rules! orders {
     ($($name:ident: $order:ty;)*) => {$(
-        pub(super) async fn $name(State(http): Shared, request: Request) -> Response {
+        pub(in crate::http) async fn $name(State(http): Shared, request: Request) -> Response {
             let answer = match http.read_order::<$order>(request).await {
                 Ok((order, origin, deadline)) => {
                     http.done(perform_listed(order, origin, &*http.admin, deadline).await)
@@ -55,15 +55,15 @@ orders! {
     promote: PromoteOrder;
 }
 
-pub(super) async fn eviction(State(http): Shared) -> Response {
+pub(in crate::http) async fn eviction(State(http): Shared) -> Response {
     axum::Json(EvictionPage::new(&http.front.table())).into_response()
 }
 
-pub(super) async fn replicas(State(http): Shared) -> Response {
+pub(in crate::http) async fn replicas(State(http): Shared) -> Response {
     axum::Json(ReplicasPage::new(&http.front.table())).into_response()
 }
 
-pub(super) async fn check(State(http): Shared, head: Parts) -> Response {
+pub(in crate::http) async fn check(State(http): Shared, head: Parts) -> Response {
     match http.audit(&RequestHead::new(head), &[]).await {
         Ok(origin) => {
             let mut event = origin.begin(OrderSummary::new(CHECK));
@@ -77,7 +77,7 @@ pub(super) async fn check(State(http): Shared, head: Parts) -> Response {
 
 impl Http {
     /// Reads the order in the body, its sender and its deadline.
-    pub(super) async fn read_order<T: DeserializeOwned>(
+    pub(in crate::http) async fn read_order<T: DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<(T, OrderOrigin<'_>, Instant), Problem> {
@@ -88,7 +88,7 @@ impl Http {
     }
 
     /// Reads a small JSON body. If it is an order, the caller must audit it.
-    pub(super) async fn parse_order<T: DeserializeOwned>(
+    pub(in crate::http) async fn parse_order<T: DeserializeOwned>(
         &self,
         request: Request,
     ) -> Result<(T, RequestHead, Bytes), Problem> {
@@ -101,7 +101,7 @@ impl Http {
         Ok((order, head, body))
     }
 
-    pub(super) async fn audit(
+    pub(in crate::http) async fn audit(
         &self,
         head: &RequestHead,
         body: &[u8],
@@ -115,7 +115,10 @@ impl Http {
             .map_err(|error| self.problem(&error))
     }
 
-    pub(super) fn done(&self, answer: Result<impl Serialize, Error>) -> Result<Response, Problem> {
+    pub(in crate::http) fn done(
+        &self,
+        answer: Result<impl Serialize, Error>,
+    ) -> Result<Response, Problem> {
         match answer {
             Ok(page) => Ok(axum::Json(page).into_response()),
             Err(error) => Err(self.problem(&error)),

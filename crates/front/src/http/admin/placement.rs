@@ -9,7 +9,7 @@ use raftcache_core::cluster::table::RoutingTable;
 use raftcache_core::types::{Error, NodeId, Reason, RoutingEpoch, ShardId, Slot};
 use serde::Serialize;
 
-use super::handler::Shared;
+use crate::http::handler::Shared;
 
 #[derive(Serialize)]
 struct PlacementPage {
@@ -40,7 +40,7 @@ struct PendingMove {
     running: bool,
 }
 
-pub(super) async fn page(State(http): Shared) -> Response {
+pub(in crate::http) async fn page(State(http): Shared) -> Response {
     let shared = std::sync::Arc::clone(&http);
     // Planning thousands of moves would hold up a worker. The permit outlives a caller that gives up.
     let page = task::spawn_blocking(move || {

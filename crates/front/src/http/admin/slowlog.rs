@@ -7,10 +7,10 @@ use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{SlowLogPage, SlowLogRow, StageRow};
 use raftcache_base::trace::SlowEntry;
 
-use super::handler::Shared;
-use super::path::Parameters;
-use super::request_head::RequestHead;
 use crate::admin::order_wording::CLEAR_SLOW_LOG;
+use crate::http::handler::Shared;
+use crate::http::request::head::RequestHead;
+use crate::http::request::path::Parameters;
 
 const COUNT_DEFAULT: usize = 128;
 
@@ -43,7 +43,7 @@ fn row((id, request): SlowEntry) -> SlowLogRow {
     }
 }
 
-pub(super) async fn list(State(http): Shared, uri: Uri) -> Response {
+pub(in crate::http) async fn list(State(http): Shared, uri: Uri) -> Response {
     let count = match Parameters::of(&uri, &["count"]).and_then(|given| given.number("count")) {
         Ok(count) => count.unwrap_or(COUNT_DEFAULT),
         Err(error) => return http.problem(&error).into_response(),
@@ -53,7 +53,7 @@ pub(super) async fn list(State(http): Shared, uri: Uri) -> Response {
     axum::Json(SlowLogPage { node, threshold_us: log.threshold_us(), entries }).into_response()
 }
 
-pub(super) async fn reset(State(http): Shared, head: Parts) -> Response {
+pub(in crate::http) async fn reset(State(http): Shared, head: Parts) -> Response {
     if let Err(error) = Parameters::of(&head.uri, &[]) {
         return http.problem(&error).into_response();
     }

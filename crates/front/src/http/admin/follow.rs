@@ -4,11 +4,11 @@ use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Response};
 use raftcache_core::acl::Access;
 
-use super::handler::{Shared, respond};
 use crate::admin::follow_page::{FollowStartOrder, follow_page};
 use crate::admin::orders::perform_listed;
+use crate::http::handler::{Shared, respond};
 
-pub(super) async fn status(State(http): Shared) -> Response {
+pub(in crate::http) async fn status(State(http): Shared) -> Response {
     match http.admit_gather() {
         Ok(_permit) => axum::Json(follow_page(&*http.admin).await).into_response(),
         Err(error) => http.problem(&error).into_response(),
@@ -16,7 +16,7 @@ pub(super) async fn status(State(http): Shared) -> Response {
 }
 
 /// Unlike other orders, its body is not logged: it holds credentials.
-pub(super) async fn start(State(http): Shared, request: Request) -> Response {
+pub(in crate::http) async fn start(State(http): Shared, request: Request) -> Response {
     let answer = async {
         let (order, head, _) = http.parse_order::<FollowStartOrder>(request).await?;
         let (service, refused) = (&*http.admin, |error| http.problem(&error));

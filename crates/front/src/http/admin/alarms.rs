@@ -7,16 +7,16 @@ use axum::response::{IntoResponse, Response};
 use raftcache_admin_model::{Ack, AlarmsPage, StatusPage, gather_from};
 use raftcache_core::cluster::machine::alarms::Alarm;
 
-use super::handler::{Http, Shared, respond};
-use super::problem::Problem;
 use crate::admin::orders::perform_listed;
+use crate::http::handler::{Http, Shared, respond};
+use crate::http::problem::Problem;
 
-pub(super) async fn list(State(http): Shared) -> Response {
+pub(in crate::http) async fn list(State(http): Shared) -> Response {
     let alarms = http.front.table().alarms.active().to_vec();
     http.alarms_page(alarms).await
 }
 
-pub(super) async fn ack(State(http): Shared, request: Request) -> Response {
+pub(in crate::http) async fn ack(State(http): Shared, request: Request) -> Response {
     respond(http.ack(request).await)
 }
 

@@ -11,9 +11,9 @@ use raftcache_base::runtime::clock::now;
 use raftcache_core::types::{Consistency, Error};
 
 use super::path::Parameters;
-use super::{route_access, seconds};
 use crate::access::{Authorization, Sender, authorization};
 use crate::front_end::{FrontEnd, RequestContext};
+use crate::http::{route_access, seconds};
 use crate::socket::activity::Activity;
 use crate::socket::tracking::ConnectionHandle;
 use crate::validate::{self, invalid};
@@ -22,41 +22,41 @@ use crate::validate::{self, invalid};
 const REQUEST_TIMEOUT: &str = "request-timeout";
 
 /// A query parameter of every read.
-pub(super) const CONSISTENCY: &str = "consistency";
+pub(in crate::http) const CONSISTENCY: &str = "consistency";
 /// With `consistency=bounded`.
-pub(super) const MAX_STALENESS: &str = "max_staleness";
+pub(in crate::http) const MAX_STALENESS: &str = "max_staleness";
 
-pub(super) struct RequestHead {
+pub(in crate::http) struct RequestHead {
     parts: Parts,
     handle: Option<ConnectionHandle>,
-    pub(super) budget: ReplyBudget,
+    pub(in crate::http) budget: ReplyBudget,
 }
 
 impl RequestHead {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(in crate::http) fn new(parts: Parts) -> Self {
         let handle =
             parts.extensions.get::<ConnectInfo<ConnectionHandle>>().map(|info| info.0.clone());
         let budget = parts.extensions.get::<ReplyBudget>().cloned().unwrap_or_default();
         RequestHead { parts, handle, budget }
     }
 
-    pub(super) fn headers(&self) -> &HeaderMap {
+    pub(in crate::http) fn headers(&self) -> &HeaderMap {
         &self.parts.headers
     }
 
-    pub(super) fn sender(&self) -> Sender<'_> {
+    pub(in crate::http) fn sender(&self) -> Sender<'_> {
         route_access::sender(&self.parts)
     }
 
-    pub(super) fn activity(&self) -> Option<Arc<Activity>> {
+    pub(in crate::http) fn activity(&self) -> Option<Arc<Activity>> {
         self.handle.clone().map(|handle| handle.0)
     }
 
-    pub(super) fn method(&self) -> &axum::http::Method {
+    pub(in crate::http) fn method(&self) -> &axum::http::Method {
         &self.parts.method
     }
 
-    pub(super) fn uri(&self) -> &axum::http::Uri {
+    pub(in crate::http) fn uri(&self) -> &axum::http::Uri {
         &self.parts.uri
     }
 
@@ -64,13 +64,13 @@ impl RequestHead {
     ///
     /// # Errors
     /// If the header that gives its time is malformed.
-    pub(super) fn call(&self, front: &FrontEnd) -> Result<RequestContext<'_>, Error> {
+    pub(in crate::http) fn call(&self, front: &FrontEnd) -> Result<RequestContext<'_>, Error> {
         let timeout = self.timeout()?;
         Ok(self.call_within(front, timeout))
     }
 
     /// The context of an operation with the default time-out, whatever the request's header asks for.
-    pub(super) fn call_by_default(&self, front: &FrontEnd) -> RequestContext<'_> {
+    pub(in crate::http) fn call_by_default(&self, front: &FrontEnd) -> RequestContext<'_> {
         self.call_within(front, None)
     }
 
@@ -106,11 +106,11 @@ impl RequestHead {
 ///
 /// # Errors
 /// If it is unknown, or `max_staleness` is missing or out of place.
-pub(super) fn consistency(parameters: &Parameters) -> Result<Consistency, Error> {
+pub(in crate::http) fn consistency(parameters: &Parameters) -> Result<Consistency, Error> {
     consistency_of(parameters.text(CONSISTENCY)?, parameters.text(MAX_STALENESS)?)
 }
 
-pub(super) fn consistency_of(
+pub(in crate::http) fn consistency_of(
     wanted: Option<&str>,
     staleness: Option<&str>,
 ) -> Result<Consistency, Error> {

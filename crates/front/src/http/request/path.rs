@@ -12,7 +12,7 @@ use crate::{FrontLimits, validate};
 ///
 /// # Errors
 /// If an escape is malformed, or the key is too long.
-pub(super) fn key(limits: &FrontLimits, uri: &Uri) -> Result<Bytes, Error> {
+pub(in crate::http) fn key(limits: &FrontLimits, uri: &Uri) -> Result<Bytes, Error> {
     let path = uri.path();
     let segment = path.strip_prefix("/cache/").unwrap_or(path);
     let segment = segment.split_once('/').map_or(segment, |(key, _)| key);
@@ -35,7 +35,7 @@ fn decoded(text: &[u8], plus: bool) -> Option<Bytes> {
 
 /// The parameters of a query, each at most once.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct Parameters {
+pub(in crate::http) struct Parameters {
     /// Invariant: no name twice, all of them allowed.
     given: Vec<(&'static str, Bytes)>,
 }
@@ -45,7 +45,7 @@ impl Parameters {
     ///
     /// # Errors
     /// If one is not, comes twice, or has a malformed escape.
-    pub(super) fn of(uri: &Uri, allowed: &[&'static str]) -> Result<Self, Error> {
+    pub(in crate::http) fn of(uri: &Uri, allowed: &[&'static str]) -> Result<Self, Error> {
         let mut given: Vec<(&'static str, Bytes)> = Vec::new();
         let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
         for pair in pairs {
@@ -70,7 +70,7 @@ impl Parameters {
     }
 
     /// The value of a parameter, if it is given.
-    pub(super) fn get(&self, name: &str) -> Option<&Bytes> {
+    pub(in crate::http) fn get(&self, name: &str) -> Option<&Bytes> {
         self.given.iter().find(|(given, _)| *given == name).map(|(_, value)| value)
     }
 
@@ -78,7 +78,7 @@ impl Parameters {
     ///
     /// # Errors
     /// If it is not UTF-8.
-    pub(super) fn text(&self, name: &'static str) -> Result<Option<&str>, Error> {
+    pub(in crate::http) fn text(&self, name: &'static str) -> Result<Option<&str>, Error> {
         let text = self.get(name).map(|value| std::str::from_utf8(value)).transpose();
         text.map_err(|_| validate::invalid(name, "is not UTF-8"))
     }
@@ -87,7 +87,7 @@ impl Parameters {
     ///
     /// # Errors
     /// If it is none.
-    pub(super) fn number<T: std::str::FromStr>(
+    pub(in crate::http) fn number<T: std::str::FromStr>(
         &self,
         name: &'static str,
     ) -> Result<Option<T>, Error> {

@@ -8,9 +8,9 @@ use raftcache_base::runtime::clock::{Clock as _, SystemClock};
 use raftcache_core::types::Error;
 use serde::Serialize;
 
-use super::handler::{Http, Shared, respond};
-use super::path::Parameters;
-use super::request_head::RequestHead;
+use crate::http::handler::{Http, Shared, respond};
+use crate::http::request::head::RequestHead;
+use crate::http::request::path::Parameters;
 
 #[derive(Serialize)]
 struct EventsPage {
@@ -20,12 +20,12 @@ struct EventsPage {
     orders_hidden: bool,
 }
 
-pub(super) async fn events(State(http): Shared, head: Parts) -> Response {
+pub(in crate::http) async fn events(State(http): Shared, head: Parts) -> Response {
     let head = RequestHead::new(head);
     respond(http.read_result(&head, events_page(&http, &head).await))
 }
 
-pub(super) async fn history(State(http): Shared, head: Parts) -> Response {
+pub(in crate::http) async fn history(State(http): Shared, head: Parts) -> Response {
     let head = RequestHead::new(head);
     let page = Parameters::of(head.uri(), &[]).map(|_| http.history.page(SystemClock.wall_ms()));
     respond(http.read_result(&head, page))
