@@ -4,7 +4,12 @@
 //! ([`super::pipeline`]) while it writes earlier replies. It stops reading once `resp.output_size_max` bytes of
 //! replies are unsent, so neither a slow client nor a pipeline of a million commands makes the node hold more.
 
+mod closing;
+mod input_buffer;
 mod large_input;
+pub(super) mod push_feed;
+mod reset_probe;
+mod wire;
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -23,15 +28,15 @@ use raftcache_core::types::Reason;
 use raftcache_core::types::RespValue;
 use raftcache_core::types::limits::{TRANSACTION_BYTES_MAX, UNAUTHENTICATED_BYTES_MAX};
 
+use self::closing::Closing;
+use self::wire::{Event, Wire};
 use super::action::Action;
 use super::budget::ReservedBuffers;
 use super::clients::{BufferSizes, Client, Endpoints};
-use super::closing::Closing;
 use super::pipeline::Pipeline;
-use super::reply_sink::ReplySink as _;
+use super::pipeline::reply_sink::ReplySink as _;
 use super::session::Session;
 use super::shared::Resp;
-use super::wire::{Event, Wire};
 use super::{dispatch, server};
 use crate::heavy_polls;
 use crate::socket::activity::Activity;

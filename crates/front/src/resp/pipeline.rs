@@ -9,7 +9,10 @@ mod block;
 mod channels;
 mod feed_commands;
 mod flush;
+mod parts;
 mod pop_delivery;
+mod procedure;
+pub(super) mod reply_sink;
 mod request;
 mod scripts;
 
@@ -32,12 +35,12 @@ use raftcache_core::types::limits::HEAVY_BYTES_MIN;
 use raftcache_core::types::{Consistency, TransactionStep};
 use raftcache_service::ShardSpan;
 
+use self::reply_sink::ReplySink;
 use super::action::{Action, SessionChange};
-use super::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
 use super::transaction::{self, Exec};
-use super::{dispatch, procedure, server};
+use super::{dispatch, server};
 use crate::access::Authorization;
 use crate::admin::order_wording::Summarize as _;
 use crate::cross_shard::has_several_slots;

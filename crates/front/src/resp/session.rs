@@ -20,9 +20,9 @@ use super::clients::Registration;
 use super::login::Login;
 use super::resp_options::Redirect;
 use super::statistics::ErrorCounts;
+use super::statistics::usage::Usage;
 use super::subscriptions::Subscriptions;
 use super::tracking::Tracking;
-use super::usage::Usage;
 use super::watched_keys::WatchedKeys;
 use crate::front_end::FrontEnd;
 

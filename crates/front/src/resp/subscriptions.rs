@@ -10,11 +10,11 @@ use raftcache_core::types::{Error, RespValue};
 
 use super::change_relay::FeedDemand;
 use super::clients::Client;
+use super::connection::push_feed::PushFeed;
 use super::login::Login;
 use super::monitors::Monitoring;
 use super::notifications::names_notifications;
-use super::push_feed::PushFeed;
-use super::reply_sink::ReplySink;
+use super::pipeline::reply_sink::ReplySink;
 use crate::publishing::count_reply;
 use crate::socket::activity::Activity;
 

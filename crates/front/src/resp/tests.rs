@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 use super::change_relay::ChangeRelay;
 use super::clients::{Clients, Endpoints};
 use super::pipeline::Pipeline;
-use super::reply_sink::ReplySink;
+use super::pipeline::reply_sink::ReplySink;
 use super::session::Session;
 use super::shared::Resp;
 use crate::FrontLimits;

@@ -8,7 +8,7 @@ use raftcache_core::types::limits::{HEAVY_BYTES_MIN, MESSAGE_BYTES_MAX};
 use super::RespConnection;
 use crate::heavy_polls;
 use crate::resp::budget::FREE_BYTES;
-use crate::resp::reply_sink::ReplySink as _;
+use crate::resp::pipeline::reply_sink::ReplySink as _;
 use crate::resp::session::MultiState;
 
 /// The memory of a step on its way to the shard and of its result, besides its data.

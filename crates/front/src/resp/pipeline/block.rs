@@ -15,7 +15,7 @@ use raftcache_service::{Operation, admit_waiter};
 use super::Pipeline;
 use super::request::OverBudget;
 use crate::resp::clients::BlockedClient;
-use crate::resp::reply_sink::ReplySink;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::session::ReplyMode;
 
 impl<O: ReplySink> Pipeline<'_, O> {

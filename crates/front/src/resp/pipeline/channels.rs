@@ -18,9 +18,9 @@ use raftcache_service::Permit;
 use super::Pipeline;
 use crate::publishing::{self, count_reply};
 use crate::resp::action::{Action, PubSubAction};
+use crate::resp::connection::push_feed::PushFeed;
 use crate::resp::dispatch;
-use crate::resp::push_feed::PushFeed;
-use crate::resp::reply_sink::ReplySink;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::subscriptions::{Confirmation, Subscriptions, confirm};
 
 impl<'a, O: ReplySink> Pipeline<'a, O> {

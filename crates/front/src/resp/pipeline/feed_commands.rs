@@ -11,7 +11,7 @@ use crate::access::audit;
 use crate::admin::order_event::OrderSummary;
 use crate::resp::change_relay::{FeedDemand, FeedNeed};
 use crate::resp::notifications::names_notifications;
-use crate::resp::reply_sink::ReplySink;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::server::enable_tracking;
 use crate::resp::tracking::TrackingOptions;
 

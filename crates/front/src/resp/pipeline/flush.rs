@@ -12,8 +12,8 @@ use raftcache_service::{Multi, Operation, Response, ShardSpan, Shedder};
 
 use super::request::OverBudget;
 use super::{Pipeline, QueuedReply};
-use crate::resp::parts::{Part, StepBatch};
-use crate::resp::reply_sink::ReplySink;
+use crate::resp::pipeline::parts::{Part, StepBatch};
+use crate::resp::pipeline::reply_sink::ReplySink;
 
 impl<O: ReplySink> Pipeline<'_, O> {
     /// Executes the batched steps and encodes the replies.

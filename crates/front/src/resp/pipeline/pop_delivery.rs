@@ -10,7 +10,7 @@ use raftcache_core::redis::command_table::row_of;
 use raftcache_core::types::{Command, ShardOp, Write};
 use raftcache_service::Operation;
 
-use crate::resp::reply_sink::ReplySink;
+use crate::resp::pipeline::reply_sink::ReplySink;
 
 /// A client that half-closes does so at once, and still wants its pops. One whose input ends later than this into a
 /// request has given up.

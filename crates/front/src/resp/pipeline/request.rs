@@ -13,8 +13,8 @@ use super::Pipeline;
 use super::pop_delivery::{deliver, is_blocking};
 use crate::access::Authorization;
 use crate::front_end::RequestContext;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::redirect::is_cluster_client;
-use crate::resp::reply_sink::ReplySink;
 
 /// What follows after a reply did not fit its budget.
 #[derive(Clone, Copy)]

@@ -21,7 +21,7 @@ use raftcache_service::{Multi, Operation, Response};
 use super::{Pipeline, QueuedReply};
 use crate::function_commands::allowance;
 use crate::resp::action::Action;
-use crate::resp::reply_sink::ReplySink;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::resp::{dispatch, redirect};
 use crate::{publishing, script_commands};
 

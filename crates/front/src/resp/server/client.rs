@@ -11,8 +11,8 @@ use raftcache_core::types::{Reason, RespValue};
 
 use super::client_tracking;
 use crate::resp::action::Action;
-use crate::resp::client_filter::ClientFilter;
 use crate::resp::clients::ClientState;
+use crate::resp::clients::filter::ClientFilter;
 use crate::resp::resp_options::Redirect;
 use crate::resp::session::{ReplyMode, Session};
 use crate::resp::shared::Resp;

@@ -22,7 +22,7 @@ use crate::resp::action::Action;
 use crate::resp::clients::Clients;
 use crate::resp::shared::Resp;
 use crate::resp::statistics::InfoTotals;
-use crate::resp::usage::{Calls, Usage};
+use crate::resp::statistics::usage::{Calls, Usage};
 
 type Fields = Vec<(String, String)>;
 

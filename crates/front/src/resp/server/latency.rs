@@ -6,7 +6,7 @@ use raftcache_core::redis::row::Row;
 use raftcache_core::types::RespValue;
 
 use crate::resp::shared::Resp;
-use crate::resp::usage::Calls;
+use crate::resp::statistics::usage::Calls;
 
 /// More than there are commands. Bounds the comparisons of one call.
 const NAMES_MAX: usize = 1_024;

@@ -7,7 +7,7 @@ use std::task::{Poll, Waker};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFuture};
 
 /// Stays registered with a token. `CancellationToken::run_until_cancelled` registers for each wait, under three locks.
-pub(super) struct Closing<'a> {
+pub(in crate::resp) struct Closing<'a> {
     token: &'a CancellationToken,
     cancelled: Pin<Box<WaitForCancellationFuture<'a>>>,
     /// The waker that `cancelled` holds.
@@ -15,12 +15,15 @@ pub(super) struct Closing<'a> {
 }
 
 impl<'a> Closing<'a> {
-    pub(super) fn new(token: &'a CancellationToken) -> Self {
+    pub(in crate::resp) fn new(token: &'a CancellationToken) -> Self {
         Closing { token, cancelled: Box::pin(token.cancelled()), registered: None }
     }
 
     /// Awaits `work`; `None` if it has to wait and the token is cancelled.
-    pub(super) async fn run<F: Future>(&mut self, mut work: Pin<&mut F>) -> Option<F::Output> {
+    pub(in crate::resp) async fn run<F: Future>(
+        &mut self,
+        mut work: Pin<&mut F>,
+    ) -> Option<F::Output> {
         poll_fn(|cx| {
             if let Poll::Ready(output) = work.as_mut().poll(cx) {
                 return Poll::Ready(Some(output));

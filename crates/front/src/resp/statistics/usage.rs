@@ -7,15 +7,15 @@ const BUCKETS: usize = 21;
 
 /// What is counted of one command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Calls {
+pub(in crate::resp) struct Calls {
     /// Executed, successfully or not.
-    pub(super) calls: u64,
+    pub(in crate::resp) calls: u64,
     /// From dispatch to reply. The commands of a batch share its time equally.
-    pub(super) time: Duration,
+    pub(in crate::resp) time: Duration,
     /// Refused before anything was done: a wrong number of arguments, `MOVED`.
-    pub(super) rejected: u64,
+    pub(in crate::resp) rejected: u64,
     /// The calls that ran and were answered with an error.
-    pub(super) failed: u64,
+    pub(in crate::resp) failed: u64,
     /// Calls by their time. Bucket `n` ends at 2^n microseconds.
     buckets: [u64; BUCKETS],
 }
@@ -32,13 +32,13 @@ impl Calls {
     }
 
     /// The bound of the bucket that holds this quantile.
-    pub(super) fn quantile_us(&self, thousandths: u64) -> u64 {
+    pub(in crate::resp) fn quantile_us(&self, thousandths: u64) -> u64 {
         let rank = (self.calls * thousandths).div_ceil(1_000);
         self.cumulative().find(|(_, count)| *count >= rank).map_or(0, |(bound_us, _)| bound_us)
     }
 
     /// For each bucket with calls, its bound in microseconds and the number of calls up to that bound.
-    pub(super) fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(in crate::resp) fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
         let used = self.buckets.iter().enumerate().filter(|(_, count)| **count > 0);
         used.scan(0, |total, (bucket, count)| {
             *total += count;
@@ -49,7 +49,7 @@ impl Calls {
 
 /// The commands of one connection, or of all: few at a time, so that a search is short.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(super) struct Usage {
+pub(in crate::resp) struct Usage {
     commands: Vec<(&'static str, Calls)>,
     /// The time that blocking commands have waited since the last `took`.
     excluded: Duration,
@@ -57,7 +57,7 @@ pub(super) struct Usage {
 
 impl Usage {
     /// What is counted of a command, by its name in the table.
-    pub(super) fn of(&mut self, command: &'static str) -> &mut Calls {
+    pub(in crate::resp) fn of(&mut self, command: &'static str) -> &mut Calls {
         let is_named = |name: &str| std::ptr::eq(name, command) || name == command;
         let at = self.commands.iter().position(|(name, _)| is_named(name)).unwrap_or_else(|| {
             self.commands.push((command, Calls::default()));
@@ -67,12 +67,12 @@ impl Usage {
     }
 
     /// Leaves a wait out of the next `took`.
-    pub(super) fn exclude(&mut self, waited: Duration) {
+    pub(in crate::resp) fn exclude(&mut self, waited: Duration) {
         self.excluded += waited;
     }
 
     /// Spreads `time` over the calls counted so far.
-    pub(super) fn took(&mut self, time: Duration) {
+    pub(in crate::resp) fn took(&mut self, time: Duration) {
         let time = time.saturating_sub(std::mem::take(&mut self.excluded));
         let calls = self.commands.iter().map(|(_, calls)| calls.calls).sum::<u64>().max(1);
         let calls = u32::try_from(calls).unwrap_or(u32::MAX);
@@ -86,7 +86,7 @@ impl Usage {
     }
 
     /// Takes over what another counted, and leaves it empty.
-    pub(super) fn take(&mut self, other: &mut Usage) {
+    pub(in crate::resp) fn take(&mut self, other: &mut Usage) {
         for (name, calls) in &other.commands {
             self.of(name).add(calls);
         }
@@ -94,7 +94,7 @@ impl Usage {
     }
 
     /// In the order of the names.
-    pub(super) fn sorted(mut self) -> Vec<(&'static str, Calls)> {
+    pub(in crate::resp) fn sorted(mut self) -> Vec<(&'static str, Calls)> {
         self.commands.sort_unstable_by_key(|(name, _)| *name);
         self.commands
     }

@@ -2,6 +2,9 @@
 //!
 //! Prometheus needs counters that only grow. So a reset notes their values, and `INFO` subtracts those.
 
+pub(super) mod rate;
+pub(super) mod usage;
+
 use std::collections::BTreeMap;
 
 /// Scripts can make up any number of error codes, of any length (INV-8). Further ones count only in the total.

@@ -8,7 +8,7 @@ use raftcache_core::redis::parse::{is, parse_i64, printable, syntax_error};
 use raftcache_core::types::database::DATABASES;
 use raftcache_core::types::{Database, RespValue};
 
-use super::clients::{Client, ClientState, ClientType};
+use super::{Client, ClientState, ClientType};
 
 /// The flags of Valkey 9.1. No client here has those of replication.
 const FLAGS: &str = "ABEIMNOPRSTUbcdeirtux";
@@ -17,16 +17,16 @@ type ClientTest = Box<dyn Fn(&Client, &ClientState) -> bool>;
 
 /// Selects the clients that pass all its tests.
 #[derive(Default)]
-pub(super) struct ClientFilter {
+pub(in crate::resp) struct ClientFilter {
     /// By option, of which the last counts: the test, and the result that it must have.
     tests: BTreeMap<String, (ClientTest, bool)>,
     /// The client that asks is left out.
-    pub(super) skips_own: bool,
+    pub(in crate::resp) skips_own: bool,
 }
 
 impl ClientFilter {
     /// Parses the options of `CLIENT KILL`, or else of `CLIENT LIST`.
-    pub(super) fn parse(
+    pub(in crate::resp) fn parse(
         auth: &Authenticator,
         mut args: &[Bytes],
         kills: bool,
@@ -55,7 +55,7 @@ impl ClientFilter {
         if args.is_empty() { Ok(filter) } else { Err(syntax_error()) }
     }
 
-    pub(super) fn matches(&self, client: &Client) -> bool {
+    pub(in crate::resp) fn matches(&self, client: &Client) -> bool {
         client.inspect(|state| {
             self.tests.values().all(|(test, expected)| test(client, state) == *expected)
         })

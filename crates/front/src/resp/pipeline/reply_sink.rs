@@ -6,7 +6,7 @@ use raftcache_core::codec::resp::encode::Protocol;
 use raftcache_core::types::RespValue;
 use tokio_util::sync::CancellationToken;
 
-pub(super) trait ReplySink: Send {
+pub(in crate::resp) trait ReplySink: Send {
     /// Bytes not yet written.
     fn len(&self) -> usize;
 

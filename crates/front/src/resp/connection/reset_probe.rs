@@ -18,7 +18,7 @@ const RESET_WAIT: Duration = Duration::from_millis(100);
 
 /// Dropping it puts the elements of its pops back.
 #[derive(Default)]
-pub(super) struct ResetProbe {
+pub(in crate::resp) struct ResetProbe {
     deliveries: Vec<Delivery>,
     has_written: bool,
     /// Starts with the first poll, and again with the first byte.
@@ -26,12 +26,12 @@ pub(super) struct ResetProbe {
 }
 
 impl ResetProbe {
-    pub(super) fn add(&mut self, delivery: Delivery) {
+    pub(in crate::resp) fn add(&mut self, delivery: Delivery) {
         self.deliveries.push(delivery);
     }
 
     /// Writes up to two bytes of `output`, which is not empty. Confirms the pops unless it fails.
-    pub(super) fn poll(
+    pub(in crate::resp) fn poll(
         &mut self,
         cx: &mut Context<'_>,
         socket: &mut (impl AsyncWrite + Unpin),

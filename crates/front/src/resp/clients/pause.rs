@@ -8,8 +8,8 @@ use raftcache_base::runtime::watch;
 use raftcache_core::codec::resp::parse::Parsed;
 use raftcache_core::redis::command_table;
 
-use super::dispatch::may_write;
-use super::session::Session;
+use crate::resp::dispatch::may_write;
+use crate::resp::session::Session;
 
 /// Caps a pause, so that its end is a valid `Instant`.
 const LONGEST: Duration = Duration::from_secs(100 * 365 * 24 * 3_600);
@@ -22,7 +22,7 @@ struct Paused {
 }
 
 #[derive(Debug)]
-pub(super) struct Pause {
+pub(in crate::resp) struct Pause {
     paused: watch::Sender<Option<Paused>>,
     /// Whether a pause may be active; saves each batch of commands a lock. Changed under the lock of `paused`.
     any: AtomicBool,
@@ -62,7 +62,7 @@ impl Drop for Waiting<'_> {
 
 impl Pause {
     /// Starts a pause. Overlapping pauses merge into the later end and the wider scope.
-    pub(super) fn begin(&self, length: Duration, all: bool) {
+    pub(in crate::resp) fn begin(&self, length: Duration, all: bool) {
         let at = now();
         let until = at + length.min(LONGEST);
         self.paused.send_if_modified(|paused| {
@@ -76,7 +76,7 @@ impl Pause {
         });
     }
 
-    pub(super) fn end(&self) {
+    pub(in crate::resp) fn end(&self) {
         self.paused.send_if_modified(|paused| {
             self.any.store(false, Ordering::Relaxed);
             paused.take().is_some()
@@ -95,17 +95,17 @@ impl Pause {
     }
 
     /// Whether a pause may be active. The commands of a batch are then checked one by one.
-    pub(super) fn is_on(&self) -> bool {
+    pub(in crate::resp) fn is_on(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
 
     /// Clients that wait.
-    pub(super) fn waiting(&self) -> usize {
+    pub(in crate::resp) fn waiting(&self) -> usize {
         self.waiting.load(Ordering::Relaxed)
     }
 
     /// Waits until no pause blocks `request`.
-    pub(super) async fn pass(&self, session: &Session, request: &Parsed) {
+    pub(in crate::resp) async fn pass(&self, session: &Session, request: &Parsed) {
         if !self.is_on() {
             return;
         }
@@ -117,7 +117,7 @@ impl Pause {
     }
 
     /// The end of the pause that blocks a write, or a read, now.
-    pub(super) fn holds_until(&self, writes: bool) -> Option<Instant> {
+    pub(in crate::resp) fn holds_until(&self, writes: bool) -> Option<Instant> {
         let Paused { until, all } = (*self.paused.borrow())?;
         if until <= now() {
             self.forget_past();
@@ -127,7 +127,7 @@ impl Pause {
     }
 
     /// Waits until no pause blocks a write, or a read.
-    pub(super) async fn ended(&self, writes: bool) {
+    pub(in crate::resp) async fn ended(&self, writes: bool) {
         let mut paused = self.paused.subscribe();
         while let Some(until) = self.holds_until(writes) {
             // Another pause, its end, or the end of this one. The sender lives as long as the node.

@@ -15,27 +15,27 @@ use raftcache_core::types::RespValue;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _};
 use tokio_util::sync::CancellationToken;
 
-use super::clients::Client;
 use super::input_buffer::{InputBuffer, READ_BYTES_MAX};
 use super::push_feed::PushFeed;
-use super::reply_sink::ReplySink;
 use super::reset_probe::ResetProbe;
+use crate::resp::clients::Client;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::socket::connection::Connection;
 
 /// How much a connection is read on after the last answer.
 const LINGER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-pub(super) struct Wire {
+pub(in crate::resp) struct Wire {
     socket: Connection,
     client: Arc<Client>,
     /// Read and not yet parsed.
-    pub(super) input: InputBuffer,
+    pub(in crate::resp) input: InputBuffer,
     /// Not yet written.
-    pub(super) output: Output,
+    pub(in crate::resp) output: Output,
     /// Charges `output` to the node's reply budget.
     held: HeldReplyBytes,
     /// Set while the connection receives pushes.
-    pub(super) pushes: Option<Arc<PushFeed>>,
+    pub(in crate::resp) pushes: Option<Arc<PushFeed>>,
     /// The start of `output` that `held` leaves out. Many connections share a long push, and it has its own budget.
     pushed_bytes: usize,
     /// A write failed while a command was executing: the client is gone.
@@ -48,7 +48,7 @@ pub(super) struct Wire {
 
 /// What a wait ended with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Event {
+pub(in crate::resp) enum Event {
     /// More was read.
     Read,
     /// End of input.
@@ -58,7 +58,7 @@ pub(super) enum Event {
 }
 
 impl Wire {
-    pub(super) fn new(socket: Connection, client: Arc<Client>) -> Self {
+    pub(in crate::resp) fn new(socket: Connection, client: Arc<Client>) -> Self {
         let held = socket.handle().0.replies().hold(0);
         Wire {
             socket,
@@ -76,7 +76,7 @@ impl Wire {
 
     /// Waits for input, and writes replies meanwhile. Reads nothing while more than `output_bytes_max` are
     /// unwritten (backpressure).
-    pub(super) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
+    pub(in crate::resp) async fn next(&mut self, output_bytes_max: usize) -> io::Result<Event> {
         let full = self.output.len() > output_bytes_max;
         let waited = !self.output.is_empty();
         poll_fn(|cx| {
@@ -95,7 +95,7 @@ impl Wire {
     }
 
     /// Fails if the client went away while something was worked on.
-    pub(super) fn check(&mut self) -> io::Result<()> {
+    pub(in crate::resp) fn check(&mut self) -> io::Result<()> {
         self.failed.take().map_or(Ok(()), Err)
     }
 
@@ -106,12 +106,12 @@ impl Wire {
     }
 
     /// Writes all that waits.
-    pub(super) async fn drain(&mut self) -> io::Result<()> {
+    pub(in crate::resp) async fn drain(&mut self) -> io::Result<()> {
         poll_fn(|cx| self.poll_write(cx)?.map(Ok)).await
     }
 
     /// Writes all that waits, and tells the client that nothing follows.
-    pub(super) async fn close(&mut self) -> io::Result<()> {
+    pub(in crate::resp) async fn close(&mut self) -> io::Result<()> {
         self.drain().await?;
         poll_fn(|cx| Pin::new(&mut self.socket).poll_shutdown(cx)).await
     }

@@ -9,12 +9,12 @@ use raftcache_base::runtime::watch;
 use raftcache_core::codec::resp::encode::Protocol;
 use tokio_util::sync::CancellationToken;
 
-use super::reply_sink::ReplySink;
+use crate::resp::pipeline::reply_sink::ReplySink;
 use crate::socket::activity::Activity;
 
 /// Shared by a connection's session and its wire, which one task uses.
-pub(super) struct PushFeed {
-    pub(super) queue: Arc<PushQueue>,
+pub(in crate::resp) struct PushFeed {
+    pub(in crate::resp) queue: Arc<PushQueue>,
     /// `Authenticator::version`.
     users: watch::Receiver<u64>,
     /// The version of the users that allowed the pushes, and their protocol. parking_lot: never contended.
@@ -22,7 +22,7 @@ pub(super) struct PushFeed {
 }
 
 impl PushFeed {
-    pub(super) fn new(
+    pub(in crate::resp) fn new(
         queue: Arc<PushQueue>,
         auth: &Authenticator,
         users_version: u64,
@@ -35,16 +35,16 @@ impl PushFeed {
         })
     }
 
-    pub(super) fn set_protocol(&self, protocol: Protocol) {
+    pub(in crate::resp) fn set_protocol(&self, protocol: Protocol) {
         self.state.lock().1 = protocol;
     }
 
-    pub(super) fn set_checked(&self, users_version: u64) {
+    pub(in crate::resp) fn set_checked(&self, users_version: u64) {
         self.state.lock().0 = users_version;
     }
 
     /// False from a change of the users until `set_checked`. Pushes are held back meanwhile.
-    pub(super) fn is_checked(&self) -> bool {
+    pub(in crate::resp) fn is_checked(&self) -> bool {
         self.state.lock().0 == *self.users.borrow()
     }
 
@@ -67,7 +67,7 @@ impl PushFeed {
 
     /// Moves the pushes that are queued now, so that no later reply overtakes them. Returns false if the users have
     /// changed first. If the client is gone, `closing` is cancelled.
-    pub(super) async fn put_all(
+    pub(in crate::resp) async fn put_all(
         &self,
         sink: &mut impl ReplySink,
         output_bytes_max: usize,

@@ -12,9 +12,9 @@ const READ_BYTES_MIN: usize = 4 * 1024;
 /// Most room that is made for a read, unless a longer argument is arriving.
 pub(super) const READ_BYTES_MAX: usize = 64 * 1024;
 
-pub(super) struct InputBuffer {
+pub(in crate::resp) struct InputBuffer {
     /// Only `make_room` and `await_argument` may grow it.
-    pub(super) bytes: BytesMut,
+    pub(in crate::resp) bytes: BytesMut,
     /// The size of its allocation. Its capacity leaves out what was parsed.
     allocated: usize,
     /// Follows what was read, never what a client announces.
@@ -24,15 +24,15 @@ pub(super) struct InputBuffer {
 }
 
 impl InputBuffer {
-    pub(super) fn new() -> Self {
+    pub(in crate::resp) fn new() -> Self {
         InputBuffer { bytes: BytesMut::new(), allocated: 0, read_bytes: READ_BYTES_MIN, awaited: 0 }
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::resp) fn len(&self) -> usize {
         self.bytes.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::resp) fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
 
@@ -74,7 +74,7 @@ impl InputBuffer {
     }
 
     /// Frees a large buffer that is mostly unused. Call it before a wait.
-    pub(super) fn shrink(&mut self) {
+    pub(in crate::resp) fn shrink(&mut self) {
         if self.allocated > READ_BYTES_MIN.max(4 * self.len()) && self.awaited == 0 {
             self.reallocate(self.len());
         }

@@ -15,7 +15,7 @@ use raftcache_core::types::{Command, Error, RequestLimits, ShardAnswer, Transact
 type StepResult = Result<ShardAnswer, Error>;
 
 /// The steps and results of the commands being executed.
-pub(super) struct StepBatch {
+pub(in crate::resp) struct StepBatch {
     steps: Vec<TransactionStep>,
     /// One for each step; `None` until it was done. Empty while all steps may go in the first request.
     results: Vec<Option<StepResult>>,
@@ -24,14 +24,14 @@ pub(super) struct StepBatch {
 }
 
 /// The steps of one request.
-pub(super) struct Part {
-    pub(super) steps: Vec<TransactionStep>,
+pub(in crate::resp) struct Part {
+    pub(in crate::resp) steps: Vec<TransactionStep>,
     /// Their indices in `StepBatch`, ascending.
     indices: Vec<usize>,
     /// The part continues a command that an earlier part began, and holds nothing else.
-    pub(super) continues: bool,
+    pub(in crate::resp) continues: bool,
     /// Number of its commands that return a value.
-    pub(super) value_replies: usize,
+    pub(in crate::resp) value_replies: usize,
     only_reads: bool,
 }
 
@@ -47,7 +47,10 @@ fn is_left_out(result: &StepResult) -> bool {
 
 impl StepBatch {
     /// `counts` gives the number of steps of each command.
-    pub(super) fn new(steps: Vec<TransactionStep>, counts: impl Iterator<Item = usize>) -> Self {
+    pub(in crate::resp) fn new(
+        steps: Vec<TransactionStep>,
+        counts: impl Iterator<Item = usize>,
+    ) -> Self {
         let mut end = 0_usize;
         let mut range = |count: usize| {
             end += count;
@@ -169,7 +172,11 @@ impl StepBatch {
     /// Records the results of a part. Steps that did not fit the reply budget stay open for a retry. In a read-only
     /// part so do the steps after them, which would hold the budget that the first needs. Returns the error of the
     /// first step to retry.
-    pub(super) fn record(&mut self, part: &Part, results: Vec<StepResult>) -> Option<Error> {
+    pub(in crate::resp) fn record(
+        &mut self,
+        part: &Part,
+        results: Vec<StepResult>,
+    ) -> Option<Error> {
         if self.results.is_empty() {
             if results.len() == part.indices.len() && !results.iter().any(is_left_out) {
                 self.results = results.into_iter().map(Some).collect();
@@ -238,7 +245,7 @@ impl StepBatch {
     }
 
     /// Bytes of the results that are not yet rendered.
-    pub(super) fn held_bytes(&self) -> usize {
+    pub(in crate::resp) fn held_bytes(&self) -> usize {
         let Some(first) = self.commands.front() else { return 0 };
         let results = self.results.iter().skip(first.start).flatten().flatten();
         results.map(|answer| answer.payload_bytes() + ANSWER_OVERHEAD_BYTES).sum()

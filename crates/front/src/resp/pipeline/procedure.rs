@@ -13,8 +13,8 @@ use raftcache_core::types::{
 };
 use raftcache_service::{Operation, Response, ScanRequest};
 
-use super::shared::Resp;
 use crate::front_end::{FrontEnd, RequestContext};
+use crate::resp::shared::Resp;
 use crate::validate;
 
 /// What a key counts for in an answer of `KEYS` besides its bytes.
@@ -25,7 +25,7 @@ const KEY_OVERHEAD_BYTES: usize = 32;
 const RANDOM_AMONG: u32 = 16;
 
 /// Runs a procedure until it finishes or the call's deadline passes.
-pub(super) async fn run(
+pub(in crate::resp) async fn run(
     procedure: Procedure,
     resp: &Resp,
     call: RequestContext<'_>,

@@ -12,13 +12,13 @@ const COUNT_BITS: u32 = 32;
 /// Samples in a ring. Each word has the number of its sample and the count, so that one store begins the
 /// next.
 #[derive(Debug, Default)]
-pub(super) struct Rate {
+pub(in crate::resp) struct Rate {
     samples: [AtomicU64; SAMPLES as usize],
 }
 
 impl Rate {
     /// Counts commands that arrived `at_ms` after the start.
-    pub(super) fn add(&self, commands: usize, at_ms: u64) {
+    pub(in crate::resp) fn add(&self, commands: usize, at_ms: u64) {
         let number = at_ms / SAMPLE_MS;
         let count = u64::try_from(commands).unwrap_or(u64::MAX).min(u64::from(u32::MAX));
         let sample = &self.samples[(number % SAMPLES) as usize];
@@ -30,12 +30,12 @@ impl Rate {
         let _ = sample.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 
-    pub(super) fn reset(&self) {
+    pub(in crate::resp) fn reset(&self) {
         self.samples.iter().for_each(|sample| sample.store(0, Ordering::Relaxed));
     }
 
     /// Commands a second over the last whole samples.
-    pub(super) fn per_second(&self, at_ms: u64) -> u64 {
+    pub(in crate::resp) fn per_second(&self, at_ms: u64) -> u64 {
         let present = at_ms / SAMPLE_MS;
         // The present one is not whole, and has taken the place of the oldest.
         let whole = (SAMPLES - 1).min(present);

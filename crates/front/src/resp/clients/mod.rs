@@ -1,5 +1,8 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
 
+pub(super) mod filter;
+mod pause;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
@@ -16,12 +19,12 @@ use raftcache_core::types::{Database, RespValue};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use self::pause::Pause;
 use super::invalidations::Invalidations;
 use super::monitors::Monitors;
-use super::pause::Pause;
-use super::rate::Rate;
+use super::statistics::rate::Rate;
+use super::statistics::usage::Usage;
 use super::statistics::{ErrorCounts, InfoStatistics, InfoTotals};
-use super::usage::Usage;
 use crate::front_end::NamedClient;
 
 /// The clients of one front end.
