@@ -10,7 +10,6 @@
 //! change during a proposal is a pause instead of a `Lost` for the client (a rolling restart moves every leadership
 //! once).
 
-mod admin_calls;
 mod library_store;
 mod start_waits;
 
@@ -39,34 +38,34 @@ use raftcache_core::types::{
 };
 use raftcache_raft::metrics::RaftMetrics;
 
-use crate::abandoned_pops::AbandonedPops;
-use crate::acknowledger::Acknowledger;
+use crate::admission::shedder::Shedder;
 use crate::admission::{Admission, Permit};
 use crate::api::{AccessControl, ClusterView, Execute, Messaging, Scripting};
 use crate::blocking::Waiters;
-use crate::busy_shards::BusyShards;
-use crate::check::{choose_read_mode, compress, stamp_and_check};
-use crate::cluster_control::ClusterControl;
+use crate::control::cluster_control::ClusterControl;
+use crate::control::script_store::ScriptStore;
 use crate::cross_shard::{Coordinator, ShardLeaders};
-use crate::deadlines::split_request;
+use crate::dispatch::abandoned_pops::AbandonedPops;
+use crate::dispatch::acknowledger::Acknowledger;
+use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
+use crate::dispatch::forwarded::serve_frame;
+use crate::dispatch::measure::Measures;
+use crate::dispatch::script_routing::prepare_scripts;
 use crate::feed::{FeedHub, FeedWatch, WatchOptions};
 use crate::forward::{Forwarder, Links};
-use crate::forwarded::serve_frame;
 use crate::hot_keys::mitigator::Mitigator;
 use crate::hot_keys::{HotKeys, HotSet};
-use crate::local_group::LocalGroup;
-use crate::measure::Measures;
 use crate::metrics::ServiceMetrics;
-use crate::registry::Registry;
+use crate::request::check::{choose_read_mode, compress, stamp_and_check};
+use crate::request::deadlines::split_request;
 use crate::request::{Caller, Operation, Request, Response};
-use crate::request_ids::RequestIds;
-use crate::router::Router;
-use crate::script_routing::prepare_scripts;
-use crate::script_store::ScriptStore;
+use crate::retries::request_ids::RequestIds;
+use crate::routing::busy_shards::BusyShards;
+use crate::routing::local_group::LocalGroup;
+use crate::routing::registry::Registry;
+use crate::routing::router::Router;
+use crate::routing::status::{self, StatusSource};
 use crate::service_options::Options;
-use crate::shards::{Dispatcher, ShardRequest};
-use crate::shedder::Shedder;
-use crate::status::{self, StatusSource};
 
 /// The dependencies of a [`Service`].
 pub struct ServiceParts<G> {

@@ -24,7 +24,7 @@ use raftcache_core::types::{
 };
 use raftcache_raft::key_watches::{ChangedKeys, KeyWatch, KeyWatches};
 
-use crate::feed::feed_replica::FeedReplica;
+use crate::routing::feed_replica::FeedReplica;
 use crate::{
     LocalGroup, NoController, Options, Registry, ReplicaStatus, ServiceParts, StatusSource,
 };

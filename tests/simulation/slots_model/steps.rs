@@ -241,7 +241,7 @@ impl Moves {
         true
     }
 
-    /// A group empties slots and answers that it did: `core::machine::commands::group`. `service::fan_out` asks for
+    /// A group empties slots and answers that it did: `core::machine::commands::group`. `service::dispatch::fan_out` asks for
     /// what the table names, which may be old.
     fn flush(&self, state: &mut State, group: usize, slots: SlotBits) {
         let owner = self.owner(state, group);

@@ -12,10 +12,10 @@ use raftcache_base::metrics::node_counters::NodeCounters;
 use raftcache_base::runtime::task;
 use raftcache_core::cluster::machine::alarms::AlarmKind;
 use raftcache_core::cluster::table::RoutingTable;
-use raftcache_service::breakers::Breakers;
 use raftcache_service::follow::{FeederState, FeederStatus};
 use raftcache_service::metrics::RaftMetrics;
 use raftcache_service::metrics::ServiceMetrics;
+use raftcache_service::routing::breakers::Breakers;
 use raftcache_service::{NodeStatus, ReplicaStatus};
 
 use crate::metrics::{FrontMetrics, register_all, status_counters};

@@ -29,8 +29,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::wait_list::{QueueName, WaitList};
 use crate::metrics::ServiceMetrics;
-use crate::router::Target;
-use crate::shard_access::ShardAccess;
+use crate::routing::router::Target;
+use crate::routing::shard_access::ShardAccess;
 
 /// The deadline of one check, and of one frame of notices.
 pub(super) const FRAME_TIMEOUT: Duration = Duration::from_secs(2);

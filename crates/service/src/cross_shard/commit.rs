@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use super::coordinator::QueuedRequest;
 use super::holds::BatchHolds;
-use crate::attempts::lacks_space;
+use crate::retries::attempts::lacks_space;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(4), Duration::from_millis(64));
 

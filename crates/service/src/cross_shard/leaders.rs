@@ -10,8 +10,8 @@ use raftcache_core::types::{Error, GroupId, NodeId, Reason, ShardId};
 use raftcache_raft::cross_shard::{Message, Participants, Response, call};
 use raftcache_raft::shard_group::ShardGroup;
 
-use crate::router::Target;
-use crate::shard_access::ShardAccess;
+use crate::routing::router::Target;
+use crate::routing::shard_access::ShardAccess;
 
 /// Nodes that are asked in one search for a leader.
 const SEARCHED_NODES_MAX: u32 = 5;

@@ -15,8 +15,8 @@ use raftcache_core::types::{Consistency, Database, Error, GroupId, Level, Reason
 
 use super::{Inner, Service};
 use crate::api::LibraryStore;
-use crate::local_group::LocalGroup;
 use crate::request::Caller;
+use crate::routing::local_group::LocalGroup;
 
 /// `FUNCTION STATS` leaves out a node that takes longer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);

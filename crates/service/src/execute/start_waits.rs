@@ -8,9 +8,9 @@ use raftcache_core::types::{Error, GroupId, Level, Reason, RequestLimits};
 
 use super::Inner;
 use crate::admission::Permit;
-use crate::local_group::LocalGroup;
+use crate::dispatch::dispatcher::NOT_CONNECTED_MS;
 use crate::request::Operation;
-use crate::shards::NOT_CONNECTED_MS;
+use crate::routing::local_group::LocalGroup;
 
 /// How often a request at a starting node checks what has no change notification.
 const START_POLL_INTERVAL: Duration = Duration::from_millis(250);

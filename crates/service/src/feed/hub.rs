@@ -24,7 +24,7 @@ use super::tail_state::WatchInterest;
 use super::watch_options::FeedLimits;
 use crate::metrics::ServiceMetrics;
 use crate::metrics::feed_metrics::FeedMetrics;
-use crate::shard_access::ShardAccess;
+use crate::routing::shard_access::ShardAccess;
 
 /// A task that ends when this handle is dropped, or the hub stops.
 pub(super) type FeedTask = AbortOnDropHandle<Option<Option<()>>>;

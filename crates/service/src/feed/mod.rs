@@ -5,7 +5,6 @@
 //! not woken. A watch that starts, lists or falls behind reads the shard's ring itself (`catch_up_read`).
 
 mod catch_up_read;
-pub(crate) mod feed_replica;
 mod feed_watch;
 mod filter_index;
 mod hub;

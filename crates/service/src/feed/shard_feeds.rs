@@ -12,9 +12,9 @@ use raftcache_core::feed::{
 use raftcache_core::types::{Error, FeedMode, GroupId, NodeId, Reason, ShardAnswer};
 use tokio::time::timeout;
 
-use crate::feed::feed_replica::FeedReplica;
-use crate::router::Target;
-use crate::shard_access::ShardAccess;
+use crate::routing::feed_replica::FeedReplica;
+use crate::routing::router::Target;
+use crate::routing::shard_access::ShardAccess;
 
 /// The deadline of one call to one replica.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);

@@ -14,7 +14,7 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use super::link_format::CHUNK_BYTES_MAX;
-use crate::source_dialer::{LinkStream, SourceAccess, SourceDialer};
+use crate::control::source_dialer::{LinkStream, SourceAccess, SourceDialer};
 
 /// The HTTP/2 window of a feeder's connection: 50 MiB/s at a round trip of 80 ms.
 const WINDOW_BYTES: u32 = 4 * 1024 * 1024;

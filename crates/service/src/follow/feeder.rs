@@ -29,9 +29,9 @@ use tokio::time::sleep;
 
 use super::link_format::{LinkMessage, LinkRequest, LinkStep};
 use super::source_connection::SourceConnection;
-use crate::cluster_control::ClusterControl;
+use crate::control::cluster_control::ClusterControl;
+use crate::control::source_dialer::SourceAccess;
 use crate::metrics::follow_metrics::FollowMetrics;
-use crate::source_dialer::SourceAccess;
 
 const PAUSE_FIRST: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(2);

@@ -18,9 +18,9 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::feeder::{Feeder, FeederReport};
-use crate::cluster_control::ClusterControl;
+use crate::control::cluster_control::ClusterControl;
 use crate::metrics::follow_metrics::FollowMetrics;
-use crate::registry::Registry;
+use crate::routing::registry::Registry;
 
 /// How often a follower's node looks which shards it leads.
 const LEADERS_INTERVAL: Duration = Duration::from_millis(50);

@@ -9,9 +9,8 @@ mod feeders;
 pub mod link_format;
 pub(crate) mod source_connection;
 mod source_stream;
-pub(crate) mod start_following;
 
-pub use crate::source_dialer::{LinkStream, SourceAccess, SourceDialer};
+pub use crate::control::source_dialer::{LinkStream, SourceAccess, SourceDialer};
 pub use dialer::GrpcDialer;
 pub use feeders::Feeders;
 pub use raftcache_admin_model::{FeederState, FeederStatus};

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::link_format::{
     ChunkJoiner, LinkMessage, LinkRequest, LinkStep, SourceIdentity, trees, work_bytes,
 };
-use crate::source_dialer::{LinkStream, SourceAccess, SourceDialer};
+use crate::control::source_dialer::{LinkStream, SourceAccess, SourceDialer};
 
 /// A healthy source reports progress four times a second.
 const SILENCE_MAX: Duration = Duration::from_secs(5);

@@ -32,10 +32,10 @@ use tokio::sync::mpsc;
 use tracing::Instrument;
 
 use super::payload::{Outgoing, Payload, decode_frame, is_cold, keep_unknown, lost};
-use crate::attempts::lacks_space;
-use crate::breakers::PeerBreakers;
-use crate::busy_shards::BusyShards;
-use crate::reply_sizes::Reservation;
+use crate::request::reply_sizes::Reservation;
+use crate::retries::attempts::lacks_space;
+use crate::routing::breakers::PeerBreakers;
+use crate::routing::busy_shards::BusyShards;
 use crate::service_options::ForwardLimits;
 
 /// What the forwarding tasks share.

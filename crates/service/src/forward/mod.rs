@@ -35,7 +35,7 @@ pub(crate) use self::payload::decode_frame;
 use self::payload::{CounterGuard, Delivered, Outgoing, Payload, detach_unless_large};
 pub(crate) use self::to_coordinator::coordinating_group;
 pub(crate) use self::unanswered_reads::UnansweredReads;
-use crate::reply_sizes::{self, Reservation};
+use crate::request::reply_sizes::{self, Reservation};
 use crate::request::{Caller, StepResult};
 
 /// Sends operations to other nodes.

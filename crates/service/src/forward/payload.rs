@@ -19,8 +19,8 @@ use raftcache_core::types::{
 };
 use tokio::sync::oneshot;
 
-use crate::reply_sizes::{Reservation, may_be_applied};
 use crate::request::StepResult;
+use crate::request::reply_sizes::{Reservation, may_be_applied};
 
 /// Answers up to this size never wait behind long ones.
 const SHORT_BYTES_MAX: usize = 16 * 1024;

@@ -3,7 +3,7 @@
 use raftcache_base::reply_budget::{ANSWER_OVERHEAD_BYTES, ReplyBudget};
 use raftcache_core::types::Error;
 
-use crate::reply_sizes::Reservation;
+use crate::request::reply_sizes::Reservation;
 
 /// Bytes of values that one request asks for at once. A longer value goes alone.
 const ROUND_BYTES_MAX: usize = 2 * 1024 * 1024;

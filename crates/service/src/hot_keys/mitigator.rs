@@ -14,11 +14,11 @@ use raftcache_core::types::{
     Consistency, Error, Query, Reason, Resource, ShardOp, TransactionStep,
 };
 
-use crate::breakers::KeyBreaker;
+use crate::admission::rate_limit::{RateLimit, is_by_holder};
 use crate::hot_keys::HotSet;
 use crate::hot_keys::read_rounds::ReadRounds;
 use crate::metrics::ServiceMetrics;
-use crate::rate_limit::{RateLimit, is_by_holder};
+use crate::routing::breakers::KeyBreaker;
 
 /// How far a key may run ahead of its rate.
 const BURST: Duration = Duration::from_millis(100);

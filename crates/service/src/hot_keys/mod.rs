@@ -5,7 +5,6 @@
 //! (`hot_list`). Nothing is replicated: nodes may disagree, so no guarantee may depend on the list.
 
 mod hot_list;
-pub(crate) mod hot_reads;
 mod load_report;
 pub(crate) mod mitigator;
 mod node_load;

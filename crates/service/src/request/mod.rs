@@ -3,6 +3,10 @@
 //! The service validates the operation of a [`Request`] (`check`). The other fields become a `Caller`, whose default
 //! deadline may grow (`deadlines`). The values of the answer are charged to that caller's budget (`reply_sizes`).
 
+pub(crate) mod check;
+pub(crate) mod deadlines;
+pub(crate) mod reply_sizes;
+
 use raftcache_base::reply_budget::ReplyBudget;
 use raftcache_base::runtime::clock::Instant;
 pub use raftcache_core::types::request::{Multi, Operation, Response, ScanRequest, ShardSpan};

@@ -25,14 +25,14 @@ use raftcache_core::types::{
 };
 use raftcache_raft::replica::Chunks;
 
+use crate::admin::import_keys::{ImportBatch, ImportEffect};
+use crate::admin::start_following::StartFollowing;
 use crate::blocking::Waiters;
-use crate::breakers::Breakers;
-use crate::cluster_control::ControllerContents;
+use crate::control::cluster_control::ControllerContents;
 use crate::feed::{FeedWatch, WatchOptions};
 use crate::follow::Replication;
-use crate::follow::start_following::StartFollowing;
 use crate::hot_keys::HotView;
-use crate::import_keys::{ImportBatch, ImportEffect};
+use crate::routing::breakers::Breakers;
 use crate::{
     AccessControl, Admin, ClusterView, Configure, EvictionChanged, Execute, Import, ImportCheck,
     Imported, LibraryStore, Messaging, NodeStatus, Permit, RecoverShard, Request, Response,

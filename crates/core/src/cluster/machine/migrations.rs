@@ -215,7 +215,7 @@ impl ClusterMachine {
         table.balancing.is_splitting = false;
     }
 
-    /// Only records the epoch; `service::backups` sends `RaiseVersions` to each group.
+    /// Only records the epoch; `service::admin::backups` sends `RaiseVersions` to each group.
     pub(super) fn raise_versions(&mut self, epoch: u32) -> Option<ClusterReply> {
         // The upper half is reserved for groups that restart empty.
         let epoch_max = VERSION_EPOCH_MAX / 2;

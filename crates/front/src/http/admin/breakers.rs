@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::State;
 use raftcache_admin_model::{BreakersPage, KeyBreakerRow};
 use raftcache_core::types::database::split_stored_key;
-use raftcache_service::breakers::{Breakers, KeyBreaker};
+use raftcache_service::routing::breakers::{Breakers, KeyBreaker};
 
 use crate::admin::hot_keys_page::escaped;
 use crate::http::handler::Shared;

@@ -1,0 +1,359 @@
+//! Writes exported entries into the cluster as they were, each only if its key is absent. `backup restore` and
+//! `shard recover` both end here (docs/adr/0015-backups.md).
+//!
+//! The entries take the write path of clients, but the node's `cache.default_ttl` and `limits` do not apply: a cluster can
+//! hold a key without expiry (`PERSIST`), with an expiry beyond `limits.ttl_max` (`EXAT`), or with a value above
+//! `limits.value_max` (`APPEND`).
+//!
+//! A collection comes in pieces. The result names the piece that its shard needs next, and the caller sends that.
+
+use std::time::Duration;
+
+use futures_util::{FutureExt as _, StreamExt as _, stream};
+use raftcache_base::reply_budget::ReplyBudget;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::shard::machine::{ExportedEntry, ExportedForm};
+use raftcache_core::shard::pieces::CollectionPiece;
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::commands::fields::{CacheSettings, Limits};
+use raftcache_core::types::limits::TRANSACTION_BYTES_MAX;
+use raftcache_core::types::{
+    Answer, Command, Condition, Consistency, Error, Expiry, Fill, FillAnswer, GetOrFill, Inspect,
+    Outcome, Query, Reason, Reply, RequestLimits, Resource, RestorePiece, Set, ShardAnswer,
+    ShardOp, TransactionStep,
+};
+
+use crate::execute::Inner;
+use crate::request::{Multi, Operation, Request, Response};
+use crate::routing::local_group::LocalGroup;
+
+/// Least pause before refused entries are tried again.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Requests of one import that are in flight at once.
+const IN_FLIGHT_MAX: usize = 32;
+
+/// Entries to import.
+#[derive(Clone, Debug)]
+pub struct Import {
+    /// The entries, the next to be evicted first. The caller cuts an `ExportedForm::Tree` into pieces.
+    pub entries: Vec<ExportedEntry>,
+    /// The wall time now, by the clock that the entries' times refer to, milliseconds since the Unix epoch.
+    pub now_unix_ms: u64,
+}
+
+/// The result of an import. Each entry is counted once, or is in `unfinished` or `incomplete`.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Imported {
+    /// Keys that were written.
+    pub written: u64,
+    /// Keys that exist, as a value or as a lock, and were left unchanged.
+    pub present: u64,
+    /// Keys that will never be accepted.
+    pub refused: u64,
+    /// The reason for one of them.
+    pub refusal: Option<Error>,
+    /// Positions of the entries for which time ran out, or whose outcome is unknown.
+    pub unfinished: Vec<u32>,
+    /// The reason, if there are any. Its outcome is `Unknown` if that of any entry is.
+    pub unfinished_because: Option<Error>,
+    /// Positions of the pieces whose collections are not stored yet, each with the number of the piece that is needed.
+    pub incomplete: Vec<(u32, u64)>,
+}
+
+/// An entry that is not imported yet.
+struct QueuedImport {
+    position: u32,
+    entry: ExportedEntry,
+    /// Its shard does not know the time of day, so the expiry is sent as a time to live.
+    relative: bool,
+    /// Its batch was refused as a whole, perhaps for another entry.
+    alone: bool,
+    /// The fill token of an earlier attempt. The leader gives no second one while this one is valid.
+    token: Option<u64>,
+}
+
+/// What one attempt did with an entry.
+#[derive(Clone, Copy)]
+enum Stored {
+    Written,
+    Present,
+    NeedsPiece(u64),
+}
+
+type Attempted = Vec<(QueuedImport, Result<Stored, Error>)>;
+
+impl QueuedImport {
+    /// Only a fill stores a soft expiry and a cost. The cost matters only to a value that is ever refreshed.
+    fn needs_fill(&self) -> bool {
+        let ExportedEntry { stale_at_ms, expire_at_ms, cost_ms, .. } = self.entry;
+        self.entry.form == ExportedForm::String
+            && (stale_at_ms.is_some() || (cost_ms > 0 && expire_at_ms.is_some()))
+    }
+
+    fn expiry(&self, now_unix_ms: u64) -> Expiry {
+        match self.entry.expire_at_ms {
+            None => Expiry::Never,
+            Some(at_ms) if self.relative => Expiry::AfterMs(remaining_ms(at_ms, now_unix_ms)),
+            Some(at_ms) => Expiry::AtMs(at_ms),
+        }
+    }
+
+    fn set(&self, now_unix_ms: u64) -> Command {
+        let (key, value) = (self.entry.key.clone(), self.entry.value.clone());
+        let (expiry, condition) = (self.expiry(now_unix_ms), Condition::IfAbsent);
+        match self.entry.form {
+            ExportedForm::String => Command::Set(Set { key, value, expiry, condition }),
+            ExportedForm::Piece | ExportedForm::Tree(_) => {
+                let piece = match self.relative {
+                    true => CollectionPiece::dated(value.data, now_unix_ms),
+                    false => value.data,
+                };
+                Command::RestorePiece(RestorePiece { key, piece, expiry })
+            }
+        }
+    }
+
+    fn fill(&self, token: u64, now_unix_ms: u64) -> Command {
+        Command::Fill(Fill {
+            key: self.entry.key.clone(),
+            value: self.entry.value.clone(),
+            soft_ms: self.entry.stale_at_ms.map(|at_ms| remaining_ms(at_ms, now_unix_ms)),
+            expiry: self.expiry(now_unix_ms),
+            cost_ms: self.entry.cost_ms.into(),
+            token,
+            since: None,
+        })
+    }
+
+    /// Prepares another attempt after a rejection; false if none can succeed.
+    fn prepare_retry(&mut self, error: &Error) -> bool {
+        match error.reason {
+            Reason::NoWallTime => self.relative = true,
+            Reason::OutdatedToken => self.token = None,
+            Reason::DeadlineBeforePropose => {}
+            _ if error.retryable() => {}
+            _ if self.alone || self.needs_fill() => return false,
+            _ => self.alone = true,
+        }
+        true
+    }
+}
+
+/// At least 1: commands refuse a time to live of 0.
+fn remaining_ms(at_ms: u64, now_unix_ms: u64) -> u64 {
+    at_ms.saturating_sub(now_unix_ms).max(1)
+}
+
+fn stored(answer: Result<ShardAnswer, Error>) -> Result<Stored, Error> {
+    match answer? {
+        ShardAnswer::Written(Reply::Set { .. }) => Ok(Stored::Written),
+        ShardAnswer::Written(Reply::ConditionFailed { .. }) => Ok(Stored::Present),
+        ShardAnswer::Written(Reply::Integer { value, .. }) => {
+            Ok(Stored::NeedsPiece(value.cast_unsigned()))
+        }
+        _ => Err(ShardAnswer::mismatch()),
+    }
+}
+
+impl Imported {
+    /// Counts the result of an attempt. Returns the entry and the error if the entry is to be tried again.
+    fn count(
+        &mut self,
+        mut pending: QueuedImport,
+        result: Result<Stored, Error>,
+    ) -> Option<(QueuedImport, Error)> {
+        match result {
+            Ok(Stored::Written) => self.written += 1,
+            Ok(Stored::NeedsPiece(number)) => self.incomplete.push((pending.position, number)),
+            Ok(Stored::Present) | Err(Error { reason: Reason::WrongKind, .. }) => self.present += 1,
+            // A second write could undo a delete that followed the first. The caller decides.
+            Err(error) if error.outcome() == Outcome::Unknown => {
+                self.unfinished.push(pending.position);
+                self.unfinished_because = Some(error);
+            }
+            Err(error) => {
+                if pending.prepare_retry(&error) {
+                    return Some((pending, error));
+                }
+                self.refused += 1;
+                self.refusal = Some(error);
+            }
+        }
+        None
+    }
+}
+
+impl<G: LocalGroup> Inner<G> {
+    /// See `Admin::import`. Rejected entries are retried until shortly before the deadline.
+    pub(crate) async fn import(&self, import: Import, deadline: Instant) -> Imported {
+        let began = now();
+        // An attempt that starts later is likely to be cut off by the deadline, with an unknown outcome.
+        let retry_until = began + deadline.saturating_duration_since(began) * 3 / 4;
+        let pending = import.entries.into_iter().zip(0..).map(|(entry, position)| QueuedImport {
+            position,
+            entry,
+            relative: false,
+            alone: false,
+            token: None,
+        });
+        let mut pending: Vec<QueuedImport> = pending.collect();
+        let mut imported = Imported::default();
+        loop {
+            let now_unix_ms = import.now_unix_ms.saturating_add(millis(now() - began));
+            let attempted = self.attempt_all(pending, now_unix_ms, deadline).await;
+            let mut last_error = None;
+            pending = Vec::new();
+            for (entry, result) in attempted {
+                if let Some((entry, error)) = imported.count(entry, result) {
+                    pending.push(entry);
+                    last_error = Some(error);
+                }
+            }
+            let Some(error) = last_error else { return imported };
+            let pause = error.retry_after.unwrap_or_default().max(RETRY_PAUSE);
+            if now() + pause >= retry_until {
+                imported.unfinished.extend(pending.iter().map(|entry| entry.position));
+                imported.unfinished_because.get_or_insert(error);
+                return imported;
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// One attempt for each entry.
+    async fn attempt_all(
+        &self,
+        pending: Vec<QueuedImport>,
+        now_unix_ms: u64,
+        deadline: Instant,
+    ) -> Attempted {
+        let options = &self.dispatcher.options;
+        let batch_max = options
+            .limits
+            .within(RequestLimits::SMALL)
+            .transaction_operations_max
+            .min(options.admission.requests_max);
+        let (mut attempts, mut batch, mut plain_bytes) = (Vec::new(), Vec::new(), 0);
+        for entry in pending {
+            if entry.needs_fill() {
+                attempts.push(self.attempt_fill(entry, now_unix_ms, deadline).boxed());
+            } else if entry.alone {
+                attempts.push(self.attempt_sets(vec![entry], now_unix_ms, deadline).boxed());
+            } else {
+                plain_bytes += entry.entry.value.plain_len();
+                batch.push(entry);
+            }
+            // The check of a batch decompresses its values without a pause.
+            if batch.len() == batch_max || plain_bytes >= TRANSACTION_BYTES_MAX {
+                plain_bytes = 0;
+                let batch = std::mem::take(&mut batch);
+                attempts.push(self.attempt_sets(batch, now_unix_ms, deadline).boxed());
+            }
+        }
+        if !batch.is_empty() {
+            attempts.push(self.attempt_sets(batch, now_unix_ms, deadline).boxed());
+        }
+        stream::iter(attempts).buffered(IN_FLIGHT_MAX).concat().await
+    }
+
+    async fn attempt_sets(
+        &self,
+        batch: Vec<QueuedImport>,
+        now_unix_ms: u64,
+        deadline: Instant,
+    ) -> Attempted {
+        // The largest piece exceeds the limit of a request with several operations.
+        if let [only] = &batch[..]
+            && only.entry.form == ExportedForm::Piece
+        {
+            let answer = self.execute_unchanged(only.set(now_unix_ms).into(), deadline).await;
+            return batch
+                .into_iter()
+                .zip([stored(answer.and_then(Response::into_shard))])
+                .collect();
+        }
+        let steps = batch.iter().map(|entry| TransactionStep::Write(entry.set(now_unix_ms)));
+        let operation = Operation::Multi(Multi { steps: steps.collect(), ..Multi::default() });
+        let answers = match self.execute_unchanged(operation, deadline).await {
+            Ok(Response::Multi(answers)) if answers.len() == batch.len() => answers,
+            Ok(_) => vec![Err(ShardAnswer::mismatch()); batch.len()],
+            Err(error) => vec![Err(error); batch.len()],
+        };
+        batch.into_iter().zip(answers.into_iter().map(stored)).collect()
+    }
+
+    async fn attempt_fill(
+        &self,
+        mut entry: QueuedImport,
+        now_unix_ms: u64,
+        deadline: Instant,
+    ) -> Attempted {
+        let result = self.fill_if_absent(&mut entry, now_unix_ms, deadline).await;
+        vec![(entry, result)]
+    }
+
+    /// A fill has no condition, but its token is outdated by any write to the key.
+    async fn fill_if_absent(
+        &self,
+        entry: &mut QueuedImport,
+        now_unix_ms: u64,
+        deadline: Instant,
+    ) -> Result<Stored, Error> {
+        if entry.token.is_none() {
+            entry.token = self.token_if_absent(&entry.entry, deadline).await?;
+        }
+        let Some(token) = entry.token else { return Ok(Stored::Present) };
+        let fill = entry.fill(token, now_unix_ms).into();
+        stored(self.execute_unchanged(fill, deadline).await?.into_shard())
+    }
+
+    /// A fill token; `None` if the key exists.
+    async fn token_if_absent(
+        &self,
+        entry: &ExportedEntry,
+        deadline: Instant,
+    ) -> Result<Option<u64>, Error> {
+        // First, because `GetOrFill` of a stale value would take the token that a client needs to refresh it.
+        let inspect = Query::Inspect(Inspect { key: entry.key.clone() });
+        let inspect = Operation::read(inspect, Consistency::Linearizable);
+        let found = self.execute_unchanged(inspect, deadline).await?.into_shard()?;
+        if matches!(found, ShardAnswer::Read { answer: Answer::Meta(Some(_)), .. }) {
+            return Ok(None);
+        }
+        let ask = GetOrFill { key: entry.key.clone(), wait_ms: 0, stale_ok: true, beta_milli: 0 };
+        let answer = self.execute_unchanged(ShardOp::GetOrFill(ask).into(), deadline).await?;
+        let ShardAnswer::Fill(answer) = answer.into_shard()? else {
+            return Err(ShardAnswer::mismatch());
+        };
+        match *answer {
+            FillAnswer::Fill { token, found: None, .. } => Ok(Some(token)),
+            FillAnswer::Fill { .. } | FillAnswer::Hit(_) | FillAnswer::Stale { .. } => Ok(None),
+            // The client that fills the key may fail, so the key does not count as present yet.
+            FillAnswer::Busy => Err(Error::exhausted(Resource::KeyFills, 1)),
+        }
+    }
+
+    /// Executes an operation without the node's default TTL, and under no limits but those of the log's format.
+    pub(crate) async fn execute_unchanged(
+        &self,
+        operation: Operation,
+        deadline: Instant,
+    ) -> Result<Response, Error> {
+        let RequestLimits { value_bytes: value_max, request_bytes: request_max, .. } =
+            RequestLimits::CEILING;
+        let limits = Limits { value_max, request_max, ttl_max: Duration::MAX, ..Limits::default() };
+        let cache = CacheSettings { default_ttl: Duration::ZERO, ..self.dispatcher.options.cache };
+        let (arrived, budget) = (now(), ReplyBudget::default());
+        let request = Request {
+            operation,
+            request_id: None,
+            arrived,
+            deadline,
+            extension_s: 0,
+            span: Default::default(),
+            trace: 0,
+            budget,
+        };
+        self.execute_with(request, (&limits, &cache), None).await
+    }
+}

@@ -1,0 +1,234 @@
+//! Restores the keys of a shard that lost its majority from a replica that was set aside.
+//!
+//! The keys are imported (`import`) through the log of the group that serves the shard now. Keys written since the
+//! loss are kept.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use raftcache_admin_model::{ImportCheck, ImportNeeds, ShardRecovery, ShardUsage, capacity_error};
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_core::cluster::machine::Order;
+use raftcache_core::shard::machine::{ExportLimits, ExportedEntry, ExportedForm, Machine};
+use raftcache_core::shard::pieces::PieceSource;
+use raftcache_core::text::units::time::millis;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{Error, Generation, Reason, ReplicaId, ShardId, SlotSet};
+use raftcache_storage::tier;
+
+use crate::admin::import::{Import, Imported};
+use crate::control::survivor_cache::{Survivor, SurvivorState};
+use crate::execute::Inner;
+use crate::routing::local_group::LocalGroup;
+
+/// A batch starts only if at least this much time is left, which is more than a batch takes.
+const PORTION_TIME: Duration = Duration::from_secs(2);
+/// Entries that are imported together.
+const PORTION: ExportLimits = ExportLimits { writes_max: 1_024, bytes_max: 512 * 1024 };
+
+/// The request of `Admin::recover_shard`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RecoverShard {
+    pub shard: ShardId,
+    /// The replica to restore from; by default the one set aside last.
+    pub replica: Option<ReplicaId>,
+    /// The cursor of the previous answer; 0 to start.
+    pub next: u32,
+    /// Restore the keys even if the cluster lacks the capacity.
+    pub allow_eviction: bool,
+}
+
+impl<G: LocalGroup> Inner<G> {
+    /// See `Admin::recover_shard`.
+    pub(crate) async fn recover_shard(
+        &self,
+        recover: RecoverShard,
+        deadline: Instant,
+    ) -> Result<ShardRecovery, Error> {
+        let RecoverShard { shard, replica, next, .. } = recover;
+        let refused = |what: &str| {
+            let problem = format!("{what} {}", shard.0);
+            Error::from(Reason::InvalidArgument { field: "shard", problem })
+        };
+        let mut table = match replica {
+            None => Box::pin(self.give_up_stopped(shard, deadline)).await?,
+            Some(_) => self.dispatcher.router.table(),
+        };
+        let placement = table.shards.get(&shard).ok_or_else(|| refused("there is no shard"))?;
+        if placement.waits {
+            table = self.control.order(Order::RestartShard(shard), deadline).await?;
+        } else if placement.generation <= Generation(1) {
+            // Any set-aside replica is older than the shard's current state.
+            return Err(refused("there was no loss of majority in shard"));
+        }
+        let mut survivor = self.control.survivor(shard, replica, deadline).await?;
+        // Slots that had migrated by then live elsewhere, and their keys may have been deleted there.
+        let lost = table.shards.get(&shard).map(|placement| placement.genesis.slots.clone());
+        let lost = lost.ok_or_else(|| refused("there is no more shard"))?;
+        let recovery = self.write_back(&survivor, (recover, lost), deadline).await;
+        if !recovery.as_ref().is_ok_and(|recovery| recovery.next.is_some()) {
+            survivor.state = None;
+            survivor.permit.free().await;
+        }
+        recovery.inspect_err(|error| {
+            tracing::warn!(%error, shard = shard.0, next, "shard recovery did not finish");
+        })
+    }
+
+    async fn write_back(
+        &self,
+        survivor: &Survivor,
+        (RecoverShard { shard, next, allow_eviction, .. }, lost): (RecoverShard, SlotSet),
+        deadline: Instant,
+    ) -> Result<ShardRecovery, Error> {
+        let mut recovery = ShardRecovery {
+            shard,
+            replica: survivor.replica,
+            set_aside_unix_ms: survivor.set_aside_unix_ms,
+            written: 0,
+            present: 0,
+            refused: 0,
+            evicted: 0,
+            undecided: survivor.state.as_ref().map_or(0, |state| undecided_writes(&state.machine)),
+            skipped_entries: survivor.skipped_entries.clone(),
+            next: Some(next),
+        };
+        let Some(state) = &survivor.state else { return Ok(recovery) };
+        let read_at = now();
+        let before = match next == 0 && !allow_eviction {
+            true => self.check_capacity_for(state, &lost, deadline).await?,
+            false => self.usage().await,
+        };
+        // The last portion needs time to wait for a shard that refuses writes for a while.
+        let reserve = PORTION_TIME.max(deadline.saturating_duration_since(read_at) / 3);
+        let (machine, taken_ms) = (&state.machine, survivor.set_aside_unix_ms);
+        let mut places = (next..machine.places()).peekable();
+        while recovery.next.is_some() {
+            let at_ms = state.log_time_ms + millis(now() - read_at);
+            let exported = machine.export(&mut places, at_ms, taken_ms, PORTION);
+            let stored = tier::read_bulk(exported.cold()).await;
+            let stored =
+                stored.map_err(|error| Reason::StorageFailed { detail: error.to_string() })?;
+            let mut entries = exported.fill(stored);
+            entries.retain(|entry| lost.contains(slot_of(&entry.key)));
+            let now_unix_ms = machine.wall_time_at(at_ms, taken_ms);
+            let import = Import { entries, now_unix_ms };
+            let Some(imported) = self.import_portion(import, reserve, deadline).await? else {
+                break;
+            };
+            // Not retried here: after an unknown outcome, a second write could undo a client's delete.
+            if let Some(error) = imported.unfinished_because {
+                return Err(error);
+            }
+            recovery.written += imported.written;
+            recovery.present += imported.present;
+            recovery.refused += imported.refused + imported.incomplete.len() as u64;
+            recovery.next = places.peek().copied();
+            if now() + reserve > deadline {
+                break;
+            }
+        }
+        recovery.evicted = self.usage().await.evicted_since(&before).into_values().sum();
+        Ok(recovery)
+    }
+
+    /// Imports a batch, or the pieces of a large collection. `None` if only `reserve` is left before the last piece.
+    /// The shard keeps the earlier pieces, so the next call continues there.
+    async fn import_portion(
+        &self,
+        import: Import,
+        reserve: Duration,
+        deadline: Instant,
+    ) -> Result<Option<Imported>, Error> {
+        let [entry @ ExportedEntry { form: ExportedForm::Tree(tree), .. }] = &import.entries[..]
+        else {
+            return Ok(Some(self.import(import, deadline).await));
+        };
+        let (mut pieces, mut number, began) = (PieceSource::new(tree.clone()), 0, now());
+        loop {
+            let entries = vec![entry.with_piece(pieces.piece(number)?)];
+            let now_unix_ms = import.now_unix_ms + millis(now() - began);
+            let imported = self.import(Import { entries, now_unix_ms }, deadline).await;
+            let Some(&(_, needed)) = imported.incomplete.first() else { return Ok(Some(imported)) };
+            // The first piece may only have found the place to continue.
+            if number > 0 && now() + reserve > deadline {
+                return Ok(None);
+            }
+            number = needed;
+        }
+    }
+
+    /// Refuses a recovery that would evict. Returns the usage that it saw.
+    async fn check_capacity_for(
+        &self,
+        survivor: &SurvivorState,
+        lost: &SlotSet,
+        deadline: Instant,
+    ) -> Result<ShardUsage, Error> {
+        let SurvivorState { machine, log_time_ms } = survivor;
+        let mut needs = ImportNeeds::default();
+        needs.add_all(machine.entries(), lost, *log_time_ms);
+        let mut check = self.check_needs(&needs).await;
+        if check.shortage.is_some() {
+            // Keys written since the loss need no further capacity.
+            let exist = |keys: Vec<Bytes>| async move { self.exist(&keys, deadline).await };
+            needs = ImportNeeds::default();
+            needs.add_absent(machine.entries(), lost, *log_time_ms, exist).await?;
+            check = self.check_needs(&needs).await;
+        }
+        check.shortage.map_or(Ok(check.usage), |shortage| Err(capacity_error(&shortage)))
+    }
+
+    async fn check_needs(&self, needs: &ImportNeeds) -> ImportCheck {
+        self.check_import(&needs.bytes, &needs.keys).await.with_unspillable(&needs.unspillable)
+    }
+}
+
+/// The writes of the prepared batch. The other participants may have aborted it, so it is never restored (INV-9).
+fn undecided_writes(machine: &Machine) -> u64 {
+    machine.prepared().map_or(0, |prepare| prepare.body.writes().count() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use raftcache_core::shard::machine::MachineConfig;
+    use raftcache_core::types::batch_commit::{CommitDecision, CommitId, Participant};
+    use raftcache_core::types::commands::{
+        CommitRecord, Prepare, PrepareBody, PreparedRequest, PreparedWrite,
+    };
+    use raftcache_core::types::{Batch, Command, Condition, Delete, Level, RoutingEpoch};
+
+    use super::*;
+
+    #[test]
+    fn the_writes_of_a_batch_are_undecided_until_it_finishes() {
+        let mut machine = Machine::new(MachineConfig {
+            bytes_max: 1 << 20,
+            hash_seed: 1,
+            owned: SlotSet::all(),
+            versions_from: 0,
+            migrations_after: Default::default(),
+            level: Level::THREE,
+        });
+        let command = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
+        let writes = [1, 2].map(|version| PreparedWrite { version, command: command.clone() });
+        let body = PrepareBody {
+            last_version: 2,
+            slots: SlotSet::all(),
+            requests: vec![PreparedRequest { writes: writes.into(), reply: None }],
+            ..PrepareBody::default()
+        };
+        let participants =
+            [0, 1].map(|n| Participant { shard: ShardId(n), generation: Generation(1) }).into();
+        let batch = CommitId::default();
+        let prepare = Arc::new(Prepare { batch, participants, epoch: RoutingEpoch(1), body });
+        let finish = CommitRecord::Finish { batch, decision: CommitDecision::Abort };
+        for (index, record, undecided) in [(1, CommitRecord::Prepare(prepare), 2), (2, finish, 0)] {
+            let entry = Batch { writes: vec![Command::from(record).into()], ..Batch::default() };
+            machine.apply_at(index, &entry, &mut Vec::new());
+            assert_eq!(undecided_writes(&machine), undecided);
+        }
+    }
+}

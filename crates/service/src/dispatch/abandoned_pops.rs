@@ -1,0 +1,258 @@
+//! Takes back the pops whose replies reach nobody (docs/adr/0029-blocking.md).
+//!
+//! A pop is abandoned if its client leaves, or is told `Unknown` and has no request id to retry with. The node then sends
+//! `PutBack` in the background. It keeps the pop's request id in use meanwhile, so the shard keeps the reply.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use prometheus::IntCounterVec;
+use raftcache_base::metrics::Metrics;
+use raftcache_base::reply_budget::delivery::{Recipient, UndeliveredPop};
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::runtime::task::spawn;
+use raftcache_core::redis::pops::{is_revocable, needs_client, put_backs};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::commands::PutBack;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::limits::{ABANDONED_POPS_MAX, PUT_BACK_MS_MAX};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    CallerRequestId, Command, Error, Level, Outcome, Reason, Reply, RequestId, Sent, ShardAnswer,
+    ShardId, ShardOp,
+};
+use tokio::task::JoinHandle;
+
+use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
+use crate::metrics::ServiceMetrics;
+use crate::request::Caller;
+use crate::retries::attempts::Attempts;
+use crate::retries::request_ids::IssuedId;
+use crate::routing::local_group::LocalGroup;
+
+/// A frame that gets no answer must not use up the whole time of a put-back.
+const RUN_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a stopping node waits for its put-backs.
+const SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
+
+/// What became of an abandoned pop. With several keys, the greatest counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PutBackResult {
+    NothingTaken,
+    PutBack,
+    KeyDeleted,
+    Failed,
+}
+
+/// The labels of `PutBackResult`.
+const RESULTS: [&str; 4] = ["nothing_taken", "put_back", "key_deleted", "failed"];
+
+/// The put-backs of a node.
+pub(crate) struct AbandonedPops {
+    // parking_lot: never held across an await.
+    tasks: Mutex<Vec<JoinHandle<Option<()>>>>,
+    results: IntCounterVec,
+}
+
+impl AbandonedPops {
+    pub(crate) fn new(metrics: &Metrics) -> Self {
+        let results = metrics.of::<ServiceMetrics>().abandoned_pops.clone();
+        // An alert on an increase needs the series before the first failure.
+        for result in RESULTS {
+            results.with_label_values(&[result]);
+        }
+        AbandonedPops { tasks: Mutex::default(), results }
+    }
+
+    fn count(&self, result: PutBackResult) {
+        self.results.with_label_values(&[RESULTS[result as usize]]).inc();
+    }
+
+    pub(crate) async fn shutdown(&self) {
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        let aborts = Vec::from_iter(tasks.iter().map(JoinHandle::abort_handle));
+        let mut all = join_all(tasks);
+        if tokio::time::timeout(SHUTDOWN_WAIT, &mut all).await.is_err() {
+            let pops = aborts.iter().filter(|task| !task.is_finished()).count();
+            tracing::warn!(pops, "the node stops before abandoned pops are put back");
+            aborts.iter().for_each(tokio::task::AbortHandle::abort);
+            all.await;
+        }
+    }
+}
+
+/// Whether the shard request may pop for a client that has left, so that no attempt may start.
+#[inline]
+pub(crate) fn is_unwanted(request: &ShardRequest) -> bool {
+    request.caller.budget.recipient().is_some_and(Recipient::has_left)
+        && matches!(&request.operation, ShardOp::Write(write) if needs_client(&write.command))
+        && !is_disabled(Safeguard::AbandonedPops)
+}
+
+/// A pop under one of the node's request ids, from its first attempt to its delivery. Dropping it abandons it.
+pub(crate) struct OpenPop<G: LocalGroup> {
+    dispatcher: Weak<Dispatcher<G>>,
+    /// Taken on drop.
+    issued: Option<IssuedId<'static>>,
+    pub(crate) id: RequestId,
+    part: u16,
+    command: Command,
+    /// An attempt is in flight, was applied, or has an unknown outcome.
+    pub(crate) may_be_applied: bool,
+    /// The shard that answered, and the bytes of its reply.
+    answered: Option<(ShardId, usize)>,
+    /// The further shards that remember the reply of a cross-shard pop.
+    pub(crate) other_shards: BTreeSet<ShardId>,
+}
+
+impl<G: LocalGroup> OpenPop<G> {
+    /// `None` unless the shard request is a pop that can be abandoned. A caller with a request id can fetch its reply later.
+    ///
+    /// # Errors
+    /// The node has no free request id.
+    #[inline]
+    pub(crate) fn of<'a>(
+        dispatcher: &Dispatcher<G>,
+        request: &'a ShardRequest,
+    ) -> Result<Option<(Box<Self>, &'a Recipient)>, Error> {
+        let (Some(recipient), None, ShardOp::Write(write)) =
+            (request.caller.budget.recipient(), request.caller.request_id, &request.operation)
+        else {
+            return Ok(None);
+        };
+        if !is_revocable(&write.command) || is_disabled(Safeguard::AbandonedPops) {
+            return Ok(None);
+        }
+        let issued =
+            dispatcher.ids.take_owned().map_err(|error| dispatcher.measures.refused(error))?;
+        let pop = OpenPop {
+            dispatcher: dispatcher.acknowledger.dispatcher(),
+            id: issued.id(),
+            issued: Some(issued),
+            part: request.caller.part,
+            command: write.command.clone(),
+            may_be_applied: false,
+            answered: None,
+            other_shards: BTreeSet::new(),
+        };
+        Ok(Some((Box::new(pop), recipient)))
+    }
+
+    pub(crate) fn on_failure(&mut self, recipient: &Recipient, error: &Error, earlier: &Attempts) {
+        self.may_be_applied =
+            earlier.may_have_been_proposed() || error.outcome() == Outcome::Unknown;
+        // The pop may be waiting for the acknowledgement of its own pipeline's earlier replies.
+        if error.reason.awaits_acknowledgement()
+            && !(recipient.has_left() && needs_client(&self.command))
+        {
+            recipient.confirm();
+        }
+    }
+
+    pub(crate) fn on_answer(
+        mut self: Box<Self>,
+        recipient: &Recipient,
+        shard: ShardId,
+        bytes: usize,
+    ) {
+        self.answered = Some((shard, bytes));
+        recipient.add(self);
+    }
+}
+
+impl<G: LocalGroup> UndeliveredPop for OpenPop<G> {
+    fn confirm(mut self: Box<Self>) {
+        self.may_be_applied = false;
+        if let Some((shard, bytes @ 1..)) = self.answered
+            && let Some(dispatcher) = self.dispatcher.upgrade()
+        {
+            for shard in self.other_shards.iter().copied().chain([shard]) {
+                dispatcher.acknowledger.on_answer(self.id, shard, &self.command, || bytes);
+            }
+        }
+    }
+}
+
+impl<G: LocalGroup> Drop for OpenPop<G> {
+    fn drop(&mut self) {
+        let Some(issued) = self.issued.take().filter(|_| self.may_be_applied) else { return };
+        let Some(dispatcher) = self.dispatcher.upgrade() else { return };
+        let commands = put_backs(&self.command, self.id, self.part);
+        let mut tasks = dispatcher.abandoned.tasks.lock();
+        if tasks.len() >= tasks.capacity().min(ABANDONED_POPS_MAX) {
+            tasks.retain(|task| !task.is_finished());
+        }
+        if tasks.len() >= ABANDONED_POPS_MAX
+            || dispatcher.ids.are_scarce()
+            || tokio::runtime::Handle::try_current().is_err()
+        {
+            return dispatcher.abandoned.count(PutBackResult::Failed);
+        }
+        tasks.push(spawn("put back", take_back(Arc::clone(&dispatcher), issued, commands)));
+    }
+}
+
+impl<G: LocalGroup> std::fmt::Debug for OpenPop<G> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "OpenPop({:?})", self.id)
+    }
+}
+
+async fn take_back<G: LocalGroup>(
+    dispatcher: Arc<Dispatcher<G>>,
+    issued: IssuedId<'static>,
+    commands: Vec<PutBack>,
+) {
+    let deadline = now() + Duration::from_millis(PUT_BACK_MS_MAX);
+    let slots = Vec::from_iter(commands.iter().map(|command| slot_of(&command.key)));
+    let mut result = PutBackResult::NothingTaken;
+    for command in commands {
+        result = result.max(match Box::pin(dispatcher.put_back(command, deadline)).await {
+            Ok(ShardAnswer::Written(Reply::Done)) => PutBackResult::PutBack,
+            Ok(ShardAnswer::Written(Reply::NotFound)) => PutBackResult::NothingTaken,
+            Ok(_) => PutBackResult::KeyDeleted,
+            Err(error) => {
+                tracing::debug!(%error, "an abandoned pop was not put back");
+                PutBackResult::Failed
+            }
+        });
+    }
+    dispatcher.abandoned.count(result);
+    let table = dispatcher.router.table();
+    let by_owner = BTreeMap::from_iter(slots.into_iter().map(|slot| (table.owner(slot), slot)));
+    for slot in by_owner.into_values() {
+        dispatcher.acknowledger.on_abandoned(&table, issued.id(), slot);
+    }
+}
+
+impl<G: LocalGroup> Dispatcher<G> {
+    async fn put_back(&self, command: PutBack, deadline: Instant) -> Result<ShardAnswer, Error> {
+        // An older build cannot decode the command.
+        self.router.table().level.allows(Level::PUT_BACKS)?;
+        let mut request =
+            ShardRequest::new(Command::PutBack(Box::new(command)), Caller::internal(deadline))?;
+        // INV-6: all runs share one request id, as the retries of a caller do.
+        let (issued, mut unknown_since) = (self.ids.take()?, None::<Instant>);
+        loop {
+            let began = now();
+            let sent = unknown_since.map_or(Sent::First, |at| Sent::First.again_after(began - at));
+            request.caller.request_id = Some(CallerRequestId { id: issued.id(), sent });
+            request.caller.deadline = deadline.min(began + RUN_TIMEOUT);
+            match self.run(&request).await {
+                Err(error)
+                    if now() < deadline && !matches!(error.reason, Reason::SessionExpired) =>
+                {
+                    if error.outcome() == Outcome::Unknown {
+                        unknown_since.get_or_insert(began);
+                    }
+                    tokio::time::sleep(error.retry_after.unwrap_or_default().max(RETRY_AFTER))
+                        .await;
+                }
+                result => return result,
+            }
+        }
+    }
+}

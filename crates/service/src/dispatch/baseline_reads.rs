@@ -1,0 +1,230 @@
+//! Reads several shards at one point in time, usually without a log entry (INV-9).
+//!
+//! A *baseline* is a log index that a shard had applied before a round of reads began. If no key has changed since its
+//! shard's baseline, all had their values at that beginning. Half a batch cannot show: once one shard has finished it, the
+//! others have prepared it, and the round waits for their locks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use raftcache_base::reply_budget::is_over_budget;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::keyspace::hash_key;
+use raftcache_core::shard::machine::version_epoch;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
+use raftcache_core::types::commands::LastChange;
+use raftcache_core::types::limits::ORDINARY_ENTRY_STEPS_MAX;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    Answer, Command, Consistency, Error, Freshness, Query, Reply, ShardAnswer, ShardId,
+    Transaction, TransactionStep,
+};
+
+use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
+use crate::dispatch::indexed::Indexed;
+use crate::dispatch::multi::{refuse_behind_first, result_of_step};
+use crate::request::{Caller, StepResult};
+use crate::routing::local_group::LocalGroup;
+use crate::routing::router::Route;
+
+/// Rounds before the reads join a batch.
+const ROUNDS_MAX: usize = 3;
+/// Keys of one `LastChange`.
+const CHECKED_KEYS_MAX: usize = 4 * 1024;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct ReadBaseline {
+    /// A new generation has another log, and a higher version epoch.
+    epoch: u32,
+    index: u64,
+}
+
+impl ReadBaseline {
+    fn of(freshness: &Freshness) -> Self {
+        ReadBaseline { epoch: version_epoch(freshness.version), index: freshness.index }
+    }
+}
+
+/// The latest baseline of each shard. Held for moments.
+#[derive(Debug, Default)]
+pub(crate) struct ReadBaselines(Mutex<BTreeMap<ShardId, ReadBaseline>>);
+
+/// The reads of one shard.
+struct BaselinePart {
+    shard: ShardId,
+    reads: Indexed<Query>,
+    checks: Vec<Query>,
+    baseline: Option<ReadBaseline>,
+    /// Empty until they are read, and once they are outdated.
+    results: Vec<StepResult>,
+    /// Its results are errors, which need no validation.
+    has_failed: bool,
+}
+
+impl BaselinePart {
+    fn new(table: &RoutingTable, shard: ShardId, reads: Indexed<Query>) -> Self {
+        let seed = table.shards.get(&shard).map_or(0, |placement| placement.hash_seed);
+        let keys = Vec::from_iter(reads.items.iter().flat_map(Query::keys));
+        let checks = Vec::from_iter(keys.chunks(CHECKED_KEYS_MAX).map(|keys| {
+            let hashed = keys.iter().map(|key| (hash_key(key, seed), slot_of(key)));
+            Query::LastChange(Arc::new(LastChange::new(keys[0].clone(), seed, hashed)))
+        }));
+        BaselinePart {
+            shard,
+            reads,
+            checks,
+            baseline: None,
+            results: Vec::new(),
+            has_failed: false,
+        }
+    }
+
+    fn discard_results(&mut self, caller: &Caller) {
+        let lengths = self.results.drain(..).flatten().map(|answer| answer.payload_bytes());
+        lengths.filter(|bytes| *bytes > 0).for_each(|bytes| caller.budget.release(bytes));
+    }
+
+    /// Whether the results held at the baseline, by the answers to `checks`. Moves the baseline, and drops outdated results.
+    fn validate(&mut self, checked: Vec<StepResult>, caller: &Caller) -> Result<bool, Error> {
+        let (mut changed, mut until) = (None, ReadBaseline { epoch: u32::MAX, index: u64::MAX });
+        for result in checked {
+            let ShardAnswer::Read { answer: Answer::Size(index), freshness } = result? else {
+                return Err(ShardAnswer::mismatch());
+            };
+            let at = ReadBaseline::of(&freshness);
+            (changed, until) = (changed.max(Some(ReadBaseline { index, ..at })), until.min(at));
+        }
+        let is_unchanged = |at: ReadBaseline| changed <= Some(at) && at <= until;
+        let baseline_holds = self.baseline.replace(until).is_some_and(is_unchanged)
+            || is_disabled(Safeguard::BaselinesFirst);
+        let is_current = self.results.iter().all(|result| match result {
+            Ok(ShardAnswer::Read { freshness, .. }) => is_unchanged(ReadBaseline::of(freshness)),
+            // An error such as `WrongKind` has no index, but it came between the baseline and the check.
+            _ => baseline_holds,
+        });
+        if !is_current {
+            self.discard_results(caller);
+        }
+        Ok(is_current && baseline_holds)
+    }
+}
+
+impl<G: LocalGroup> Dispatcher<G> {
+    /// The results of linearizable reads, by place. `parts` were split by `table`, and have no writes.
+    pub(crate) fn reads_at_once<'a>(
+        &'a self,
+        table: &'a Arc<RoutingTable>,
+        parts: Vec<(ShardId, Indexed<TransactionStep>)>,
+        consistency: Consistency,
+        caller: &'a Caller,
+    ) -> BoxFuture<'a, Vec<StepResult>> {
+        let mut parts =
+            Vec::from_iter(parts.into_iter().map(|(shard, Indexed { indices, items })| {
+                let queries = items.into_iter().map(|step| match step {
+                    TransactionStep::Read(query) => query,
+                    TransactionStep::Write(_) => unreachable!("no step writes"),
+                });
+                BaselinePart::new(table, shard, Indexed { indices, items: queries.collect() })
+            }));
+        Box::pin(async move {
+            if self.read_by_baselines(table, &mut parts, consistency, caller).await {
+                let indexed = |part: BaselinePart| Indexed {
+                    indices: part.reads.indices,
+                    items: part.results,
+                };
+                return Indexed::merge(parts.into_iter().map(indexed).collect());
+            }
+            parts.iter_mut().for_each(|part| part.discard_results(caller));
+            let queries = Indexed::merge(parts.into_iter().map(|part| part.reads).collect());
+            let count = queries.len();
+            let batched = Box::pin(self.read_in_batch(queries, caller)).await;
+            batched.unwrap_or_else(|error| vec![Err(error); count])
+        })
+    }
+
+    /// Whether the parts have results of one point in time.
+    async fn read_by_baselines(
+        &self,
+        table: &Arc<RoutingTable>,
+        parts: &mut [BaselinePart],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> bool {
+        {
+            let baselines = self.baselines.0.lock();
+            parts.iter_mut().for_each(|part| part.baseline = baselines.get(&part.shard).copied());
+        }
+        for _ in 0..ROUNDS_MAX {
+            let mut rounds = Vec::with_capacity(parts.len());
+            for part in parts.iter_mut().filter(|part| !part.has_failed) {
+                rounds.push(self.baseline_round(part, consistency, caller));
+            }
+            let stands = !join_all(rounds).await.contains(&false);
+            let newest = self.router.table();
+            // A read that has followed its key to another shard shows an index of another log.
+            if !Arc::ptr_eq(table, &newest)
+                && (table.last_migration != newest.last_migration || table.slots != newest.slots)
+            {
+                return false;
+            }
+            let learned = parts.iter().filter_map(|part| Some((part.shard, part.baseline?)));
+            self.baselines.0.lock().extend(learned);
+            if stands {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Reads the part unless it has results, and validates them.
+    async fn baseline_round(
+        &self,
+        part: &mut BaselinePart,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> bool {
+        let (count, mut checked) = (part.reads.items.len(), Vec::new());
+        if part.results.is_empty() {
+            let queries = [&part.reads.items[..], &part.checks[..]].concat();
+            part.results = match queries.len() > ORDINARY_ENTRY_STEPS_MAX {
+                true => Box::pin(self.many_reads(part.shard, queries, consistency, caller)).await,
+                false => self.reads(part.shard, queries, consistency, caller).await,
+            };
+            checked = part.results.split_off(count);
+            refuse_behind_first(&mut part.results, caller);
+        }
+        if checked.is_empty() || checked.iter().any(|one| one.as_ref().is_err_and(is_over_budget)) {
+            checked = self.reads(part.shard, part.checks.clone(), consistency, caller).await;
+        }
+        part.validate(checked, caller).unwrap_or_else(|error| {
+            part.discard_results(caller);
+            (part.results, part.has_failed) = (vec![Err(error); count], true);
+            true
+        })
+    }
+
+    async fn read_in_batch(
+        &self,
+        queries: Vec<Query>,
+        caller: &Caller,
+    ) -> Result<Vec<StepResult>, Error> {
+        let first = queries.first().and_then(Query::key).ok_or_else(ShardAnswer::mismatch)?;
+        let (route, count) = (Route::Slot(slot_of(first)), queries.len());
+        let steps = queries.into_iter().map(TransactionStep::Read).collect();
+        let operation =
+            Command::Transaction(Transaction { steps, ..Transaction::default() }).into();
+        let request = ShardRequest {
+            operation,
+            route,
+            caller: Caller { request_id: None, ..caller.clone() },
+        };
+        match self.run_spanning(&request).await? {
+            ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
+                Ok(replies.into_iter().map(result_of_step).collect())
+            }
+            _ => Err(ShardAnswer::mismatch()),
+        }
+    }
+}

@@ -1,0 +1,567 @@
+//! Runs one shard request on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
+//! passes.
+
+mod one_shard;
+mod spanning;
+
+use std::sync::Arc;
+
+use raftcache_base::reply_budget::delivery::Recipient;
+use raftcache_base::runtime::clock::{Instant, now};
+use raftcache_base::spare_memory::LargeRequestMemory;
+use raftcache_base::trace::{self, Stage, Tracer};
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::shard::keyspace::slot_of_position;
+use raftcache_core::types::error::RETRY_AFTER;
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    Consistency, Error, GetOrFill, GroupId, IdempotencyKey, NodeId, Origin, Query, Reason, Sent,
+    ShardAnswer, ShardId, ShardOp, Slot, Write,
+};
+
+use crate::cross_shard::Coordinator;
+use crate::dispatch::abandoned_pops::{AbandonedPops, OpenPop, is_unwanted};
+use crate::dispatch::acknowledger::Acknowledger;
+use crate::dispatch::baseline_reads::ReadBaselines;
+use crate::dispatch::measure::Measures;
+use crate::dispatch::spanning_scripts::SpanningScripts;
+use crate::forward::Forwarder;
+use crate::hot_keys::mitigator::Mitigator;
+use crate::request::reply_sizes::{self, Reservation};
+use crate::request::{Caller, StepResult};
+use crate::retries::attempts::{Attempts, RetryDecision, waits_at_leader};
+use crate::retries::request_ids::{IssuedId, RequestIds};
+use crate::routing::busy_shards::BusyShards;
+use crate::routing::local_group::LocalGroup;
+use crate::routing::router::{Located, Route, Router, Target};
+use crate::routing::status::StatusSource;
+use crate::service_options::Options;
+
+/// The `silent_ms` reported for a remote shard without a connected majority: connections take at least this long to
+/// notice.
+pub(crate) const NOT_CONNECTED_MS: u64 = 500;
+
+/// Sends requests to their shards, on this node or another, and retries them.
+pub(crate) struct Dispatcher<G> {
+    pub(crate) node: NodeId,
+    pub(crate) router: Arc<Router<G>>,
+    pub(crate) forwarder: Forwarder,
+    pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) spanning_scripts: SpanningScripts,
+    pub(crate) busy: Arc<BusyShards>,
+    pub(crate) ids: RequestIds,
+    pub(crate) acknowledger: Acknowledger<G>,
+    pub(crate) abandoned: AbandonedPops,
+    pub(crate) baselines: ReadBaselines,
+    pub(crate) measures: Measures,
+    pub(crate) mitigator: Mitigator,
+    pub(crate) tracer: Arc<Tracer>,
+    pub(crate) spare: LargeRequestMemory,
+    pub(crate) options: Options,
+    pub(crate) status: Arc<dyn StatusSource>,
+    /// Held by a scan of many keys while shards are asked, so a tokio lock: see `fan_out`.
+    pub(crate) long_scan: tokio::sync::Mutex<()>,
+}
+
+/// One operation on one shard, with its route.
+#[derive(Debug)]
+pub(crate) struct ShardRequest {
+    pub(crate) operation: ShardOp,
+    pub(crate) route: Route,
+    pub(crate) caller: Caller,
+}
+
+impl ShardRequest {
+    /// Routes an operation by its slot.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if it spans more than one slot.
+    pub(crate) fn new(operation: impl Into<ShardOp>, caller: Caller) -> Result<Self, Error> {
+        let operation = operation.into();
+        let Some(slot) = slot_of_operation(&operation) else {
+            let (field, problem) = ("command", "is not about one key or slot".to_owned());
+            return Err(Reason::InvalidArgument { field, problem }.into());
+        };
+        Ok(ShardRequest { operation, route: Route::Slot(slot), caller })
+    }
+}
+
+/// The one slot an operation is about.
+fn slot_of_operation(operation: &ShardOp) -> Option<Slot> {
+    match operation {
+        ShardOp::Write(write) => write.command.key().map(|key| slot_of(key)),
+        ShardOp::GetOrFill(ask) => Some(slot_of(&ask.key)),
+        ShardOp::Read { query, .. } => match query {
+            Query::Size(size) => size.slots.iter().next().filter(|_| size.slots.len() == 1),
+            Query::Scan(scan) => {
+                let (first, last) = (slot_of_position(scan.first), slot_of_position(scan.last));
+                (first == last).then_some(first)
+            }
+            of_one_key => of_one_key.key().map(|key| slot_of(key)),
+        },
+    }
+}
+
+/// The state of a shard request across its attempts.
+struct RetryState<'a, G: LocalGroup> {
+    request: &'a ShardRequest,
+    /// The shard request's caller, once long work has extended its deadline.
+    extended: Option<Box<Caller>>,
+    /// The node's own id, from the first attempt that needs it.
+    issued: Option<IssuedId<'a>>,
+    began: Instant,
+    attempts: Attempts,
+    /// The leader hint of the last reply.
+    hint: Option<NodeId>,
+    /// Node that failed last, without a hint.
+    avoid: Option<NodeId>,
+    /// The local replica knew no leader for too long.
+    doubt_local: bool,
+    /// A replica was too stale: ask the leader.
+    leader_only: bool,
+    /// The nodes that had no quorum since the last pause, while the cluster's breaker is open.
+    without_quorum: Vec<NodeId>,
+    /// A pop and its client. The pop's request id outlives this request, so that the node can put the elements back.
+    pop: Option<(Box<OpenPop<G>>, &'a Recipient)>,
+}
+
+impl<G: LocalGroup> Dispatcher<G> {
+    /// Runs a shard request to its end or its deadline.
+    ///
+    /// # Errors
+    /// The last attempt's error, a passed deadline, or the shard's refusal.
+    pub(crate) fn run(&self, request: &ShardRequest) -> impl Future<Output = StepResult> {
+        self.run_noting_target(request, None)
+    }
+
+    /// Runs a shard request to its end or its deadline. Sets `last` to the target of the last attempt.
+    pub(crate) async fn run_noting_target(
+        &self,
+        request: &ShardRequest,
+        mut last: Option<&mut Target>,
+    ) -> StepResult {
+        let mut retry = RetryState::new(request, OpenPop::of(self, request)?);
+        let mut first_time = Some(retry.began);
+        loop {
+            let at = self.router.locate(request.route);
+            let time = first_time.take().unwrap_or_else(now);
+            if retry.must_end(time, &self.busy, at.as_ref().ok()) {
+                let error = retry.attempts.expired(at.ok().map(|at| at.shard));
+                return Err(self.measures.refused(error));
+            }
+            let at = match at {
+                Ok(at) => at,
+                // The shard was removed: the caller finds the new owners of its slots.
+                Err(_) if matches!(request.route, Route::Shard(_)) && self.router.epoch().0 > 0 => {
+                    let epoch = self.router.epoch();
+                    match retry.attempts.give_up(Reason::NotOwner { epoch }.into()) {
+                        RetryDecision::Fail(error) => return Err(error),
+                        RetryDecision::Follow(_) | RetryDecision::Pause => continue,
+                    }
+                }
+                Err(seen) => {
+                    self.router.changed(None, None, seen, retry.caller().deadline).await;
+                    trace::report_stage(retry.began, Stage::Route);
+                    continue;
+                }
+            };
+            let believed = at.local.as_ref().and_then(LocalGroup::leader);
+            let target = self.target(&mut retry, &at);
+            if let Some(last) = &mut last {
+                **last = target;
+            }
+            retry.before_attempt();
+            let error = match self.attempt(&mut retry, &at, target).await {
+                Some(Ok(answer)) => {
+                    retry.on_answer(&self.acknowledger, at.shard, || answer.payload_bytes());
+                    return Ok(answer);
+                }
+                Some(Err(error)) => error,
+                None => self.no_target_error(&at),
+            };
+            retry.on_failure(&error);
+            if self.leaves_shard(request, &error) {
+                break;
+            }
+            match self.after_failure(&mut retry, &at, target, error) {
+                RetryDecision::Fail(error) => return Err(self.measures.refused(error)),
+                RetryDecision::Follow(leader) => retry.hint = Some(leader),
+                RetryDecision::Pause => {
+                    Box::pin(self.pause(&mut retry, &at, target, believed)).await
+                }
+            }
+            self.measures.retried.inc();
+        }
+        Box::pin(self.coordinate(&mut retry)).await
+    }
+
+    fn target(&self, retry: &mut RetryState<'_, G>, at: &Located<G>) -> Target {
+        if let Some(hint) = retry.hint.take() {
+            return self.router.to_hint(at, hint);
+        }
+        let turn = retry.attempts.pauses();
+        if retry.any_replica() {
+            return self.router.to_any(at, retry.avoid, turn);
+        }
+        self.router.to_leader(at, retry.avoid, turn, retry.doubt_local)
+    }
+
+    /// Makes one attempt; `None` if there is no target.
+    async fn attempt<'a>(
+        &'a self,
+        retry: &mut RetryState<'a, G>,
+        at: &Located<G>,
+        target: Target,
+    ) -> Option<Result<ShardAnswer, Error>> {
+        let operation = match target {
+            Target::Nowhere => return None,
+            Target::Local => retry.operation(&self.ids, self.options.local_ids),
+            Target::Remote(_) => retry.operation(&self.ids, true),
+        };
+        let operation = match operation {
+            Ok(operation) => operation,
+            Err(error) => return Some(Err(error)),
+        };
+        let caller = retry.caller();
+        let answer = match (target, &at.local) {
+            (Target::Remote(node), _) => {
+                let to = (at.group, at.shard);
+                // Boxed: an operation that is served here would carry its size.
+                Box::pin(self.forwarder.call(node, to, operation, caller)).await
+            }
+            (_, Some(local)) => self.serve_here(local, operation, caller).await,
+            (_, None) => return None,
+        };
+        if let (Ok(_), Target::Remote(node)) = (&answer, target)
+            && at.local.as_ref().and_then(LocalGroup::leader).is_none()
+            // A follower can serve a bounded read that was meant for the leader.
+            && !retry.request.operation.consistency().is_some_and(Consistency::any_replica)
+        {
+            self.router.learn_leader(at.group, node);
+        }
+        Some(answer.and_then(ShardAnswer::into_result))
+    }
+
+    /// Serves one operation on the local replica, if its answer fits the reply budget.
+    async fn serve_here(
+        &self,
+        local: &G,
+        operation: ShardOp,
+        caller: &Caller,
+    ) -> Result<ShardAnswer, Error> {
+        let Caller { deadline, budget, .. } = caller;
+        let none = || Error::from(Reason::Internal { detail: "one answer was due".to_owned() });
+        let answer = match operation {
+            ShardOp::Write(write) => {
+                let reservation = self.reserve_reply(local, &write, caller).await?;
+                let replies = local.write(vec![write], *deadline).await?;
+                let reply = replies.into_iter().next().ok_or_else(none)?;
+                reservation.answered(reply.payload_bytes());
+                ShardAnswer::Written(reply)
+            }
+            ShardOp::Read { query, consistency } => {
+                let is_part = matches!(query, Query::GetRange(_));
+                let (answers, freshness) =
+                    local.read(std::slice::from_ref(&query), consistency, *deadline).await?;
+                let answer = answers.into_iter().next().ok_or_else(none)?;
+                let answer = reply_sizes::read(budget, answer, is_part)?;
+                ShardAnswer::Read { answer, freshness }
+            }
+            ShardOp::GetOrFill(ask) => {
+                let fill_answer = Box::pin(local.get_or_fill(&ask, *deadline)).await?;
+                reply_sizes::fill_answer(budget, &fill_answer)?;
+                ShardAnswer::Fill(Box::new(fill_answer))
+            }
+        };
+        self.measures.answered(&answer);
+        Ok(answer)
+    }
+
+    /// Reserves reply budget for a write before it is proposed.
+    async fn reserve_reply(
+        &self,
+        local: &G,
+        write: &Write,
+        caller: &Caller,
+    ) -> Result<Reservation, Error> {
+        if !reply_sizes::returns_value(write) || reply_sizes::may_be_applied(write) {
+            return Reservation::new(&caller.budget, 0);
+        }
+        let lengths =
+            Box::pin(reply_sizes::lengths(local, std::slice::from_ref(write), caller.deadline))
+                .await;
+        let bytes = lengths.into_iter().sum();
+        match reply_sizes::too_long(write, bytes, self.router.request_limits().reply_bytes) {
+            Some(error) => Err(error),
+            None => Reservation::new(&caller.budget, bytes),
+        }
+    }
+
+    /// Learns from a failed attempt and decides what follows.
+    fn after_failure(
+        &self,
+        retry: &mut RetryState<'_, G>,
+        at: &Located<G>,
+        target: Target,
+        error: Error,
+    ) -> RetryDecision {
+        retry.avoid = None;
+        if target == Target::Nowhere && matches!(error.reason, Reason::NoQuorum { .. }) {
+            return retry.attempts.on_isolated(error);
+        }
+        if let Reason::NotOwner { epoch } = &error.reason {
+            self.router.learn_epoch(*epoch);
+            match (retry.request.route, self.shards_of(&retry.request.operation)) {
+                // The operation addressed this shard: the caller finds the new owners of the slots.
+                (Route::Shard(_), _) => return retry.attempts.give_up(error),
+                (Route::Slot(_), shards @ 2..) => {
+                    return retry.attempts.give_up(Reason::CrossShard { shards }.into());
+                }
+                (Route::Slot(_), _) => {}
+            }
+        }
+        if matches!(error.reason, Reason::TooStale { .. }) && self.may_reach_fresher(at, target) {
+            // No node is avoided, so that each has its turn.
+            retry.leader_only = true;
+            return retry.attempts.on_stale_replica(error);
+        }
+        match target {
+            Target::Remote(_) if waits_at_leader(&error.reason) => {}
+            Target::Remote(node) => {
+                self.router.forget_leader(at.group, node);
+                retry.avoid = Some(node);
+            }
+            Target::Local if retry.any_replica() => retry.avoid = Some(self.node),
+            Target::Local | Target::Nowhere => {}
+        }
+        if let Reason::NotLeader { leader: Some(leader), .. } = &error.reason {
+            self.router.learn_leader(at.group, *leader);
+        }
+        if matches!(error.reason, Reason::TooStale { .. }) && retry.any_replica() {
+            retry.leader_only = true;
+            return RetryDecision::Pause;
+        }
+        let in_outage = self.decide_in_outage(retry, at, target, &error);
+        match retry.attempts.failed(error) {
+            RetryDecision::Pause => in_outage.unwrap_or(RetryDecision::Pause),
+            decision => decision,
+        }
+    }
+
+    /// Whether a node without a replica retries a read that was too stale. A follower's refusal names no leader, so the
+    /// node asks the replicas in turn while it knows none, and a majority of them is connected.
+    fn may_reach_fresher(&self, at: &Located<G>, target: Target) -> bool {
+        let is_leader = self.router.leader(at.group).map(Target::Remote) == Some(target);
+        at.local.is_none() && !is_leader && !self.status.out_of_reach().contains(&at.group)
+    }
+
+    /// While the cluster's breaker is open, each connected replica is asked once, without a pause.
+    fn decide_in_outage(
+        &self,
+        retry: &mut RetryState<'_, G>,
+        at: &Located<G>,
+        target: Target,
+        error: &Error,
+    ) -> Option<RetryDecision> {
+        let Target::Remote(node) = target else { return None };
+        let has_no_quorum = match error.reason {
+            Reason::NoQuorum { .. } => true,
+            Reason::NoLeader { .. } => !self.router.is_connected(node),
+            _ => false,
+        };
+        let may_serve_here = retry.any_replica() && at.local.is_some();
+        // INV-5: only a later attempt can settle a write that may have been proposed.
+        if !has_no_quorum || may_serve_here || retry.attempts.may_have_been_proposed() {
+            return None;
+        }
+        let left = self.router.left_in_outage(at.shard, self.status.as_ref())?;
+        retry.without_quorum.push(node);
+        let is_unasked = |node: &NodeId| *node != self.node && !retry.without_quorum.contains(node);
+        Some(match left.into_iter().find(is_unasked) {
+            Some(next) => RetryDecision::Follow(next),
+            None => RetryDecision::Fail(self.no_target_error(at)),
+        })
+    }
+
+    /// Waits until another attempt makes sense, at most until the deadline.
+    async fn pause(
+        &self,
+        retry: &mut RetryState<'_, G>,
+        at: &Located<G>,
+        target: Target,
+        believed: Option<NodeId>,
+    ) {
+        retry.without_quorum.clear();
+        let began = now();
+        let leaderless = target == Target::Nowhere && at.local.is_some() && believed.is_none();
+        let until = match leaderless && !retry.doubt_local {
+            true => self.router.leaderless_until(),
+            false => began + retry.attempts.pause(),
+        };
+        let until = until.min(retry.caller().deadline);
+        let changed = self.router.changed(Some(at), believed, at.seen, until).await;
+        trace::report_stage(began, Stage::Route);
+        retry.doubt_local = !changed && (leaderless || retry.doubt_local);
+    }
+
+    /// The error when there is no target.
+    fn no_target_error(&self, at: &Located<G>) -> Error {
+        if let Some(error) = at.local.as_ref().and_then(LocalGroup::lost_quorum) {
+            return error;
+        }
+        let group = GroupId::of_shard(at.shard);
+        if at.local.is_none() && self.status.out_of_reach().contains(&group) {
+            let silent_ms = NOT_CONNECTED_MS;
+            return Error::from(Reason::NoQuorum { group, silent_ms }).retry_after(RETRY_AFTER);
+        }
+        match self.status.storage_problem().filter(|_| at.local.is_none()) {
+            Some(detail) => Reason::StorageFailed { detail },
+            None => Reason::NoLeader { group },
+        }
+        .into()
+    }
+
+    /// The routing table, once shards are placed.
+    pub(crate) async fn placed(&self, deadline: Instant) -> Result<Arc<RoutingTable>, Error> {
+        loop {
+            let (seen, table) = (self.router.seen(), self.router.table());
+            if !table.slots.is_empty() {
+                return Ok(table);
+            }
+            if now() >= deadline {
+                return Err(Reason::NotReady.into());
+            }
+            self.router.changed(None, None, seen, deadline).await;
+        }
+    }
+}
+
+impl<'a, G: LocalGroup> RetryState<'a, G> {
+    fn new(request: &'a ShardRequest, pop: Option<(Box<OpenPop<G>>, &'a Recipient)>) -> Self {
+        let attempts = match &request.operation {
+            ShardOp::Write(_) => {
+                Attempts::of_write(request.caller.request_id.is_some() || pop.is_some())
+            }
+            ShardOp::Read { .. } | ShardOp::GetOrFill(_) => Attempts::of_read(),
+        };
+        RetryState {
+            request,
+            extended: None,
+            issued: None,
+            began: now(),
+            attempts,
+            hint: None,
+            avoid: None,
+            doubt_local: false,
+            leader_only: false,
+            without_quorum: Vec::new(),
+            pop,
+        }
+    }
+
+    fn caller(&self) -> &Caller {
+        self.extended.as_deref().unwrap_or(&self.request.caller)
+    }
+
+    /// Whether no attempt may start at `time`: the client of a pop has left, or the deadline has passed for good.
+    #[inline]
+    fn must_end(&mut self, time: Instant, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
+        is_unwanted(self.request) || time >= self.caller().deadline && !self.extend(busy, at)
+    }
+
+    /// Marks a pop as possibly applied, so that it is put back if the request is dropped during the attempt.
+    #[inline]
+    fn before_attempt(&mut self) {
+        if let Some((pop, _)) = &mut self.pop {
+            pop.may_be_applied = true;
+        }
+    }
+
+    /// Tells a pop the outcome of a failed attempt.
+    fn on_failure(&mut self, error: &Error) {
+        if let Some((pop, client)) = &mut self.pop {
+            pop.on_failure(client, error, &self.attempts);
+        }
+    }
+
+    /// Lets `shard` free the reply to a write under the node's own id. The reply of a pop waits for its delivery.
+    #[inline]
+    fn on_answer(
+        &mut self,
+        acknowledger: &Acknowledger<G>,
+        shard: ShardId,
+        reply_bytes: impl FnOnce() -> usize,
+    ) {
+        if let Some((pop, client)) = self.pop.take() {
+            pop.on_answer(client, shard, reply_bytes());
+        } else if let (Some(issued), ShardOp::Write(write)) =
+            (&self.issued, &self.request.operation)
+        {
+            acknowledger.on_answer(issued.id(), shard, &write.command, reply_bytes);
+        }
+    }
+
+    /// Extends a deadline that has passed during long work. False if the run must end.
+    #[cold]
+    fn extend(&mut self, busy: &BusyShards, at: Option<&Located<G>>) -> bool {
+        // A shard request that began late has waited for an earlier one of its request, on any shard.
+        let group = at.map(|at| at.group).filter(|_| self.began < self.request.caller.deadline);
+        let Some(caller) = self.caller().extended(busy, group) else { return false };
+        // The last node was slow, and has not failed.
+        (self.extended, self.avoid) = (Some(caller), None);
+        now() < self.caller().deadline
+    }
+
+    /// Whether any replica may serve it.
+    fn any_replica(&self) -> bool {
+        let any = self.request.operation.consistency().is_some_and(Consistency::any_replica);
+        any && !self.leader_only
+    }
+
+    /// The operation as it is sent now. The id of a write stays the same through all attempts.
+    fn operation(&mut self, ids: &'a RequestIds, with_id: bool) -> Result<ShardOp, Error> {
+        Ok(match &self.request.operation {
+            ShardOp::Write(write) => {
+                let command = write.command.clone();
+                ShardOp::Write(Write { request_id: self.idempotency_key(ids, with_id)?, command })
+            }
+            ShardOp::GetOrFill(ask) => {
+                // Time spent waiting at a former leader counts.
+                let waited_ms = u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX);
+                let wait_ms = ask.wait_ms.saturating_sub(waited_ms);
+                ShardOp::GetOrFill(GetOrFill { wait_ms, ..ask.clone() })
+            }
+            read @ ShardOp::Read { .. } => read.clone(),
+        })
+    }
+
+    /// The idempotency key to send a write with.
+    fn idempotency_key(
+        &mut self,
+        ids: &'a RequestIds,
+        with_id: bool,
+    ) -> Result<Option<IdempotencyKey>, Error> {
+        let caller = &self.request.caller;
+        if with_id && caller.request_id.is_none() && self.issued.is_none() && self.pop.is_none() {
+            self.issued = Some(ids.take()?);
+            self.attempts.has_request_id();
+        }
+        let pop_id = self.pop.as_ref().map(|(pop, _)| pop.id);
+        let own = self.issued.as_ref().map(IssuedId::id).or(pop_id);
+        let (id, origin, sent) = match (caller.request_id, own) {
+            (Some(caller_id), _) => (caller_id.id, Origin::Caller, caller_id.sent),
+            (None, Some(id)) => (id, Origin::Node, Sent::First),
+            (None, None) => return Ok(None),
+        };
+        let age_ms_max = self.sent(sent).age_ms_max();
+        Ok(Some(IdempotencyKey { id, part: caller.part, origin, age_ms_max }))
+    }
+
+    /// Whether the write was sent before, by the caller or by this node.
+    fn sent(&self, by_caller: Sent) -> Sent {
+        if !self.attempts.may_have_been_proposed() {
+            return by_caller;
+        }
+        by_caller.again_after(self.began.elapsed())
+    }
+}

@@ -1,0 +1,220 @@
+//! Runs a shard request whose keys belong to several shards: finds the coordinator, and retries there under one request id.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use raftcache_base::runtime::backoff::Backoff;
+use raftcache_base::runtime::clock::now;
+use raftcache_base::trace::{self, Stage};
+use raftcache_core::shard::machine::{anchor, needs_all_shards};
+use raftcache_core::shard::replies::session::Slots;
+use raftcache_core::types::request::ShardSpan;
+use raftcache_core::types::{
+    Command, Error, Reason, Reply, RoutingEpoch, Sent, ShardAnswer, ShardId, ShardOp, Transaction,
+    TransactionStep, Write,
+};
+use tokio::time::sleep_until;
+
+use super::{Dispatcher, RetryState, ShardRequest};
+use crate::dispatch::abandoned_pops::OpenPop;
+use crate::request::reply_sizes::{self, Reservation};
+use crate::request::{Caller, StepResult};
+use crate::retries::attempts::RetryDecision;
+use crate::routing::local_group::LocalGroup;
+use crate::routing::router::{Located, Route, Target};
+
+/// The shortest pauses. The coordinator refuses a request at once while one of its shards grants no hold.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(64));
+/// Nodes that turn out not to lead a shard, before the leader of the next shard is asked to coordinate.
+const MISSES_PER_SHARD: u32 = 4;
+
+impl<G: LocalGroup> Dispatcher<G> {
+    /// Whether the caller's requests may go to the coordinator.
+    pub(crate) fn may_span(&self, caller: &Caller) -> bool {
+        caller.span != ShardSpan::Never
+            && self.coordinator.is_started()
+            && self.router.reads_and_level().1.has_cross_shard_commits()
+    }
+
+    /// Runs a shard request whose keys may belong to several shards, to its end or its deadline.
+    ///
+    /// # Errors
+    /// Fails as `run` does. Also `CrossShard`, unless `may_span`.
+    pub(crate) async fn run_spanning(&self, request: &ShardRequest) -> StepResult {
+        let (shards, command) = (self.shards_of(&request.operation), request.command());
+        let reaches_others =
+            |command: &Command| needs_all_shards(command) || self.spanning_scripts.has_any(command);
+        if (shards > 1 || command.is_some_and(reaches_others)) && self.may_span(&request.caller) {
+            return Box::pin(self.run_at_coordinator(request)).await;
+        }
+        if shards <= 1 {
+            return self.run(request).await;
+        }
+        let error = Error::from(Reason::CrossShard { shards });
+        let Some(command) = command else { return Err(error) };
+        Box::pin(self.first_reply(command, &request.caller)).await?.ok_or(error)
+    }
+
+    /// Runs a command without keys at the coordinator.
+    pub(crate) async fn ask_coordinator(&self, command: Command, caller: Caller) -> StepResult {
+        let request = ShardRequest {
+            route: Route::Slot(anchor(&command)),
+            operation: command.into(),
+            caller,
+        };
+        Box::pin(self.run_at_coordinator(&request)).await
+    }
+
+    async fn run_at_coordinator(&self, request: &ShardRequest) -> StepResult {
+        let mut retry = RetryState::new(request, OpenPop::of(self, request)?);
+        self.coordinate(&mut retry).await
+    }
+
+    /// Whether a shard request continues at the coordinator, because its shard lacks one of its keys.
+    pub(super) fn leaves_shard(&self, request: &ShardRequest, error: &Error) -> bool {
+        let may_leave =
+            || matches!(request.route, Route::Slot(_)) && self.may_span(&request.caller);
+        match (&error.reason, request.command()) {
+            (Reason::ForeignKey { .. }, Some(command)) if may_leave() => {
+                self.spanning_scripts.insert(command);
+                true
+            }
+            (Reason::NotOwner { .. }, _) => may_leave() && self.shards_of(&request.operation) > 1,
+            _ => false,
+        }
+    }
+
+    /// Continues a run at the coordinator. It keeps its request id, and the outcome of its earlier attempts.
+    pub(super) async fn coordinate<'a>(&'a self, retry: &mut RetryState<'a, G>) -> StepResult {
+        let is_first = retry.request.caller.request_id.is_none_or(|id| id.sent == Sent::First);
+        let first_epoch = if is_first { self.router.epoch() } else { RoutingEpoch(0) };
+        let began = now();
+        let mut backoff = BACKOFF;
+        let mut misses = 0;
+        let mut awaited = ShardId::default();
+        let result = loop {
+            if retry.must_end(now(), &self.busy, None) {
+                break Err(retry.attempts.expired(Some(awaited)));
+            }
+            retry.before_attempt();
+            let error = match self.submit(retry, misses, first_epoch).await {
+                Ok(answer) => break Ok(answer),
+                Err(error) => error,
+            };
+            retry.on_failure(&error);
+            if let Reason::NotLeader { group, .. } | Reason::NoLeader { group } = error.reason {
+                awaited = group.shard().unwrap_or(awaited);
+            }
+            let is_miss = matches!(error.reason, Reason::NotLeader { .. } | Reason::Stopping);
+            misses = if is_miss { misses + 1 } else { 0 };
+            match retry.attempts.failed(error) {
+                RetryDecision::Fail(error) => break Err(error),
+                RetryDecision::Follow(leader) => retry.hint = Some(leader),
+                RetryDecision::Pause => {
+                    let pause = retry.attempts.pause().max(backoff.pause());
+                    sleep_until(retry.caller().deadline.min(now() + pause)).await;
+                }
+            }
+            self.measures.retried.inc();
+        };
+        trace::report_stage(began, Stage::CrossShard);
+        let answer = result.map_err(|error| self.measures.refused(error))?;
+        self.measures.answered(&answer);
+        self.acknowledge(retry, answer.payload_bytes());
+        Ok(answer)
+    }
+
+    /// The lowest shard with a leader, or a later one after `misses`.
+    fn coordinating_shard(&self, misses: u32) -> Result<Located<G>, Error> {
+        let table = self.router.table();
+        let mut all =
+            table.shards.keys().filter_map(|shard| self.router.locate(Route::Shard(*shard)).ok());
+        let may_have_leader = |at: &Located<G>| match self.router.leader(at.group) {
+            Some(_) => true,
+            None if at.local.is_some() => misses >= MISSES_PER_SHARD && !at.has_lost_quorum(),
+            None => !self.status.out_of_reach().contains(&at.group),
+        };
+        let skipped = (misses / MISSES_PER_SHARD) as usize % table.shards.len().max(1);
+        let found = all.clone().filter(may_have_leader).cycle().nth(skipped);
+        found.or_else(|| all.next()).ok_or_else(|| Reason::NotReady.into())
+    }
+
+    /// Makes one attempt.
+    async fn submit<'a>(
+        &'a self,
+        retry: &mut RetryState<'a, G>,
+        misses: u32,
+        first_epoch: RoutingEpoch,
+    ) -> StepResult {
+        let at = self.coordinating_shard(misses)?;
+        let target = match retry.hint.take() {
+            Some(hint) => self.router.to_hint(&at, hint),
+            None => self.router.to_leader(&at, None, misses, true),
+        };
+        let write = as_write(retry.operation(&self.ids, true)?)?;
+        let (caller, group) = (retry.caller(), at.group);
+        let bytes = reply_sizes::over_shards(self.router.registry(), &write, caller.deadline).await;
+        let reservation = Reservation::new(&caller.budget, bytes)?;
+        let reply = match target {
+            Target::Local => {
+                self.coordinator.submit(group, write, first_epoch, caller.deadline).await?
+            }
+            Target::Remote(node) => {
+                let result = self.forwarder.submit((node, group), write, first_epoch, caller).await;
+                match result.as_ref().map_err(|error| &error.reason) {
+                    Ok(_) => self.router.learn_leader(group, node),
+                    Err(Reason::NotLeader { .. }) => self.router.forget_leader(group, node),
+                    Err(_) => {}
+                }
+                result?
+            }
+            Target::Nowhere => return Err(self.no_target_error(&at)),
+        };
+        let answer = match reply {
+            Reply::Transaction(mut replies)
+                if retry.request.command().is_none() && replies.len() == 1 =>
+            {
+                ShardAnswer::from(replies.remove(0))
+            }
+            reply => ShardAnswer::Written(reply),
+        };
+        match retry.request.command() {
+            Some(_) => reservation.answered(answer.payload_bytes()),
+            None => caller.budget.reserve(answer.payload_bytes())?,
+        }
+        answer.into_result()
+    }
+
+    /// The anchor's shard remembers a reply. Each shard of a pop does, for its put-back.
+    fn acknowledge(&self, retry: &mut RetryState<'_, G>, bytes: usize) {
+        let (Some(command), table) = (retry.request.command(), self.router.table()) else { return };
+        let shard = table.owner(anchor(command)).unwrap_or_default();
+        if let Some((pop, _)) = &mut retry.pop {
+            let slots = Slots::of(command);
+            let owners = slots.as_slice().iter().filter_map(|slot| table.owner(*slot));
+            pop.other_shards = BTreeSet::from_iter(owners.filter(|owner| *owner != shard));
+        }
+        retry.on_answer(&self.acknowledger, shard, || bytes);
+    }
+}
+
+impl ShardRequest {
+    fn command(&self) -> Option<&Command> {
+        match &self.operation {
+            ShardOp::Write(write) => Some(&write.command),
+            ShardOp::Read { .. } | ShardOp::GetOrFill(_) => None,
+        }
+    }
+}
+
+/// A read becomes a transaction without a request id.
+fn as_write(operation: ShardOp) -> Result<Write, Error> {
+    match operation {
+        ShardOp::Write(write) => Ok(write),
+        ShardOp::Read { query, .. } => {
+            let steps = vec![TransactionStep::Read(query)];
+            Ok(Command::Transaction(Transaction::new(Vec::new(), steps)).into())
+        }
+        ShardOp::GetOrFill(_) => Err(ShardAnswer::mismatch()),
+    }
+}

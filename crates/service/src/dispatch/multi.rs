@@ -1,0 +1,560 @@
+//! Several operations as one request: split by shard, or one transaction.
+
+use std::iter::repeat;
+use std::mem::discriminant;
+use std::ops::Range;
+
+use futures_util::future::join_all;
+use raftcache_base::reply_budget::is_over_budget;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::commands::TransactionMode;
+use raftcache_core::types::limits::{FIELD_WORK, ORDINARY_ENTRY_STEPS_MAX};
+use raftcache_core::types::slot::slot_of;
+use raftcache_core::types::{
+    CallOrigin, Command, Consistency, Error, Query, Reason, Refusal, Reply, ShardAnswer, ShardId,
+    ShardOp, Slot, Transaction, TransactionStep, Watch, Write,
+};
+
+use crate::dispatch::dispatcher::{Dispatcher, ShardRequest};
+use crate::dispatch::hot_reads::HotRead;
+use crate::dispatch::indexed::Indexed;
+use crate::dispatch::script_routing::route_keyless;
+use crate::hot_keys::HotSet;
+use crate::hot_keys::mitigator::is_shared;
+use crate::request::{Caller, Multi, Response, ShardSpan, StepResult};
+use crate::retries::attempts::lacks_space;
+use crate::routing::local_group::LocalGroup;
+use crate::routing::router::Route;
+
+impl<G: LocalGroup> Dispatcher<G> {
+    pub(crate) async fn multi(
+        &self,
+        multi: Multi,
+        caller: Caller,
+        hot: Option<&HotSet>,
+    ) -> Result<Response, Error> {
+        let Multi { steps, atomic, watches, consistency, command_ranges } = multi;
+        let table = self.placed(caller.deadline).await?;
+        if atomic {
+            self.limit_steps(hot, &steps)?;
+            // Boxed: every pipeline would carry its size.
+            return Box::pin(self.atomic(steps, watches, caller)).await;
+        }
+        let reads_bytes_max =
+            self.options.limits.within(table.request_limits()).reads_reply_size_max;
+        let budget = caller.budget.capped_at(reads_bytes_max);
+        let caller = Caller { budget, ..caller };
+        if needs_one_order(&table, &steps, &caller) && self.may_span(&caller) {
+            self.limit_steps(hot, &steps)?;
+            let caller = Caller { span: ShardSpan::Whole, ..caller };
+            let results =
+                Box::pin(self.writes(Indexed::whole(steps), &command_ranges, consistency, &caller))
+                    .await;
+            return Ok(Response::Multi(Indexed::merge(vec![results])));
+        }
+        let mut refused = Indexed::with_capacity(0);
+        let mut parts = self.split_by_shard(&table, Indexed::whole(steps), &mut refused);
+        if caller.span == ShardSpan::Whole
+            && refused.indices.is_empty()
+            && needs_baselines(&parts, consistency)
+            && self.may_span(&caller)
+        {
+            parts.iter().try_for_each(|(_, part)| self.limit_steps(hot, &part.items))?;
+            return Ok(Response::Multi(
+                self.reads_at_once(&table, parts, consistency, &caller).await,
+            ));
+        }
+        let run =
+            |(shard, part)| self.part(shard, part, &command_ranges, consistency, &caller, hot);
+        let mut results = match parts.len() {
+            1 => vec![run(parts.remove(0)).await],
+            _ => join_all(parts.into_iter().map(run)).await,
+        };
+        if !refused.indices.is_empty() {
+            results.push(refused);
+        }
+        Ok(Response::Multi(Indexed::merge(results)))
+    }
+
+    async fn atomic(
+        &self,
+        mut steps: Vec<TransactionStep>,
+        watches: Vec<Watch>,
+        caller: Caller,
+    ) -> Result<Response, Error> {
+        route_keyless(&mut steps, &watches);
+        steps.iter().try_for_each(|step| slot_of_step(step).map(drop))?;
+        let first = steps
+            .first()
+            .and_then(TransactionStep::key)
+            .or(watches.first().map(|watch| &watch.key));
+        let Some(slot) = first.map(|key| slot_of(key)) else {
+            return Ok(Response::Multi(Vec::new()));
+        };
+        let count = steps.len();
+        let command = Command::Transaction(Transaction::new(watches, steps));
+        let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
+        match self.run_spanning(&request).await.inspect_err(|error| self.count_work(error))? {
+            ShardAnswer::Written(Reply::Transaction(replies)) if replies.len() == count => {
+                Ok(Response::Multi(replies.into_iter().map(result_of_step).collect()))
+            }
+            aborted @ ShardAnswer::Written(Reply::Aborted { .. }) => Ok(Response::Shard(aborted)),
+            other => Err(id_reuse_error(&other)),
+        }
+    }
+
+    /// Runs the steps of one shard. Reads alone need no log entry; with a write among them, all steps form one entry,
+    /// in order and under one request id.
+    async fn part(
+        &self,
+        shard: ShardId,
+        part: Indexed<TransactionStep>,
+        commands: &[Range<usize>],
+        consistency: Consistency,
+        caller: &Caller,
+        hot: Option<&HotSet>,
+    ) -> Indexed<StepResult> {
+        if let Err(error) = self.limit_steps(hot, &part.items) {
+            return Indexed { items: vec![Err(error); part.indices.len()], indices: part.indices };
+        }
+        if part.items.iter().any(|step| step.write().is_some()) {
+            // Boxed: reads would carry its size.
+            return Box::pin(self.writes(part, commands, consistency, caller)).await;
+        }
+        let mut queries = Vec::with_capacity(part.items.len());
+        queries.extend(part.items.into_iter().map(|step| match step {
+            TransactionStep::Read(query) => query,
+            TransactionStep::Write(_) => unreachable!("no step writes"),
+        }));
+        let hot = hot.filter(|hot| queries.iter().any(|query| is_shared(hot, query, consistency)));
+        let mut items = match hot.map(|hot| HotRead { hot, shard, consistency, caller }) {
+            _ if queries.len() > ORDINARY_ENTRY_STEPS_MAX => {
+                Box::pin(self.many_reads(shard, queries, consistency, caller)).await
+            }
+            Some(read) => Box::pin(self.hot_reads(read, queries)).await,
+            None => self.reads(shard, queries, consistency, caller).await,
+        };
+        refuse_behind_first(&mut items, caller);
+        Indexed { indices: part.indices, items }
+    }
+
+    /// Reads in order, in rounds that fit a frame and hold the shard's lock briefly.
+    pub(crate) async fn many_reads(
+        &self,
+        shard: ShardId,
+        queries: Vec<Query>,
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Vec<StepResult> {
+        let count = queries.len();
+        let (mut results, mut queries) = (Vec::with_capacity(count), queries.into_iter());
+        while results.len() < count {
+            let round = queries.by_ref().take(ORDINARY_ENTRY_STEPS_MAX).collect();
+            let found = self.reads(shard, round, consistency, caller).await;
+            let refusal =
+                found.iter().find(|item| item.as_ref().is_err_and(is_over_budget)).cloned();
+            results.extend(found);
+            match refusal {
+                Some(refusal) => results.resize(count, refusal),
+                None => tokio::task::yield_now().await,
+            }
+        }
+        results
+    }
+
+    #[inline]
+    fn limit_steps(&self, hot: Option<&HotSet>, steps: &[TransactionStep]) -> Result<(), Error> {
+        let Some(hot) = hot else { return Ok(()) };
+        self.mitigator.admit_steps(hot, steps).map_err(|error| self.measures.refused(error))
+    }
+
+    /// Runs the steps as one transaction. If it exceeds the work limit or the reply budget, runs its two halves in
+    /// order, except under a caller's request id, which allows a shard one write. After a step that is over budget,
+    /// no later step runs.
+    async fn writes(
+        &self,
+        part: Indexed<TransactionStep>,
+        commands: &[Range<usize>],
+        consistency: Consistency,
+        caller: &Caller,
+    ) -> Indexed<StepResult> {
+        let mut results = Indexed::with_capacity(part.indices.len());
+        let (mut whole, mut left) = (Some(part), Vec::new());
+        while let Some(Indexed { indices, mut items }) = whole.take().or_else(|| left.pop()) {
+            let caller = Caller { part: ordinal(indices[0], &items[0]), ..caller.clone() };
+            let (has_caller_id, span) = (caller.request_id.is_some(), caller.span);
+            let error = if let [at] = indices[..] {
+                let result = self.alone(items.remove(0), consistency, caller).await;
+                let error = result.as_ref().err().cloned();
+                results.push(at, result);
+                error
+            } else if span == ShardSpan::Whole
+                && items.iter().all(reads_one_key)
+                && self.may_span(&caller)
+            {
+                let reads = Indexed { indices, items };
+                Box::pin(self.later_reads(reads, commands, &caller, &mut results)).await
+            } else {
+                let start_of = |at| command_start(&indices, commands, at);
+                let is_divisible = span == ShardSpan::Whole && start_of(indices.len() - 1) > 0;
+                match self.together(items, start_of, caller).await {
+                    Ok((replies, items)) => {
+                        let steps = Indexed { indices, items };
+                        record_replies(steps, replies, &mut results, &mut left);
+                        None
+                    }
+                    Err((error, items))
+                        if !has_caller_id && may_pass_in_halves(&error, is_divisible) =>
+                    {
+                        let mut first = Indexed { indices, items };
+                        let second = first.split_off(middle(&first, commands, span));
+                        left.extend([second, first]);
+                        None
+                    }
+                    Err((error, items))
+                        if !has_caller_id && items.iter().any(|step| concerns(&error, step)) =>
+                    {
+                        left.extend(refuse_steps(Indexed { indices, items }, &error, &mut results));
+                        None
+                    }
+                    // Slots have migrated: split the steps by shard again.
+                    Err((Error { reason: Reason::CrossShard { .. }, .. }, items)) => {
+                        let (table, part) = (self.router.table(), Indexed { indices, items });
+                        let parts = self.split_by_shard(&table, part, &mut results);
+                        left.extend(parts.into_iter().map(|(_, part)| part));
+                        None
+                    }
+                    Err((error, _)) => {
+                        self.count_work(&error);
+                        results.extend(&indices, repeat(Err(error.clone())));
+                        Some(error)
+                    }
+                }
+            };
+            if let Some(error) = error.filter(is_over_budget) {
+                for behind in left.drain(..) {
+                    results.extend(&behind.indices, repeat(Err(error.clone())));
+                }
+            }
+        }
+        results
+    }
+
+    /// Runs reads that did not fit the transaction of their pipeline. Returns the error of the first that is over
+    /// budget. Its whole command gets that error, so that the retry sees one point in time too.
+    async fn later_reads(
+        &self,
+        reads: Indexed<TransactionStep>,
+        commands: &[Range<usize>],
+        caller: &Caller,
+        results: &mut Indexed<StepResult>,
+    ) -> Option<Error> {
+        let table = self.router.table();
+        let owner = |step: &TransactionStep| {
+            Some(step.key().and_then(|key| table.owner(slot_of(key))).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(reads.items.iter().map(owner));
+        let parts = Indexed::whole(reads.items).split(&owners);
+        let mut found = self.reads_at_once(&table, parts, Consistency::Linearizable, caller).await;
+        let first = found.iter().position(|one| one.as_ref().is_err_and(is_over_budget));
+        let error = first.and_then(|at| {
+            let refusal = found[at].clone();
+            found[command_start(&reads.indices, commands, at)..].fill(refusal.clone());
+            refusal.err()
+        });
+        results.extend(&reads.indices, found.into_iter());
+        error
+    }
+
+    /// Splits steps by their shard. A step that spans two shards is refused.
+    fn split_by_shard(
+        &self,
+        table: &RoutingTable,
+        steps: Indexed<TransactionStep>,
+        refused: &mut Indexed<StepResult>,
+    ) -> Vec<(ShardId, Indexed<TransactionStep>)> {
+        let owner = |(at, step): (&usize, &TransactionStep)| {
+            let slot = match step.other_keys() {
+                [] => slot_of_step(step),
+                others => self.one_shard(step.key(), others).and_then(|()| slot_of_step(step)),
+            };
+            let slot = slot.map_err(|error| refused.push(*at, Err(error))).ok()?;
+            Some(table.owner(slot).unwrap_or_default())
+        };
+        let owners = Vec::from_iter(steps.indices.iter().zip(&steps.items).map(owner));
+        steps.split(&owners)
+    }
+
+    pub(crate) async fn alone(
+        &self,
+        step: TransactionStep,
+        consistency: Consistency,
+        caller: Caller,
+    ) -> Result<ShardAnswer, Error> {
+        let spans = !step.other_keys().is_empty() && self.may_span(&caller);
+        let operation = match step {
+            TransactionStep::Write(command) => command.into(),
+            TransactionStep::Read(query) => ShardOp::Read { query, consistency },
+        };
+        let request = ShardRequest::new(operation, caller)?;
+        let answer = if spans {
+            Box::pin(self.run_spanning(&request)).await
+        } else {
+            self.run(&request).await
+        };
+        match answer? {
+            other @ ShardAnswer::Written(Reply::Transaction(_)) => Err(id_reuse_error(&other)),
+            answer => Ok(answer),
+        }
+    }
+
+    /// Runs the steps as one transaction, and returns them with the replies of those that ran.
+    async fn together(
+        &self,
+        mut steps: Vec<TransactionStep>,
+        command_start: impl Fn(usize) -> usize,
+        caller: Caller,
+    ) -> Result<(Vec<Reply>, Vec<TransactionStep>), (Error, Vec<TransactionStep>)> {
+        // A caller's request id allows a shard one write.
+        let (count, may_stop) = (steps.len(), caller.request_id.is_none());
+        if may_stop {
+            let calls = steps.iter_mut().filter_map(TransactionStep::call_mut);
+            calls.for_each(|call| call.origin = CallOrigin::Pipeline);
+        }
+        let slot = match slot_of_step(&steps[0]) {
+            Ok(slot) => slot,
+            Err(error) => return Err((error, steps)),
+        };
+        let spans = caller.span == ShardSpan::Whole && self.may_span(&caller);
+        // INV-6: after a migration, a caller's retry is split by shard, so this attempt must be too.
+        let span = if spans || may_stop { caller.span } else { ShardSpan::Never };
+        let caller = Caller { span, ..caller };
+        let mode = match may_stop {
+            _ if !self.router.table().level.has_pipeline_modes() => TransactionMode::Atomic,
+            true => TransactionMode::Pipeline,
+            false => TransactionMode::Batch,
+        };
+        let command = Command::Transaction(Transaction { watches: Vec::new(), steps, mode });
+        let request = ShardRequest { operation: command.into(), route: Route::Slot(slot), caller };
+        let answer = if spans {
+            Box::pin(self.run_spanning(&request)).await
+        } else {
+            self.run(&request).await
+        };
+        let steps = match request.operation {
+            ShardOp::Write(Write { command: Command::Transaction(transaction), .. }) => {
+                transaction.steps
+            }
+            _ => Vec::new(),
+        };
+        match answer {
+            Ok(ShardAnswer::Written(Reply::Transaction(mut all))) if all.len() == count => {
+                while may_stop && matches!(all.last(), Some(Reply::Refused(Refusal::EntryFull))) {
+                    all.pop();
+                }
+                if request.caller.budget.is_waiting() {
+                    let end = first_read_to_repeat(&steps, &all);
+                    let stops_at_read = spans && steps.get(end).is_some_and(reads_one_key);
+                    all.truncate(if stops_at_read { command_start(end) } else { end });
+                }
+                Ok((all, steps))
+            }
+            Ok(other) => Err((id_reuse_error(&other), steps)),
+            Err(error) => Err((error, steps)),
+        }
+    }
+
+    /// Counts a refusal by the work limit.
+    fn count_work(&self, error: &Error) {
+        if is_too_much_work(error) {
+            self.measures.limited("transaction_work");
+        }
+    }
+}
+
+/// Whether the steps run as one transaction over their shards, instead of shard by shard.
+fn needs_one_order(table: &RoutingTable, steps: &[TransactionStep], caller: &Caller) -> bool {
+    // A caller's retry must take the same way after a migration (INV-6).
+    let are_apart = |a: Slot, b: Slot| {
+        a != b && (caller.request_id.is_some() || table.owner(a) != table.owner(b))
+    };
+    steps.iter().any(|step| {
+        let mut others = step.other_keys().iter().map(|key| slot_of(key));
+        caller.span == ShardSpan::Whole && step.write().is_some()
+            || others.any(|other| step.key().is_some_and(|key| are_apart(slot_of(key), other)))
+    })
+}
+
+fn reads_one_key(step: &TransactionStep) -> bool {
+    step.write().is_none() && step.other_keys().is_empty()
+}
+
+/// Whether a refused transaction runs again in halves. A command that is too large fails no other command.
+fn may_pass_in_halves(error: &Error, is_divisible: bool) -> bool {
+    is_too_much_work(error)
+        || is_over_budget(error)
+        || is_divisible
+            && matches!(error.reason, Reason::TooLarge { .. } | Reason::InvalidArgument { .. })
+}
+
+/// The position in `indices` of the first step of the same command as the step at index `at`.
+fn command_start(indices: &[usize], commands: &[Range<usize>], at: usize) -> usize {
+    let command = commands.get(commands.partition_point(|range| range.end <= indices[at]));
+    command.map_or(at, |range| indices[..at].partition_point(|index| *index < range.start))
+}
+
+/// Where to halve at least two steps. That is inside one of `commands` only if it has them all. `Whole` prefers a change
+/// of the steps' kind, which leaves reads outside the transaction.
+fn middle(steps: &Indexed<TransactionStep>, commands: &[Range<usize>], span: ShardSpan) -> usize {
+    let Indexed { indices, items } = steps;
+    let half = items.len() / 2;
+    let is_border = |at: &usize| command_start(indices, commands, *at) == *at;
+    let rank =
+        |at: &usize| (span == ShardSpan::Whole && repeats_kind(items, *at), at.abs_diff(half));
+    (1..items.len()).filter(is_border).min_by_key(rank).unwrap_or(half)
+}
+
+/// Whether a typed step is of the same kind as the one before it.
+fn repeats_kind(steps: &[TransactionStep], at: usize) -> bool {
+    use TransactionStep::{Read, Write};
+    steps[at].call().is_none()
+        && match (&steps[at - 1], &steps[at]) {
+            (Write(a), Write(b)) => discriminant(a) == discriminant(b),
+            (Read(a), Read(b)) => discriminant(a) == discriminant(b),
+            _ => false,
+        }
+}
+
+/// Whether these are linearizable reads that one shard does not answer in one round.
+fn needs_baselines(
+    parts: &[(ShardId, Indexed<TransactionStep>)],
+    consistency: Consistency,
+) -> bool {
+    let is_split = parts.len() > 1
+        || parts.iter().any(|(_, part)| part.items.len() > ORDINARY_ENTRY_STEPS_MAX);
+    is_split
+        && !consistency.any_replica()
+        && parts.iter().flat_map(|(_, part)| &part.items).all(|step| step.write().is_none())
+}
+
+/// Whether a transaction exceeded the work limit; it had no effect.
+fn is_too_much_work(error: &Error) -> bool {
+    matches!(&error.reason, Reason::InvalidArgument { field: FIELD_WORK, .. })
+}
+
+/// The part number: the position of the part's first step in the request. Where that is too large, the step's slot takes
+/// its place. Under a caller's request id, a part begins with the first step of a slot, so the slot names the same step.
+fn ordinal(position: usize, first: &TransactionStep) -> u16 {
+    const BY_SLOT: u16 = 1 << 15;
+    let by_position = u16::try_from(position).ok().filter(|position| *position < BY_SLOT);
+    by_position.unwrap_or_else(|| BY_SLOT + first.key().map_or(0, |key| slot_of(key).0))
+}
+
+#[inline]
+fn slot_of_step(step: &TransactionStep) -> Result<Slot, Error> {
+    let problem = || "an operation is not about one key".to_owned();
+    let none = || Error::from(Reason::InvalidArgument { field: "operations", problem: problem() });
+    step.key().map(|key| slot_of(key)).ok_or_else(none)
+}
+
+/// Records the replies of the first steps, and pushes the steps that the shard did not run onto `left`.
+fn record_replies(
+    mut steps: Indexed<TransactionStep>,
+    replies: Vec<Reply>,
+    results: &mut Indexed<StepResult>,
+    left: &mut Vec<Indexed<TransactionStep>>,
+) {
+    if replies.len() < steps.indices.len() {
+        left.push(steps.split_off(replies.len().max(1)));
+    }
+    match replies.is_empty() {
+        // Alone, the first step either waits for its turn or gets its own error.
+        true => left.push(steps),
+        false => results.extend(&steps.indices, replies.into_iter().map(result_of_step)),
+    }
+}
+
+/// The first read behind the last write whose value did not fit the entry; without one, the number of replies.
+fn first_read_to_repeat(steps: &[TransactionStep], replies: &[Reply]) -> usize {
+    let last_reads = (0..replies.len()).rev().take_while(|at| steps[*at].write().is_none());
+    let is_left_out =
+        |at: &usize| matches!(replies[*at], Reply::Refused(Refusal::ReplyTooLarge { .. }));
+    last_reads.filter(is_left_out).min().unwrap_or(replies.len())
+}
+
+/// Whether the step is of the kind for which a full shard, or a follower, refused its transaction.
+fn concerns(error: &Error, step: &TransactionStep) -> bool {
+    match error.reason {
+        Reason::OutOfMemory => step.may_increase_size(),
+        Reason::ReadOnly { .. } => step.write().is_some(),
+        _ => lacks_space(&error.reason) && step.may_increase_size(),
+    }
+}
+
+/// Refuses all steps that the error concerns, so that `MSET` stays atomic. Returns the others.
+fn refuse_steps(
+    steps: Indexed<TransactionStep>,
+    error: &Error,
+    results: &mut Indexed<StepResult>,
+) -> Option<Indexed<TransactionStep>> {
+    let mut others = Indexed::with_capacity(0);
+    for (at, step) in steps.indices.into_iter().zip(steps.items) {
+        match concerns(error, &step) {
+            true => results.push(at, Err(error.clone())),
+            false => others.push(at, step),
+        }
+    }
+    (!others.indices.is_empty()).then_some(others)
+}
+
+/// A retried read would show a newer state than the reads behind it, so those are retried too.
+pub(crate) fn refuse_behind_first(items: &mut [StepResult], caller: &Caller) {
+    if caller.budget.is_waiting()
+        && let Some(at) = items.iter().position(|item| item.as_ref().is_err_and(is_over_budget))
+    {
+        let refusal = items[at].clone();
+        items[at..].fill(refusal);
+    }
+}
+
+pub(crate) fn result_of_step(reply: Reply) -> Result<ShardAnswer, Error> {
+    ShardAnswer::from(reply).into_result()
+}
+
+/// The error for the remembered reply of another operation: the caller reused its request id, or slots migrated
+/// before a retry, which was then split differently. Something was applied.
+fn id_reuse_error(answer: &ShardAnswer) -> Error {
+    let got = match answer {
+        ShardAnswer::Written(Reply::Transaction(replies)) => format!("{} replies", replies.len()),
+        ShardAnswer::Written(_) => "the reply of one operation".to_owned(),
+        ShardAnswer::Read { .. } | ShardAnswer::Fill(_) => "the answer of a read".to_owned(),
+    };
+    Reason::Lost { detail: format!("the request id was used for another operation: {got}") }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use raftcache_core::types::{Condition, Delete, Get};
+
+    use super::*;
+
+    #[test]
+    fn a_whole_pipeline_is_halved_between_its_commands() {
+        let get = TransactionStep::Read(Query::Get(Get { key: "k".into() }));
+        let delete = Command::Delete(Delete { key: "k".into(), condition: Condition::Always });
+        let steps = [vec![TransactionStep::Write(delete); 2], vec![get; 6]].concat();
+        let mut indexed = Indexed::whole(steps);
+        assert_eq!(middle(&indexed, &[], ShardSpan::Whole), 2);
+        assert_eq!(middle(&indexed, &[], ShardSpan::Needed), 4);
+        let (reads, commands) = (indexed.split_off(2), [0..2, 2..6, 6..8]);
+        for span in [ShardSpan::Whole, ShardSpan::Needed] {
+            assert_eq!(middle(&reads, &commands, span), 4, "adjacent commands of one kind");
+            assert_eq!(middle(&indexed, &commands, span), 1, "an oversized command is split");
+        }
+        assert_eq!(
+            [0, 3, 4, 5].map(|at| command_start(&reads.indices, &commands, at)),
+            [0, 0, 4, 4]
+        );
+        assert_eq!(command_start(&reads.indices, &commands[2..], 3), 3, "a command of one step");
+    }
+}

@@ -1,0 +1,98 @@
+//! How a default deadline grows, from level 3 on. A deadline that the caller has set never does.
+//!
+//! A request first gets time for its own size and scripts. If its deadline still passes during long work at its shard,
+//! it gets the rest up to `clients.deadline_max` at once. So it is sent again at most once for that reason.
+
+use std::time::Duration;
+
+use raftcache_base::runtime::clock::now;
+use raftcache_core::types::commands::fields::Limits;
+use raftcache_core::types::{Command, GroupId, Level, ShardOp, TransactionStep};
+
+use crate::request::{Caller, Operation, Request};
+use crate::routing::busy_shards::BusyShards;
+
+/// A slow cluster takes a second for this many bytes, and for this many steps.
+const BYTES_PER_SECOND: usize = 2 << 20;
+const STEPS_PER_SECOND: usize = 16 << 10;
+
+/// The operation of a request of `bytes`, and its caller with time for it.
+#[inline]
+pub(crate) fn split_request(
+    request: Request,
+    bytes: usize,
+    level: Level,
+    limits: &Limits,
+) -> (Operation, Caller) {
+    let Request { operation, request_id, deadline, extension_s, span, trace, budget, .. } = request;
+    let mut caller = Caller { request_id, part: 0, deadline, extension_s, span, trace, budget };
+    let seconds = allowance_s(&operation, bytes, limits);
+    if seconds > 0 && level.has_deadline_extensions() {
+        caller.extend_by(seconds);
+    }
+    (operation, caller)
+}
+
+/// The seconds that an operation of `bytes` needs beyond a small one.
+#[inline]
+fn allowance_s(operation: &Operation, bytes: usize, limits: &Limits) -> u64 {
+    let is_script =
+        |step: &TransactionStep| matches!(step, TransactionStep::Write(Command::Script(_)));
+    let (steps, has_script) = match operation {
+        Operation::Shard(ShardOp::Write(write)) => (0, matches!(write.command, Command::Script(_))),
+        // A script in a pipeline relies on the extension, which spares every pipeline this search.
+        Operation::Multi(multi) => {
+            let has_script =
+                (multi.atomic || multi.steps.len() == 1) && multi.steps.iter().any(is_script);
+            (multi.steps.len(), has_script)
+        }
+        _ => (0, false),
+    };
+    let script_s = if has_script { limits.script_time_max.as_secs() } else { 0 };
+    (bytes / BYTES_PER_SECOND + steps / STEPS_PER_SECOND) as u64 + script_s
+}
+
+impl Caller {
+    /// Moves the deadline, as far as the caller allows.
+    #[cold]
+    fn extend_by(&mut self, seconds: u64) {
+        let seconds = u16::try_from(seconds).unwrap_or(u16::MAX).min(self.extension_s);
+        self.deadline += Duration::from_secs(seconds.into());
+        self.extension_s -= seconds;
+    }
+
+    /// The caller with its last deadline, if the present one has passed during long work of this group, or of any.
+    #[cold]
+    pub(crate) fn extended(
+        &self,
+        busy: &BusyShards,
+        group: Option<GroupId>,
+    ) -> Option<Box<Caller>> {
+        let is_due = self.extension_s > 0 && now() >= self.deadline;
+        (is_due && busy.explains(group, self.deadline)).then(|| {
+            let mut caller = Box::new(self.clone());
+            caller.extend_by(u64::MAX);
+            caller
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::fake::set;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_default_deadline_grows_with_size() {
+        let seconds = |extension_s, bytes, level| {
+            let request = Request { extension_s, ..set("a", 5_000) };
+            let (_, caller) = split_request(request, bytes, level, &Limits::default());
+            (caller.deadline - now()).as_secs()
+        };
+        assert_eq!(seconds(55, 1 << 20, Level::THREE), 5);
+        assert_eq!(seconds(55, 64 << 20, Level::THREE), 37);
+        assert_eq!(seconds(55, 128 << 20, Level::THREE), 60);
+        assert_eq!(seconds(0, 128 << 20, Level::THREE), 5);
+        assert_eq!(seconds(55, 2 << 20, Level::TWO), 5);
+    }
+}

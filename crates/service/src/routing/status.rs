@@ -1,0 +1,190 @@
+//! Assembles a node's status and readiness.
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use raftcache_admin_model::{
+    FatalEntry, FeederStatus, NodeLevels, NodeStatus, ReplicaStatus, ShutdownPhase, Verified,
+};
+use raftcache_base::diagnostics::finding::Finding;
+use raftcache_base::runtime::build_id::build_id;
+use raftcache_core::cluster::table::RoutingTable;
+use raftcache_core::types::{GroupId, Level, NodeId};
+
+use crate::routing::registry::Registry;
+
+/// The parts of the status that only higher layers know.
+pub trait StatusSource: Send + Sync + 'static {
+    /// Replicas running here, the controller's included.
+    fn replicas(&self) -> Vec<ReplicaStatus>;
+
+    /// Further reasons why the node is not ready (start-up guards, a failed disk), empty if none.
+    fn not_ready_because(&self) -> Vec<String>;
+
+    /// Remote shards that this node cannot reach.
+    fn out_of_reach(&self) -> std::collections::BTreeSet<GroupId> {
+        std::collections::BTreeSet::new()
+    }
+
+    /// Other nodes of the cluster, and how many of them are connected.
+    fn peers(&self) -> (usize, usize) {
+        (0, 0)
+    }
+
+    /// Problems that need an operator, although the node serves.
+    fn warnings(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// See `NodeStatus::transactions_blocked`.
+    fn transactions_blocked(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    /// See `NodeStatus::fatal_entries`.
+    fn fatal_entries(&self) -> Vec<FatalEntry> {
+        Vec::new()
+    }
+
+    /// See `NodeStatus::refuses_writes`.
+    fn refuses_writes(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn feeders(&self) -> Vec<FeederStatus> {
+        Vec::new()
+    }
+
+    fn levels(&self) -> NodeLevels {
+        NodeLevels::default()
+    }
+
+    /// See `NodeStatus::move_stalled`.
+    fn move_stalled(&self) -> Option<String> {
+        None
+    }
+
+    /// Durability of the shards, as the configuration names it; empty if that is not known.
+    fn durability(&self) -> &'static str;
+
+    fn stops(&self) -> ShutdownPhase {
+        ShutdownPhase::No
+    }
+
+    /// Rate limit of snapshot transfers, bytes per second; 0 if unknown.
+    fn snapshot_rate_max(&self) -> u64 {
+        0
+    }
+
+    /// See `NodeStatus::auto_shards`.
+    fn has_auto_shards(&self) -> bool {
+        false
+    }
+
+    /// See `NodeStatus::tier_bytes_max`.
+    fn tier_bytes_max(&self) -> Option<u64> {
+        None
+    }
+
+    /// The cluster knows this node with another store: its logs are gone, and so are its replicas.
+    fn has_lost_store(&self) -> bool {
+        false
+    }
+
+    /// The highest level that the cluster may have, while this node's table may be older than its start.
+    fn possible_level(&self) -> Option<Level> {
+        None
+    }
+
+    /// The disk failure that keeps local replicas from running, if any.
+    fn storage_problem(&self) -> Option<String> {
+        None
+    }
+
+    /// Runs the checks of `raftcache doctor` on this machine.
+    fn examine(&self) -> BoxFuture<'static, Vec<Finding>> {
+        std::future::ready(Vec::new()).boxed()
+    }
+
+    /// Verifies the memory of the local shard replicas.
+    fn verify(&self) -> BoxFuture<'static, Vec<Verified>> {
+        std::future::ready(Vec::new()).boxed()
+    }
+}
+
+/// Why a node does not serve requests for every shard, or does not vote where it should; empty if it does both.
+pub(crate) fn not_ready_because<G: Clone>(
+    node: NodeId,
+    table: &RoutingTable,
+    registry: &Registry<G>,
+    stopping: bool,
+    source: &dyn StatusSource,
+) -> Vec<String> {
+    let mut not_ready_because = source.not_ready_because();
+    if stopping {
+        not_ready_because.push("the node is stopping".to_owned());
+    }
+    if table.slots.is_empty() {
+        not_ready_because.push("the cluster has not formed yet".to_owned());
+    }
+    // Keys are served without the controller. But an operator who replaces disks in turn continues at "ready", and
+    // the next disk would destroy the controller's majority.
+    if table.controller.iter().any(|here| here.node == node && table.lost.contains(&here.replica)) {
+        not_ready_because
+            .push("the replica of the controller is lost: another takes its place".to_owned());
+    }
+    for (shard, placement) in &table.shards {
+        let here = placement.replicas.iter().find(|replica| replica.node == node);
+        let Some(here) = here else { continue };
+        if placement.waits {
+            not_ready_because.push(format!(
+                "{shard} lost its majority and waits for raftcache shard recover {}",
+                shard.0
+            ));
+        } else if table.lost.contains(&here.replica) {
+            not_ready_because
+                .push(format!("the replica of {shard} is lost: another takes its place"));
+        } else if !registry.contains(GroupId::of_shard(*shard))
+            // The source judges these: a fatal entry may stop its shard on all nodes, which still serve the others.
+            && !source.fatal_entries().iter().any(|entry| entry.replica == here.replica)
+        {
+            not_ready_because.push(format!("the replica of {shard} does not run yet"));
+        }
+    }
+    not_ready_because
+}
+
+pub(crate) fn assemble(
+    node: NodeId,
+    not_ready_because: Vec<String>,
+    source: &dyn StatusSource,
+) -> NodeStatus {
+    let (peers, peers_connected) = source.peers();
+    let (mut warnings, feeders) = (source.warnings(), source.feeders());
+    warnings.extend(feeders.iter().filter_map(FeederStatus::warning));
+    let fatal_entries = source.fatal_entries();
+    warnings.extend(fatal_entries.iter().map(|entry| entry.warning(node)));
+    NodeStatus {
+        node,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        build: build_id().map(str::to_owned),
+        ready: not_ready_because.is_empty(),
+        stops: source.stops(),
+        not_ready_because,
+        warnings,
+        advisories: Vec::new(),
+        refuses_writes: source.refuses_writes(),
+        transactions_blocked: source.transactions_blocked(),
+        fatal_entries,
+        feeders,
+        move_stalled: source.move_stalled(),
+        durability: source.durability().to_owned(),
+        peers,
+        peers_connected,
+        snapshot_rate_max: source.snapshot_rate_max(),
+        tier_bytes_max: source.tier_bytes_max(),
+        auto_shards: source.has_auto_shards(),
+        levels: source.levels(),
+        replicas: source.replicas(),
+        counters: None,
+    }
+}
