@@ -6,6 +6,8 @@ mod code;
 pub mod comments;
 #[cfg(test)]
 mod docs;
+#[cfg(test)]
+mod folders;
 pub mod generated;
 #[cfg(test)]
 mod manifests;
