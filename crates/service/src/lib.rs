@@ -1,5 +1,18 @@
 //! L5: the entry point of all front ends (`execute`), admission, routing, retries and forwarding.
 //!
+//! The modules stand in layers, from the bottom up. A module imports only from lower layers. Only the top layer may use
+//! the re-exports of this file. `tests/tidy` checks both rules.
+//!
+//! 1. `metrics`, `retries`, `routing`: the metrics, the retry rules, and the way from a key to a replica.
+//! 2. `admission`, `control`, `request`: the limits on load, the controller's interface, and the request type.
+//! 3. `blocking`, `cross_shard`, `feed`, `hot_keys`: blocking commands, the coordinator, watches and hot keys.
+//! 4. `api`, `service_options`: the interface for front ends, and the settings.
+//! 5. `follow`, `forward`: the links to a source cluster and to peers.
+//! 6. `dispatch`: splits an operation by shard, and retries its parts.
+//! 7. `execute`: builds the service, and runs a request from admission to its response.
+//! 8. `admin`: the calls for operators.
+//! 9. `node_service`: the service as a node holds it.
+//!
 //! Internal to raftcache: any version may change any item.
 #![forbid(unsafe_code)]
 

@@ -6,7 +6,7 @@ use crate::{none, repository};
 
 /// The modules of a crate, from the bottom up. A module may use itself and lower layers. `*` stands for the crate's root
 /// and the modules not named, which may use each other.
-const LAYERS: [(&str, &[&[&str]]); 4] = [
+const LAYERS: [(&str, &[&[&str]]); 5] = [
     (
         "core",
         &[
@@ -33,6 +33,20 @@ const LAYERS: [(&str, &[&[&str]]); 4] = [
         ],
     ),
     ("storage", &[&["*"], &["tier"]]),
+    (
+        "service",
+        &[
+            &["metrics", "retries", "routing"],
+            &["admission", "control", "request"],
+            &["blocking", "cross_shard", "feed", "hot_keys"],
+            &["api", "service_options"],
+            &["follow", "forward"],
+            &["dispatch"],
+            &["execute"],
+            &["admin"],
+            &["*"],
+        ],
+    ),
     ("node", &[&["config"], &["telemetry"], &["*"]]),
 ];
 
