@@ -198,7 +198,7 @@ spec:
             - --to=/etc/raftcache/pod/node.toml
             - --http=raftcache.raftcache.svc.cluster.local:8081
             - --zone-label=topology.kubernetes.io/zone
-          image: "raftcache:0.1.0"
+          image: "raftcache:0.1.1"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
@@ -225,7 +225,7 @@ spec:
       containers:
         - name: raftcache
           args: [serve]
-          image: "raftcache:0.1.0"
+          image: "raftcache:0.1.1"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
