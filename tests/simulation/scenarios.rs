@@ -219,7 +219,7 @@ fn without_a_current_rate_a_leader_that_slowed_down_tells_too_low_an_age() {
     assert!(age_ms < 1_000, "{age_ms}");
 }
 
-/// Its heartbeats arrive, but openraft has given each up when the answer comes, and then takes no writes.
+/// Its heartbeats arrive, but each call has timed out when its answer comes. openraft then takes no writes.
 #[test]
 fn a_leader_behind_slow_links_does_not_stall_its_shard() {
     for one_way_ms in [40, 70, 100, 200, 350, 500] {

@@ -1,8 +1,8 @@
 //! Limits that both sides of the public protocol enforce. `types::limits` in the core crate has the other limits, and
 //! the assertions that relate them.
 
-/// Longest string that is stored in one piece, bytes. Below level 3 no value is longer. From level 3 on, a longer string
-/// is stored in pages, up to `limits.value_max`.
+/// Longest string that is stored in one piece, bytes. Below level 3 no value is longer. From level 3 on, a longer
+/// string is stored in pages, up to `limits.value_max`.
 pub const VALUE_BYTES_MAX: usize = 1024 * 1024;
 /// Most bytes of values that the reads of one request, or of one RESP command, may return. Further reads are refused: a
 /// short request must not make a node hold gibibytes.

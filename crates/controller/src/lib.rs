@@ -2,7 +2,8 @@
 //! replicas, leaderships, slots and quotas match it.
 //!
 //! `handle` holds the state of [`Controller`], and other files add its methods. Imports and calls point one way:
-//! `membership` (the task) -> the loops and the operator's commands -> `propose` -> `leader`, `hello` -> `handle`.
+//! `membership` (the task) -> the loops and the operator's commands -> `propose` -> `leader`, `formation::hello` ->
+//! `handle`.
 //!
 //! Internal to raftcache: any version may change any item.
 #![forbid(unsafe_code)]

@@ -1,8 +1,9 @@
 //! The entry point of all front ends: runs an operation to its response.
 //!
-//! An operation on one key or shard runs as one shard request (`shards`): slot of the key -> routing table -> the group's
-//! leader, local or remote -> answer. Failures are retried until the deadline, by the rules of `attempts`. An
-//! operation on several shards is split into shard requests (`multi`, `fan_out`), or is one shard request at the coordinator (`cross_shard`).
+//! An operation on one key or shard runs as one shard request (`dispatch::dispatcher`): slot of the key -> routing
+//! table -> the group's leader, local or remote -> answer. Failures are retried until the deadline, by the rules of
+//! `retries::attempts`. An operation on several shards is split into shard requests (`dispatch::multi`,
+//! `dispatch::fan_out`), or is one shard request at the coordinator (`cross_shard`).
 //!
 //! **Request ids.** A write that may have been proposed is retried only under a request id, so every forwarded write
 //! has one: its caller's, else one from the node's pool (`request_ids`). Locally proposed writes get one too unless

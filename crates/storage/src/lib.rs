@@ -1,9 +1,7 @@
 //! L3: disk (trait, real, simulated), write-ahead logs, snapshot files.
 //!
-//! `wal` defines the write-ahead log. `memory_wal`, `sim_wal` and `engine_wal` implement it; `engine_wal` stores it
-//! on disk through an `engine`, either `sled_wal` or `raft_engine_wal`. `disk` abstracts plain files, for
-//! `snapshot::files` and `identity`. `health` tracks whether the disk is writable, and `wal_slot` reopens a failed
-//! log.
+//! `wal` has the write-ahead log, which an `engine` stores on disk. `disk` abstracts plain files, for `snapshot` and
+//! `identity`. `health` tracks whether the disk is writable.
 //!
 //! Internal to raftcache: any version may change any item.
 #![forbid(unsafe_code)]

@@ -241,8 +241,8 @@ impl Moves {
         true
     }
 
-    /// A group empties slots and answers that it did: `core::machine::commands::group`. `service::dispatch::fan_out` asks for
-    /// what the table names, which may be old.
+    /// A group empties slots and answers that it did: `core::machine::commands::group`. `service::dispatch::fan_out`
+    /// asks for what the table names, which may be old.
     fn flush(&self, state: &mut State, group: usize, slots: SlotBits) {
         let owner = self.owner(state, group);
         let may = match self.lacks(Safeguard::WholeFlush) {

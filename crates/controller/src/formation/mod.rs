@@ -1,4 +1,4 @@
-//! Formation of a cluster from a list of seeds: a pure state machine fed with hellos.
+//! Formation of a cluster from a list of seeds. This file is a pure state machine fed with hellos.
 //!
 //! One node decides, once: when every seed has answered in one round and none belongs to a cluster, the node with the
 //! lowest id founds the cluster. It saves the list of founders and then announces it. Every other node waits for that
@@ -6,6 +6,9 @@
 //! recognises a founder that lost its disk.
 //!
 //! All nodes must be given the same seeds; that is what makes "the lowest" the same node for all.
+//!
+//! `hello.rs` exchanges the hellos, and `founders.rs` has the list. `join_state.rs` says how far a node has joined, and
+//! `waiting.rs` explains to the operator what the node waits for.
 
 pub mod founders;
 pub(crate) mod hello;

@@ -1,5 +1,5 @@
-//! Spreads the preferred leaders by load, except those that `leaders::gathering` takes to their clients. The controller's
-//! leader decides, and `balance` transfers the leaderships.
+//! Spreads the preferred leaders by load, except those that `leaders::gathering` takes to their clients. The
+//! controller's leader decides, and `balance` transfers the leaderships.
 //!
 //! Every shift lowers the larger load of two nodes, so under a steady load the shifts end.
 

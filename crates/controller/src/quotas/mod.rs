@@ -1,5 +1,44 @@
-//! Gives each group on this node its quota, and reports the demand of the groups that this node leads
-//! (docs/adr/0016-quotas.md).
+//! Quotas: how a node's memory moves between its shards (docs/adr/0016-quotas.md).
+//!
+//! A shard's *quota* is the size that the controller gives it in the routing table. Its *limit* is the size in its own
+//! log. Apply evicts by the limit and never by the quota, so all replicas evict the same keys (INV-3). Quota moves in
+//! *steps* of 1/16 of the average quota. [`Quotas`] gives each group on this node its quota, and reports the demand of
+//! the groups that this node leads.
+//!
+//! # From a full shard to a higher limit
+//!
+//! A path starts with its crate and leaves out `src/`. A bare file name is in this folder.
+//!
+//! 1. **Size.** All shards start with the same quota. From level 3 on, the nodes report their memory
+//!    (`memory_reports.rs`), and the controller derives that quota from `maxmemory`
+//!    (`core/cluster/machine/node_sizes.rs`). An operator can change the size later (`eviction_changes.rs`).
+//! 2. **Plan.** For each new table, [`Quotas`] tells a shard's batcher its quota, and whether that quota can grow.
+//! 3. **Gate.** The batcher holds back a write that would evict, while more quota is expected
+//!    (`raft/batcher/limit.rs`). It also expects quota from a shard on its node whose keys have just expired
+//!    (`raft/batcher/donors.rs`).
+//! 4. **Report.** The leader of a nearly full shard asks for a step with `ReportQuota`. The leaders of the other shards
+//!    then report how much they can spare (`core/cluster/quota_policy.rs`).
+//! 5. **Grant.** The controller serves the smallest quota first, and needs a free step on each of that shard's nodes.
+//!    Where there is none, it lowers the quota of a donor. The step is free once the donor's leader has confirmed that
+//!    in a report (`core/cluster/machine/quotas.rs`).
+//! 6. **Log.** Both batchers get their new plans and propose `SetLimit`, because only they know the writes in flight. A
+//!    batcher never lowers the limit below its shard's size (`raft/batcher/limit.rs`). Every replica applies the limit
+//!    (`core/shard/machine/commands/group.rs`), and the held write follows.
+//!
+//! # When a step is not enough
+//!
+//! - **No quota is expected, or none arrives for 3 s.** The write proceeds. The shard evicts or refuses it, as the
+//!   policy says (`core/shard/machine/capacity/mod.rs`). A shard that evicts can take even a used step from a much
+//!   larger quota.
+//! - **One key or write needs several steps.** From level 3 on, the leader claims them at once
+//!   (`core/cluster/machine/claims.rs`). A shard that evicts raises its own limit for a large key before that
+//!   (`core/shard/machine/capacity/key_limits.rs`).
+//! - **A shard holds more than its quota,** as a donor or after a migration. It keeps the excess until the cluster is
+//!   over its capacity, or another shard needs the memory. [`Quotas`] then lowers the limit by at most 1 MiB a log
+//!   entry.
+//! - **The process nears its memory limit.** The node reports that (`node/guards/memory_pressure.rs`,
+//!   `memory_reports.rs`). Its shards that evict may then use only a part of their quotas, and their leaders lower the
+//!   limits in the same way.
 
 mod eviction_changes;
 mod memory_reports;

@@ -146,8 +146,8 @@ pub fn report_due(
     })
 }
 
-/// The unused bytes from which a shard under writes offers `steps` steps. They include half a step more, so that a shard
-/// at the border of a step does not report with every write.
+/// The unused bytes from which a shard under writes offers `steps` steps. They include half a step more, so that a
+/// shard at the border of a step does not report with every write.
 fn unused_to_offer(steps: u64, step_bytes: u64) -> u64 {
     steps * step_bytes + step_bytes / 2
 }

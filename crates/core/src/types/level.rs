@@ -51,7 +51,8 @@ impl Level {
     }
 }
 
-/// Declares the rules that a level adds. Each has a constant, which is that level, and a method that tests for the rule.
+/// Declares the rules that a level adds. Each has a constant, which is that level, and a method that tests for the
+/// rule.
 macro_rules! rules {
     (from Level::$level:ident: $($(#[$doc:meta])+ $first:ident, $has:ident;)+) => {
         impl Level {

@@ -1,8 +1,8 @@
 //! The HTTP front end: `/cache`, for programs and curl, and the pages for operators. See docs/reference/http.md.
 //!
 //! [`browser`] refuses requests from web pages. A call enters through [`cache`], [`put`], [`batch`], [`keys`] or
-//! [`call_route`]. [`request::head`] and [`request::body`] read it, [`value`] and [`request::precondition`] translate it, and
-//! [`request::idempotency`] derives its request id. Errors are rendered as a [`problem`].
+//! [`call_route`]. [`request`] reads it and derives its request id, and [`value`] translates its values. [`admin`] has
+//! the operators' routes. Errors are rendered as a [`problem`].
 
 pub mod admin;
 mod batch;

@@ -1,8 +1,8 @@
 //! The state of one Redis connection: its modes, its transaction and its watches.
 //!
 //! This is not a session for request ids. RESP has none, so a client that reconnects cannot name an earlier
-//! request. The node's own retries carry ids from its pool (`service::retries::request_ids`); an id per connection would
-//! only add another limit.
+//! request. The node's own retries carry ids from its pool (`service::retries::request_ids`); an id per connection
+//! would only add another limit.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! The checks of `raftcache doctor` on a node's own machine. They are the same before its start and while it runs.
+//!
+//! This file checks open files, the listen backlog, memory, the clock and certificates. `disk.rs` checks the data
+//! directory, and `tier.rs` the disk tier.
 
 mod disk;
 mod tier;

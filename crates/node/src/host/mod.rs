@@ -1,4 +1,9 @@
 //! Runs the replicas that the routing table places on this node.
+//!
+//! The controller starts and stops replicas through `roles.rs`, and `status.rs` reports on them. A replica does not run
+//! if its log is shorter than it has acknowledged (`lost.rs`), or has a fatal entry (`held_replicas.rs`). The node
+//! keeps the files of some replicas that it no longer serves (`leftovers.rs`), and can load one for a recovery
+//! (`survivor.rs`).
 
 pub(crate) mod held_replicas;
 pub(crate) mod leftovers;

@@ -62,7 +62,8 @@ pub struct QuotaLink {
 }
 
 impl QuotaLink {
-    /// Has the batcher follow this plan whenever its replica leads, and expect quota from those `donors` that have room.
+    /// Has the batcher follow this plan whenever its replica leads, and expect quota from those `donors` that have
+    /// room.
     pub fn follow(&self, plan: LimitPlan, donors: Vec<Donor>) {
         let outlook = QuotaOutlook { plan: Some(plan), donors: donors.into() };
         self.outlook.send_if_modified(|known| std::mem::replace(known, outlook) != *known);

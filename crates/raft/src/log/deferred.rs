@@ -1,8 +1,9 @@
 //! Keeps entries that wait for apply within the log's memory budget (INV-8).
 //!
-//! openraft loads 1,024 committed entries or more ahead of apply, whatever their size, and they cannot spill from there.
-//! So it gets placeholders for large and spilled entries, and apply reads each from the log in its turn. The entry is
-//! still there: a committed entry is never truncated, and a purge waits for a snapshot that comes after this apply.
+//! openraft loads 1,024 committed entries or more ahead of apply, whatever their size, and they cannot spill from
+//! there. So it gets placeholders for large and spilled entries, and apply reads each from the log in its turn. The
+//! entry is still there: a committed entry is never truncated, and a purge waits for a snapshot that comes after this
+//! apply.
 
 use std::io;
 

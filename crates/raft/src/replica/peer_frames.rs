@@ -233,8 +233,8 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-/// A deposed leader of a release up to level 3 can send its old vote with its successor's commit index (openraft #2245).
-/// That index says nothing about the old leader's entries (INV-1, INV-3).
+/// A deposed leader of a release up to level 3 can send its old vote with its successor's commit index (openraft
+/// #2245). That index says nothing about the old leader's entries (INV-1, INV-3).
 fn check_commit_term(request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerRefusal> {
     let term = request.vote.leader_id.term;
     match request.leader_commit {

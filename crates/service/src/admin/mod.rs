@@ -1,7 +1,7 @@
 //! The service's calls for operators.
 //!
-//! Front ends call the trait in `admin_api`, and `admin_calls` implements it. Most changes of the cluster go straight to
-//! the controller. Some first check the capacity (`usage`) or a source cluster (`start_following`).
+//! Front ends call the trait in `admin_api`, and `admin_calls` implements it. Most changes of the cluster go straight
+//! to the controller. Some first check the capacity (`usage`) or a source cluster (`start_following`).
 //!
 //! `backups` streams the snapshot of a shard. A restore writes the entries back through the write path of clients
 //! (`import`), as `raftcache import` does with its keys (`import_keys`). `shard_recovery` imports the keys of a replica

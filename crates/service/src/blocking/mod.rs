@@ -16,25 +16,29 @@
 //!    change (`waiters.rs`). A place expires unless a check renews it. The same checks fill the queues of a new leader.
 //! 4. **Wake.** Apply reports a changed key (`raft/key_watches.rs`). A waiter has its turn if the key holds more elements
 //!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`).
-//! 5. **Pop.** [`Waiter::next`] returns the pop, and the front end runs it like any write (`service/dispatch/dispatcher.rs`). The shard
-//!    remembers the reply (`core/shard/machine/replies/pops.rs`). If another client was faster, [`Waiter::finish`] resumes
-//!    the wait. Under a caller's request id it replies nil instead, because an id has only one reply.
+//! 5. **Pop.** [`Waiter::next`] returns the pop, and the front end runs it like any write
+//!    (`service/dispatch/dispatcher.rs`). The shard remembers the reply (`core/shard/machine/replies/pops.rs`). If
+//!    another client was faster, [`Waiter::finish`] resumes the wait. Under a caller's request id it replies nil
+//!    instead, because an id has only one reply.
 //! 6. **Deliver.** The front end confirms the delivery of the reply (`front/resp/pipeline/pop_delivery.rs`,
-//!    `base/reply_budget/delivery.rs`). The node then lets the shard forget the reply (`service/dispatch/acknowledger.rs`). A gRPC
-//!    caller with a request id acknowledges the reply with a receipt (`front/grpc/receipts.rs`).
+//!    `base/reply_budget/delivery.rs`). The node then lets the shard forget the reply
+//!    (`service/dispatch/acknowledger.rs`). A gRPC caller with a request id acknowledges the reply with a receipt
+//!    (`front/grpc/receipts.rs`).
 //!
 //! `XREAD` waits in the same way, but ends with a read, so its waiters take nothing from each other.
 //!
 //! # When no element reaches the client
 //!
 //! - **The timeout passes.** The reply is nil, but only after a linearizable read has found the keys empty (INV-1).
-//! - **The elements expire before the pop.** From level 3 on, the reply is nil (`core/shard/machine/expired/queues.rs`).
+//! - **The elements expire before the pop.** From level 3 on, the reply is nil
+//!   (`core/shard/machine/expired/queues.rs`).
 //! - **The node stops, or a shard is silent for `OUTAGE_MAX`.** The wait ends with a `Rejected` error.
 //! - **The client leaves while it waits.** Dropping the waiter gives up its places.
 //! - **The client leaves during the pop, or the outcome is `Unknown`.** From level 3 on, the node logs `PutBack`
-//!   (`service/dispatch/abandoned_pops.rs`, `core/redis/pops.rs`). The shard adds the elements of the remembered reply again
-//!   (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since (`core/shard/replies/popped_keys.rs`). A pop
-//!   under a caller's request id is never put back, because a retry can fetch its reply (INV-6).
+//!   (`service/dispatch/abandoned_pops.rs`, `core/redis/pops.rs`). The shard adds the elements of the remembered reply
+//!   again (`core/shard/machine/commands/put_back.rs`), unless the key was deleted since
+//!   (`core/shard/replies/popped_keys.rs`). A pop under a caller's request id is never put back, because a retry can
+//!   fetch its reply (INV-6).
 
 mod wait_list;
 mod waiter;

@@ -109,7 +109,8 @@ pub(crate) struct OpenPop<G: LocalGroup> {
 }
 
 impl<G: LocalGroup> OpenPop<G> {
-    /// `None` unless the shard request is a pop that can be abandoned. A caller with a request id can fetch its reply later.
+    /// `None` unless the shard request is a pop that can be abandoned. A caller with a request id can fetch its reply
+    /// later.
     ///
     /// # Errors
     /// The node has no free request id.

@@ -1,8 +1,8 @@
 //! Reads several shards at one point in time, usually without a log entry (INV-9).
 //!
 //! A *baseline* is a log index that a shard had applied before a round of reads began. If no key has changed since its
-//! shard's baseline, all had their values at that beginning. Half a batch cannot show: once one shard has finished it, the
-//! others have prepared it, and the round waits for their locks.
+//! shard's baseline, all had their values at that beginning. Half a batch cannot show: once one shard has finished it,
+//! the others have prepared it, and the round waits for their locks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,7 +86,8 @@ impl BaselinePart {
         lengths.filter(|bytes| *bytes > 0).for_each(|bytes| caller.budget.release(bytes));
     }
 
-    /// Whether the results held at the baseline, by the answers to `checks`. Moves the baseline, and drops outdated results.
+    /// Whether the results held at the baseline, by the answers to `checks`. Moves the baseline, and drops outdated
+    /// results.
     fn validate(&mut self, checked: Vec<StepResult>, caller: &Caller) -> Result<bool, Error> {
         let (mut changed, mut until) = (None, ReadBaseline { epoch: u32::MAX, index: u64::MAX });
         for result in checked {

@@ -1,5 +1,5 @@
-//! Runs one shard request on its shard, local or remote: retries until an attempt succeeds, an error is final, or the deadline
-//! passes.
+//! Runs one shard request on its shard, local or remote: retries until an attempt succeeds, an error is final, or the
+//! deadline passes.
 
 mod one_shard;
 mod spanning;

@@ -4,8 +4,8 @@
 //! then picks a target: this node, a peer, or none. The service calls a local replica through `local_group` and
 //! `feed_replica`. Waiters, watches and the coordinator use the router through `shard_access`.
 //!
-//! Each peer has a circuit breaker (`breakers`), and so has the cluster (`cluster_breaker`). A wait behind a shard's long
-//! work does not count against a breaker (`busy_shards`). `status` tells whether this node is ready to serve.
+//! Each peer has a circuit breaker (`breakers`), and so has the cluster (`cluster_breaker`). A wait behind a shard's
+//! long work does not count against a breaker (`busy_shards`). `status` tells whether this node is ready to serve.
 
 pub mod breakers;
 pub mod busy_shards;

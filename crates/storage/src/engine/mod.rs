@@ -2,6 +2,10 @@
 //!
 //! Every engine stores the same numbered, checksummed records (`store_record`), heads and manifests, so that
 //! planning (`flusher`, `log_state`), replay and the checks at open (`engine_wal`) are shared.
+//!
+//! Three files complete raft-engine: `raft_engine_files.rs` validates its files, `raft_engine_directory.rs` maps logs
+//! to its regions, and `raft_engine_zeros.rs` writes zeros ahead of its log. `sled_files.rs` makes sled's flush
+//! durable.
 
 pub(crate) mod raft_engine_directory;
 mod raft_engine_files;

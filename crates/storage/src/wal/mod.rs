@@ -1,4 +1,11 @@
 //! The write-ahead log of a node: one for all groups, so that one flush serves them all.
+//!
+//! `engine_wal.rs` queues each change for one thread (`flusher.rs`). That thread turns the changes into records
+//! (`log_state.rs`, `store_record.rs`), writes them to the `engine`, flushes once, and notes how far it has flushed
+//! (`flush_mark.rs`). Another thread frees the space of obsolete records (`reclaimer.rs`). Opening a log replays its
+//! records (`log_image.rs`), and `wal_slot.rs` lets the node reopen a failed one.
+//!
+//! `memory_wal.rs` keeps nothing, for `memory` durability. `sim_wal.rs` simulates a disk that crashes.
 
 pub mod engine_wal;
 pub(crate) mod flush_mark;

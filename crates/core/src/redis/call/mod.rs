@@ -1,4 +1,7 @@
 //! Call rows: commands that are logged as their id and arguments, and run against the shard's state.
+//!
+//! `key_calls.rs` splits a call whose keys span shards. `call_errors.rs` restores the kind of a call's error from its
+//! text.
 
 pub mod call_errors;
 pub mod key_calls;

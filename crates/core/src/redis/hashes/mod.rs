@@ -1,4 +1,6 @@
 //! Hashes. These are call rows: they check their arguments at apply, in the order of Redis 7.0.
+//!
+//! `field_expiry.rs` has the commands on the deadlines of fields, and `field_arguments.rs` parses their arguments.
 
 mod field_arguments;
 pub(super) mod field_expiry;

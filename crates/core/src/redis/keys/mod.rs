@@ -1,5 +1,8 @@
 //! Commands for keys of any type: `EXISTS`, `DEL`, `GETDEL`, `TOUCH`, `RENAME`, `COPY`, `MOVE`, `OBJECT`,
 //! `MEMORY USAGE`.
+//!
+//! `expiry.rs`, `dump.rs` and `sort.rs` have further commands that belong to no single type. `scan.rs` and `swapdb.rs`
+//! work on whole databases.
 
 pub(super) mod dump;
 pub(super) mod expiry;

@@ -1,4 +1,7 @@
 //! The plan of a data command: its steps or operation, and how its reply is rendered.
+//!
+//! A typed row builds its plan with `steps.rs`. `lowering.rs` turns the plan into steps and a reply that waits for
+//! their results. `render.rs` turns those results into RESP.
 
 pub mod lowering;
 pub(super) mod render;

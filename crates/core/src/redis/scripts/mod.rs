@@ -1,4 +1,6 @@
 //! `EVAL` and its variants, and `SCRIPT`. The leader runs a script: see `shard::machine::scripts::batch`.
+//!
+//! `functions.rs` has `FUNCTION` and `FCALL`. `script_reads.rs` reports the keys that a script has read.
 
 pub mod functions;
 pub mod script_reads;

@@ -1,4 +1,9 @@
 //! The entries of streams. An emptied stream keeps its key and its last id.
+//!
+//! `XGROUP` creates a consumer group (`groups.rs`). A consumer reads entries (`group_read.rs`) or takes over those of
+//! another (`claims.rs`). Both plan their change before they apply it (`delivery.rs`). An entry then stays pending
+//! until it is acknowledged (`acks.rs`). `info.rs` and `lag.rs` report on that state. The commands share `arguments.rs`
+//! and `access.rs`.
 
 mod access;
 pub(super) mod acks;

@@ -1,4 +1,6 @@
 //! String commands: the `GET` and `SET` families, `APPEND`, `GETRANGE`, `MGET`, `MSET`.
+//!
+//! Other commands treat a string as a number (`counters.rs`) or as bits (`bits.rs`), or compare two strings (`lcs.rs`).
 
 pub(super) mod bits;
 pub(super) mod counters;

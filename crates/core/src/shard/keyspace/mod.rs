@@ -5,6 +5,10 @@
 //!
 //! The second has the keys in an order that is the same on every replica: by slot, then by the highest bits of the
 //! hash. Scans walk it, and slots find their keys (docs/adr/0008).
+//!
+//! A cache entry (`cache_entry.rs`, `shape.rs`) is packed (`packed.rs`) into a cell of the slab (`slab.rs`).
+//! `entry_data.rs` has the data that lies outside the cells. `key_index.rs` is the first index, and `bucket_set.rs` is
+//! a compact ordered set. `entry_sizes.rs` tracks the largest entry.
 
 pub(super) mod bucket_set;
 mod cache_entry;

@@ -1,5 +1,5 @@
-//! The leader reads the slots of an outgoing migration (see `shard::migration::outgoing`). Nothing here changes replicated
-//! state.
+//! The leader reads the slots of an outgoing migration (see `shard::migration::outgoing`). Nothing here changes
+//! replicated state.
 
 use super::Machine;
 use crate::shard::eviction::Links;

@@ -9,7 +9,8 @@
 //!
 //! Replies that carry values are remembered up to `SESSION_REPLY_BYTES_MAX` bytes. Past that, the oldest of them in
 //! any session is replaced by `SessionExpired`. A retry then learns that the write may have been applied, and it
-//! was. The replies of pops are pinned, and have rules of their own (`pins`). So do `large_replies`.
+//! was. The replies of pops are pinned, and have rules of their own (`pins`). So do large replies
+//! (`sessions/large_replies.rs`).
 
 mod large_replies;
 mod pins;

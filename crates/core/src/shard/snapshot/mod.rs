@@ -6,6 +6,9 @@
 //! at that point (INV-8).
 //!
 //! A large collection is cloned when the walk reaches it, and written in pages over as many chunks as it needs.
+//!
+//! `record.rs` has the bytes of a chunk, and `header.rs` the start of the first one. `restore.rs` checks the chunks and
+//! builds a machine from them.
 
 mod header;
 pub mod record;

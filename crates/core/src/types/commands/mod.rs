@@ -2,7 +2,7 @@
 //!
 //! Commands come in families, one file each, and a family has the same name in every layer. This module defines a
 //! command's keys, size, limits and encoding; `shard::machine::commands` applies it; `front::grpc::commands`,
-//! `redis` and the client crate expose it.
+//! `redis` and the client crate expose it. `internal` has the families that nodes build for themselves.
 //!
 //! A new Redis command needs nothing here: it is a row in `redis`, and is logged as a [`Call`].
 

@@ -1,6 +1,9 @@
 //! The one error a caller sees. `make docs` writes `docs/reference/errors.md` from the rows and their comments.
 //!
 //! A new reason is one row of the `reasons!` table, and the encoding of its fields in `codec::forward_error`.
+//!
+//! `resource.rs` lists the resources that can run out. `error_text.rs` has the text and the kind of a Redis error
+//! reply.
 
 pub(super) mod error_text;
 pub(super) mod resource;

@@ -1,4 +1,19 @@
-//! Fixed limits and the ceilings of configurable ones, related to each other by const assertions (INV-8). A
+//! The limits (INV-8), by who sets them.
+//!
+//! - **The node** has the settings of the section `limits`. They are `Limits` (`types::commands::fields`).
+//!   `GivenLimits` records which ones the operator gave, among those whose default follows `limits.request_max`
+//!   (`in_force.rs`).
+//! - **The cluster** sets the limits on one request from level 3 on. They are `RequestLimits` (`request_limits.rs`),
+//!   and the controller takes them from the smallest node. Each shard logs the highest ones so far as `SizeLimits`
+//!   (`size_limits.rs`), so all its replicas refuse the same requests.
+//! - **The level** sets them below level 3, to the constant `RequestLimits::SMALL`. `large_shape.rs` recognises a
+//!   command with more steps, keys or arguments than those levels allow.
+//! - **A decoder** knows neither settings nor level. It accepts up to `RequestLimits::CEILING` (`large_shape.rs`).
+//!
+//! A front end checks a request against its node's settings, lowered to the limits of the cluster or the level
+//! (`in_force.rs`). The error carries the setting that refused the request (`limit_setting.rs`).
+//!
+//! This file has the fixed limits and the ceilings of configurable ones, related to each other by const assertions. A
 //! configurable limit is in the section of the layer that enforces it; `config::rules` relates those.
 
 pub(super) mod in_force;
@@ -13,8 +28,8 @@ pub use raftcache_common::limits::{
     READS_REPLY_BYTES_MAX, SESSION_REPLIES_MAX,
 };
 
-/// Longest string that is stored in one piece, bytes. Below level 3 no value is longer. From level 3 on, a longer string
-/// is stored in pages, up to `limits.value_max`.
+/// Longest string that is stored in one piece, bytes. Below level 3 no value is longer. From level 3 on, a longer
+/// string is stored in pages, up to `limits.value_max`.
 pub const FLAT_VALUE_BYTES_MAX: usize = raftcache_common::limits::VALUE_BYTES_MAX;
 
 /// Longest key, bytes.

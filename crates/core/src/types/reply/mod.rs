@@ -1,4 +1,8 @@
 //! The results of writes ([`Reply`]) and reads ([`Answer`]).
+//!
+//! The reply of a call or a script is a RESP value (`resp_value.rs`), whose elements may share one buffer
+//! (`flat_reply.rs`). `packed_resp.rs` holds such a value as bytes. `reply_record.rs` encodes results for snapshots and
+//! peers.
 
 pub mod flat_reply;
 pub mod packed_resp;

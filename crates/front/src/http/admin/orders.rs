@@ -1,5 +1,6 @@
-//! Operator commands (`front::admin::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`, `/admin/slots`,
-//! `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction` and `/admin/check`.
+//! Operator commands (`front::admin::orders`): `POST /admin/nodes`, `/admin/leaders`, `/admin/rebalance`,
+//! `/admin/slots`, `/admin/controller/recover`, `/admin/shards/recover`, `/admin/upgrade/finish`, `/admin/eviction` and
+//! `/admin/check`.
 
 use axum::extract::{Request, State};
 use axum::http::request::Parts;

@@ -1,4 +1,6 @@
 //! `POST /cache/batch`: several operations as one request.
+//!
+//! `operation.rs` parses each operation into a step, and `results.rs` renders the answers.
 
 pub(super) mod operation;
 pub(super) mod results;

@@ -1,4 +1,6 @@
 //! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL` and `INFO`.
+//!
+//! `filter.rs` selects the clients to list or kill, and `pause.rs` has `CLIENT PAUSE`.
 
 pub(super) mod filter;
 mod pause;

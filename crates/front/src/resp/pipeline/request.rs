@@ -45,8 +45,8 @@ impl<'a, O: ReplySink> Pipeline<'a, O> {
         drained
     }
 
-    /// Handles the `error` of a reply that did not fit `budget`. Counts a refusal if the command had the output to itself.
-    /// Otherwise drops `budget`, and waits until the earlier replies are written.
+    /// Handles the `error` of a reply that did not fit `budget`. Counts a refusal if the command had the output to
+    /// itself. Otherwise drops `budget`, and waits until the earlier replies are written.
     pub(super) async fn drain_for_retry(
         &mut self,
         budget: ReplyBudget,

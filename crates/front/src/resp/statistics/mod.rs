@@ -1,6 +1,8 @@
 //! The error counts of `INFO`, and its totals since `CONFIG RESETSTAT`.
 //!
 //! Prometheus needs counters that only grow. So a reset notes their values, and `INFO` subtracts those.
+//!
+//! `usage.rs` counts the calls and the time of each command, and `rate.rs` has the recent command rate.
 
 pub(super) mod rate;
 pub(super) mod usage;

@@ -1,4 +1,5 @@
-//! Runs a shard request whose keys belong to several shards: finds the coordinator, and retries there under one request id.
+//! Runs a shard request whose keys belong to several shards: finds the coordinator, and retries there under one request
+//! id.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

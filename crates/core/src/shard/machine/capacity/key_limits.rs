@@ -17,8 +17,8 @@ const OTHER_KEYS_SHARE: u64 = 16;
 /// And one part in this many of that key: more than eviction frees ahead of need.
 const HEADROOM_SHARE: u64 = 64;
 
-/// Largest entry under a limit at levels 1 and 2, logical bytes: a value of the smaller of `FLAT_VALUE_BYTES_MAX` and 1/64
-/// of the limit, under the longest key. Half of the limit at most, so that an insert always fits.
+/// Largest entry under a limit at levels 1 and 2, logical bytes: a value of the smaller of `FLAT_VALUE_BYTES_MAX` and
+/// 1/64 of the limit, under the longest key. Half of the limit at most, so that an insert always fits.
 pub fn entry_bytes_max(limit: u64) -> u64 {
     let value_len = FLAT_VALUE_BYTES_MAX.min(usize::try_from(limit / 64).unwrap_or(usize::MAX));
     logical_bytes(KEY_BYTES_MAX + value_len).min(limit / 2)

@@ -1,5 +1,5 @@
-//! Runs one step whose keys span shards. Its row decides how: as calls on single keys (`redis::call::key_calls`), or on whole
-//! values at the shard of the key that it writes.
+//! Runs one step whose keys span shards. Its row decides how: as calls on single keys (`redis::call::key_calls`), or on
+//! whole values at the shard of the key that it writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

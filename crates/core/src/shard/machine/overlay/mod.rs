@@ -3,6 +3,9 @@
 //! It is a second machine that starts empty, at the log time of the scripts' entry. A key is copied into it when a
 //! script first uses it; the copy shares a large value. Commands then run through the same code as at apply, so the script
 //! sees the replies that apply will compute.
+//!
+//! `request_steps.rs` runs the steps of one request here, and collects its writes for the log. `budget.rs` counts how
+//! much of the log entry and of the shard those requests take.
 
 pub(super) mod budget;
 pub(super) mod request_steps;

@@ -1,4 +1,7 @@
 //! Read-only access to the machine: reads, metrics, and digests for comparing replicas.
+//!
+//! `scan.rs` lists and counts keys, and `refill.rs` answers a caller that may fill a key. `late_answer.rs` lets the
+//! caller finish an answer outside the machine's lock.
 
 pub(super) mod late_answer;
 pub(super) mod refill;
