@@ -12,7 +12,7 @@ use raftcache_storage::wal::sim_wal::DiskCopy;
 use crate::formats::frame_codec::{addressed, encode};
 use crate::messages::RequestVote;
 use crate::testing::kit::{Cluster, GROUP, Options, get, put, soon};
-use crate::types::{TypeConfig, Vote, log_id};
+use crate::types::{Vote, log_id};
 
 /// Writes of which the copy knows nothing.
 const LATER: usize = 20;
