@@ -11,22 +11,23 @@ const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; st
     img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'";
 
-/// Lists the name, media type and text of each file in `console/`.
+/// Lists the name, media type and text of each file. Its folder is no part of its address.
 macro_rules! files {
-    ($($media_type:literal: $($name:literal)*;)*) => {
-        &[$($(($name, $media_type, include_str!(concat!("console/", $name))),)*)*]
+    ($($media_type:literal in $folder:literal: $($name:literal)*;)*) => {
+        &[$($(($name, $media_type, include_str!(concat!($folder, $name))),)*)*]
     };
 }
 
 const FILES: &[(&str, &str, &str)] = files! {
-    "image/svg+xml": "icon.svg";
-    "text/css; charset=utf-8": "console.css" "theme.css";
-    "text/javascript; charset=utf-8":
-        "alarms.js" "api.js" "app.js" "chart.js" "dom.js" "findings.js" "format.js" "history.js"
-        "key_bytes.js" "keys.js" "metrics.js" "moves.js" "nodes.js" "order_dialog.js" "orders.js"
-        "overview.js" "poll.js" "ring.js" "shards.js" "shell.js" "sign_in.js" "slow_log.js"
-        "collections.js" "hot_keys.js" "store.js" "widgets.js" "events.js" "key_browser.js"
-        "key_tally.js";
+    "image/svg+xml" in "console/": "icon.svg";
+    "text/css; charset=utf-8" in "console/": "console.css" "theme.css";
+    "text/javascript; charset=utf-8" in "console/":
+        "api.js" "app.js" "chart.js" "collections.js" "dom.js" "findings.js" "format.js"
+        "history.js" "key_bytes.js" "key_tally.js" "order_dialog.js" "orders.js" "poll.js" "ring.js"
+        "shell.js" "store.js" "widgets.js";
+    "text/javascript; charset=utf-8" in "console/pages/":
+        "alarms.js" "events.js" "hot_keys.js" "key_browser.js" "keys.js" "metrics.js" "moves.js"
+        "nodes.js" "overview.js" "shards.js" "sign_in.js" "slow_log.js";
 };
 
 /// `/` and `/console/`. Like all addresses of the console, the target is relative, so a proxy may add a prefix.
