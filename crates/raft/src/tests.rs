@@ -8,7 +8,6 @@ mod fatal_entries;
 pub(crate) mod fills;
 pub(crate) mod groups;
 pub(crate) mod large_units;
-pub(crate) mod log_time;
 pub(crate) mod lost_quorum;
 pub(crate) mod lua_scripts;
 pub(crate) mod memory_budgets;

@@ -8,10 +8,9 @@ use raftcache_base::runtime::clock::{Clock as _, Instant, now};
 use raftcache_core::types::{
     Answer, Command, Consistency, Expiry, Inspect, Lock, Meta, NodeId, Query, Refusal, Reply, Write,
 };
-
-use crate::settings::RaftSettings;
-use crate::shard_group::ShardGroup;
-use crate::testing::kit::{Cluster, Options, Tapped, WALL_MS, get, put, set, soon};
+use raftcache_raft::settings::RaftSettings;
+use raftcache_raft::shard_group::ShardGroup;
+use raftcache_raft::testing::kit::{Cluster, Options, Tapped, WALL_MS, get, put, set, soon};
 
 const HOUR_MS: i64 = 3_600_000;
 const HALF_AN_HOUR_MS: u64 = 1_800_000;
