@@ -102,8 +102,8 @@ docker: image ## The same as image
 .PHONY: run start-cluster stop-cluster run-local stop-local up down
 
 run: PROFILE = dev
-# Incremental compilation slows a first build down.
-run: export CARGO_INCREMENTAL ?= 0
+# Incremental compilation slows a first build down. Both targets must agree, to share their build.
+run start-cluster: export CARGO_INCREMENTAL ?= 0
 run: ## Run a cluster of three nodes in one process, in the foreground (PROFILE=release: to measure it)
 	@exec $(if $(BINARY),"$(BINARY)",$(CARGO) run --profile $(PROFILE) --locked --) dev
 
