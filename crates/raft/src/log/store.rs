@@ -8,7 +8,7 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
@@ -26,7 +26,6 @@ use crate::log::deferred::defer;
 use crate::log::entry_codec::{encode_log_id, encode_vote, payload_parts};
 use crate::log::recovery::{restore, restore_spilling};
 use crate::log::spill::LogSpill;
-use crate::log::spilled_run::SpilledRun;
 use crate::log::state::MemoryLog;
 use crate::types::{Entry, LogId, TypeConfig, Vote, term_of, vote_for_nobody};
 
@@ -329,23 +328,18 @@ impl LogStore {
         last
     }
 
-    /// The entries of `runs`, one run in memory at a time, and then `resident`.
-    fn read_runs(
-        &self,
-        runs: Vec<SpilledRun>,
-        resident: Vec<Entry>,
-    ) -> stream::BoxStream<'_, io::Result<Entry>> {
-        let spill = self.shared.spill.as_ref().expect("only a log with a tier has runs");
-        let read = stream::iter(runs).then(move |run| async move { spill.read(&run).await });
-        read.map_ok(stream_of).try_flatten().chain(stream_of(resident)).boxed()
-    }
-
     pub(super) async fn read(&self, range: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
         let (runs, resident) = self.shared.state.lock().slice(range, bytes_max);
         if runs.is_empty() {
             return Ok(resident);
         }
-        self.read_runs(runs, resident).try_collect().await
+        let spill = self.shared.spill.as_ref().expect("only a log with a tier has runs");
+        let mut entries = Vec::new();
+        for run in &runs {
+            entries.extend(spill.read(run).await?);
+        }
+        entries.extend(resident);
+        Ok(entries)
     }
 
     /// Counts `records` as memory until they are flushed. A leader commits without its own disk, so a slow one would
@@ -399,10 +393,6 @@ fn io_error(error: wal::Error) -> io::Error {
         wal::Error::Io(inner) => io::Error::new(inner.kind(), inner),
         other => io::Error::other(other),
     }
-}
-
-fn stream_of(entries: Vec<Entry>) -> impl Stream<Item = io::Result<Entry>> + Send {
-    stream::iter(entries.into_iter().map(Ok))
 }
 
 fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {

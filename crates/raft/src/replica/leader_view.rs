@@ -8,7 +8,7 @@ use openraft::async_runtime::{Instant as _, WatchReceiver};
 use openraft::metrics::RaftServerMetrics;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::watch;
-use raftcache_core::types::{Error, Reason, ReplicaId};
+use raftcache_core::types::{Error, Reason};
 
 use super::{Inner, Leader, Replica, StateMachine};
 use crate::election::quorum::{Quorum, QuorumRole, QuorumState};
@@ -64,10 +64,23 @@ impl<M: StateMachine> Inner<M> {
 }
 
 /// The server metrics that decide the view. The others change with every append.
-type ServerRole = (Vote, ServerState, Option<ReplicaId>, Option<LogId>);
+#[derive(PartialEq)]
+struct ServerRole {
+    vote: Vote,
+    state: ServerState,
+    leader: Option<Leader>,
+    membership: Option<LogId>,
+}
 
-fn role_of(seen: &RaftServerMetrics<TypeConfig>) -> ServerRole {
-    (seen.vote, seen.state, seen.current_leader, *seen.membership_config.log_id())
+impl ServerRole {
+    fn of(seen: &RaftServerMetrics<TypeConfig>) -> Self {
+        let members = &seen.membership_config;
+        let leader = seen.current_leader.and_then(|replica| {
+            let node = members.membership().get_node(&replica)?.node;
+            Some(Leader { term: seen.vote.leader_id.term, replica, node })
+        });
+        ServerRole { vote: seen.vote, state: seen.state, leader, membership: *members.log_id() }
+    }
 }
 
 /// Waits until the role differs from `known`. False if openraft has stopped.
@@ -75,7 +88,7 @@ async fn role_changed(
     server: &mut watch::Receiver<RaftServerMetrics<TypeConfig>>,
     known: ServerRole,
 ) -> bool {
-    server.wait_for(|seen| role_of(seen) != known).await.is_ok()
+    server.wait_for(|seen| ServerRole::of(seen) != known).await.is_ok()
 }
 
 /// Publishes the view whenever it changes, until the replica stops or is dropped.
@@ -87,15 +100,8 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
     let mut last = None;
     loop {
         let Some(inner) = this.upgrade() else { return };
-        let (believed, leads, role) = {
-            let seen = server.borrow_and_update();
-            let node = seen.current_leader.and_then(|id| {
-                seen.membership_config.membership().get_node(&id).map(|node| (id, node.node))
-            });
-            let term = seen.vote.leader_id.term;
-            let leader = node.map(|(replica, node)| Leader { term, replica, node });
-            (leader, leader.filter(|_| seen.state == ServerState::Leader), role_of(&seen))
-        };
+        let role = ServerRole::of(&server.borrow_and_update());
+        let leads = role.leader.filter(|_| role.state == ServerState::Leader);
         if let Some(leader) = leads {
             // By the votes of a majority.
             inner.context.quorum.on_leader_contact(leader.term, None);
@@ -104,7 +110,7 @@ pub(super) async fn publish_leader_view<M: StateMachine>(
         inner.leads_term.store(leads.map_or(0, |leader| leader.term), Ordering::Release);
         let quorum = inner.evaluate();
         let next =
-            LeaderView { leader: believed.filter(|_| quorum.is_led()), quorum: quorum.state };
+            LeaderView { leader: role.leader.filter(|_| quorum.is_led()), quorum: quorum.state };
         if next.leader.is_some() && next.leader != last {
             last = next.leader;
             inner.count_leader();
