@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use futures_util::future::{BoxFuture, Either, select};
-use futures_util::stream::BoxStream;
+use futures_util::stream::{AbortHandle, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
@@ -116,6 +116,8 @@ struct FollowerState {
     uncounted: Option<(u64, Instant)>,
     /// Index of the snapshot from which the follower is catching up. It needs the log from there.
     catches_up_from: Option<u64>,
+    /// Ends the stream that has carried entries last.
+    entry_stream: Option<AbortHandle>,
 }
 
 /// Retains the log for a follower while a snapshot is sent. A drop before `arrived` releases the log: the follower will
@@ -295,7 +297,7 @@ fn unreachable_peer(error: &transport::Error) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(error))
 }
 
-fn unreachable_because(why: &'static str) -> RPCError<TypeConfig> {
+pub(crate) fn unreachable_because(why: &'static str) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&io::Error::other(why)))
 }
 

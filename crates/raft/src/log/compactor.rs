@@ -18,6 +18,7 @@ use raftcache_storage::snapshot::files::build_allowance;
 use crate::apply::applied_machine::SharedMachine;
 use crate::apply::state_machine::StateMachine;
 use crate::apply::state_store::StateStore;
+use crate::log::purger::Purger;
 use crate::log::store::LogStore;
 use crate::network::NetworkContext;
 use crate::replication::applied_by_all;
@@ -190,8 +191,7 @@ pub async fn run<M: StateMachine>(
     builds: Arc<BuildStatus>,
 ) {
     let log = context.log.clone();
-    let trigger = raft.trigger();
-    let purge = |index: u64| trigger.purge_log(index.min(context.purge_limit().unwrap_or(index)));
+    let mut purger = Purger::new(&raft, &context);
     // Log size of the next check, while followers need the whole log.
     let mut next_check = 0;
     let mut trim_points = std::pin::pin!(trim_points(&raft, &context, reserve(log_bytes)));
@@ -210,6 +210,7 @@ pub async fn run<M: StateMachine>(
             }
             () = log.grown_over(due.max(next_check)) => None,
             Some(point) = trim_points.next() => point,
+            _ = purger.release() => return,
             // A member that does not answer must not delay the check.
             () = tokio::time::sleep(POLL_INTERVAL) => None,
         };
@@ -222,11 +223,9 @@ pub async fn run<M: StateMachine>(
         let Ok(next) = purge_early(&raft, &context, applied, &builds).await else { return };
         let ((threshold, kept_max), bytes) = (thresholds(&log, log_bytes, live), log.bytes());
         next_check = next;
+        purger.set_urgent(bytes > threshold.max(kept_max));
         if bytes <= threshold {
             continue;
-        }
-        if bytes > kept_max {
-            context.cut_off_followers();
         }
         let yields = log.is_durable() && bytes < kept_max && builds.backups.is_announced();
         if yields || context.purge_limit().is_some_and(|index| index <= log.purged_index()) {
@@ -235,7 +234,7 @@ pub async fn run<M: StateMachine>(
         }
         let kept = kept(threshold, log.is_durable());
         if let Some(index) = covered_by_last_snapshot(&raft, &log, kept, threshold) {
-            if purge(index).await.is_err() {
+            if purger.purge(index).await.is_err() {
                 return;
             }
             continue;
@@ -245,7 +244,7 @@ pub async fn run<M: StateMachine>(
         let snapshot = snapshot_past(&raft, wanted, &builds, build_allowance(live)).await;
         let Ok(snapshot) = snapshot else { return };
         if let (Some(snapshot), Some(candidate)) = (snapshot, log.purge_candidate(kept))
-            && purge(candidate.min(snapshot)).await.is_err()
+            && purger.purge(candidate.min(snapshot)).await.is_err()
         {
             return;
         }
@@ -310,6 +309,30 @@ mod tests {
         tokio::time::timeout(60 * POLL_INTERVAL, first).await.unwrap();
         assert!(bytes() >= 500 << 10, "{} of {whole} bytes remain", bytes());
         cluster.until("the rest is trimmed", |_| bytes() <= 256 << 10).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_follower_does_not_keep_the_log_full() {
+        let settings = RaftSettings { snapshot_log_size: 64 << 10, ..RaftSettings::default() };
+        let patience = settings.election_min * 2 / 3;
+        // The log fills during the first append to the follower, or during a later back-off or probe.
+        for silent_ms in (0..3_000).step_by(250) {
+            let options = Options { settings: settings.clone(), wal: true, ..Options::default() };
+            let cluster = Cluster::with(options).await;
+            let (node, leader) = cluster.leader(&[]).await;
+            cluster.wait_same_index().await;
+            cluster.network.cut(cluster.others(node)[0], node);
+            put(&leader, "key", "first").await.unwrap();
+            tokio::time::sleep(Duration::from_millis(silent_ms)).await;
+            let value = "v".repeat(8 << 10);
+            for _ in 0..32 {
+                let written = tokio::time::timeout(patience, put(&leader, "key", &value)).await;
+                assert_eq!(written, Ok(Ok(())), "after {silent_ms} ms of silence");
+            }
+            cluster.network.heal();
+            cluster.wait_equal().await;
+            cluster.shutdown().await;
+        }
     }
 
     /// A snapshot writes the whole shard, and competes with the log for the disk.

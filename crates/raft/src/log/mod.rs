@@ -3,6 +3,7 @@
 pub(crate) mod compactor;
 pub(crate) mod deferred;
 pub(crate) mod entry_codec;
+mod purger;
 pub(crate) mod recovery;
 pub mod spill;
 pub(crate) mod spilled_run;

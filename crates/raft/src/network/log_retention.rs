@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::stream::AbortHandle;
 use raftcache_base::runtime::clock::now;
 use raftcache_base::transport::FrameKind;
 use raftcache_core::types::{NodeId, ReplicaId};
 
-use super::NetworkContext;
+use super::{NetworkContext, PeerNetwork};
 use crate::formats::frame_codec::addressed;
 use crate::log::entry_codec::encode_vote;
 use crate::replica::members::BEHIND_MAX;
@@ -15,6 +16,13 @@ use crate::types::Vote;
 /// A follower that acknowledges nothing for this long is down.
 const DOWN_AFTER_US: u64 = 5_000_000;
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+
+impl<M> PeerNetwork<M> {
+    /// Lets `NetworkContext::end_silent_streams` end the stream that carries entries to this follower.
+    pub(crate) fn set_entry_stream(&self, stream: AbortHandle) {
+        self.follower.lock().entry_stream = Some(stream);
+    }
+}
 
 impl NetworkContext {
     /// Highest index that may be purged while followers catch up from snapshots: beyond it they would need one snapshot
@@ -36,6 +44,20 @@ impl NetworkContext {
     /// The log is kept for no follower any more: those that still need it get another snapshot.
     pub(crate) fn cut_off_followers(&self) {
         self.followers.lock().values().for_each(|state| state.lock().catches_up_from = None);
+    }
+
+    /// Ends the append streams to the followers that lack `index` and do not answer. Returns those followers.
+    pub(crate) fn end_silent_streams(&self, index: u64) -> Vec<ReplicaId> {
+        let mut silent = Vec::new();
+        for (id, state) in self.followers.lock().iter() {
+            let mut state = state.lock();
+            let is_silent = state.missed_heartbeat && state.unanswered.is_some();
+            if is_silent && state.acknowledged.index() < index {
+                state.entry_stream.take().iter().for_each(AbortHandle::abort);
+                silent.push(*id);
+            }
+        }
+        silent
     }
 
     /// Highest index that may be purged without making a running follower need a snapshot. `None` if there is none.

@@ -1,20 +1,18 @@
 //! One append stream to a follower: several requests in flight, answered in order.
 
-use std::io;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
-use futures_util::stream::{BoxStream, FuturesOrdered};
+use futures_util::stream::{self, AbortHandle, Abortable, BoxStream, FuturesOrdered};
 use futures_util::{Stream, StreamExt};
-use openraft::errors::{RPCError, Unreachable};
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use raftcache_base::runtime::clock::now;
 use tokio::time::{Sleep, sleep_until, timeout_at};
 
 use crate::apply::state_machine::StateMachine;
 use crate::log::entry_codec::entry_bytes;
-use crate::network::{PeerNetwork, Rpc};
+use crate::network::{PeerNetwork, Rpc, unreachable_because};
 use crate::replication::follower_pacing::AppendPause;
 use crate::types::{LogId, TypeConfig};
 
@@ -54,6 +52,8 @@ pub(crate) struct AppendPipeline<'s, S, M> {
     commit_sent: u64,
     pause: Option<AppendPause>,
     skips_pause: bool,
+    /// Ends this stream. It goes to the follower's record with the first entries.
+    abort: Option<AbortHandle>,
 }
 
 impl<'s, S, M> AppendPipeline<'s, S, M>
@@ -74,12 +74,15 @@ where
             commit_sent: 0,
             pause: None,
             skips_pause: false,
+            abort: None,
         }
     }
 
     /// The responses in openraft's form. The stream ends after the first one that is not a complete success.
-    pub(crate) fn answers(self) -> BoxStream<'s, Rpc<AppendResult<TypeConfig>>> {
-        let stream = futures_util::stream::unfold(Some(self), |state| async move {
+    pub(crate) fn answers(mut self) -> BoxStream<'s, Rpc<AppendResult<TypeConfig>>> {
+        let (abort, registration) = AbortHandle::new_pair();
+        self.abort = Some(abort.clone());
+        let answers = stream::unfold(Some(self), |state| async move {
             let mut pipeline = state?;
             let sent = pipeline.next().await?;
             pipeline.pause_if_spare(&sent);
@@ -87,7 +90,10 @@ where
             let goes_on = sent.is_complete();
             Some((checked.and(sent.response), goes_on.then_some(pipeline)))
         });
-        stream.boxed()
+        // Only an error makes openraft release the entries.
+        let aborted = std::iter::once(abort).filter(AbortHandle::is_aborted);
+        let error = aborted.map(|_| Err(unreachable_because("a silent follower holds up a purge")));
+        Abortable::new(answers, registration).chain(stream::iter(error)).boxed()
     }
 
     fn pause_if_spare(&mut self, sent: &AppendOutcome) {
@@ -112,6 +118,9 @@ where
         self.idle_after = request.entries.last().map(|entry| entry.log_id.index);
         if self.idle_after.is_some() {
             self.commit_due.as_mut().reset(now() + self.network.context.pacing.lag_max());
+            if let Some(abort) = self.abort.take() {
+                self.network.set_entry_stream(abort);
+            }
         }
         let is_small = (1..=SPARE_ENTRIES_MAX).contains(&request.entries.len())
             && request.entries.iter().map(entry_bytes).sum::<u64>() <= SPARE_BYTES_MAX;
@@ -127,8 +136,7 @@ where
         match &sent.response {
             Ok(Ok(matched)) => self.matched = self.matched.max(*matched),
             Ok(Err(AppendError::Conflict { .. })) if sent.prev <= self.matched => {
-                let error = io::Error::other("an append overtook the one before it");
-                return Err(RPCError::Unreachable(Unreachable::new(&error)));
+                return Err(unreachable_because("an append overtook the one before it"));
             }
             Ok(_) | Err(_) => {}
         }
