@@ -186,6 +186,40 @@ pub enum Safeguard {
     MarkExcludesReserved,
     /// Evictions and expiries count as changes after a mark.
     MarkRemovals,
+    /// The items of a connection never travel in parallel, neither to one shard nor to several.
+    OneSequenceInFlight,
+    /// An item that must wait ends the prefix of its sequence. No later item passes it.
+    PrefixEndsAtWait,
+    /// The error of a stopped script goes to no other item of its sequence.
+    OwnItemLimits,
+    /// The reply of a sequence is remembered even if only some of its items ran, or none.
+    PrefixRemembered,
+    /// All attempts at a sequence have one request id.
+    SequenceKeepsId,
+    /// After an unknown outcome, no item of the sequence is sent again.
+    UnknownCoversSequence,
+    /// A pop that can be put back joins no sequence.
+    PopsRunAlone,
+    /// After its client has left, a pipeline ends before its first item that may pop.
+    NoPopAfterLeaving,
+    /// A transaction that watches keys, or changes its connection, joins no sequence.
+    SessionChangesRunAlone,
+    /// A barrier serves only the reads that were queued before it began.
+    BarrierServesEarlierReads,
+    /// No newer entry starts while a script or a hold waits for those in flight.
+    WaitingScriptStopsEntries,
+    /// Only a waiter's own node pops for it.
+    WaiterPopsItself,
+    /// A waiter under a caller's request id is woken only after the push is applied.
+    CallerIdWakesLate,
+    /// Only a leader answers a `WATCH` without a barrier.
+    WatchAtLeader,
+    /// A leader answers a `WATCH` without a barrier only once it has applied an entry of its term.
+    WatchOwnTerm,
+    /// Only the first attempt at a transaction is aborted without a log entry.
+    EarlyAbortFirstAttempt,
+    /// A transaction is aborted without a log entry only if a watched key has a higher version.
+    EarlyAbortHigherVersion,
 }
 
 /// Always false without the feature `testing`.

@@ -213,6 +213,8 @@ rules! {
     KEYED_RANDOMNESS, has_keyed_randomness;
     /// A shard is trimmed only by usage that two polls confirm.
     CONFIRMED_TRIMS, has_confirmed_trims;
+    /// One request can carry a sequence of scripts, transactions and other commands.
+    SEQUENCES, has_sequences;
 }
 
 /// A record or a peer that states no level has level 1.
@@ -301,6 +303,7 @@ mod tests {
         (4, Level::has_separate_lock_reaping),
         (4, Level::has_keyed_randomness),
         (4, Level::has_confirmed_trims),
+        (4, Level::has_sequences),
     ];
 
     #[test]
