@@ -9,6 +9,7 @@
 //! convert       Lua values <-> commands and replies
 //! interrupt     polls the host, and ends a script for good
 //! copy_limit    bounds what Rust allocates for a script
+//! heap_limit    builds Lua values with one check of the memory limit
 //! relay         lends the host to a run
 //! compile       the shebang line and the compiler
 //! dialect       the syntax of Lua 5.1 that Luau reads differently
@@ -23,6 +24,7 @@ mod copy_limit;
 mod dialect;
 mod environment;
 mod failure;
+mod heap_limit;
 mod interrupt;
 mod libraries;
 mod registration;

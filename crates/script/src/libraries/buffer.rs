@@ -6,6 +6,7 @@ use std::ops::Range;
 use mlua::{Error, Lua, LuaString, Result};
 
 use crate::copy_limit::CopyLimit;
+use crate::heap_limit::{VALUE_BYTES_MAX, build_within};
 
 /// Bounds the buffers that are made from now on. Before the first call, the bound is zero.
 pub(super) fn set_limit(lua: &Lua, copies: CopyLimit) {
@@ -63,7 +64,7 @@ impl Buffer {
     }
 
     pub(super) fn into_string(self, lua: &Lua) -> Result<LuaString> {
-        lua.create_string(&self.bytes)
+        build_within(lua, VALUE_BYTES_MAX + self.len(), || lua.create_string(&self.bytes))
     }
 
     fn grow(&mut self, additional: usize) -> Result<()> {

@@ -9,6 +9,7 @@ use rmp::{Marker, encode};
 
 use super::buffer::Buffer;
 use super::call::{Call, DEPTH_MAX, Shape, VALUES_MAX, define};
+use crate::heap_limit::{VALUE_BYTES_MAX, build_within};
 
 /// A table inside this many tables is packed as `nil`, which also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
@@ -116,7 +117,8 @@ fn unpack(call: &Call, limit: i64, offset: i64) -> Result<MultiValue> {
                 "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)",
             ));
         }
-        values.push_back(unpacker.value(0)?);
+        let bytes_max = unpacker.rest.len().saturating_mul(VALUE_BYTES_MAX);
+        values.push_back(build_within(call.lua, bytes_max, || unpacker.value(0))?);
     }
     if !unpacks_all {
         let left = unpacker.rest.len();

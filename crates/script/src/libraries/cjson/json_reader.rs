@@ -3,6 +3,7 @@
 use mlua::{Error, Result, Table, Value};
 
 use super::json_settings::JsonSettings;
+use crate::heap_limit::{VALUE_BYTES_MAX, build_within};
 use crate::libraries::buffer::Buffer;
 use crate::libraries::call::{Call, DEPTH_MAX};
 
@@ -15,7 +16,8 @@ pub(super) fn decode(call: &Call, settings: JsonSettings, text: &[u8]) -> Result
     }
     let mut reader = JsonReader { call, settings, text, position: 0, token_start: 0 };
     let token = reader.token()?;
-    let value = reader.value(token, 0)?;
+    let bytes_max = text.len().saturating_mul(VALUE_BYTES_MAX);
+    let value = build_within(call.lua, bytes_max, || reader.value(token, 0))?;
     match reader.token()? {
         JsonToken::End => Ok(value),
         other => Err(reader.unexpected("the end", &other)),
