@@ -10,6 +10,7 @@ use raftcache_core::types::script::{
 };
 use raftcache_core::types::{FlatElement, FlatReply, RespValue};
 
+use crate::heap_limit::{VALUE_BYTES_MAX, build_within};
 use crate::libraries::number_format::format_g;
 
 /// Digits of a number in `tostring`, and as the argument of a command.
@@ -95,7 +96,14 @@ pub(crate) struct ToLua<'a> {
 }
 
 impl ToLua<'_> {
-    pub(crate) fn value(&self, reply: &RespValue) -> mlua::Result<Value> {
+    pub(crate) fn reply(&self, reply: &RespValue) -> mlua::Result<Value> {
+        match reply {
+            RespValue::Integer(_) | RespValue::Null => self.value(reply),
+            _ => build_within(self.lua, heap_bytes_max(reply), || self.value(reply)),
+        }
+    }
+
+    fn value(&self, reply: &RespValue) -> mlua::Result<Value> {
         let fields = self.fields;
         match (reply, self.resp) {
             (RespValue::Simple(text), _) => self.tagged(&fields.ok, self.string(text)?),
@@ -186,6 +194,39 @@ impl ToLua<'_> {
         }
         Ok(Value::Table(array))
     }
+}
+
+/// The most heap that `ToLua` takes for a reply.
+fn heap_bytes_max(reply: &RespValue) -> usize {
+    // An element can be a value inside two tables.
+    const ELEMENT_BYTES: usize = 3 * VALUE_BYTES_MAX;
+    let content_bytes = match reply {
+        RespValue::Simple(text) => text.len(),
+        RespValue::Error(text) => text.len(),
+        RespValue::Status(text) => text.len(),
+        RespValue::Bulk(text) | RespValue::BigNumber(text) | RespValue::Verbatim(_, text) => {
+            text.len()
+        }
+        RespValue::Array(items) | RespValue::Push(items) | RespValue::Set(items) => {
+            items.iter().map(heap_bytes_max).sum()
+        }
+        RespValue::Map(pairs) | RespValue::NestedMap(pairs) => {
+            pairs.iter().map(|(key, value)| heap_bytes_max(key) + heap_bytes_max(value)).sum()
+        }
+        RespValue::Flat(flat) => flat
+            .iter()
+            .map(|element| match element {
+                FlatElement::Bulk(text) => ELEMENT_BYTES + text.len(),
+                FlatElement::Double(_) | FlatElement::Null => ELEMENT_BYTES,
+            })
+            .sum(),
+        RespValue::Integer(_)
+        | RespValue::Double(_)
+        | RespValue::Bool(_)
+        | RespValue::Null
+        | RespValue::NullArray => 0,
+    };
+    ELEMENT_BYTES + content_bytes
 }
 
 pub(crate) fn root_cause(mut error: &Error) -> &Error {

@@ -162,7 +162,7 @@ fn add_context_functions(lua: &Lua, native: &Table, context: &Rc<Context>) -> ml
         let command = move |lua: &Lua, values: Variadic<Value>| {
             let reply = shared.command(lua, request, &values)?;
             let to_lua = ToLua { lua, fields: &fields, resp: shared.resp.get() };
-            Ok((to_lua.value(&reply)?, matches!(reply, RespValue::Error(_))))
+            Ok((to_lua.reply(&reply)?, matches!(reply, RespValue::Error(_))))
         };
         native.set(name, lua.create_function(command)?)?;
     }
