@@ -67,6 +67,7 @@ impl Buffer {
         build_within(lua, VALUE_BYTES_MAX + self.len(), || lua.create_string(&self.bytes))
     }
 
+    #[cold]
     fn grow(&mut self, additional: usize) -> Result<()> {
         if additional > self.bytes_max - self.len() {
             return Err(out_of_memory());
@@ -78,7 +79,12 @@ impl Buffer {
 
 impl io::Write for Buffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.push(bytes).map(|()| bytes.len()).map_err(|_| io::ErrorKind::OutOfMemory.into())
+        self.write_all(bytes).map(|()| bytes.len())
+    }
+
+    #[inline]
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.push(bytes).map_err(|_| io::ErrorKind::OutOfMemory.into())
     }
 
     fn flush(&mut self) -> io::Result<()> {

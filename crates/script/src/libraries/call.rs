@@ -55,11 +55,17 @@ pub(super) struct Call<'a> {
 
 impl Call<'_> {
     /// Counts work against [`STEPS_MAX`] and the script's time limit.
+    #[inline]
     pub(super) fn spend(&self, steps: usize) -> Result<()> {
         let before = self.steps.replace(self.steps.get() + steps);
         if before / STEPS_PER_CHECKPOINT == self.steps.get() / STEPS_PER_CHECKPOINT {
             return Ok(());
         }
+        self.checkpoint()
+    }
+
+    #[cold]
+    fn checkpoint(&self) -> Result<()> {
         let steps_max = STEPS_MAX * (buffer::limit(self.lua).bytes_max / MEMORY_UNIT_BYTES).max(1);
         if self.steps.get() > steps_max {
             let name = self.name;

@@ -1,6 +1,6 @@
 //! `cmsgpack`: MessagePack without the types `bin` and `ext`.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::ffi::c_void;
 use std::ops::Range;
 
@@ -31,7 +31,7 @@ fn pack(call: &Call) -> Result<LuaString> {
     if call.arguments.is_empty() {
         return Err(call.bad_argument(0, "MessagePack pack needs input."));
     }
-    let mut packer = Packer { call, output: Buffer::new(call.lua), tables: HashMap::new() };
+    let mut packer = Packer { call, output: Buffer::new(call.lua), tables: BTreeMap::new() };
     for value in &call.arguments {
         packer.value(value, 0)?;
     }
@@ -43,7 +43,7 @@ struct Packer<'a> {
     output: Buffer,
     /// A table that occurs again at the same depth is copied from the output. Counting steps would
     /// not bound repeated visits: a visit also scans the empty slots of a table.
-    tables: HashMap<(*const c_void, usize), Range<usize>>,
+    tables: BTreeMap<(*const c_void, usize), Range<usize>>,
 }
 
 impl Packer<'_> {
@@ -75,8 +75,8 @@ impl Packer<'_> {
             return self.output.repeat(range.clone());
         }
         let start = self.output.len();
-        let Shape { key_count, index_max, has_other_keys } = Shape::of(self.call, table)?;
-        if has_other_keys || index_max != key_count {
+        let (key_count, is_map) = self.count_keys(table)?;
+        if is_map {
             self.call.spend(key_count)?;
             self.output.push_with(|to| encode::write_map_len(to, key_count as u32))?;
             table.for_each(|key: Value, value: Value| {
@@ -85,12 +85,29 @@ impl Packer<'_> {
             })?;
         } else {
             self.output.push_with(|to| encode::write_array_len(to, key_count as u32))?;
-            for index in 1..=key_count {
-                self.value(&table.raw_get(index)?, depth + 1)?;
-            }
+            table.for_each_value(|value: Value| self.value(&value, depth + 1))?;
         }
-        self.tables.insert(visit, start..self.output.len());
+        // A sole argument cannot occur again at its depth.
+        if depth > 0 || self.call.arguments.len() > 1 {
+            self.tables.insert(visit, start..self.output.len());
+        }
         Ok(())
+    }
+
+    /// The number of keys, and whether they make a map. Spends a step on the table and on each key.
+    fn count_keys(&self, table: &Table) -> Result<(usize, bool)> {
+        if table.raw_get::<Option<bool>>(1)?.is_some() {
+            let Shape { key_count, index_max, has_other_keys } = Shape::of(self.call, table)?;
+            return Ok((key_count, has_other_keys || index_max != key_count));
+        }
+        // Without a first element, any key makes a map. A key that is read as a boolean needs no reference.
+        let mut key_count = 0;
+        self.call.spend(1)?;
+        table.for_each(|_: bool, _: bool| {
+            key_count += 1;
+            self.call.spend(1)
+        })?;
+        Ok((key_count, key_count > 0))
     }
 }
 
