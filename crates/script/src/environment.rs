@@ -1,11 +1,12 @@
 //! The globals of a script. `prelude.lua` builds them from Luau's libraries and the Rust functions here.
 
 use std::cell::Cell;
+use std::fmt;
 use std::rc::Rc;
 
 use bytes::Bytes;
 use mlua::chunk::ChunkMode;
-use mlua::{Function, Lua, LuaString, Table, Value, Variadic};
+use mlua::{Function, Lua, LuaString, MultiValue, Table, Value, Variadic};
 use raftcache_core::types::RespValue;
 use raftcache_core::types::script::ScriptSha;
 
@@ -29,6 +30,8 @@ pub(crate) struct Context {
     pub(crate) resp: Cell<Resp>,
     /// The position of the latest error.
     pub(crate) position: Cell<Position>,
+    /// The reply behind `CommandFailed`. Inside the error, it would stay uncounted until a collection.
+    error_reply: Cell<Option<RespValue>>,
     log_lines: Cell<usize>,
     copies: Cell<CopyLimit>,
     /// Goes on from run to run, as in Redis.
@@ -52,7 +55,7 @@ impl Context {
         &self,
         lua: &Lua,
         request: MakeRequest,
-        values: &[Value],
+        values: &MultiValue,
     ) -> mlua::Result<RespValue> {
         if values.is_empty() {
             return Ok(RespValue::error(
@@ -98,6 +101,18 @@ impl Context {
     }
 }
 
+/// Raised by `redis.call`. A Rust function cannot raise a table, so the message handler replaces this with `{err = ...}`.
+#[derive(Debug)]
+struct CommandFailed;
+
+impl fmt::Display for CommandFailed {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a command failed")
+    }
+}
+
+impl std::error::Error for CommandFailed {}
+
 type MakeRequest = fn(Vec<Bytes>) -> HostRequest;
 
 /// POSIX's `lrand48`, which Redis uses too: a seed gives the same numbers in both.
@@ -129,6 +144,7 @@ pub(crate) fn build(lua: &Lua, context: &Rc<Context>) -> mlua::Result<(Table, Fu
     libraries::install(lua)?;
     let native = lua.create_table()?;
     add_pure_functions(lua, &native)?;
+    add_commands(lua, &native, context)?;
     add_context_functions(lua, &native, context)?;
     // Luau's own globals are the prelude's alone and never change, so its builtins can take the fast path.
     lua.globals().set_safeenv(true);
@@ -154,21 +170,39 @@ fn add_pure_functions(lua: &Lua, native: &Table) -> mlua::Result<()> {
     native.set("longest_repeated_set", lua.create_function(longest_set)?)
 }
 
-fn add_context_functions(lua: &Lua, native: &Table, context: &Rc<Context>) -> mlua::Result<()> {
-    let requests: [(&str, MakeRequest); 2] =
-        [("command", HostRequest::Run), ("check_rights", HostRequest::CheckRights)];
-    for (name, request) in requests {
+fn add_commands(lua: &Lua, native: &Table, context: &Rc<Context>) -> mlua::Result<()> {
+    let commands: [(&str, MakeRequest, bool); 3] = [
+        ("call", HostRequest::Run, true),
+        ("pcall", HostRequest::Run, false),
+        ("check_rights", HostRequest::CheckRights, true),
+    ];
+    for (name, request, raises) in commands {
         let (shared, fields) = (Rc::clone(context), Fields::new(lua)?);
-        let command = move |lua: &Lua, values: Variadic<Value>| {
+        let command = move |lua: &Lua, values: MultiValue| {
             let reply = shared.command(lua, request, &values)?;
-            let to_lua = ToLua { lua, fields: &fields, resp: shared.resp.get() };
-            Ok((to_lua.reply(&reply)?, matches!(reply, RespValue::Error(_))))
+            if raises && matches!(reply, RespValue::Error(_)) {
+                shared.error_reply.set(Some(reply));
+                return Err(mlua::Error::external(CommandFailed));
+            }
+            ToLua { lua, fields: &fields, resp: shared.resp.get() }.reply(&reply)
         };
         native.set(name, lua.create_function(command)?)?;
     }
-    let shared = Rc::clone(context);
+    Ok(())
+}
+
+fn add_context_functions(lua: &Lua, native: &Table, context: &Rc<Context>) -> mlua::Result<()> {
+    let (shared, fields) = (Rc::clone(context), Fields::new(lua)?);
     let normalize = move |lua: &Lua, raised: Value| {
         shared.position.set(Position::of_error(lua));
+        if let Value::Error(error) = &raised
+            && error.downcast_ref::<CommandFailed>().is_some()
+            && let Some(reply) = shared.error_reply.take()
+        {
+            let to_lua = ToLua { lua, fields: &fields, resp: shared.resp.get() };
+            // Only an allocation can fail.
+            return to_lua.reply(&reply).map_err(|_| shared.limits.stop(Stop::Memory));
+        }
         failure::normalize(lua, &shared.limits, shared.position.get(), raised)
     };
     native.set("normalize", lua.create_function(normalize)?)?;

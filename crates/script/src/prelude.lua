@@ -351,24 +351,11 @@ local redis = {
 }
 env.redis, env.server = redis, redis
 
--- Returns a command's reply, and whether that is an error.
-local command = native.command
-
 local function fail(text)
   error({ err = "ERR " .. text })
 end
 
-function redis.call(...)
-  local reply, failed = command(...)
-  if failed then
-    error(reply)
-  end
-  return reply
-end
-
-function redis.pcall(...)
-  return (command(...))
-end
+redis.call, redis.pcall = native.call, native.pcall
 
 function redis.error_reply(...)
   local text = ...
@@ -442,11 +429,7 @@ end
 function redis.debug() end
 
 function redis.acl_check_cmd(...)
-  local reply, failed = native.check_rights(...)
-  if failed then
-    error(reply)
-  end
-  return reply == 1
+  return native.check_rights(...) == 1
 end
 
 -- Nothing that two runs share can be written.

@@ -29,6 +29,19 @@ fn nothing_shared_can_be_written() {
 }
 
 #[test]
+fn a_failed_command_raises_a_plain_table() {
+    expect(
+        "
+        return {xpcall(function() redis.call('x') end,type)} => [Null 'table']
+        return {pcall(redis.call,'x')} => [Null 'WRONGTYPE no']
+        pcall(redis.call,'x')¶error('other',0) => -ERR other @2
+        local a¶string.gsub('x','x',redis.call) => -WRONGTYPE no @2
+        return select('#',redis.pcall('x')) => 1
+        ",
+    );
+}
+
+#[test]
 fn the_globals_are_these() {
     let list =
         "local t={} for k in pairs(_G) do t[#t+1]=k end table.sort(t) return table.concat(t,' ')";
