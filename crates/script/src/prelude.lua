@@ -123,7 +123,7 @@ function env.tostring(...)
   if value == NULL then
     return "userdata: (nil)"
   end
-  return if prints_differently(value) then number_text(value) else tostring(...)
+  return if type(value) == "number" and prints_differently(value) then number_text(value) else tostring(...)
 end
 
 local function format_numbers(template, ...)
@@ -287,6 +287,10 @@ end
 
 function env.unpack(...)
   local list, first, last = ...
+  -- The common case makes no further calls, each of which costs two interrupts.
+  if first == nil and last == nil and type(list) == "table" and rawlen(list) + select("#", ...) <= UNPACK_MAX then
+    return unpack(list, 1, (rawlen(list)))
+  end
   expect(list, "table", 1, "unpack")
   first = if first == nil then 1 else integer(first, 2, "unpack")
   last = if last == nil then rawlen(list) else integer(last, 3, "unpack")
