@@ -447,10 +447,6 @@ impl State {
     }
 
     fn strings(&self, texts: &[Bytes]) -> mlua::Result<Table> {
-        let table = self.lua.create_table_with_capacity(texts.len(), 0)?;
-        for (index, text) in texts.iter().enumerate() {
-            table.raw_seti(index + 1, self.lua.create_string(text)?)?;
-        }
-        Ok(table)
+        self.lua.create_sequence_from(texts.iter().map(LuaString::wrap))
     }
 }
