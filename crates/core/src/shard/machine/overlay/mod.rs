@@ -8,12 +8,14 @@
 //! much of the log entry and of the shard those requests take.
 
 pub(super) mod budget;
+mod loaded_keys;
 pub(super) mod request_steps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use self::loaded_keys::LoadedKeys;
 use super::capacity::evict::Footprint;
 use super::prefetch::GROUP;
 use super::value_pins::ValuePins;
@@ -54,7 +56,7 @@ pub(super) struct Overlay {
     /// The routing epoch of the shard's last `SetEviction`.
     pub(super) epoch: RoutingEpoch,
     /// The keys that were looked up in the shard. The overlay alone knows their state now.
-    loaded: BTreeSet<Bytes>,
+    loaded: LoadedKeys,
     /// Logical bytes of these keys.
     pub(super) loaded_bytes: u64,
     /// The entries of the keys that the current script writes, as it found them.
@@ -92,7 +94,7 @@ impl Overlay {
         Overlay {
             machine,
             epoch: shard.eviction().epoch,
-            loaded: BTreeSet::new(),
+            loaded: LoadedKeys::new(shard.keyspace.seed()),
             loaded_bytes: 0,
             undo: BTreeMap::new(),
             touches: Vec::new(),
