@@ -352,9 +352,8 @@ impl Overlay {
 
     /// Records the state of a loaded key before a write.
     pub(super) fn before_write(&mut self, key: &Bytes) {
-        if !self.undo.contains_key(key) {
-            self.undo.insert(key.clone(), self.machine.entry(key).map(EntryRef::to_entry));
-        }
+        let current = || self.machine.entry(key).map(EntryRef::to_entry);
+        self.undo.entry(key.clone()).or_insert_with(current);
     }
 
     /// Keeps the current script's writes.
