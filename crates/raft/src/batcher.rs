@@ -1,8 +1,9 @@
 //! The batcher of a group: makes one Raft entry of all queued writes and hands each reply back.
 //!
 //! Writes that arrive while an entry is in flight wait for it and share the next one: an entry costs the same whether
-//! it carries one operation or hundreds. Several entries are in flight only if the backlog does not fit one. Writes
-//! that waited too long in a standing queue are refused (`raftcache_core::time::queue_delay`).
+//! it carries one operation or hundreds. Several entries are in flight if the backlog does not fit one, or if the
+//! network is slow (`raftcache_core::time::round_pacing`).
+//! Writes that waited too long in a standing queue are refused (`raftcache_core::time::queue_delay`).
 //!
 //! After a panic the callers of the entry in hand get `Lost`, and the batcher goes on.
 
@@ -13,6 +14,7 @@ mod holds;
 mod inbox;
 pub(crate) mod limit;
 mod long_units;
+mod overlap;
 mod part_writer;
 mod reaping;
 mod retry_horizon;
@@ -61,6 +63,7 @@ use crate::log_clock::Stamp;
 use crate::metrics::RaftMetrics;
 use crate::reads::touches::Touches;
 use crate::replica::{Replica, WriteResult};
+use crate::round_pacer::{NextRound, RoundPacer};
 use crate::scripts::runner::ScriptRunner;
 use crate::types::term_of;
 
@@ -252,6 +255,9 @@ pub struct Batcher {
     /// Last term for which `begin_term` checked whether an opening entry is needed.
     checked_term: u64,
     proposed_at: Instant,
+    pacer: RoundPacer,
+    /// The backlog arrived while entries were in flight, and waits for `pace`.
+    is_paced: bool,
     ticks: Ticks,
     reaping: Reaping,
     delay: DelayWatch,
@@ -301,9 +307,9 @@ impl Batcher {
             #[cfg(test)]
             panics: Arc::default(),
         };
-        #[cfg(test)]
-        let panics = Arc::clone(&queue.panics);
         let batcher = Batcher {
+            pacer: RoundPacer::new(settings),
+            is_paced: false,
             replica,
             touches,
             metrics: metrics.clone(),
@@ -328,7 +334,7 @@ impl Batcher {
             backlog: VecDeque::new(),
             in_flight: FuturesOrdered::new(),
             #[cfg(test)]
-            panics,
+            panics: Arc::clone(&queue.panics),
         };
         (queue, batcher)
     }
@@ -351,10 +357,9 @@ impl Batcher {
             let log_full = !self.replica.log_has_capacity();
             let in_flight_max = self.replica.settings().batches_in_flight;
             let can_propose = self.in_flight.len() < in_flight_max && !log_full;
-            if can_propose && self.in_flight.is_empty() && !self.backlog.is_empty() {
-                self.gather().await;
-            }
-            let decision = if can_propose { self.decide() } else { Decision::Wait };
+            let next_round = if can_propose { self.pace().await } else { NextRound::AfterAnswer };
+            let can_decide = can_propose && !self.is_paced;
+            let decision = if can_decide { self.decide() } else { Decision::Wait };
             let mut needs_stamp = matches!(
                 decision,
                 Decision::Propose(_) | Decision::Resize(_) | Decision::Reap | Decision::Hold
@@ -364,7 +369,8 @@ impl Batcher {
             }
             needs_stamp |= self.begin_term().await;
             let clock = Arc::clone(self.replica.clock());
-            let gather = !log_full && self.in_flight.is_empty();
+            let gather = next_round != NextRound::AfterAnswer
+                && (!self.is_paced || self.backlog.len() < BATCH_WRITES_MAX);
             tokio::select! {
                 biased;
                 Some((result, callers, proposed)) = self.in_flight.next(), if !self.in_flight.is_empty() => {
@@ -377,7 +383,9 @@ impl Batcher {
                         return;
                     }
                     self.backlog.extend(buffer.drain(..));
+                    self.is_paced = !self.in_flight.is_empty();
                 }
+                () = next_round.timer(), if self.is_paced => {}
                 () = self.replica.log_shrunk(), if log_full => {}
                 // Until then nothing can be stamped.
                 () = clock.changed(), if needs_stamp => {}
@@ -509,6 +517,10 @@ impl Batcher {
         } else {
             touches
         };
+        // More scripts are likely to follow, and a long entry holds the machine's lock.
+        if callers.order.is_some() || form != EntryForm::Shared {
+            self.pacer.rule.suspend();
+        }
         self.proposed_at = now();
         self.opening = stamp.opens.then_some(stamp.term);
         let batch = Batch { stamp_ms: stamp.at_ms, clock: stamp.clock_update, touches, writes };
@@ -554,6 +566,9 @@ impl Batcher {
             Ok((index, Applied::Replies(replies))) => {
                 let timer = self.replica.timer();
                 let times = timer.times(index, replies.len(), callers.scripts_began, proposed);
+                if let Some(times) = &times {
+                    self.pacer.on_round(proposed, times.replicate_us, times.flush_us.unwrap_or(0));
+                }
                 callers.reply(term, replies, times);
             }
             Ok((index, other)) => {

@@ -26,6 +26,7 @@ mod ordered_watch;
 pub mod reads;
 pub mod replica;
 pub mod replication;
+mod round_pacer;
 pub mod runtime;
 pub mod scripts;
 pub mod settings;

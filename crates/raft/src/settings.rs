@@ -55,7 +55,8 @@ section! {
         /// Append messages in flight per follower and shard.
         appends_in_flight: usize = 4, 1..=64;
         /// Log entries in flight per shard, and forwarding messages per shard. Several entries are in flight only if
-        /// the queue exceeds one entry.
+        /// the queue exceeds one entry, or the network is slow. On a slow network, up to four entries and four read
+        /// barriers overlap; 1 turns that off.
         batches_in_flight: usize = limits::BATCHES_IN_FLIGHT_MAX, 1..=64;
         /// Operations per log entry and per forwarding message; one request is not split. Lower it if the disk is slow
         /// and latency matters more than throughput.

@@ -13,6 +13,7 @@ pub(crate) mod lua_scripts;
 pub(crate) mod memory_budgets;
 mod memory_limit;
 pub(crate) mod overload;
+mod rounds_in_flight;
 mod slow_snapshots;
 pub(crate) mod spilled_logs;
 pub(crate) mod spilling;

@@ -3,3 +3,4 @@
 pub mod clock_rate;
 pub mod log_time;
 pub mod queue_delay;
+pub mod round_pacing;

@@ -1,23 +1,27 @@
 //! The read barrier of a group: one read index for every read that was queued before it began.
 //!
-//! Each barrier serves all queued reads, so no standing queue can form: a read waits for at most the barrier in
+//! Each barrier serves all queued reads, so no standing queue can form: a read waits for at most one barrier in
 //! progress and its own. Refusing reads by delay (`raftcache_core::time::queue_delay`) would make the others no faster,
-//! so only their number is limited.
+//! so only their number is limited. On a slow network, barriers overlap (`raftcache_core::time::round_pacing`).
 
 use std::sync::Arc;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use prometheus::Histogram;
 use raftcache_base::metrics::Metrics;
 use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_base::runtime::timers::Timers;
-use raftcache_base::trace::{self, Stage, WaitKind};
+use raftcache_base::trace::{self, Stage, WaitKind, micros};
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::{Error, Reason, Resource};
 use tokio::sync::{Notify, oneshot};
 
 use crate::apply::state_machine::StateMachine;
 use crate::metrics::RaftMetrics;
 use crate::replica::Replica;
+use crate::round_pacer::{NextRound, RoundPacer};
 use crate::settings::RaftSettings;
 
 struct QueuedRead {
@@ -93,15 +97,20 @@ impl Barrier {
     /// Serves the queue until dropped.
     pub async fn run<M: StateMachine>(self: Arc<Self>, replica: Replica<M>, metrics: Arc<Metrics>) {
         let metrics = metrics.of::<RaftMetrics>();
-        // Longer than openraft lets a read wait for its quorum (one lease).
-        let timeout = replica.settings().election_max * 2;
+        let mut pacer = RoundPacer::new(replica.settings());
+        let mut in_flight = FuturesUnordered::new();
+        let mut began = now();
         // Serves the reads that were queued when an earlier run of this task panicked.
         self.queued.notify_one();
         loop {
-            self.queued.notified().await;
+            if in_flight.is_empty() {
+                self.queued.notified().await;
+            } else {
+                self.wait_for_turn(&mut in_flight, &mut pacer, began).await;
+            }
             // Lets ready tasks join this barrier, and sends the confirmations of all groups together.
             tokio::task::yield_now().await;
-            let began = now();
+            began = now();
             let waiting = self.take(began);
             if waiting.is_empty() {
                 continue;
@@ -111,11 +120,63 @@ impl Barrier {
                 panic!("injected");
             }
             metrics.barrier_reads.observe(waiting.len() as f64);
-            let result = replica.confirm(began + timeout).await.map(|()| now());
-            for waiter in waiting {
-                // A reader whose deadline passed is gone.
-                let _ = waiter.answer.send(result.clone());
+            if !in_flight.is_empty() || pacer.rule.may_overlap(1) {
+                in_flight.push(self.serve(&replica, waiting, began));
+            } else if let Some((_, round_us)) = self.serve(&replica, waiting, began).await {
+                // Awaited in place, which saves an allocation.
+                pacer.on_round(began, round_us, 0);
             }
         }
+    }
+
+    /// Drives the barriers in flight until a read is queued and its barrier may begin.
+    async fn wait_for_turn(
+        &self,
+        in_flight: &mut FuturesUnordered<impl Future<Output = Option<(Instant, u32)>>>,
+        pacer: &mut RoundPacer,
+        newest_began: Instant,
+    ) {
+        loop {
+            let next_round = match in_flight.len() {
+                0 => NextRound::Now,
+                count => pacer.next_round(count, newest_began),
+            };
+            let has_reads = !self.waiting.lock().is_empty();
+            if has_reads && next_round == NextRound::Now {
+                return;
+            }
+            tokio::select! {
+                biased;
+                Some(confirmed) = in_flight.next() => {
+                    if let Some((began, round_us)) = confirmed {
+                        pacer.on_round(began, round_us, 0);
+                    }
+                }
+                () = self.queued.notified(), if next_round != NextRound::AfterAnswer => {}
+                () = next_round.timer(), if has_reads => {}
+            }
+        }
+    }
+
+    /// Runs one barrier. If it succeeds, returns `began` and its duration in microseconds.
+    ///
+    /// INV-1: it answers only `reads`. Another leader may have written between a voter's answer and a later read.
+    async fn serve<M: StateMachine>(
+        &self,
+        replica: &Replica<M>,
+        mut reads: Vec<QueuedRead>,
+        began: Instant,
+    ) -> Option<(Instant, u32)> {
+        // Longer than openraft lets a read wait for its quorum (one lease).
+        let timeout = replica.settings().election_max * 2;
+        let result = replica.confirm(began + timeout).await.map(|()| now());
+        if is_disabled(Safeguard::BarrierServesEarlierReads) {
+            reads.extend(self.take(now()));
+        }
+        for read in reads {
+            // A reader whose deadline passed is gone.
+            let _ = read.answer.send(result.clone());
+        }
+        result.ok().map(|ended| (began, micros(began, ended)))
     }
 }
