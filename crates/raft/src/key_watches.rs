@@ -1,5 +1,5 @@
 //! Reports changes of the keys that blocked clients wait for. A caller that watches a key before it reads the key misses
-//! no change: apply reports under the machine's write lock.
+//! no change: apply reports under the machine's write lock. The leader also reports pushes as it queues them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,36 +7,53 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use raftcache_core::redis::blocking_command::pushed_elements;
+use raftcache_core::redis::pops::is_pop;
 use raftcache_core::shard::watcher::Watcher;
-use raftcache_core::types::SlotSet;
+use raftcache_core::types::waiting::Awaited;
+use raftcache_core::types::{SlotSet, Write};
 use tokio::sync::Notify;
 
 use crate::fill_tokens::FillTokens;
 
-/// The watched keys that may have changed since they were last taken.
+/// Collects the [`KeyReports`] for a node's waiters.
 #[derive(Debug, Default)]
 pub struct ChangedKeys {
     // parking_lot: taken during apply, and no other lock is taken under it.
-    keys: Mutex<BTreeSet<Bytes>>,
+    reports: Mutex<KeyReports>,
     pub added: Notify,
+}
+
+/// The events on watched keys since the last `ChangedKeys::take`.
+#[derive(Debug, Default)]
+pub struct KeyReports {
+    /// The number of elements in newly queued pushes. Such a push may still fail.
+    pub queued: BTreeMap<(Bytes, Awaited), usize>,
+    /// The keys that may have changed.
+    pub changed: BTreeSet<Bytes>,
 }
 
 impl ChangedKeys {
     pub fn add(&self, key: &Bytes) {
-        if self.keys.lock().insert(key.clone()) {
+        if self.reports.lock().changed.insert(key.clone()) {
             self.added.notify_one();
         }
     }
 
-    pub fn take(&self) -> BTreeSet<Bytes> {
-        std::mem::take(&mut self.keys.lock())
+    fn add_queued(&self, key: &Bytes, awaited: Awaited, elements: usize) {
+        *self.reports.lock().queued.entry((key.clone(), awaited)).or_default() += elements;
+        self.added.notify_one();
+    }
+
+    pub fn take(&self) -> KeyReports {
+        std::mem::take(&mut self.reports.lock())
     }
 }
 
 /// The watches of one replica.
 #[derive(Debug, Default)]
 pub struct KeyWatches {
-    /// Without watches, a change costs one load.
+    /// Without watches, a write or a change costs one load.
     has_watches: AtomicBool,
     // parking_lot: taken during apply, never across an await.
     table: Mutex<WatchTable>,
@@ -65,6 +82,30 @@ impl KeyWatches {
         table.watches.insert(id, (key.clone(), Arc::clone(changed)));
         self.has_watches.store(true, Ordering::Release);
         KeyWatch { of: Arc::clone(self), id }
+    }
+
+    /// Reports the pushes among writes that the leader is about to queue. `hash_of` is the machine's hash of a key.
+    #[inline]
+    pub fn on_queued(&self, writes: &[Write], hash_of: impl Fn(&Bytes) -> u32) {
+        if self.has_watches.load(Ordering::Relaxed) {
+            self.report_pushes(writes, &hash_of);
+        }
+    }
+
+    fn report_pushes(&self, writes: &[Write], hash_of: &dyn Fn(&Bytes) -> u32) {
+        // A transaction that also pops may leave nothing.
+        let adding = writes.iter().filter(|write| !is_pop(&write.command));
+        for call in adding.flat_map(|write| write.command.calls()) {
+            let Some((awaited, elements)) = pushed_elements(call) else { continue };
+            // Before the table is locked: it may take the machine's lock.
+            let hash = hash_of(&call.keys[0]);
+            let table = self.table.lock();
+            let mut watches = table.watches.range((hash, 0)..=(hash, u64::MAX));
+            // A key has a second watch during a check, and the push must count once.
+            if let Some((_, (key, changed))) = watches.find(|(_, (key, _))| *key == call.keys[0]) {
+                changed.add_queued(key, awaited, elements);
+            }
+        }
     }
 
     fn report(&self, first_hash: u32, last_hash: u32) {

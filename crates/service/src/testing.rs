@@ -80,6 +80,8 @@ pub struct MachineGroupState {
     pub machine: Machine,
     /// Entries applied.
     pub index: u64,
+    /// Calls of `LocalGroup::read` that were not stale.
+    pub barriers: usize,
     /// Writes that came through `LocalGroup::write` and were applied, if the group records them.
     pub writes: Vec<Write>,
     /// The next writes fail with these reasons, the last first.
@@ -116,6 +118,7 @@ impl MachineGroup {
         let state = MachineGroupState {
             machine,
             index: 0,
+            barriers: 0,
             writes: Vec::new(),
             failures: Vec::new(),
             fill_requests: Vec::new(),
@@ -176,6 +179,7 @@ impl LocalGroup for MachineGroup {
             tokio::task::yield_now().await;
         }
         let mut state = self.state.lock();
+        self.key_watches.on_queued(&writes, |key| state.machine.hash_of(key));
         if let Some(reason) = state.failures.pop() {
             return Err(reason.into());
         }
@@ -190,13 +194,14 @@ impl LocalGroup for MachineGroup {
     async fn read(
         &self,
         queries: &[Query],
-        _: Consistency,
+        consistency: Consistency,
         _: Instant,
     ) -> Result<(Vec<Answer>, Freshness), Error> {
         if self.yields {
             tokio::task::yield_now().await;
         }
         let mut state = self.state.lock();
+        state.barriers += usize::from(consistency != Consistency::Stale);
         let answers = state.read(queries);
         let version = state.machine.version();
         Ok((answers, Freshness { term: 1, index: state.index, age_ms: 0, version }))

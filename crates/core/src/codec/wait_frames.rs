@@ -1,4 +1,4 @@
-//! The peer frames of blocking commands (level 2; consumer groups from level 3 on).
+//! The peer frames of blocking commands (level 2; consumer groups from level 3 on, a `CheckMode` from level 4 on).
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -8,10 +8,14 @@ use crate::types::commands::fields::{
     get_bool, get_bounded, get_count, get_key, put_bounded, put_key,
 };
 use crate::types::limits::{CALL_KEYS_MAX, KEY_BYTES_MAX, WAITERS_MAX};
-use crate::types::waiting::{Awaited, GroupReader, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
+use crate::types::waiting::{
+    Awaited, CheckBarrier, CheckMode, GroupReader, KeyReadiness, WaitCheck, WaitNotice, WantedKey,
+};
 use crate::types::wire::{self, finish, get_u8, get_varint, put_varint};
 
 const WHAT: &str = "wait frame";
+/// Stands before the tag of `Awaited`, and begins a `CheckMode` other than the default.
+const MODE_TAG: u8 = 0x80;
 
 /// The answer to a check: one readiness for each key.
 pub type CheckAnswer = Result<Vec<KeyReadiness>, Error>;
@@ -20,6 +24,9 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
     let mut out = BytesMut::new();
     put_varint(&mut out, check.waiter);
     put_varint(&mut out, check.age_us);
+    if check.mode != CheckMode::default() {
+        out.put_slice(&[MODE_TAG, check.mode.barrier as u8, check.mode.wakes_early.into()]);
+    }
     out.put_u8(check.awaited as u8);
     if let Some(GroupReader { group, consumer }) = &check.reader {
         put_bounded(&mut out, group, KEY_BYTES_MAX);
@@ -35,6 +42,7 @@ pub fn encode_check(check: &WaitCheck) -> Bytes {
 
 pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
     let (waiter, age_us) = (get_varint(&mut input, WHAT)?, get_varint(&mut input, WHAT)?);
+    let mode = get_mode(&mut input)?;
     let awaited = get_tagged(
         &mut input,
         [Awaited::List, Awaited::SortedSet, Awaited::Stream, Awaited::ConsumerGroup],
@@ -47,7 +55,16 @@ pub fn decode_check(mut input: Bytes) -> Result<WaitCheck, wire::Error> {
     let keys = get_rest(input, CALL_KEYS_MAX, |input| {
         Ok(WantedKey { key: get_key(input)?, wanted: get_u128(input)? })
     })?;
-    Ok(WaitCheck { waiter, age_us, awaited, reader, keys })
+    Ok(WaitCheck { waiter, age_us, awaited, reader, keys, mode })
+}
+
+fn get_mode(input: &mut Bytes) -> Result<CheckMode, wire::Error> {
+    if input.first() != Some(&MODE_TAG) {
+        return Ok(CheckMode::default());
+    }
+    get_u8(input, WHAT)?;
+    let barriers = [CheckBarrier::IfFirstIsEmpty, CheckBarrier::IfAllAreEmpty, CheckBarrier::Never];
+    Ok(CheckMode { barrier: get_tagged(input, barriers)?, wakes_early: get_bool(input, WHAT)? })
 }
 
 pub fn encode_answer(answer: &CheckAnswer) -> Bytes {
@@ -149,8 +166,14 @@ mod tests {
     #[test]
     fn frames_have_their_golden_bytes_and_no_other_length() {
         let keys = vec![WantedKey { key: "k".into(), wanted: 3 << 64 | 4 }];
-        let check =
-            WaitCheck { waiter: 7, age_us: 9, awaited: Awaited::Stream, reader: None, keys };
+        let check = WaitCheck {
+            waiter: 7,
+            age_us: 9,
+            awaited: Awaited::Stream,
+            reader: None,
+            keys,
+            mode: CheckMode::default(),
+        };
         pinned((&check, encode_check(&check)), &[7, 9, 2, 1, 1, b'k', 3, 4], decode_check);
         let key = |available: Option<u128>| KeyReadiness {
             available,
@@ -173,6 +196,26 @@ mod tests {
         pinned((&notices, encode_notices(&notices)), &[3, 0, 4, 1, 5, 2, 6], decode_notices);
         let missed = vec![(WaitNotice::Missed, 7)];
         pinned((&missed, encode_notices(&missed)), &[1, 3, 7], decode_notices);
+    }
+
+    #[test]
+    fn a_check_with_a_mode_has_its_golden_bytes() {
+        for (barrier, wakes_early, tags) in
+            [(CheckBarrier::IfAllAreEmpty, true, [1, 1]), (CheckBarrier::Never, false, [2, 0])]
+        {
+            let keys = vec![WantedKey { key: "k".into(), wanted: 1 }];
+            let mode = CheckMode { barrier, wakes_early };
+            let check = WaitCheck {
+                waiter: 7,
+                age_us: 9,
+                awaited: Awaited::List,
+                reader: None,
+                keys,
+                mode,
+            };
+            let golden = [7, 9, 0x80, tags[0], tags[1], 0, 1, 1, b'k', 0, 1];
+            pinned((&check, encode_check(&check)), &golden, decode_check);
+        }
     }
 
     #[test]

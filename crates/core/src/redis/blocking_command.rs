@@ -2,7 +2,7 @@
 //! ready, and the command for a part of the keys. The rows themselves never wait.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 
@@ -202,21 +202,40 @@ fn call_of(plan: Plan) -> Option<Arc<Call>> {
 
 /// The read whose answer `available` takes. Only a wait for a consumer group uses `group`.
 pub fn readiness_query(awaited: Awaited, stored_key: &Bytes, group: &Bytes) -> Query {
-    let line = match awaited {
-        Awaited::List => "llen key",
-        Awaited::SortedSet => "zcard key",
-        Awaited::Stream => "xrevrange key + - count 1",
+    static LIST: LazyLock<Arc<Call>> = LazyLock::new(|| planned("llen key"));
+    static SORTED_SET: LazyLock<Arc<Call>> = LazyLock::new(|| planned("zcard key"));
+    static STREAM: LazyLock<Arc<Call>> = LazyLock::new(|| planned("xrevrange key + - count 1"));
+    let call: &Call = match awaited {
+        Awaited::List => &LIST,
+        Awaited::SortedSet => &SORTED_SET,
+        Awaited::Stream => &STREAM,
         Awaited::ConsumerGroup => {
             return Query::Call(Arc::new(readiness_call(stored_key, std::slice::from_ref(group))));
         }
     };
+    Query::Call(Arc::new(Call { keys: vec![stored_key.clone()], args: call.args.clone(), ..*call }))
+}
+
+fn planned(line: &'static str) -> Arc<Call> {
     let args: Vec<Bytes> = line.split(' ').map(Bytes::from).collect();
     let (limits, consistency) = (&Limits::default(), Consistency::Linearizable);
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
     let plan = command_table::find(&args[0]).and_then(|row| row.plan(&args, &context).ok());
-    let mut call = plan.and_then(call_of).expect("each line is a well-formed call");
-    Arc::make_mut(&mut call).keys[0] = stored_key.clone();
-    Query::Call(call)
+    plan.and_then(call_of).expect("each line is a well-formed call")
+}
+
+/// How many elements a push is expected to add to its key, if that is empty. `None` for other calls.
+pub fn pushed_elements(call: &Call) -> Option<(Awaited, usize)> {
+    match command_table::row_of(call.id)?.name {
+        "lpush" | "rpush" => Some((Awaited::List, call.args.len())),
+        "zadd" => {
+            let is_option =
+                |arg: &Bytes| ["nx", "gt", "lt", "ch", "incr"].iter().any(|name| is(arg, name));
+            let rest = &call.args[call.args.iter().position(|arg| !is_option(arg))?..];
+            (!is(&rest[0], "xx")).then_some((Awaited::SortedSet, rest.len() / 2))
+        }
+        _ => None,
+    }
 }
 
 /// The read for `KeyReadiness::is_unseen`, which `available` then answers with 0.
@@ -296,6 +315,15 @@ mod tests {
             assert_eq!(parsed.wanted, wanted, "{line}");
             assert_eq!(readiness_query(awaited, &"a".into(), &"g".into()).key().unwrap(), "a");
         }
+    }
+
+    #[test]
+    fn a_push_counts_the_elements_for_an_empty_key() {
+        let pushed = |line: &[&'static str]| pushed_elements(step(line).call().unwrap());
+        assert_eq!(pushed(&["LPUSH", "a", "x", "y"]), Some((Awaited::List, 2)));
+        assert_eq!(pushed(&["ZADD", "a", "NX", "CH", "1", "x"]), Some((Awaited::SortedSet, 1)));
+        assert_eq!(pushed(&["ZADD", "a", "CH", "XX", "1", "x"]), None);
+        assert_eq!(pushed(&["LPUSHX", "a", "x"]), None);
     }
 
     #[test]

@@ -13,6 +13,13 @@ pub enum Awaited {
     ConsumerGroup = 3,
 }
 
+impl Awaited {
+    /// Whether a waiter takes elements from only one of its keys.
+    pub fn pops_one_key(self) -> bool {
+        matches!(self, Awaited::List | Awaited::SortedSet)
+    }
+}
+
 /// The names in an `XREADGROUP`. Invariant: each has at most `KEY_BYTES_MAX` bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupReader {
@@ -41,6 +48,40 @@ pub struct WaitCheck {
     pub reader: Option<GroupReader>,
     /// Invariant: 1 to `CALL_KEYS_MAX`.
     pub keys: Vec<WantedKey>,
+    pub mode: CheckMode,
+}
+
+/// The round trips that a waiter can do without. Invariant: the default below level 4, and for streams.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct CheckMode {
+    pub barrier: CheckBarrier,
+    /// The waiter wants its turn when a push is queued. It pops without a check, and waits on if it finds nothing.
+    pub wakes_early: bool,
+}
+
+/// When a check for a pop reads linearizably. INV-1: an element needs no barrier, because its pop is logged. An empty key
+/// needs one if the reply relies on it. Tags go over the wire, append only.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[repr(u8)]
+pub enum CheckBarrier {
+    #[default]
+    IfFirstIsEmpty = 0,
+    /// The shard has all keys of the waiter, so the pop itself chooses among them.
+    IfAllAreEmpty = 1,
+    /// The waiter only looks for the key that woke it.
+    Never = 2,
+}
+
+impl CheckBarrier {
+    /// `available` is the result of a stale read of the check's keys.
+    pub fn is_needed(self, available: &[Option<u128>]) -> bool {
+        let is_empty = |count: &Option<u128>| count.unwrap_or(0) == 0;
+        match self {
+            CheckBarrier::IfFirstIsEmpty => available.first().is_none_or(is_empty),
+            CheckBarrier::IfAllAreEmpty => available.iter().all(is_empty),
+            CheckBarrier::Never => false,
+        }
+    }
 }
 
 /// The leader's answer for one key of a [`WaitCheck`].
@@ -61,7 +102,7 @@ pub struct KeyReadiness {
 pub enum WaitNotice {
     /// To the leader: the waiter gives up its places.
     Leave = 0,
-    /// From the leader: a key has something for the waiter.
+    /// From the leader: a key has something for the waiter, or a push is queued (`CheckMode::wakes_early`).
     Turn = 1,
     /// From a node that no longer serves one of the waiter's keys.
     CheckAgain = 2,

@@ -15,11 +15,13 @@
 //! 3. **Queue.** The leader queues the waiter by age (`wait_list.rs`). It reads the keys only after that, so it misses no
 //!    change (`waiters.rs`). A place expires unless a check renews it. The same checks fill the queues of a new leader.
 //! 4. **Wake.** Apply reports a changed key (`raft/key_watches.rs`). A waiter has its turn if the key holds more elements
-//!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`).
+//!    than all older waiters want. The leader then sends a notice to the waiter's node (`waiters.rs`). From level 4 on, it
+//!    does so as soon as a push is queued, if the waiter has all its keys in one shard and no caller's request id. Such a
+//!    waiter pops at once. Another waiter on several keys first finds its key by a check without a barrier.
 //! 5. **Pop.** [`Waiter::next`] returns the pop, and the front end runs it like any write
 //!    (`service/dispatch/dispatcher.rs`). The shard remembers the reply (`core/shard/machine/replies/pops.rs`). If
-//!    another client was faster, [`Waiter::finish`] resumes the wait. Under a caller's request id it replies nil
-//!    instead, because an id has only one reply.
+//!    another client was faster or the push failed, [`Waiter::finish`] resumes the wait. Under a caller's request id it
+//!    replies nil instead, because an id has only one reply.
 //! 6. **Deliver.** The front end confirms the delivery of the reply (`front/resp/pipeline/pop_delivery.rs`,
 //!    `base/reply_budget/delivery.rs`). The node then lets the shard forget the reply
 //!    (`service/dispatch/acknowledger.rs`). A gRPC caller with a request id acknowledges the reply with a receipt

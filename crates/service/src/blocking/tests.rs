@@ -8,11 +8,12 @@ use raftcache_base::runtime::clock::now;
 use raftcache_base::runtime::task::spawn;
 use raftcache_core::redis::command_table;
 use raftcache_core::redis::plan::{Context, Plan};
+use raftcache_core::testing::mutant::{Safeguard, disable};
 use raftcache_core::types::limits::{
     CALL_KEYS_MAX, KEY_BYTES_MAX, WAIT_CHECKS_IN_FLIGHT_MAX, WAITERS_MAX,
 };
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::waiting::{Awaited, WaitCheck, WantedKey};
+use raftcache_core::types::waiting::{Awaited, CheckMode, WaitCheck, WantedKey};
 use raftcache_core::types::*;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
@@ -22,6 +23,7 @@ use super::waiter::OUTAGE_MAX;
 use super::waiters::permits_of;
 use crate::Execute as _;
 use crate::metrics::ServiceMetrics;
+use crate::routing::local_group::LocalGroup as _;
 use crate::testing::run_blocking;
 use crate::tests::machine_fake::Pair;
 
@@ -45,8 +47,7 @@ fn arguments(line: &'static str) -> Vec<Bytes> {
     line.split(' ').map(Bytes::from).collect()
 }
 
-/// Applies a write at a shard's machine.
-fn write(pair: &Pair, shard: usize, line: &'static str) {
+fn writes(line: &'static str) -> Vec<Write> {
     let (args, limits, consistency) =
         (arguments(line), &Default::default(), Consistency::Linearizable);
     let context = Context { limits, now_ms: 0, consistency, database: Database::ZERO };
@@ -55,7 +56,23 @@ fn write(pair: &Pair, shard: usize, line: &'static str) {
         panic!("{line}")
     };
     command.stamp(limits, &Default::default());
-    pair.groups[shard].state.lock().apply(vec![Write { request_id: None, command }]);
+    vec![Write { request_id: None, command }]
+}
+
+/// Applies a write at a shard's machine.
+fn write(pair: &Pair, shard: usize, line: &'static str) {
+    pair.groups[shard].state.lock().apply(writes(line));
+}
+
+/// Queues a push at shard 1, which then refuses it. Only an early wake leads to a pop.
+async fn refused_push(pair: &Pair, line: &'static str) {
+    pair.groups[1].state.lock().failures.push(Reason::OutOfMemory);
+    pair.groups[1].write(writes(line), now() + TICK).await.unwrap_err();
+    sleep(TICK).await;
+}
+
+fn barriers(pair: &Pair) -> usize {
+    pair.groups.iter().map(|group| group.state.lock().barriers).sum()
 }
 
 async fn block_with(pair: &Pair, node: usize, line: &'static str, options: WaitOptions) -> Blocked {
@@ -175,7 +192,14 @@ async fn a_retry_gets_the_entry_that_a_new_consumer_has_waited_for() {
 async fn a_dead_waiter_makes_no_nil_and_no_hang() {
     let pair = pair();
     let keys = vec![WantedKey { key: "a".into(), wanted: 9 }];
-    let dead = WaitCheck { waiter: 0, age_us: 1, awaited: Awaited::List, reader: None, keys };
+    let dead = WaitCheck {
+        waiter: 0,
+        age_us: 1,
+        awaited: Awaited::List,
+        reader: None,
+        keys,
+        mode: CheckMode::default(),
+    };
     pair.nodes[0].waiters().unwrap().check(ShardId(1), dead, 0, now() + TICK).await.unwrap();
     write(&pair, 1, "RPUSH a x y");
     assert_eq!(reply(block(&pair, 1, "BLPOP a 0.1").await).await, "a x");
@@ -277,9 +301,96 @@ async fn a_waiter_on_two_shards_is_served_by_one_while_the_other_has_no_leader()
 fn the_longest_check_travels_alone() {
     let permits = |count: usize, bytes: usize| {
         let keys = vec![WantedKey { key: vec![0_u8; bytes].into(), wanted: 1 }; count];
-        permits_of(&WaitCheck { waiter: 0, age_us: 0, awaited: Awaited::List, reader: None, keys })
-            as usize
+        permits_of(&WaitCheck {
+            waiter: 0,
+            age_us: 0,
+            awaited: Awaited::List,
+            reader: None,
+            keys,
+            mode: CheckMode::default(),
+        }) as usize
     };
     assert_eq!(permits(10, 100), 1);
     assert_eq!(permits(CALL_KEYS_MAX, KEY_BYTES_MAX), WAIT_CHECKS_IN_FLIGHT_MAX);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_push_wakes_the_oldest_waiter_which_keeps_its_place_if_the_push_fails() {
+    for (level, early_pops) in [(Level::THREE, 0), (Level::MAX, 1)] {
+        let pair = pair();
+        pair.tables[0].send_modify(|table| Arc::make_mut(table).level = level);
+        let older = block(&pair, 0, "BLPOP {a}first a 0").await;
+        let younger = block(&pair, 1, "BLPOP a 0").await;
+        refused_push(&pair, "RPUSH a x").await;
+        assert_eq!(pops(&pair), early_pops);
+        pair.groups[1].write(writes("RPUSH a y"), now() + TICK).await.unwrap();
+        assert_eq!(reply(older).await, "a y");
+        sleep(TICK).await;
+        // The push and one pop.
+        assert_eq!((pops(&pair), younger.is_finished()), (early_pops + 2, false));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_woken_waiter_and_a_shard_with_elements_need_no_barrier() {
+    for line in ["BLPOP {a}first a 0", "BLPOP b {a}first a 0"] {
+        let pair = pair();
+        let waiter = block(&pair, 0, line).await;
+        let before = barriers(&pair);
+        write(&pair, 1, "RPUSH a x y");
+        assert_eq!(reply(waiter).await, "a x");
+        assert_eq!(reply(block(&pair, 0, "BLPOP {a}first a 0").await).await, "a y");
+        assert_eq!((barriers(&pair), pops(&pair)), (before, 2), "{line}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unchecked_pop_hides_its_errors_from_a_blocked_client() {
+    let pair = pair();
+    let waiter = block(&pair, 0, "BLPOP {a}first a 0").await;
+    write(&pair, 1, "SADD {a}first member");
+    write(&pair, 1, "RPUSH a x");
+    assert_eq!(reply(waiter).await, "a x");
+
+    let mover = block(&pair, 1, "BRPOPLPUSH a {a}taken 0").await;
+    pair.groups[1].state.lock().failures = vec![Reason::OutOfMemory];
+    refused_push(&pair, "RPUSH a y").await;
+    write(&pair, 1, "RPUSH a z");
+    assert_eq!(reply(mover).await, "z");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_pops_nothing_for_a_dead_waiter() {
+    let pair = pair();
+    let keys = vec![WantedKey { key: "a".into(), wanted: 1 }];
+    let mode = CheckMode { wakes_early: true, ..CheckMode::default() };
+    let dead = WaitCheck { waiter: 0, age_us: 1, awaited: Awaited::List, reader: None, keys, mode };
+    pair.nodes[0].waiters().unwrap().check(ShardId(1), dead, 0, now() + TICK).await.unwrap();
+    let living = block(&pair, 1, "BLPOP a 0").await;
+    pair.groups[1].write(writes("RPUSH a x"), now() + TICK).await.unwrap();
+    assert_eq!(reply(living).await, "a x");
+}
+
+/// The reply of a waiter under a request id, after a push that fails and one that succeeds.
+async fn reply_under_an_id_after_a_refused_push() -> String {
+    let pair = pair();
+    let id = RequestId { session: 7, sequence: 1 };
+    let request_id = Some(CallerRequestId { id, sent: Sent::First });
+    let options = WaitOptions { deadline: Some(now() + 100 * TICK), request_id };
+    let waiter = block_with(&pair, 0, "BLPOP a 0", options).await;
+    refused_push(&pair, "RPUSH a x").await;
+    write(&pair, 1, "RPUSH a y");
+    reply(waiter).await
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_under_a_request_id_keeps_its_one_pop_for_an_applied_push() {
+    assert_eq!(reply_under_an_id_after_a_refused_push().await, "a y");
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_late_wakes_a_refused_push_ends_a_wait_under_a_request_id() {
+    let _disabled = disable(Safeguard::CallerIdWakesLate);
+    assert_eq!(reply_under_an_id_after_a_refused_push().await, "NullArray");
+    println!("CallerIdWakesLate is seen with one refused push");
 }

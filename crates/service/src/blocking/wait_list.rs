@@ -3,6 +3,9 @@
 //! A waiter has its turn if the key holds more elements than all older waiters want. It keeps its place until it leaves,
 //! so the elements that it is about to pop wake nobody else. Readers of a stream take nothing from each other,
 //! unless they are in one consumer group.
+//!
+//! A waiter on several lists or sorted sets pops from only one. So it *claims* the key of its turn, and its other queues
+//! pass over it. Pushes to four keys then wake four waiters at once, instead of one after the other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,6 +18,9 @@ use raftcache_core::types::{Error, GroupId, NodeId, Resource};
 pub(super) const PLACE_TTL_US: i64 = 2_000_000;
 /// Counted for each place besides its key.
 const PLACE_OVERHEAD_BYTES: usize = 512;
+
+/// As the number of available elements, wakes a queue's waiters without a claim.
+pub(super) const WAKE_ALL: u128 = u128::MAX;
 
 /// The client's node, and the waiter's number there.
 pub(super) type WaiterId = (NodeId, u64);
@@ -58,6 +64,9 @@ struct QueuePlace {
     wanted: u128,
     /// A waiter is woken once between two of its checks.
     is_woken: bool,
+    wakes_early: bool,
+    /// Invariant: set exactly while the waiter claims another key.
+    is_passed_over: bool,
 }
 
 #[derive(Debug)]
@@ -65,9 +74,36 @@ struct ListedWaiter {
     since_us: i64,
     checked_us: i64,
     queues: BTreeSet<QueueName>,
+    claim: Option<Bytes>,
+}
+
+impl ListedWaiter {
+    fn claims_other_than(&self, key: &Bytes) -> bool {
+        self.claim.as_ref().is_some_and(|claimed| claimed != key)
+    }
 }
 
 impl<W> KeyQueue<W> {
+    /// The waiters that compete for the key, oldest first.
+    fn competing(&mut self) -> impl Iterator<Item = (WaiterId, &mut QueuePlace)> {
+        let places = self.places.iter_mut().map(|((_, id), place)| (*id, place));
+        places.filter(|(_, place)| !place.is_passed_over)
+    }
+
+    /// Whether elements remain after the waiters that are woken, or older than `rank`.
+    fn has_spare(&self, rank: (i64, WaiterId), available: u128) -> bool {
+        let mut left = available;
+        let mut before = self
+            .places
+            .iter()
+            .filter(|(other, place)| !place.is_passed_over && (place.is_woken || **other < rank));
+        available > 0
+            && before.all(|(_, place)| {
+                left = left.saturating_sub(place.wanted);
+                left > 0
+            })
+    }
+
     /// The waiters that have their turn, oldest first.
     fn turns(
         &mut self,
@@ -75,8 +111,7 @@ impl<W> KeyQueue<W> {
         available: u128,
     ) -> impl Iterator<Item = (WaiterId, &mut QueuePlace)> {
         let (is_stream, mut left) = (awaited == Awaited::Stream, available);
-        let places = self.places.iter_mut().map(|((_, id), place)| (*id, place));
-        let served = places.take_while(move |(_, place)| {
+        let served = self.competing().take_while(move |(_, place)| {
             let has_some = left > 0;
             left = left.saturating_sub(if is_stream { 0 } else { place.wanted });
             has_some
@@ -116,25 +151,76 @@ impl<W> WaitList<W> {
             if !has_place && !self.reserved.try_grow(place_bytes(&name)) {
                 return Err(Error::exhausted(Resource::WaitList, self.reserved.budget().limit()));
             }
-            let new = ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new() };
+            let new =
+                ListedWaiter { since_us, checked_us: now_us, queues: BTreeSet::new(), claim: None };
             let waiter = self.waiters.entry(id).or_insert(new);
             waiter.checked_us = now_us;
-            waiter.queues.insert(name.clone());
-            let mut places =
-                self.queues.remove(&name).map(|queue| queue.places).unwrap_or_default();
-            places.insert((waiter.since_us, id), QueuePlace { wanted: *wanted, is_woken: false });
-            // The newest watch is kept: the key may have moved to another replica of this node.
-            self.queues.insert(name, KeyQueue { group, _watch: watch, places });
+            let rank = (waiter.since_us, id);
+            let place = QueuePlace {
+                wanted: *wanted,
+                is_woken: false,
+                wakes_early: check.mode.wakes_early,
+                is_passed_over: waiter.claims_other_than(key),
+            };
+            if let Some(queue) = self.queues.get_mut(&name) {
+                // The newest watch is kept: the key may have moved to another replica of this node.
+                *queue =
+                    KeyQueue { group, _watch: watch, places: std::mem::take(&mut queue.places) };
+                queue.places.insert(rank, place);
+            } else {
+                let places = BTreeMap::from([(rank, place)]);
+                self.queues.insert(name.clone(), KeyQueue { group, _watch: watch, places });
+            }
+            waiter.queues.insert(name);
         }
         Ok(())
     }
 
     /// Whether a waiter may pop from a key that has `available` elements. If so, it counts as woken.
     pub(super) fn take_turn(&mut self, id: WaiterId, name: &QueueName, available: u128) -> bool {
-        let queue = self.queues.get_mut(name);
-        let own =
-            queue.and_then(|queue| queue.turns(name.awaited, available).find(|turn| turn.0 == id));
-        own.map(|(_, place)| place.is_woken = true).is_some()
+        let (Some(waiter), Some(queue)) = (self.waiters.get(&id), self.queues.get_mut(name)) else {
+            return false;
+        };
+        if waiter.claims_other_than(&name.key) {
+            // It may prefer this key, but takes nothing from the waiters that passed it.
+            return queue.has_spare((waiter.since_us, id), available);
+        }
+        let own = queue.turns(name.awaited, available).find(|turn| turn.0 == id);
+        let Some((_, place)) = own else { return false };
+        place.is_woken = true;
+        self.claim(id, name);
+        true
+    }
+
+    /// Ends a waiter's claim of a key at which its check found no turn. Returns the keys at which it may now have one.
+    pub(super) fn miss_turn(&mut self, id: WaiterId, name: &QueueName) -> Vec<Bytes> {
+        let waiter = self.waiters.get(&id).filter(|of| of.claim.as_ref() == Some(&name.key));
+        let place = waiter.and_then(|of| self.queues.get(name)?.places.get(&(of.since_us, id)));
+        // A waiter that was woken during the check has a newer turn.
+        if place.is_some_and(|place| !place.is_woken) { self.end_claim(id) } else { Vec::new() }
+    }
+
+    fn claim(&mut self, id: WaiterId, name: &QueueName) {
+        if name.awaited.pops_one_key() {
+            self.set_claim(id, Some(name.key.clone()));
+        }
+    }
+
+    /// Returns the waiter's keys.
+    fn end_claim(&mut self, id: WaiterId) -> Vec<Bytes> {
+        self.set_claim(id, None);
+        self.waiters[&id].queues.iter().map(|name| name.key.clone()).collect()
+    }
+
+    fn set_claim(&mut self, id: WaiterId, claim: Option<Bytes>) {
+        let waiter = self.waiters.get_mut(&id).expect("a waiter stays while it has places");
+        waiter.claim = claim;
+        for name in &waiter.queues {
+            let queue = self.queues.get_mut(name);
+            let place = queue.and_then(|queue| queue.places.get_mut(&(waiter.since_us, id)));
+            let place = place.expect("a waiter has a place in each of its queues");
+            place.is_passed_over = waiter.claims_other_than(&name.key);
+        }
     }
 
     /// The queues of a key that have a waiter to wake, each with the key's Raft group.
@@ -151,9 +237,29 @@ impl<W> WaitList<W> {
     pub(super) fn wake(&mut self, name: &QueueName, available: u128) -> Vec<WaiterId> {
         let queue = self.queues.get_mut(name);
         let turns = queue.into_iter().flat_map(|queue| queue.turns(name.awaited, available));
-        turns
+        let woken: Vec<WaiterId> = turns
             .filter_map(|(id, place)| (!std::mem::replace(&mut place.is_woken, true)).then_some(id))
-            .collect()
+            .collect();
+        if available != WAKE_ALL {
+            woken.iter().for_each(|id| self.claim(*id, name));
+        }
+        woken
+    }
+
+    /// The waiters to wake for queued pushes of so many elements. None passes an older one that waits for the apply.
+    pub(super) fn wake_early(&mut self, name: &QueueName, mut elements: u128) -> Vec<WaiterId> {
+        let mut woken = Vec::new();
+        let Some(queue) = self.queues.get_mut(name) else { return woken };
+        for (id, place) in queue.competing().filter(|(_, place)| !place.is_woken) {
+            if elements == 0 || !place.wakes_early {
+                break;
+            }
+            elements = elements.saturating_sub(place.wanted);
+            place.is_woken = true;
+            woken.push(id);
+        }
+        woken.iter().for_each(|id| self.claim(*id, name));
+        woken
     }
 
     /// Removes a waiter. Returns the keys at which others may now have their turn.
@@ -163,10 +269,12 @@ impl<W> WaitList<W> {
         for name in waiter.queues {
             self.reserved.shrink(place_bytes(&name));
             let queue = self.queues.get_mut(&name).expect("a queue stays while it has places");
-            queue.places.remove(&(waiter.since_us, id));
+            let place = queue.places.remove(&(waiter.since_us, id));
             if queue.places.is_empty() {
                 self.queues.remove(&name);
-            } else if name.awaited != Awaited::Stream {
+            } else if name.awaited != Awaited::Stream
+                && place.is_some_and(|place| !place.is_passed_over)
+            {
                 keys.push(name.key);
             }
         }
@@ -174,11 +282,18 @@ impl<W> WaitList<W> {
     }
 
     /// Removes the waiters that no longer check. Returns keys as `leave` does.
+    ///
+    /// Also ends all claims: if a claimed key has moved to another leader, no check here would end its claim.
     pub(super) fn expire(&mut self, now_us: i64) -> Vec<Bytes> {
         let silent =
             self.waiters.iter().filter(|(_, waiter)| now_us - waiter.checked_us >= PLACE_TTL_US);
         let silent: Vec<WaiterId> = silent.map(|(id, _)| *id).collect();
-        silent.into_iter().flat_map(|id| self.leave(id)).collect()
+        let mut keys = Vec::from_iter(silent.into_iter().flat_map(|id| self.leave(id)));
+        let claiming = self.waiters.iter().filter(|(_, waiter)| waiter.claim.is_some());
+        for id in Vec::from_iter(claiming.map(|(id, _)| *id)) {
+            keys.extend(self.end_claim(id));
+        }
+        keys
     }
 }
 
@@ -203,7 +318,7 @@ mod tests {
         let keys = vec![WantedKey { key: KEY.clone(), wanted }];
         list.enter(
             (NODE, GroupId(1)),
-            &WaitCheck { waiter, age_us, awaited, reader: None, keys },
+            &WaitCheck { waiter, age_us, awaited, reader: None, keys, mode: Default::default() },
             vec![()],
             now_us,
         )
@@ -238,6 +353,31 @@ mod tests {
             enter(list, (waiter, Awaited::Stream, after), (0, 0)).unwrap();
         }
         assert_eq!(woken(list, Awaited::Stream, 6), [1, 3]);
+    }
+
+    #[test]
+    fn a_waiter_claims_one_key_until_a_check_finds_it_empty() {
+        let list = &mut WaitList::new(&ByteBudget::new(WAITING_BYTES_MAX));
+        let [a, b] = ["a", "b"].map(|key| QueueName { key: key.into(), ..name(Awaited::List) });
+        let check = |list: &mut WaitList<()>, waiter| {
+            let keys = [&a, &b].map(|name| WantedKey { key: name.key.clone(), wanted: 1 }).into();
+            let (awaited, mode) = (Awaited::List, Default::default());
+            let check = WaitCheck { waiter, age_us: 0, awaited, reader: None, keys, mode };
+            list.enter((NODE, GroupId(1)), &check, vec![(), ()], 0).unwrap();
+        };
+        check(list, 1);
+        check(list, 2);
+        assert_eq!(list.wake(&b, 1), [(NODE, 1)]);
+        assert_eq!(list.wake(&a, 1), [(NODE, 2)]);
+        check(list, 1);
+        assert!(!list.take_turn((NODE, 1), &a, 1));
+        assert!(list.take_turn((NODE, 1), &a, 2));
+        assert!(!list.take_turn((NODE, 1), &b, 0));
+        assert_eq!(list.miss_turn((NODE, 1), &b), ["a", "b"]);
+        assert_eq!(list.wake(&a, 1), [(NODE, 1)]);
+        assert!(list.wake(&b, 1).is_empty());
+        list.expire(0);
+        assert_eq!(list.wake(&b, 1), [(NODE, 1)]);
     }
 
     /// INV-8.

@@ -1,6 +1,6 @@
 //! One blocking command, from its first check to its reply.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,9 +10,12 @@ use raftcache_base::runtime::clock::{Instant, now};
 use raftcache_core::redis::blocking_command::BlockingCommand;
 use raftcache_core::redis::call::call_errors;
 use raftcache_core::redis::error_reply::error_reply;
+use raftcache_core::testing::mutant::{Safeguard, is_disabled};
 use raftcache_core::types::error::RETRY_AFTER;
 use raftcache_core::types::slot::slot_of;
-use raftcache_core::types::waiting::{Awaited, KeyReadiness, WaitCheck, WaitNotice, WantedKey};
+use raftcache_core::types::waiting::{
+    Awaited, CheckBarrier, CheckMode, KeyReadiness, WaitCheck, WaitNotice, WantedKey,
+};
 use raftcache_core::types::{
     Answer, CallerRequestId, Consistency, Error, ErrorKind, LimitSetting, Outcome, Reason, Reply,
     Resource, RespValue, Sent, ShardAnswer, ShardId, TransactionStep,
@@ -72,10 +75,24 @@ pub struct Waiter {
     /// INV-1: a linearizable read has found nothing in any key. Only then is nil a true reply.
     was_empty: bool,
     is_blocked: bool,
+    /// A check of all keys has found nothing for this waiter: they were empty, or other waiters came first.
+    is_queued: bool,
+    unchecked: UncheckedPop,
     failing_since: Option<Instant>,
     backoff: Backoff,
     rejected_pops: u32,
     seen_mark: SeenMark,
+}
+
+/// A pop without a check can meet errors that do not concern a blocked client: a key has got another type, or the shard
+/// refuses the pop as it refused the push.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum UncheckedPop {
+    Allowed,
+    /// The last step is such a pop.
+    Running,
+    /// One has met an error. The waiter is no longer woken early, and checks before a pop from several keys.
+    Refused,
 }
 
 /// A consumer that finds no entries is still created and marked as seen, by at most one write for each command.
@@ -92,6 +109,8 @@ struct CheckRound {
     /// `None` for a key whose shard did not answer.
     keys: Vec<Option<KeyReadiness>>,
     error: Option<Error>,
+    /// The check does not prove that the keys were empty.
+    is_stale: bool,
 }
 
 impl Waiter {
@@ -118,6 +137,8 @@ impl Waiter {
             next_check: None,
             was_empty: false,
             is_blocked: false,
+            is_queued: false,
+            unchecked: UncheckedPop::Allowed,
             failing_since: None,
             backoff: BACKOFF,
             rejected_pops: 0,
@@ -132,6 +153,9 @@ impl Waiter {
     pub async fn next(&mut self) -> Result<WaitStep, Error> {
         if self.seen_mark == SeenMark::Writing {
             self.seen_mark = SeenMark::Undecided;
+        }
+        if self.unchecked == UncheckedPop::Running {
+            self.unchecked = UncheckedPop::Allowed;
         }
         let sent = self.options.request_id.map(|id| id.sent);
         // A retry fetches its first reply. For keys that must share a shard and do not, the service has the error.
@@ -153,10 +177,13 @@ impl Waiter {
             round = self.sleep_and_check() => round,
         };
         self.next_check = None;
-        match round {
-            Some(round) => self.decide(round),
-            None => Ok(self.run_all()),
+        if let Some(round) = round {
+            return self.decide(round);
         }
+        if self.unchecked == UncheckedPop::Allowed && self.command.awaited.pops_one_key() {
+            self.unchecked = UncheckedPop::Running;
+        }
+        Ok(self.run_all())
     }
 
     /// Returns once nil is the reply: at the timeout, or when the awaited elements have expired.
@@ -182,6 +209,10 @@ impl Waiter {
         let is_mark = self.seen_mark == SeenMark::Writing;
         let is_last = self.options.request_id.is_some() && !is_mark;
         let result = result.and_then(reply_of);
+        if !is_last && self.unchecked == UncheckedPop::Running && is_refused(&result) {
+            self.unchecked = UncheckedPop::Refused;
+            return Ok(None);
+        }
         if !is_last && !is_mark && is_too_large(&result) && self.command.lower_count() {
             // A timeout must not hide the entries.
             self.was_empty = false;
@@ -231,26 +262,57 @@ impl Waiter {
 
     fn has_one_shard(&self) -> bool {
         let table = self.waiters.shards.routing_table();
-        let owners = self.command.all_keys().iter().map(|key| table.owner(slot_of(key)));
-        owners.collect::<BTreeSet<_>>().len() == 1
+        let mut owners = self.command.all_keys().iter().map(|key| table.owner(slot_of(key)));
+        owners.next().is_some_and(|first| owners.all(|owner| owner == first))
     }
 
-    /// `None` if the waiter has its turn at its only key, which needs no check.
+    /// Whether a turn needs no check: the pop finds the key itself, and the wait goes on if it finds none.
+    fn pops_unchecked(&self) -> bool {
+        let may_repeat =
+            self.options.request_id.is_none() || is_disabled(Safeguard::CallerIdWakesLate);
+        may_repeat
+            && self.command.awaited.pops_one_key()
+            && self.unchecked != UncheckedPop::Refused
+            && self.has_one_shard()
+    }
+
+    /// `None` if the waiter has a turn that needs no check.
     async fn sleep_and_check(&self) -> Option<CheckRound> {
-        if let Some(at) = self.next_check
-            && tokio::time::timeout_at(at, self.wakeup.next()).await == Ok(WaitNotice::Turn)
-            && matches!(self.command.wanted[..], [Some(_)])
-        {
+        let has_turn = match self.next_check {
+            Some(at) => {
+                tokio::time::timeout_at(at, self.wakeup.next()).await == Ok(WaitNotice::Turn)
+            }
+            None => false,
+        };
+        if has_turn && (matches!(self.command.wanted[..], [Some(_)]) || self.pops_unchecked()) {
             return None;
         }
         // The check sees all that earlier notices were about.
         self.wakeup.take();
-        Some(self.check().await)
+        Some(self.check(self.check_mode(has_turn)).await)
     }
 
-    async fn check(&self) -> CheckRound {
+    fn check_mode(&self, has_turn: bool) -> CheckMode {
+        let level = self.waiters.shards.routing_table().level;
+        if !level.has_check_modes() || !self.command.awaited.pops_one_key() {
+            return CheckMode::default();
+        }
+        let wakes_early = self.pops_unchecked();
+        // The periodic checks keep their barrier, which detects a deposed leader.
+        let barrier = if has_turn && self.is_queued {
+            CheckBarrier::Never
+        } else if wakes_early || self.has_one_shard() {
+            CheckBarrier::IfAllAreEmpty
+        } else {
+            CheckBarrier::IfFirstIsEmpty
+        };
+        CheckMode { barrier, wakes_early }
+    }
+
+    async fn check(&self, mode: CheckMode) -> CheckRound {
         let (table, keys) = (self.waiters.shards.routing_table(), self.command.awaited_keys());
-        let mut round = CheckRound { keys: vec![None; keys.len()], error: None };
+        let is_stale = mode.barrier == CheckBarrier::Never;
+        let mut round = CheckRound { keys: vec![None; keys.len()], error: None, is_stale };
         let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
         for (at, key) in keys.iter().enumerate() {
             match table.owner(slot_of(key)).filter(|_| table.level >= self.command.level()) {
@@ -262,7 +324,7 @@ impl Waiter {
         let deadline = self.options.deadline.map_or(deadline, |end| end.min(deadline));
         let mut checks = Vec::new();
         for (shard, indices) in &by_shard {
-            let check = self.check_of(indices);
+            let check = self.check_of(indices, mode);
             checks.push(self.waiters.check(*shard, check, self.backoff.taken(), deadline));
         }
         let answers = join_all(checks).await;
@@ -277,7 +339,7 @@ impl Waiter {
         round
     }
 
-    fn check_of(&self, indices: &[usize]) -> WaitCheck {
+    fn check_of(&self, indices: &[usize], mode: CheckMode) -> WaitCheck {
         let key = |at: &usize| WantedKey {
             key: self.command.awaited_keys()[*at].clone(),
             wanted: self.command.wanted[*at].unwrap_or(0),
@@ -288,10 +350,14 @@ impl Waiter {
             awaited: self.command.awaited,
             reader: self.command.reader.clone(),
             keys: indices.iter().map(key).collect(),
+            mode,
         }
     }
 
-    fn decide(&mut self, CheckRound { keys, error }: CheckRound) -> Result<WaitStep, Error> {
+    fn decide(
+        &mut self,
+        CheckRound { keys, error, is_stale }: CheckRound,
+    ) -> Result<WaitStep, Error> {
         for (wanted, key) in self.command.wanted.iter_mut().zip(&keys) {
             // `$` is resolved once: an entry that arrives between two checks is not skipped.
             *wanted = wanted.or(key.map(|key| key.available.unwrap_or(0)));
@@ -313,11 +379,15 @@ impl Waiter {
         if let Some((first, key)) = ready.first() {
             // At its timeout, a waiter that may not reply nil no longer waits for older ones.
             let is_due = !self.was_empty && at >= self.until;
-            if is_due || key.available.is_none() || ready.iter().any(|(_, key)| key.has_turn) {
-                return Ok(self.run_ready(*first, &usable));
+            let turn = ready.iter().find(|(_, key)| key.has_turn).map(|(at, _)| *at);
+            if is_due || key.available.is_none() || turn.is_some() {
+                // As in Redis, a queued client leaves the elements of a preferred key to the clients that they woke.
+                let own = turn.filter(|_| self.is_queued && key.available.is_some());
+                return Ok(self.run_ready(own.unwrap_or(*first), &usable));
             }
         }
-        self.was_empty |= ready.is_empty() && error.is_none();
+        self.was_empty |= ready.is_empty() && error.is_none() && !is_stale;
+        self.is_queued |= error.is_none();
         let unseen =
             Vec::from_iter(usable.iter().filter(|(_, key)| key.is_unseen).map(|(at, _)| *at));
         if self.seen_mark == SeenMark::Undecided && error.is_none() {
@@ -329,6 +399,8 @@ impl Waiter {
         }
         self.next_check = Some(match error {
             Some(error) => self.after_failure(error, at)?,
+            // Only a check with a barrier makes nil a true reply.
+            None if ready.is_empty() && !self.was_empty => at,
             None => (at + CHECK_INTERVAL).min(self.until),
         });
         if !std::mem::replace(&mut self.is_blocked, true) {
@@ -404,6 +476,14 @@ impl Drop for Waiter {
         if self.is_blocked {
             self.waiters.blocked.dec();
         }
+    }
+}
+
+/// Whether a pop failed, and surely had no effect (INV-5).
+fn is_refused(result: &Result<RespValue, Error>) -> bool {
+    match result {
+        Ok(reply) => matches!(reply, RespValue::Error(_)),
+        Err(error) => error.outcome() == Outcome::Rejected,
     }
 }
 

@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep_until, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use super::wait_list::{QueueName, WaitList};
+use super::wait_list::{QueueName, WAKE_ALL, WaitList};
 use crate::metrics::ServiceMetrics;
 use crate::routing::router::Target;
 use crate::routing::shard_access::ShardAccess;
@@ -317,8 +317,8 @@ impl Waiters {
         }
         let read = |consistency| self.shards.read_available(group, &queries, consistency, deadline);
         let mut available = if pops { read(Consistency::Stale).await? } else { Vec::new() };
-        // INV-1: an element needs no barrier, because its pop is logged. An empty key and a `$` become part of the reply.
-        if !matches!(available.first(), Some(Some(1..))) {
+        // INV-1: a `$` becomes part of the reply.
+        if !pops || check.mode.barrier.is_needed(&available) {
             available = read(Consistency::Linearizable).await?;
         }
         let seen = available.split_off(names.len());
@@ -329,6 +329,9 @@ impl Waiters {
         let (list, id) = (&mut self.state.lock().list, (from, check.waiter));
         let keys = names.iter().zip(available).enumerate().map(|(at, (name, available))| {
             let has_turn = !pops || list.take_turn(id, name, available.unwrap_or(0));
+            if !has_turn {
+                list.miss_turn(id, name).iter().for_each(|key| self.changed.add(key));
+            }
             KeyReadiness { available, has_turn, is_unseen: seen.get(at) == Some(&Some(0)) }
         });
         Ok(keys.collect())
@@ -383,7 +386,15 @@ impl Waiters {
         let (mut frames, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
         let mut expiry = now() + EXPIRY_INTERVAL;
         loop {
-            for key in self.changed.take() {
+            let reports = self.changed.take();
+            // First, or a push that is already applied would wake a second waiter.
+            for ((key, awaited), elements) in reports.queued {
+                self.wake_early(
+                    &QueueName { key, awaited, consumer_group: Bytes::new() },
+                    elements,
+                );
+            }
+            for key in reports.changed {
                 self.wake(&key).await;
                 tokio::task::coop::consume_budget().await;
             }
@@ -438,6 +449,15 @@ impl Waiters {
         ends
     }
 
+    /// Wakes waiters for queued pushes, so that their pops join the same entry or the next. The leader never pops for a
+    /// waiter: it would feed the clients of a dead node until their places expire.
+    fn wake_early(&self, name: &QueueName, elements: usize) {
+        let state = &mut *self.state.lock();
+        for (node, waiter) in state.list.wake_early(name, elements as u128) {
+            self.send(state, node, WaitNotice::Turn, waiter);
+        }
+    }
+
     /// Wakes the waiters that have their turn at a key, or all if it is no longer served here.
     async fn wake(&self, key: &Bytes) {
         let queues = self.state.lock().list.queues_of(key);
@@ -448,9 +468,9 @@ impl Waiters {
                 self.shards.read_available(group, &query, Consistency::Stale, deadline).await;
             let (notice, available) = match read.map(|mut all| all.pop().flatten()) {
                 // The consumer group is gone, and each of its waiters gets the error.
-                Ok(None) if name.awaited == Awaited::ConsumerGroup => (WaitNotice::Turn, u128::MAX),
+                Ok(None) if name.awaited == Awaited::ConsumerGroup => (WaitNotice::Turn, WAKE_ALL),
                 Ok(available) => (WaitNotice::Turn, available.unwrap_or(0)),
-                Err(_) => (WaitNotice::CheckAgain, u128::MAX),
+                Err(_) => (WaitNotice::CheckAgain, WAKE_ALL),
             };
             let state = &mut *self.state.lock();
             for (node, waiter) in state.list.wake(&name, available) {
