@@ -54,6 +54,13 @@ impl ReservedBuffers {
         fits(&self.small) && fits(&self.large)
     }
 
+    /// Whether half of each budget stays free after `bytes` more. Optional reads stop there, because a full budget closes
+    /// the connections that have a partial command.
+    pub(super) fn leaves_half_free(&self, bytes: usize) -> bool {
+        let budgets = [self.small.budget(), self.large.budget()];
+        budgets.iter().all(|budget| budget.allows(2 * (budget.used() + bytes)))
+    }
+
     /// The name and the limit in force of the budget that has refused the connection.
     pub(super) fn exceeded_limit(&self) -> (&'static str, usize) {
         let (what, held) =

@@ -1,6 +1,6 @@
 //! One Redis connection: its read, execute and write loop.
 //!
-//! The loop parses at most `resp.pipeline_commands_max` complete commands at a time. It executes them as one batch
+//! The loop reads the commands that have arrived, at most `resp.pipeline_commands_max`. It executes them as one batch
 //! ([`super::pipeline`]) while it writes earlier replies. It stops reading once `resp.output_size_max` bytes of
 //! replies are unsent, so neither a slow client nor a pipeline of a million commands makes the node hold more.
 
@@ -8,6 +8,7 @@ mod closing;
 mod input_buffer;
 mod large_input;
 pub(super) mod push_feed;
+mod read_ahead;
 mod reset_probe;
 mod wire;
 
@@ -147,7 +148,7 @@ impl RespConnection {
             if client.closing.is_cancelled() {
                 return Ok(self.exit_reason());
             }
-            let (requests, broken) = self.parse();
+            let (mut requests, mut broken) = self.parse();
             if requests.is_empty() {
                 if let Some(broken) = broken {
                     return Ok(Exit::Refused(broken.reply()));
@@ -178,6 +179,9 @@ impl RespConnection {
             }
             self.activity.set_partial_request(false);
             self.set_busy(true);
+            if self.wire.input.was_filled && broken.is_none() {
+                broken = poll_fn(|cx| Poll::Ready(self.read_ahead(cx, &mut requests))).await;
+            }
             let end = self.answer(&resp, &client, requests.into(), &mut since).await?;
             self.batch_bytes = 0;
             if let Some(end) = end {
@@ -411,9 +415,16 @@ impl RespConnection {
 
     /// Parses the complete commands in the input, up to the first protocol error.
     fn parse(&mut self) -> (Vec<Parsed>, Option<ProtocolError>) {
-        let limits = &self.resp.front.limits;
-        let (mut requests, input_bytes) = (Vec::new(), self.wire.input.len());
+        let mut requests = Vec::new();
         self.batch_bytes = 0;
+        let broken = self.parse_into(&mut requests);
+        (requests, broken)
+    }
+
+    /// Adds the complete commands in the input to a batch, until the batch is full.
+    fn parse_into(&mut self, requests: &mut Vec<Parsed>) -> Option<ProtocolError> {
+        let limits = &self.resp.front.limits;
+        let input_bytes = self.wire.input.len();
         if input_bytes > 0 && self.session.follow_limits(&self.resp.front) {
             self.parser.follow(limits.resp.command, &self.session.limits);
         }
@@ -432,10 +443,10 @@ impl RespConnection {
                     requests.push(request);
                 }
                 Ok(None) => break,
-                Err(broken) => return (requests, Some(broken)),
+                Err(broken) => return Some(broken),
             }
         }
-        (requests, None)
+        None
     }
 
     /// Waits until the connection may hold more.

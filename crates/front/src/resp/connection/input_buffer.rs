@@ -21,11 +21,19 @@ pub(in crate::resp) struct InputBuffer {
     read_bytes: usize,
     /// The buffer does not shrink until it has this length.
     awaited: usize,
+    /// The last read used all its room, so the socket may have more.
+    pub(super) was_filled: bool,
 }
 
 impl InputBuffer {
     pub(in crate::resp) fn new() -> Self {
-        InputBuffer { bytes: BytesMut::new(), allocated: 0, read_bytes: READ_BYTES_MIN, awaited: 0 }
+        InputBuffer {
+            bytes: BytesMut::new(),
+            allocated: 0,
+            read_bytes: READ_BYTES_MIN,
+            awaited: 0,
+            was_filled: false,
+        }
     }
 
     pub(in crate::resp) fn len(&self) -> usize {
@@ -66,7 +74,8 @@ impl InputBuffer {
 
     /// A read has taken `read` of `room` bytes.
     pub(super) fn on_read(&mut self, read: usize, room: usize) {
-        if read == room {
+        self.was_filled = read == room;
+        if self.was_filled {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
         } else if read < self.read_bytes / 4 {
             self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
@@ -92,9 +101,7 @@ impl InputBuffer {
         if self.allocated <= READ_BYTES_MIN {
             return 0;
         }
-        let blocks =
-            |request: &Parsed| matches!(request, Parsed::Arguments(args) if may_block(args));
-        let Some(first) = requests.iter().position(blocks) else { return 0 };
+        let Some(first) = requests.iter().position(is_blocking) else { return 0 };
         for request in requests.range_mut(first..) {
             if let Parsed::Arguments(args) = request {
                 args.iter_mut().for_each(|arg| *arg = Bytes::copy_from_slice(arg));
@@ -102,6 +109,10 @@ impl InputBuffer {
         }
         requests.len() - first
     }
+}
+
+pub(super) fn is_blocking(request: &Parsed) -> bool {
+    matches!(request, Parsed::Arguments(args) if may_block(args))
 }
 
 /// The first letter spares most commands the look-up.

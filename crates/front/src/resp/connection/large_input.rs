@@ -27,11 +27,16 @@ impl RespConnection {
         self.parser.held_bytes() + self.parser.awaited_bytes()
     }
 
+    /// Whether the batch and the partial command together are too much work for the runtime's thread.
+    pub(super) fn has_heavy_input(&self) -> bool {
+        let steps_bytes = self.parser.argument_count() * STEP_BYTES;
+        self.partial_bytes() + steps_bytes + self.batch_bytes > HEAVY_BYTES_MIN
+    }
+
     /// Fits the reservation to what the connection holds and awaits. Without the memory, drops those commands: each gets
     /// an error, and the connection stays open.
     pub(super) async fn reserve_input(&mut self) {
-        let steps_bytes = self.parser.argument_count() * STEP_BYTES;
-        if self.partial_bytes() + steps_bytes + self.batch_bytes > HEAVY_BYTES_MIN {
+        if self.has_heavy_input() {
             heavy_polls::enter().await;
         } else {
             heavy_polls::leave();

@@ -38,7 +38,7 @@ pub(in crate::resp) struct Wire {
     pub(in crate::resp) pushes: Option<Arc<PushFeed>>,
     /// The start of `output` that `held` leaves out. Many connections share a long push, and it has its own budget.
     pushed_bytes: usize,
-    /// A write failed while a command was executing: the client is gone.
+    /// A read or write failed while a command was executing: the client is gone.
     failed: Option<io::Error>,
     /// Holds the output back while it has popped elements for a client that may be gone.
     probe: Option<Box<ResetProbe>>,
@@ -97,6 +97,25 @@ impl Wire {
     /// Fails if the client went away while something was worked on.
     pub(in crate::resp) fn check(&mut self) -> io::Result<()> {
         self.failed.take().map_or(Ok(()), Err)
+    }
+
+    /// Reads once without waiting, and returns whether input came. `check` reports a failure, and the next read finds
+    /// the end of the input again. The buffer does not shrink, because `detach_blocking` goes by its size.
+    pub(super) fn read_now(&mut self, cx: &mut Context<'_>) -> bool {
+        let room = self.input.make_room();
+        let polled = pin!(self.socket.read_buf(&mut self.input.bytes)).poll(cx);
+        self.input.was_filled = false;
+        match polled {
+            Poll::Pending | Poll::Ready(Ok(0)) => false,
+            Poll::Ready(Ok(read)) => {
+                self.input.on_read(read, room);
+                true
+            }
+            Poll::Ready(Err(error)) => {
+                self.failed = Some(error);
+                false
+            }
+        }
     }
 
     /// Writes as much as the socket takes now.
