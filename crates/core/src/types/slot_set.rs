@@ -29,6 +29,16 @@ impl SlotSet {
         SlotSet { words: Box::new([u64::MAX; WORDS]) }
     }
 
+    /// The slots `first..=last`.
+    ///
+    /// # Panics
+    /// If `last` is not below `SLOTS`.
+    pub fn range(first: Slot, last: Slot) -> Self {
+        let mut set = SlotSet::empty();
+        set.insert_range(first.0.into(), last.0.into());
+        set
+    }
+
     /// Whether `slot` is in the set; false for a number that is not below `SLOTS`.
     pub fn contains(&self, slot: Slot) -> bool {
         self.words

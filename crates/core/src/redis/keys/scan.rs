@@ -40,12 +40,13 @@ pub(in crate::redis) const ROWS: &[Row] = &[
         .note("Returns any key of the cluster."),
     Row::typed("scan", -2, scan).flags(&["readonly"])
         .about("generic", "Incrementally iterate the keys space")
-        .note("Cursors are other numbers than in Redis, and every number is a valid cursor. `COUNT` is capped at \
-            4,096, or at 100 while the node runs another long scan. A pattern has at most 1,024 bytes."),
+        .note("Cursors are other numbers than in Redis, and every number is a valid cursor. `COUNT` defaults to \
+            100. It is capped at 4,096, or at 100 while the node runs another long scan. \
+            A pattern has at most 1,024 bytes."),
 ];
 
-/// Keys a call of `SCAN` looks at without `COUNT`.
-const COUNT_DEFAULT: u32 = 10;
+/// Keys a call of `SCAN` looks at without `COUNT`. Redis takes 10, but here each call costs a round trip between nodes.
+const COUNT_DEFAULT: u32 = 100;
 
 /// `KEYS pattern`.
 fn keys(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
@@ -63,7 +64,8 @@ fn random_key(_: &'static Row, _: &[Bytes], context: &Context<'_>) -> Result<Pla
 /// to it: it is a hint.
 fn scan(_: &'static Row, args: &[Bytes], context: &Context<'_>) -> Result<Plan, RespValue> {
     let cursor = cursor(&args[1])?;
-    let (mut count, mut matching, mut key_type) = (COUNT_DEFAULT, None, None);
+    let mut count = COUNT_DEFAULT.min(context.limits.scan_keys_max);
+    let (mut matching, mut key_type) = (None, None);
     // Redis accepts any name of a type.
     let mut is_known = true;
     for option in args[2..].chunks(2) {
@@ -148,7 +150,7 @@ mod tests {
     #[test]
     fn a_scan_takes_its_options_in_any_order() {
         let plain = request(&["scan", "0"]);
-        assert_eq!((plain.cursor, plain.count, plain.pattern), (0, 10, None));
+        assert_eq!((plain.cursor, plain.count, plain.pattern), (0, 100, None));
         let all = request(&["SCAN", "42", "COUNT", "5", "type", "string", "match", "a*"]);
         assert_eq!((all.cursor, all.count, all.pattern), (42, 5, Some("a*".into())));
         assert_eq!((plain.key_type, all.key_type), (None, Some(KeyType::STRING)));

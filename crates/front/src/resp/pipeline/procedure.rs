@@ -119,8 +119,9 @@ async fn random_key(
 async fn scanned(
     front: &FrontEnd,
     (call, budget): (&mut RequestContext<'_>, &ReplyBudget),
-    scan: ScanRequest,
+    mut scan: ScanRequest,
 ) -> Result<(u64, Vec<Bytes>), Error> {
+    scan.count = scan.count.min(front.limits.commands.scan_keys_max);
     let checked = Ok((Operation::Scan(scan), None));
     let scanned = front.run(OperationKind::Scan, checked, *call, budget).await;
     // The next scan has waited for this one, not for the node. The deadline stays.
